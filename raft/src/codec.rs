@@ -51,6 +51,11 @@ pub fn body<T: Serialize>(value: &T) -> Result<Vec<u8>> {
     append_bincode_body(Vec::with_capacity(ENCODE_BUFFER_INITIAL_BYTES), value)
 }
 
+/// Length of the body that [`body`] would return.
+pub(crate) fn body_length<T: Serialize>(value: &T) -> usize {
+    bincode::serde::encode_into_std_write(value, &mut std::io::sink(), bincode_config()).expect("values are plain data")
+}
+
 /// Appends a body to `start`.
 pub fn append_bincode_body<T: Serialize>(mut start: Vec<u8>, value: &T) -> Result<Vec<u8>> {
     let done = bincode::serde::encode_into_std_write(value, &mut start, bincode_config());

@@ -202,6 +202,8 @@ features! {
 
     /// An imported message is identified by the id that it has in its source.
     IMPORT_IDS = 18;
+    /// Operators import the records of an export, with their positions.
+    RECORD_IMPORTS = 18;
 }
 
 /// A range of levels, both ends included.

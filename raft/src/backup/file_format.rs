@@ -208,7 +208,7 @@ fn read_error(path: &Path, error: &io::Error) -> Error {
     Error::refused(format!("cannot read {}: {error}", path.display()))
 }
 
-fn damaged_backup_error(why: &str) -> Error {
+pub(super) fn damaged_backup_error(why: &str) -> Error {
     Error::refused(format!("{why}. Copy the backup again from where it was made, or take an earlier one"))
 }
 

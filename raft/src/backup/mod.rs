@@ -12,10 +12,12 @@
 //!   left out (`durable_rows`).
 //! - A new cluster has a new id, and its positions continue far above the old ones. So no id names two messages, and a
 //!   client's offset in the old cluster is never mistaken for one in the new cluster ([`Predecessor`]).
+//! - An export is a backup in another form (`export`).
 //! - A folder holds the old node or the new one, never half of each (`disk::data_folder_replacement`).
 //!
 //! [`Predecessor`]: crate::state::Predecessor
 
+mod export;
 mod file_format;
 mod last_node_recovery;
 mod new_cluster;
@@ -23,6 +25,8 @@ mod online_backup;
 mod restore;
 mod rows_to_back_up;
 
+#[doc(hidden)]
+pub use self::export::{ExportSelection, ExportSource};
 pub use self::{
     file_format::{Backup, BackupHeader},
     last_node_recovery::{OldClusterPeer, RecoveredCluster, SurvivingNode},

@@ -68,12 +68,13 @@ const BACKUP_EXCLUDED_TABLES: [Table; 34] = [
 const PER_USER_TABLES: [Table; 5] =
     [Table::JoinedRooms, Table::GrantedRooms, Table::ReadMarks, Table::UserConversations, Table::Blocks];
 /// Tables in which a room without members and entries still has rows.
-const PER_ROOM_TABLES: [Table; 7] = [
+const PER_ROOM_TABLES: [Table; 8] = [
     Table::Rooms,
     Table::MemberEventCounts,
     Table::RoomChanges,
     Table::TrimmedAuthors,
     Table::RoomData,
+    Table::RoomOrigins,
     Table::Imports,
     Table::ImportKeys,
 ];

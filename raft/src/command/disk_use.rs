@@ -44,7 +44,7 @@ impl Command {
             | Join { .. } | Rejoin { .. } | Leave { .. } | Enter { .. } | UndoEnter { .. } | Exit { .. } | Grant { .. }
             | Publish { .. } | PublishObject { .. } | Direct { .. } | Post { .. } | React { .. } | Read(_) | Block { .. }
             | ChangeSocket { .. } | Broadcast { .. } | Import(_) | Noop | Rewritten { .. } | PostDirect { .. }
-            | Worker(_) | ImportWithIds(_) | BackfillImportIds(_) => DiskUse::Adds,
+            | Worker(_) | ImportWithIds(_) | BackfillImportIds(_) | ImportRecords(_) => DiskUse::Adds,
         }
     }
 }

@@ -7,6 +7,7 @@
 mod cluster_event;
 mod disk_use;
 mod effect;
+mod export_record;
 mod identifiers;
 mod import;
 mod import_ids;
@@ -22,6 +23,11 @@ mod worker;
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::cluster_event::NODE_EVENT_TYPES;
+#[doc(hidden)]
+pub use self::export_record::{
+    EXPORT_POSITION_MAX, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom,
+    RecordImport, RecordImportOutcome, RecordRefusal, RoomItem, UserItem,
+};
 #[doc(hidden)]
 pub use self::import_ids::{ImportId, ImportIdBackfill, RoomImportWithIds, SourceId, content_digest};
 pub use self::{
@@ -276,6 +282,8 @@ pub enum Command {
     ImportWithIds(Vec<RoomImportWithIds>),
     /// Records the ids of messages that [`Command::Import`] has added. It is idempotent.
     BackfillImportIds(Box<ImportIdBackfill>),
+    /// Adds records of an export, for an operator. It is idempotent.
+    ImportRecords(Box<RecordImport>),
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -388,6 +396,7 @@ impl Command {
             Self::Import(rooms) => normal(IMPORTS, sum_item_bytes(rooms, RoomImport::bytes)),
             Self::ImportWithIds(rooms) => normal(IMPORT_IDS, sum_item_bytes(rooms, |room| room.import.bytes())),
             Self::BackfillImportIds(backfill) => normal(IMPORT_IDS, size_of_val(backfill.ids.as_slice())),
+            Self::ImportRecords(import) => normal(RECORD_IMPORTS, import.bytes()),
             Self::Disconnect { .. } | Self::Unban { .. } => priority(BANS, 0),
             Self::Ban { reason, .. } => priority(BANS, reason.len()),
             Self::Grant { .. } | Self::Revoke { .. } => priority(GRANTS, 0),

@@ -1,6 +1,6 @@
 //! Results that `apply` returns to the proposer of a command. They are not stored.
 
-use super::{Generation, ImportOutcome, NodeId, Position, Room, Stamp};
+use super::{Generation, ImportOutcome, NodeId, Position, RecordImportOutcome, Room, Stamp};
 
 /// Result of a command, for its proposer. Every node computes it, and the proposer uses the one from its own node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,6 +45,7 @@ pub enum Reply {
         outcome: ImportOutcome,
         changed: Vec<usize>,
     },
+    RecordsImported(Box<RecordImportOutcome>),
 }
 
 /// Reason why a command did nothing. It is the same on every node.

@@ -13,6 +13,7 @@
 
 mod file;
 mod row_encoding;
+mod table_cursor;
 
 use std::{
     fs,
@@ -21,9 +22,12 @@ use std::{
 
 use tokio::sync::watch;
 
-pub(crate) use self::file::SnapshotWriter;
 pub use self::file::{KeyValueSink, SnapshotReader, verify_snapshot};
 use self::file::{snapshot_write_error, write_snapshot_file};
+pub(crate) use self::{
+    file::SnapshotWriter,
+    table_cursor::{SnapshotTables, TableCursor},
+};
 use super::{checkpoint::AppliedPoint, quarantine::SNAPSHOT_QUARANTINE_FILE};
 use crate::{
     disk,

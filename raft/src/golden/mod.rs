@@ -11,6 +11,7 @@
 mod access_samples;
 mod backend_samples;
 mod chat_samples;
+mod export_samples;
 mod fuzz;
 mod history_samples;
 mod index_samples;

@@ -150,6 +150,7 @@ fn sample_commands() -> Vec<Command> {
     .chain([super::worker_samples::sample_worker_command(), super::backend_samples::sample_skip_command()])
     .chain([super::backend_samples::sample_edit_command()])
     .chain(super::history_samples::sample_import_id_commands())
+    .chain([super::export_samples::sample_record_import_command()])
     .collect()
 }
 

@@ -105,7 +105,7 @@ fn requesting_session(command: &Command) -> Option<&SessionEpoch> {
         Disconnect { .. } | Ban { .. } | Unban { .. } | Grant { .. } | Revoke { .. } | Post { .. } | Import(_)
         | DeleteEntries { .. } | DeleteTrimmed { .. } | DeleteRoom { .. } | DeleteUser { .. } | DeleteReactions { .. }
         | RemoveReactions { .. } | ChangeSocket { .. } | Broadcast { .. } | PostDirect { .. } | SetRoomData { .. }
-        | PostEdit { .. } | Worker(_) | ImportWithIds(_) | BackfillImportIds(_) => None,
+        | PostEdit { .. } | Worker(_) | ImportWithIds(_) | BackfillImportIds(_) | ImportRecords(_) => None,
 
         Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | DeclareLimits(_) | ChangeLimits { .. }
         | SetLevel(_) | SetExpected { .. } | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy

@@ -4,7 +4,7 @@
 
 use super::{AppliedCommand, State, session::worker_commands::is_worker_session};
 use crate::{
-    command::{ClusterEvent, ClusterEventKind, Command, Reply, Room, Sid, User},
+    command::{ClusterEvent, ClusterEventKind, Command, Effect, Reply, Room, Sid, User},
     level,
 };
 
@@ -38,7 +38,10 @@ impl State {
             (Command::DeleteUser { user }, Reply::Done) => Some(ClusterEventKind::UserDeleted(user.clone())),
             _ => None,
         };
-        for kind in applied.effects.iter().filter_map(ClusterEventKind::from_effect).chain(presence).chain(deletion) {
+        // Imported records are no news for the backend, but the sessions that an imported ban ends are.
+        let is_import = matches!(command, Command::ImportRecords(_));
+        let effects = applied.effects.iter().filter(|effect| !is_import || matches!(effect, Effect::Unseated { .. }));
+        for kind in effects.filter_map(ClusterEventKind::from_effect).chain(presence).chain(deletion) {
             if let ClusterEventKind::Attached { sid, user, .. } | ClusterEventKind::Detached { sid, user, .. } = &kind
                 && !self.has_events(sid, user)
             {

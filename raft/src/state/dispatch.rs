@@ -54,6 +54,7 @@ impl State {
                 self.backfill_import_ids(backfill);
                 Ok(Reply::Done)
             }
+            Command::ImportRecords(import) => Ok(Reply::RecordsImported(self.import_records(import, effects).into())),
             Command::DeleteEntries { ns, room, entries } => self.delete_room_entries(ns, room, entries, effects),
             Command::DeleteRoom { ns, room } => self.delete_room(ns, room, effects),
             Command::DeleteUser { user } => self.delete_user(user, effects),

@@ -35,6 +35,7 @@
 //! | [`read`], [`listing`] | lookups and listings of the stored records |
 //! | `message` | the history of a room, and each change to it |
 //! | `user` | presence, profiles, blocks and bans |
+//! | `record_import` | the import of an export |
 //! | [`replay`] | what a reconnecting client has missed |
 //! | `dispatch`, `command_cost`, `command_events` | the function, the payers and the events of each command |
 //!
@@ -50,6 +51,7 @@ pub mod listing;
 mod message;
 mod name_set;
 pub mod read;
+pub(crate) mod record_import;
 pub mod replay;
 mod room;
 pub(crate) mod session;
@@ -68,6 +70,8 @@ pub use cluster::{
 };
 pub use command_cost::Growth;
 use command_events::EventFacts;
+#[doc(hidden)]
+pub use message::oldest_entry_cache::HISTORY_ENTRY_OVERHEAD_BYTES;
 use message::oldest_entry_cache::OldestEntryCache;
 pub use message::{
     deduplication::{MidRecord, MidSummary},

@@ -14,6 +14,7 @@ mod import_ids;
 mod lowered_limits;
 mod message_changes;
 mod random_histories;
+mod record_import;
 mod replay;
 mod room_summary;
 mod sessions;

@@ -89,6 +89,7 @@ impl AckEchoedFields {
                 | Reply::ReactionsRemoved(_)
                 | Reply::Imported(_)
                 | Reply::ImportedWithIds { .. }
+                | Reply::RecordsImported(_)
                 | Reply::Unfinished,
                 _,
             ) => {

@@ -1,15 +1,19 @@
 //! One snapshot file, written and read in a single pass.
 
 use std::{
+    collections::BTreeMap,
     fs::File,
-    io::{self, BufReader, Read, Write},
+    io::{self, BufReader, Read, Seek, Write},
     path::{Path, PathBuf},
 };
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::row_encoding::{SNAPSHOT_PART_BYTES, SnapshotRowEncoder, decode_snapshot_rows};
+use super::{
+    row_encoding::{SNAPSHOT_PART_BYTES, SnapshotRowEncoder, decode_snapshot_rows},
+    table_cursor::SnapshotTables,
+};
 use crate::{
     codec::{self, EnvelopeKind},
     disk::{self, checkpoint::AppliedPoint, file_parts, kv::KvChecksum},
@@ -161,10 +165,26 @@ impl SnapshotReader {
     /// # Errors
     /// `Refused` when the file is damaged. Errors of `each` are returned as they are.
     pub fn for_each(mut self, mut each: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
+        self.read_pairs(|_, key, value| each(key, value))
+    }
+
+    /// Verifies the whole file, and finds the beginning of each table in it.
+    pub(crate) fn into_tables(mut self) -> Result<SnapshotTables> {
+        let mut offsets = BTreeMap::new();
+        self.read_pairs(|offset, key, _| {
+            offsets.entry(key.first().copied().unwrap_or_default()).or_insert(offset);
+            Ok(())
+        })?;
+        Ok(SnapshotTables { file: self.input.into_inner(), path: self.path, offsets })
+    }
+
+    /// The same as [`SnapshotReader::for_each`]. `each` also gets the offset of the pair's part in the file.
+    fn read_pairs(&mut self, mut each: impl FnMut(u64, &[u8], &[u8]) -> Result<()>) -> Result<()> {
         let path = self.path.clone();
         let damaged = |what: &str| Error::refused(format!("{} is damaged: {what}", path.display()));
         let (mut sum, mut before) = (KvChecksum::default(), None::<Vec<u8>>);
         let end = loop {
+            let offset = self.input.stream_position().map_err(|e| damaged(&e.to_string()))?;
             match read_snapshot_part(&mut self.input, &self.path)? {
                 SnapshotPart::Rows(rows) => decode_snapshot_rows(&rows, |key, value| {
                     if before.as_deref().is_some_and(|before| before >= key) {
@@ -174,14 +194,14 @@ impl SnapshotReader {
                     before.clear();
                     before.extend_from_slice(key);
                     sum.add(key, value);
-                    each(key, value)
+                    each(offset, key, value)
                 })
                 .map_err(|e| e.unwrap_or_else(|| damaged("a row is cut")))?,
                 SnapshotPart::End { pairs, hash } => break KvChecksum { pairs, hash },
                 SnapshotPart::Header(_) => return Err(damaged("two headers")),
             }
         };
-        if sum != end || self.input.bytes().next().is_some() {
+        if sum != end || self.input.by_ref().bytes().next().is_some() {
             return Err(damaged("its end does not match"));
         }
         match sum == self.point.sum() {
@@ -206,6 +226,11 @@ pub fn verify_snapshot(path: &Path, last: Option<WireLogId>) -> Result<()> {
 fn write_snapshot_part(out: &mut impl Write, part: &SnapshotPart, path: &Path) -> Result<()> {
     let bytes = codec::encode_with_envelope(EnvelopeKind::Snapshot, part)?;
     file_parts::write_part(out, &bytes).map_err(|e| snapshot_write_error("write", path, &e))
+}
+
+/// Reads the next part of a verified file. `None` if it is the end.
+pub(super) fn read_rows_part(input: &mut impl Read, path: &Path) -> Result<Option<Bytes>> {
+    Ok(if let SnapshotPart::Rows(rows) = read_snapshot_part(input, path)? { Some(rows) } else { None })
 }
 
 fn read_snapshot_part(input: &mut impl Read, path: &Path) -> Result<SnapshotPart> {

@@ -45,12 +45,18 @@ pub fn decode_snapshot_rows(
 ) -> std::result::Result<(), Option<Error>> {
     let mut key = Vec::new();
     while !rows.is_empty() {
-        let shared = take_varint(&mut rows).filter(|shared| *shared <= key.len()).ok_or(None)?;
-        key.truncate(shared);
-        key.extend_from_slice(take_length_prefixed_bytes(&mut rows).ok_or(None)?);
-        each(&key, take_length_prefixed_bytes(&mut rows).ok_or(None)?).map_err(Some)?;
+        let value = take_row(&mut rows, &mut key).ok_or(None)?;
+        each(&key, value).map_err(Some)?;
     }
     Ok(())
+}
+
+/// Takes the first of `rows`: replaces the previous `key` by its own, and returns its value. `None` if it is malformed.
+pub fn take_row<'a>(rows: &mut &'a [u8], key: &mut Vec<u8>) -> Option<&'a [u8]> {
+    let shared = take_varint(rows).filter(|shared| *shared <= key.len())?;
+    key.truncate(shared);
+    key.extend_from_slice(take_length_prefixed_bytes(rows)?);
+    take_length_prefixed_bytes(rows)
 }
 
 /// Writes a varint: seven bits per byte, the lowest first.

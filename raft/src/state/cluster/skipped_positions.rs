@@ -49,6 +49,13 @@ impl State {
         self.skip_to_position(position_at(self.time()));
     }
 
+    /// Moves the cluster above the last position of an export, and above those that its cluster has assigned since.
+    pub(in crate::state) fn skip_beyond_position(&mut self, last: Position) {
+        if last >= self.position {
+            self.skip_to_position(position_at(self.time()).max(Position(last.0 + 1)));
+        }
+    }
+
     /// Moves the command that is being applied to the position `to`, and skips all before it.
     pub(in crate::state) fn skip_to_position(&mut self, to: Position) {
         if to <= self.position {

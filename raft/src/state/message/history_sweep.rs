@@ -78,7 +78,12 @@ impl State {
 
     /// The limits to which a sweep trims a history that is too large. A room with changed messages may keep twice the
     /// bytes, because an edit never trims the history.
-    fn exceeded_size_limits(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> Option<HistoryTrimLimits> {
+    pub(in crate::state) fn exceeded_size_limits(
+        &self,
+        ns: &Namespace,
+        room: &Room,
+        record: &RoomRecord,
+    ) -> Option<HistoryTrimLimits> {
         let may_have_grown = record.bytes > self.limits.history_bytes && self.room_change_counts(ns, room).is_some();
         let bounds = self.history_trim_limits(Table::History).by_size(if may_have_grown { 2 } else { 1 });
         let is_exceeded = !bounds.is_satisfied_by(&record.clone().trim_counters_mut());

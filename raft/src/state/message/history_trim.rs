@@ -186,6 +186,36 @@ impl State {
         (*first, *list.oldest) = oldest.map_or((*first, 0), |oldest| (oldest.position, oldest.at));
     }
 
+    /// Inserts an entry anywhere in a list. Returns false if its position is taken, or was trimmed.
+    pub(in crate::state) fn insert_room_entry(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        list: &mut HistoryTrimCounters,
+        entry: &RoomEntry,
+    ) -> bool {
+        let key = keys::room_entry_key(list.table, ns, room, entry.position);
+        let is_new = entry.position > *list.floor && !self.kv.has(&key);
+        if is_new {
+            self.put_new_row(key, entry);
+            list.count_appended_entry(entry);
+            self.reread_oldest_entry(ns, room, list);
+        }
+        is_new
+    }
+
+    /// Updates the time of the oldest entry and the caches, after entries were inserted anywhere in a list.
+    pub(in crate::state) fn reread_oldest_entry(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        list: &mut HistoryTrimCounters,
+    ) {
+        self.activity_cache.invalidate(ns, room);
+        self.oldest_cache.invalidate(&keys::room_entries_key_prefix(list.table, ns, room));
+        *list.oldest = untrimmed_room_entries(&self.kv, ns, room, list).next().map_or(0, |oldest| oldest.at);
+    }
+
     /// Removes the oldest entry; its position becomes the list's floor.
     fn remove_oldest_entry(
         &mut self,

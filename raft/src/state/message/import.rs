@@ -127,7 +127,7 @@ impl State {
         }
     }
 
-    fn import_record(&self, ns: &Namespace, room: &Room) -> ImportRecord {
+    pub(in crate::state) fn import_record(&self, ns: &Namespace, room: &Room) -> ImportRecord {
         self.get_row(&keys::per_room_key(Table::Imports, ns, room)).unwrap_or_default()
     }
 

@@ -17,7 +17,7 @@ use crate::{
 
 /// The key of one message. It is stored, and sorted, in the order of its fields.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub(super) struct ImportKey {
+pub(in crate::state) struct ImportKey {
     pub at: Stamp,
     pub digest: u64,
 }
@@ -28,7 +28,7 @@ const KEYS_PER_PAGE: usize = 32;
 const LAST_BOUND: ImportKey = ImportKey { at: Stamp::MAX, digest: u64::MAX };
 
 /// The keys of one room, with a write-back cache of one page.
-pub(super) struct ImportKeys<'a> {
+pub(in crate::state) struct ImportKeys<'a> {
     ns: &'a Namespace,
     room: &'a Room,
     /// Lowest key that is known to belong to the cached page. `None` until a page is loaded.

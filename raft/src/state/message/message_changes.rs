@@ -170,7 +170,7 @@ impl State {
     }
 
     /// Moves the index row of a message's last edit or reaction from `last` to the current position.
-    pub(super) fn reindex_message_change(
+    pub(in crate::state) fn reindex_message_change(
         &mut self,
         ns: &Namespace,
         room: &Room,
@@ -222,7 +222,7 @@ impl State {
         self.get_row(&keys::per_room_key(Table::RoomChanges, ns, room))
     }
 
-    pub(super) fn put_room_change_counts(&mut self, ns: &Namespace, room: &Room, record: &RoomChanges) {
+    pub(in crate::state) fn put_room_change_counts(&mut self, ns: &Namespace, room: &Room, record: &RoomChanges) {
         self.put_row(keys::per_room_key(Table::RoomChanges, ns, room), record);
     }
 }

@@ -75,7 +75,7 @@ impl State {
             let first = self.room_rows_after::<RoomEntry>(Table::History, ns, room, Position(0)).next();
             since > Position(0) && first.is_none_or(|first| first.position > since)
         };
-        let is_known = floor <= since && since <= self.position && !self.is_skipped_position(since);
+        let is_known = floor <= since && since <= self.position && !self.is_cursor_of_lost_history(ns, room, since);
         is_known && !(self.last_room_deletion_position() > since && may_be_new())
     }
 

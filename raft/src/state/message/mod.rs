@@ -9,7 +9,7 @@ mod history_sweep;
 mod history_trim;
 pub(super) mod import;
 mod import_identity;
-mod import_keys;
+pub(super) mod import_keys;
 pub(super) mod message_changes;
 pub(super) mod message_changes_since;
 mod message_publishing;

@@ -17,7 +17,7 @@ pub const OLDEST_ENTRY_PREFETCH_COUNT: usize = 16;
 /// Largest number of cached lists, about 22 MB. The cache is cleared at this size; full lists soon refill it.
 const OLDEST_ENTRY_CACHE_LISTS_MAX: usize = 16_384;
 /// Bytes counted for an entry in addition to its text.
-const HISTORY_ENTRY_OVERHEAD_BYTES: u64 = 64;
+pub const HISTORY_ENTRY_OVERHEAD_BYTES: u64 = 64;
 
 /// The part of an entry that is needed to remove it.
 #[derive(Clone, Debug, PartialEq, Eq)]

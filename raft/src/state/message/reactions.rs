@@ -240,7 +240,13 @@ impl State {
     }
 
     /// Stores changed reactions.
-    fn put_reactions(&mut self, ns: &Namespace, room: &Room, message: Position, mut new: MessageChanges) {
+    pub(in crate::state) fn put_reactions(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        message: Position,
+        mut new: MessageChanges,
+    ) {
         let before = self.message_changes(ns, room, message).reactor_name_bytes();
         self.reindex_message_change(ns, room, message, &mut new.reacted);
         self.put_row(keys::room_entry_key(Table::MessageChanges, ns, room, message), &new);

@@ -46,15 +46,20 @@ impl State {
             }
             // Each mark needs a position of its own, also when one command sets several.
             self.position.0 += u64::from(!effects.is_empty());
-            self.put_row(keys::read_mark_key(ns, user, room), &StoredReadMark { message, position: self.position });
-            self.activity_cache.invalidate(ns, room);
-            let (position, mark) = (self.position, ReadMark { message, ..mark.clone() });
-            if self.has_receipts(ns, room) && self.is_visible_in(ns, room, user) {
-                effects.push(Effect::Receipt { position, mark: mark.clone() });
-            }
-            effects.push(Effect::Marked { position, mark });
+            self.move_read_mark(ReadMark { message, ..mark.clone() }, effects);
         }
         Ok(Reply::Done)
+    }
+
+    /// Stores a member's mark at the current position, and notifies those who see it.
+    pub(in crate::state) fn move_read_mark(&mut self, mark: ReadMark, effects: &mut Vec<Effect>) {
+        let (ReadMark { ns, user, room, message }, position) = (&mark, self.position);
+        self.put_row(keys::read_mark_key(ns, user, room), &StoredReadMark { message: *message, position });
+        self.activity_cache.invalidate(ns, room);
+        if self.has_receipts(ns, room) && self.is_visible_in(ns, room, user) {
+            effects.push(Effect::Receipt { position, mark: mark.clone() });
+        }
+        effects.push(Effect::Marked { position, mark });
     }
 
     /// The message up to which a member has read.

@@ -118,10 +118,20 @@ impl State {
         users.sort_unstable();
         let is_guest = |user: &&User| self.sessions_of(ns, user).iter().any(|session| session.guest);
         let guests = users.iter().filter(is_guest).cloned().collect();
-        self.put_row(keys::per_room_key(Table::Conversations, ns, room), &Conversation { users, guests });
-        self.put_row(keys::user_pair_key(ns, one, other), room);
-        self.put_row(keys::user_pair_key(ns, other, one), room);
+        self.put_conversation(ns, room, &Conversation { users, guests });
         Ok(room.clone())
+    }
+
+    /// Stores a new conversation, with the rows by which its users find it.
+    pub(in crate::state) fn put_conversation(&mut self, ns: &Namespace, room: &Room, conversation: &Conversation) {
+        self.put_row(keys::per_room_key(Table::Conversations, ns, room), conversation);
+        for user in &conversation.users {
+            let key = match conversation.other_user(user) {
+                Some(other) => keys::user_pair_key(ns, user, other),
+                None => keys::unpaired_user_key(ns, user, room),
+            };
+            self.put_row(key, room);
+        }
     }
 
     /// Makes both users members before a message is added, if the room is a conversation.

@@ -91,22 +91,9 @@ impl State {
         room: &Room,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let is_new = match self.conversation(ns, room) {
-            Some(conversation) if !conversation.has_user(user) => return Err(Refusal::Forbidden),
-            Some(_) => self.add_user_conversation(ns, user, room, effects),
-            None => self.add_joined_room(ns, user, room)?,
-        };
-        if !is_new {
+        if !self.add_membership_rows(ns, user, room, self.position, effects)? {
             return Ok(Reply::Joined { count: self.room(ns, room).map_or(0, |record| record.members) });
         }
-        let mut spans = self.take_former_membership_spans(ns, user, room);
-        if spans.spans.len() == 2 {
-            let first = spans.spans.remove(0);
-            spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, &first));
-        }
-        spans.spans.push(MembershipSpan { joined: self.position, left: None });
-        self.put_new_row(keys::room_member_key(ns, room, user), &spans);
-        effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: true });
         let record =
             self.record_member_event(ns, room, user, RoomEntryBody::Joined, |record| record.members += 1, effects);
         if !self.has_member_events(ns, room, record.members) {
@@ -114,6 +101,34 @@ impl State {
         }
         effects.extend(self.receipts_switch(ns, room, user, record.members - 1, record.members));
         Ok(Reply::Joined { count: record.members })
+    }
+
+    /// Stores a membership that began at `joined`. The caller counts it in the room. Returns false if the user is a member.
+    pub(in crate::state) fn add_membership_rows(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        room: &Room,
+        joined: Position,
+        effects: &mut Vec<Effect>,
+    ) -> Result<bool, Refusal> {
+        let is_new = match self.conversation(ns, room) {
+            Some(conversation) if !conversation.has_user(user) => return Err(Refusal::Forbidden),
+            Some(_) => self.add_user_conversation(ns, user, room, effects),
+            None => self.add_joined_room(ns, user, room)?,
+        };
+        if !is_new {
+            return Ok(false);
+        }
+        let mut spans = self.take_former_membership_spans(ns, user, room);
+        if spans.spans.len() == 2 {
+            let first = spans.spans.remove(0);
+            spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, &first));
+        }
+        spans.spans.push(MembershipSpan { joined, left: None });
+        self.put_new_row(keys::room_member_key(ns, room, user), &spans);
+        effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: true });
+        Ok(true)
     }
 
     /// Adds a room to the user's list. Returns false if it was already there.
@@ -277,9 +292,14 @@ impl State {
 
     /// Deletes the records of a room whose lists are empty.
     pub(in crate::state) fn delete_room_records(&mut self, ns: &Namespace, room: &Room) {
-        for table in
-            [Table::Rooms, Table::MemberEventCounts, Table::RoomChanges, Table::DeletedMemberEvents, Table::RoomData]
-        {
+        for table in [
+            Table::Rooms,
+            Table::MemberEventCounts,
+            Table::RoomChanges,
+            Table::DeletedMemberEvents,
+            Table::RoomData,
+            Table::RoomOrigins,
+        ] {
             self.kv.delete(&keys::per_room_key(table, ns, room));
         }
         for table in [Table::History, Table::MemberEvents, Table::Deletions] {

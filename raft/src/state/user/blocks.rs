@@ -22,8 +22,24 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let session = self.session_at_epoch(by)?;
         let (ns, user) = (&session.ns, &session.user);
+        self.store_block(ns, user, other, remove, effects)?;
+        if let Some(room) = self.conversation_of(ns, user, other).filter(|_| !remove) {
+            self.advance_past_user_event();
+            self.remove_member(ns, user, &room, effects);
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Adds or removes a block, and notifies the blocking user.
+    pub(in crate::state) fn store_block(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        other: &User,
+        remove: bool,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), Refusal> {
         let mut blocked = self.blocked_users(ns, user);
-        let room = self.conversation_of(ns, user, other);
         if blocked.contains(other.as_str()) == remove {
             match remove {
                 true => blocked.remove(other.as_str()),
@@ -31,7 +47,7 @@ impl State {
                 false => blocked.insert(other.as_str()),
             }
             let key = keys::per_user_key(Table::Blocks, ns, user);
-            match &room {
+            match &self.conversation_of(ns, user, other) {
                 Some(room) => self.with_visibility_notices(ns, room, effects, |state, _| {
                     state.put_set_or_delete_empty(key, &blocked)
                 }),
@@ -39,11 +55,7 @@ impl State {
             }
             self.publish_user_event(ns, user, UserChange::Blocked { user: other.clone(), removed: remove }, effects);
         }
-        if let Some(room) = room.filter(|_| !remove) {
-            self.advance_past_user_event();
-            self.remove_member(ns, user, &room, effects);
-        }
-        Ok(Reply::Done)
+        Ok(())
     }
 
     /// The users that a user has blocked.

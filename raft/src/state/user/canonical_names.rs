@@ -40,7 +40,7 @@ impl State {
     }
 
     /// True if the user has a session or a room in this namespace.
-    pub(super) fn is_user_known_in_namespace(&self, ns: &Namespace, user: &User) -> bool {
+    pub(in crate::state) fn is_user_known_in_namespace(&self, ns: &Namespace, user: &User) -> bool {
         let tables = [Table::UserSessions, Table::JoinedRooms, Table::UserConversations];
         tables.into_iter().any(|table| self.kv.has(&keys::per_user_key(table, ns, user)))
     }

@@ -35,6 +35,7 @@ pub fn format_reply(reply: &Reply) -> String {
         Reply::Edited { message, at } => format!("id {}, edited at {}", message.0, format_time(*at)),
         Reply::ReactionsRemoved(count) => format!("{count} removed"),
         Reply::Reacted(counts) => format!("{counts:?}"),
+        Reply::RecordsImported(outcome) => format!("{outcome:?}"),
         Reply::Imported(outcome) | Reply::ImportedWithIds { outcome, .. } => format!("{outcome:?}"),
     }
 }

@@ -193,7 +193,8 @@ fn read_history_page(
             let (entries, more) = between(after, before);
             let floor = state.room(ns, room).map(|record| record.floor);
             // Clients may have ids of messages that are missing from a restored backup.
-            let trimmed = |after| floor.is_some_and(|floor| floor > after) || state.is_skipped_position(after);
+            let trimmed =
+                |after| floor.is_some_and(|floor| floor > after) || state.is_cursor_of_lost_history(ns, room, after);
             (entries, HistoryPage { more, trimmed: after.is_some_and(trimmed), ..page })
         }
         HistoryRange::One(id) => (state.message(ns, room, id).into_iter().collect(), page),

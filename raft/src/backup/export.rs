@@ -1,0 +1,125 @@
+//! Turns a backup into the records of an export.
+//!
+//! An export is made from a backup, because that is consistent, and has nothing that ends with a session. The tables of
+//! rooms have the same order, so one merge join reads them room by room, and memory does not grow with the state.
+
+mod room_reader;
+mod selection;
+
+use serde::de::DeserializeOwned;
+
+pub use self::selection::ExportSelection;
+use self::{room_reader::RoomReader, selection::RecordFilter};
+use super::file_format::{Backup, damaged_backup_error};
+use crate::{
+    command::{ExportRecord, Namespace, Room, Stamp, User, UserItem},
+    disk::snapshot::SnapshotTables,
+    error::{Error, Result},
+    keys::{self, Table},
+    state::{Ban, MembershipSpans, NameSet, Profile, StoredReadMark, decode_state_value},
+};
+
+/// A verified backup from which records are read.
+pub struct ExportSource {
+    tables: SnapshotTables,
+    made_at: Stamp,
+}
+
+impl ExportSource {
+    /// Reads the whole backup once.
+    ///
+    /// # Errors
+    /// `Refused` when it is damaged or cut short.
+    pub fn open(backup: &Backup) -> Result<Self> {
+        let tables = backup.open_rows()?.into_tables().map_err(|error| damaged_backup_error(error.why()))?;
+        Ok(Self { tables, made_at: backup.about.made_at })
+    }
+
+    /// Passes the selected records to `write`, in the order in which an import needs them.
+    ///
+    /// # Errors
+    /// `Refused` when the backup cannot be read. Errors of `write` are returned as they are.
+    pub fn for_each(
+        &self,
+        selection: &ExportSelection,
+        write: &mut dyn FnMut(ExportRecord) -> Result<()>,
+    ) -> Result<()> {
+        let mut filter = RecordFilter::new(selection, write);
+        self.read_bans(|user, _| {
+            filter.add_banned_user(user);
+            Ok(())
+        })?;
+        self.read_user_table(Table::FormerMembers, |row, spans: MembershipSpans| {
+            if let Some(left) = spans.spans.last().and_then(|span| span.left) {
+                filter.add_leave(&row.user, (row.ns.clone(), row.room()?), left);
+            }
+            Ok(())
+        })?;
+        RoomReader::new(&self.tables).read_all(&mut filter)?;
+        self.read_users(&mut filter)?;
+        self.read_bans(|user, Ban { until, reason }| filter.push_ban(user, until, reason))
+    }
+
+    fn read_users(&self, filter: &mut RecordFilter) -> Result<()> {
+        let mut push = |row: &UserRow, item| filter.push_user_item(&row.ns, &row.user, item);
+        self.read_user_table(Table::GrantedRooms, |row, rooms: NameSet| {
+            rooms.names().filter_map(Room::new).try_for_each(|room| push(&row, UserItem::Grant(room)))
+        })?;
+        self.read_user_table(Table::ReadMarks, |row, StoredReadMark { message, .. }| {
+            push(&row, UserItem::ReadMark { room: row.room()?, message })
+        })?;
+        self.read_user_table(Table::Blocks, |row, users: NameSet| {
+            users.names().filter_map(User::new).try_for_each(|user| push(&row, UserItem::Block(user)))
+        })?;
+        self.read_user_table(Table::Profiles, |row, Profile { info, seen }| {
+            push(&row, UserItem::Profile { info, seen })
+        })
+    }
+
+    /// Reads the bans that were in force when the backup was taken.
+    fn read_bans(&self, mut each: impl FnMut(User, Ban) -> Result<()>) -> Result<()> {
+        self.read_table(Table::Bans, |key, ban: Ban| {
+            let user = keys::last_text_in_key(&key[..1], key).and_then(User::new).ok_or_else(malformed_key)?;
+            if ban.until.is_none_or(|until| until > self.made_at) { each(user, ban) } else { Ok(()) }
+        })
+    }
+
+    fn read_user_table<T: DeserializeOwned>(
+        &self,
+        table: Table,
+        mut each: impl FnMut(UserRow, T) -> Result<()>,
+    ) -> Result<()> {
+        self.read_table(table, |key, value| {
+            let (ns, user) = keys::user_from_key(key).ok_or_else(malformed_key)?;
+            let room = keys::last_text_in_key(&keys::per_user_key(table, &ns, &user), key).and_then(Room::new);
+            each(UserRow { ns, user, room }, value)
+        })
+    }
+
+    fn read_table<T: DeserializeOwned>(
+        &self,
+        table: Table,
+        mut each: impl FnMut(&[u8], T) -> Result<()>,
+    ) -> Result<()> {
+        let mut cursor = self.tables.cursor(table as u8)?;
+        while cursor.next_with_prefix(&[], |key, value| each(key, decode_state_value(value)?))?.is_some() {}
+        Ok(())
+    }
+}
+
+/// The key of a row that belongs to a user.
+struct UserRow {
+    ns: Namespace,
+    user: User,
+    room: Option<Room>,
+}
+
+impl UserRow {
+    fn room(&self) -> Result<Room> {
+        self.room.clone().ok_or_else(malformed_key)
+    }
+}
+
+fn malformed_key() -> Error {
+    damaged_backup_error("the backup has a key that cannot be read")
+}

@@ -1,0 +1,166 @@
+//! The merge join over the tables whose keys begin with a room.
+
+use std::collections::{BTreeMap, btree_map::Entry};
+
+use serde::de::DeserializeOwned;
+
+use super::{malformed_key, selection::RecordFilter};
+use crate::{
+    command::{
+        ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, Namespace, Position, Room, RoomEntry,
+        RoomEntryBody, RoomItem, User,
+    },
+    disk::snapshot::{SnapshotTables, TableCursor},
+    error::Result,
+    keys::{self, Table},
+    state::{
+        Conversation, ConversationUser, EmojiTally, ImportRecord, MembershipSpans, MessageChanges, RoomChanges,
+        RoomData, RoomRecord, decode_state_value,
+    },
+};
+
+/// The number is fixed, so that the records do not depend on where the stored pages were split.
+const IMPORT_KEYS_PER_RECORD: usize = 128;
+
+/// A stored page of import keys, after its upper bound.
+type ImportKeyPage = ((u64, u64), Vec<(u64, u64)>);
+
+pub struct RoomReader<'a> {
+    tables: &'a SnapshotTables,
+    cursors: BTreeMap<u8, TableCursor<'a>>,
+}
+
+impl<'a> RoomReader<'a> {
+    pub fn new(tables: &'a SnapshotTables) -> Self {
+        Self { tables, cursors: BTreeMap::new() }
+    }
+
+    pub fn read_all(&mut self, filter: &mut RecordFilter) -> Result<()> {
+        while let Some(((ns, room), record)) = self.next_row(&[Table::Rooms as u8], keys::room_from_entry_key)? {
+            if filter.selects_room(&ns, &room) {
+                filter.begin_room(&ns, &room, self.read_room(&ns, &room, &record)?);
+                self.read_entries(Table::Deletions, &ns, &room, filter)?;
+                self.read_entries(Table::History, &ns, &room, filter)?;
+                self.read_members(&ns, &room, filter)?;
+                self.read_import_keys(&ns, &room, filter)?;
+                filter.end_room()?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_room(&mut self, ns: &Namespace, room: &Room, record: &RoomRecord) -> Result<ExportedRoom> {
+        let key = |table| keys::per_room_key(table, ns, room);
+        let changes: Option<RoomChanges> = self.next_value(&key(Table::RoomChanges))?;
+        let imports: ImportRecord = self.next_value(&key(Table::Imports))?.unwrap_or_default();
+        Ok(ExportedRoom {
+            data: self.next_value(&key(Table::RoomData))?.and_then(|data: RoomData| data.json),
+            conversation: self.read_conversation(ns, room)?,
+            floor: record.floor,
+            changes_floor: changes.as_ref().map(|changes| changes.floor.max(changes.trimmed_edit)),
+            reactions_closed: changes.map_or(Position(0), |changes| changes.closed),
+            imported: imports.messages,
+            imported_ranges: imports.ranges,
+        })
+    }
+
+    fn read_conversation(&mut self, ns: &Namespace, room: &Room) -> Result<Option<ExportedConversation>> {
+        let Some(Conversation { users, guests }) =
+            self.next_value(&keys::per_room_key(Table::Conversations, ns, room))?
+        else {
+            return Ok(None);
+        };
+        let mut rows: Vec<(&User, ConversationUser)> = Vec::new();
+        for user in &users {
+            rows.extend(self.next_value(&keys::conversation_user_key(ns, room, user))?.map(|row| (user, row)));
+        }
+        let writers = rows.iter().filter(|(_, row)| row.has_written).map(|(user, _)| (*user).clone());
+        let writers = (rows.len() == users.len()).then(|| writers.collect());
+        Ok(Some(ExportedConversation { users, guests, writers }))
+    }
+
+    fn read_entries(&mut self, table: Table, ns: &Namespace, room: &Room, filter: &mut RecordFilter) -> Result<()> {
+        let entries = keys::per_room_key(table, ns, room);
+        while let Some(entry) = self.next_value(&entries)? {
+            self.read_entry(ns, room, entry, filter)?;
+        }
+        Ok(())
+    }
+
+    fn read_entry(&mut self, ns: &Namespace, room: &Room, entry: RoomEntry, filter: &mut RecordFilter) -> Result<()> {
+        let RoomEntry { position, at, user, what } = entry;
+        let (mut changes, mut revision) = (MessageChanges::default(), None);
+        if what.is_changed() {
+            let key = |table| keys::room_entry_key(table, ns, room, position);
+            changes = self.next_value(&key(Table::MessageChanges))?.unwrap_or_default();
+            revision = self.next_value(&key(Table::EditRevisions))?;
+        }
+        let (text, fields, mid, edited) = match what {
+            RoomEntryBody::Message { text, mid } => (text, String::new(), mid, None),
+            RoomEntryBody::Object { text, fields, mid } => (text, fields, mid, None),
+            RoomEntryBody::Changed { text, fields, mid, edited } => (text, fields, mid, edited),
+            RoomEntryBody::Deleted { message } => {
+                return filter.push_room_item(RoomItem::Deletion { position, at, message });
+            }
+            RoomEntryBody::Joined | RoomEntryBody::Left => return Ok(()),
+        };
+        let reaction = |EmojiTally { emoji, count, users }| ExportedReaction {
+            emoji,
+            count,
+            users: users.names().filter_map(User::new).collect(),
+        };
+        let reactions = changes.emojis.into_iter().map(reaction).collect();
+        let message = ExportedMessage { id: position, at, user, text, fields, mid, edited, revision, reactions };
+        filter.push_message(message, changes.edited)
+    }
+
+    fn read_members(&mut self, ns: &Namespace, room: &Room, filter: &mut RecordFilter) -> Result<()> {
+        let [events, members] = [Table::MemberEvents, Table::Members].map(|table| keys::per_room_key(table, ns, room));
+        // A room has a bounded number of member events.
+        let mut times = BTreeMap::new();
+        while let Some(RoomEntry { position, at, .. }) = self.next_value(&events)? {
+            times.insert(position, at);
+        }
+        let user_of = |key: &[u8]| User::new(keys::last_text_in_key(&members, key)?);
+        while let Some((user, MembershipSpans { spans, .. })) = self.next_row(&members, user_of)? {
+            if let Some(span) = spans.last() {
+                filter.push_room_item(RoomItem::Member {
+                    user,
+                    joined: span.joined,
+                    at: times.get(&span.joined).copied(),
+                })?;
+            }
+        }
+        Ok(())
+    }
+
+    fn read_import_keys(&mut self, ns: &Namespace, room: &Room, filter: &mut RecordFilter) -> Result<()> {
+        let (pages, mut pending) = (keys::per_room_key(Table::ImportKeys, ns, room), Vec::new());
+        while let Some((_, page)) = self.next_value::<ImportKeyPage>(&pages)? {
+            pending.extend(page);
+            while pending.len() >= IMPORT_KEYS_PER_RECORD {
+                filter.push_room_item(RoomItem::ImportKeys(pending.drain(..IMPORT_KEYS_PER_RECORD).collect()))?;
+            }
+        }
+        if pending.is_empty() { Ok(()) } else { filter.push_room_item(RoomItem::ImportKeys(pending)) }
+    }
+
+    /// Reads the next value whose key begins with `prefix`.
+    fn next_value<T: DeserializeOwned>(&mut self, prefix: &[u8]) -> Result<Option<T>> {
+        Ok(self.next_row(prefix, |_| Some(()))?.map(|((), value)| value))
+    }
+
+    fn next_row<K, T: DeserializeOwned>(
+        &mut self,
+        prefix: &[u8],
+        parse_key: impl FnOnce(&[u8]) -> Option<K>,
+    ) -> Result<Option<(K, T)>> {
+        let cursor = match self.cursors.entry(prefix[0]) {
+            Entry::Occupied(open) => open.into_mut(),
+            Entry::Vacant(new) => new.insert(self.tables.cursor(prefix[0])?),
+        };
+        cursor.next_with_prefix(prefix, |key, value| {
+            Ok((parse_key(key).ok_or_else(malformed_key)?, decode_state_value(value)?))
+        })
+    }
+}

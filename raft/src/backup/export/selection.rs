@@ -1,0 +1,163 @@
+//! Decides which records are in an export.
+//!
+//! - A namespace or a room comes with the bans of its members, and a conversation with the blocks between its users. So an
+//!   import lets nobody write who could not before.
+//! - The export of a user has its conversations, and otherwise only what the user has done itself. Its right to read any
+//!   other room depends on a token, which the state does not know.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    command::{
+        ExportRecord, ExportedMessage, ExportedRoom, Namespace, Position, Room, RoomItem, Stamp, User, UserItem,
+    },
+    error::Result,
+    state::RoomName,
+};
+
+/// The part of a chat that is exported. `None` selects all.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ExportSelection {
+    pub ns: Option<Namespace>,
+    pub room: Option<Room>,
+    pub user: Option<User>,
+}
+
+/// Passes the selected records on.
+pub struct RecordFilter<'a> {
+    selection: &'a ExportSelection,
+    write: &'a mut dyn FnMut(ExportRecord) -> Result<()>,
+    /// Banned users, each with true if its ban is selected.
+    bans: BTreeMap<User, bool>,
+    /// Rooms that the selected user has left, with the position of the leave.
+    leaves: BTreeMap<RoomName, Position>,
+    /// The room that was begun last.
+    room: Option<CurrentRoom>,
+}
+
+struct CurrentRoom {
+    name: RoomName,
+    /// The room's own record, until it is written. A room in which nothing is selected is left out.
+    unwritten: Option<Box<ExportedRoom>>,
+    conversation_users: Vec<User>,
+    /// The only user whose messages are selected, if not all are.
+    only_author: Option<User>,
+}
+
+impl<'a> RecordFilter<'a> {
+    pub fn new(selection: &'a ExportSelection, write: &'a mut dyn FnMut(ExportRecord) -> Result<()>) -> Self {
+        Self { selection, write, bans: BTreeMap::new(), leaves: BTreeMap::new(), room: None }
+    }
+
+    pub fn add_banned_user(&mut self, user: User) {
+        if selects(&self.selection.user, &user) {
+            self.bans.insert(user, self.selection.user.is_some() || self.selection.ns.is_none());
+        }
+    }
+
+    pub fn add_leave(&mut self, user: &User, room: RoomName, left: Position) {
+        if self.selection.user.as_ref() == Some(user) {
+            self.leaves.insert(room, left);
+        }
+    }
+
+    pub fn selects_room(&self, ns: &Namespace, room: &Room) -> bool {
+        selects(&self.selection.ns, ns) && selects(&self.selection.room, room)
+    }
+
+    pub fn begin_room(&mut self, ns: &Namespace, room: &Room, about: ExportedRoom) {
+        let conversation_users = about.conversation.as_ref().map_or(Vec::new(), |it| it.users.clone());
+        conversation_users.iter().for_each(|user| self.select_ban(user));
+        let may_read = |user: &User| conversation_users.contains(user) && !self.bans.contains_key(user);
+        let only_author = self.selection.user.clone().filter(|user| !may_read(user));
+        let about = match only_author {
+            Some(_) => ExportedRoom { conversation: about.conversation, ..ExportedRoom::default() },
+            None => about,
+        };
+        let name = (ns.clone(), room.clone());
+        self.room = Some(CurrentRoom { name, unwritten: Some(about.into()), conversation_users, only_author });
+    }
+
+    /// Writes a room that has only its data.
+    pub fn end_room(&mut self) -> Result<()> {
+        let unwritten = self.room.as_ref().and_then(|room| room.unwritten.as_ref());
+        if unwritten.is_some_and(|about| about.data.is_some()) { self.write_in_room(None) } else { Ok(()) }
+    }
+
+    /// `edited` is the position of the message's last edit.
+    pub fn push_message(&mut self, mut message: ExportedMessage, edited: Position) -> Result<()> {
+        let Some(CurrentRoom { name, only_author: Some(user), conversation_users, .. }) = &self.room else {
+            return self.write_in_room(Some(RoomItem::Message(message)));
+        };
+        // An operator can post under any name, also in the conversation of two others.
+        if !conversation_users.is_empty() && !conversation_users.contains(user) {
+            return Ok(());
+        }
+        let user = user.clone();
+        message.reactions.retain(|reaction| reaction.users.contains(&user));
+        for reaction in &mut message.reactions {
+            (reaction.count, reaction.users) = (1, vec![user.clone()]);
+        }
+        // An edit of an earlier message after the user's leave is an operator's, and the user may not read it.
+        let is_replaced = self.leaves.get(name).is_some_and(|left| (message.id..edited).contains(left));
+        if message.user == user && !is_replaced {
+            return self.write_in_room(Some(RoomItem::Message(message)));
+        }
+        message.reactions.into_iter().try_for_each(|reaction| {
+            let reaction = RoomItem::Reaction { message: message.id, user: user.clone(), emoji: reaction.emoji };
+            self.write_in_room(Some(reaction))
+        })
+    }
+
+    /// Takes any item but a message.
+    pub fn push_room_item(&mut self, item: RoomItem) -> Result<()> {
+        let is_selected = match &item {
+            RoomItem::Member { user, .. } => {
+                self.select_ban(user);
+                selects(&self.selection.user, user)
+            }
+            _ => self.selection.user.is_none(),
+        };
+        if is_selected { self.write_in_room(Some(item)) } else { Ok(()) }
+    }
+
+    pub fn push_user_item(&mut self, ns: &Namespace, user: &User, item: UserItem) -> Result<()> {
+        let is_in_conversation = |user| self.room.as_ref().is_some_and(|room| room.conversation_users.contains(user));
+        let concerns = |selected: &Room| match &item {
+            UserItem::Grant(room) | UserItem::ReadMark { room, .. } => room == selected,
+            UserItem::Block(other) => is_in_conversation(user) && is_in_conversation(other),
+            UserItem::Profile { .. } => false,
+        };
+        let is_selected = selects(&self.selection.ns, ns)
+            && selects(&self.selection.user, user)
+            && self.selection.room.as_ref().is_none_or(concerns);
+        if is_selected {
+            (self.write)(ExportRecord::OfUser { ns: ns.clone(), user: user.clone(), item })
+        } else {
+            Ok(())
+        }
+    }
+
+    pub fn push_ban(&mut self, user: User, until: Option<Stamp>, reason: String) -> Result<()> {
+        let is_selected = self.bans.get(&user) == Some(&true);
+        if is_selected { (self.write)(ExportRecord::Ban { user, until, reason }) } else { Ok(()) }
+    }
+
+    fn select_ban(&mut self, user: &User) {
+        if let Some(is_selected) = self.bans.get_mut(user) {
+            *is_selected = true;
+        }
+    }
+
+    /// Writes the current room's own record unless that is done, and then the item.
+    fn write_in_room(&mut self, item: Option<RoomItem>) -> Result<()> {
+        let Some(CurrentRoom { name: (ns, room), unwritten, .. }) = &mut self.room else { return Ok(()) };
+        let begin = unwritten.take().map(|about| ExportRecord::Room { ns: ns.clone(), room: room.clone(), about });
+        let item = item.map(|item| ExportRecord::InRoom { ns: ns.clone(), room: room.clone(), item });
+        begin.into_iter().chain(item).try_for_each(&mut *self.write)
+    }
+}
+
+fn selects<T: PartialEq>(selected: &Option<T>, name: &T) -> bool {
+    selected.as_ref().is_none_or(|selected| selected == name)
+}

@@ -1,0 +1,184 @@
+//! The records of an export, and the command that imports them. Each record is one line of the file.
+//!
+//! Records are stored in the log, so variants may only be added at the end of an enum.
+
+use serde::{Deserialize, Serialize};
+
+use super::{MessageContent, Namespace, Position, Room, Stamp, User};
+
+/// Highest position of an export that a cluster takes. It leaves enough positions that are exact as JSON numbers.
+pub const EXPORT_POSITION_MAX: Position = Position(3 << 51);
+
+/// One fact of a chat.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ExportRecord {
+    /// Begins a room. Its items follow directly.
+    Room {
+        ns: Namespace,
+        room: Room,
+        about: Box<ExportedRoom>,
+    },
+    InRoom {
+        ns: Namespace,
+        room: Room,
+        item: RoomItem,
+    },
+    /// These records come after all rooms, because most of them depend on a membership.
+    OfUser {
+        ns: Namespace,
+        user: User,
+        item: UserItem,
+    },
+    Ban {
+        user: User,
+        until: Option<Stamp>,
+        reason: String,
+    },
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportedRoom {
+    /// JSON of the room's data.
+    pub data: Option<String>,
+    pub conversation: Option<ExportedConversation>,
+    /// Position of the last message that was trimmed.
+    pub floor: Position,
+    /// Position of the last edit or deletion that was trimmed. `None` if no message has ever changed.
+    pub changes_floor: Option<Position>,
+    /// Newest message that accepts no more reactions.
+    pub reactions_closed: Position,
+    /// Number of messages that came from another chat.
+    pub imported: u64,
+    /// The ranges `(after, upto]` of those messages, which are never unread.
+    pub imported_ranges: Vec<(Position, Position)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportedConversation {
+    /// Two users in name order, or fewer after a deletion.
+    pub users: Vec<User>,
+    pub guests: Vec<User>,
+    /// Users who have written in it. `None` if the conversation is older than that record.
+    pub writers: Option<Vec<User>>,
+}
+
+/// A part of a room. An export has the kinds in this order.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum RoomItem {
+    /// The tombstone of a message, from which a client with a cache learns of the deletion.
+    Deletion {
+        position: Position,
+        at: Stamp,
+        message: Position,
+    },
+    Message(ExportedMessage),
+    /// A reaction to a message that is not in the export. Only the export of one user has it, and it is not imported.
+    Reaction {
+        message: Position,
+        user: User,
+        emoji: String,
+    },
+    /// `at` is the time of the join, if the room still has that event.
+    Member {
+        user: User,
+        joined: Position,
+        at: Option<Stamp>,
+    },
+    /// Idempotency keys of the messages that came from another chat.
+    ImportKeys(Vec<(u64, u64)>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportedMessage {
+    pub id: Position,
+    pub at: Stamp,
+    pub user: User,
+    pub text: String,
+    pub fields: String,
+    pub mid: Option<String>,
+    /// Time of the last edit.
+    pub edited: Option<Stamp>,
+    /// Highest revision among the edits of operators.
+    pub revision: Option<u64>,
+    pub reactions: Vec<ExportedReaction>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportedReaction {
+    pub emoji: String,
+    pub count: u64,
+    /// In name order. Empty if the room has dropped the names.
+    pub users: Vec<User>,
+}
+
+/// A fact about a user in one namespace.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum UserItem {
+    /// An operator has made the user a member of this room.
+    Grant(Room),
+    ReadMark {
+        room: Room,
+        message: Position,
+    },
+    Block(User),
+    Profile {
+        info: String,
+        seen: Option<Stamp>,
+    },
+}
+
+/// Consecutive records of one export. If they begin inside a room, that room's first record is repeated before them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordImport {
+    /// Id of the exported cluster.
+    pub cluster: String,
+    /// Position of the exported cluster. No record has a higher one.
+    pub position: Position,
+    /// True if the export is of the importing cluster itself.
+    pub is_own: bool,
+    /// True if the export lacks some items of its rooms.
+    pub is_partial: bool,
+    /// True if the last room has further items in the next command.
+    pub continues: bool,
+    pub records: Vec<ExportRecord>,
+}
+
+/// Result of [`Command::ImportRecords`](super::Command::ImportRecords).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RecordImportOutcome {
+    /// For each record before the refusal: true if it was added, and false if the cluster has or had it.
+    pub added: Vec<bool>,
+    /// Number of rooms that existed before this export was first imported.
+    pub merged_rooms: u64,
+    pub refusal: Option<RecordRefusal>,
+}
+
+/// Reason why a record is not imported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecordRefusal {
+    /// The item does not follow its room.
+    NoRoom,
+    /// The room is a conversation in only one of the clusters, or one of other users.
+    OtherRoom,
+    /// The room has another message with this id.
+    IdTaken,
+    /// The room has trimmed messages with higher ids.
+    Trimmed,
+    /// The room would exceed its number of messages or bytes.
+    RoomFull,
+    TooManyRooms,
+    TooManyBlocks,
+}
+
+impl ExportedMessage {
+    pub fn content(&self) -> MessageContent<'_> {
+        MessageContent { text: &self.text, fields: &self.fields, mid: self.mid.as_deref() }
+    }
+}
+
+impl RecordImport {
+    /// Size of the command in the log.
+    pub(super) fn bytes(&self) -> usize {
+        crate::codec::body_length(self)
+    }
+}

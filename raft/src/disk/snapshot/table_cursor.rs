@@ -1,0 +1,134 @@
+//! Cursors over single tables of a snapshot file, for a merge join. A table is all pairs with the same first byte.
+
+use std::{
+    collections::BTreeMap,
+    fs::File,
+    io::{Seek, SeekFrom},
+    path::PathBuf,
+};
+
+use bytes::{Buf, Bytes};
+
+use super::{file::read_rows_part, row_encoding::take_row};
+use crate::error::{Error, Result};
+
+/// A verified snapshot file, with the offset of the part in which each table begins.
+pub struct SnapshotTables {
+    pub(super) file: File,
+    pub(super) path: PathBuf,
+    pub(super) offsets: BTreeMap<u8, u64>,
+}
+
+/// Reads the pairs of one table in key order. It holds one part of the file in memory.
+pub struct TableCursor<'a> {
+    tables: &'a SnapshotTables,
+    table: u8,
+    /// Offset of the next part, or `None` at the end of the table.
+    next_part: Option<u64>,
+    unread_rows: Bytes,
+    key: Vec<u8>,
+    value: Bytes,
+}
+
+impl SnapshotTables {
+    /// Opens a cursor at the first pair of a table.
+    pub fn cursor(&self, table: u8) -> Result<TableCursor<'_>> {
+        let mut cursor = TableCursor {
+            tables: self,
+            table,
+            next_part: self.offsets.get(&table).copied(),
+            unread_rows: Bytes::new(),
+            key: Vec::new(),
+            value: Bytes::new(),
+        };
+        cursor.skip_to(&[table])?;
+        Ok(cursor)
+    }
+
+    /// Returns the rows of the part at an offset, and the offset of the next part. `None` at the end of the file.
+    fn read_part(&self, offset: u64) -> Result<Option<(Bytes, u64)>> {
+        let failed = |error| Error::refused(format!("cannot read {}: {error}", self.path.display()));
+        let mut file = &self.file;
+        file.seek(SeekFrom::Start(offset)).map_err(failed)?;
+        let Some(rows) = read_rows_part(&mut file, &self.path)? else { return Ok(None) };
+        Ok(Some((rows, file.stream_position().map_err(failed)?)))
+    }
+}
+
+impl TableCursor<'_> {
+    /// Reads the next pair whose key begins with `prefix`, and skips all pairs before it. Prefixes must not descend.
+    pub fn next_with_prefix<T>(
+        &mut self,
+        prefix: &[u8],
+        read: impl FnOnce(&[u8], &[u8]) -> Result<T>,
+    ) -> Result<Option<T>> {
+        self.skip_to(prefix)?;
+        if self.next_part.is_none() || !self.key.starts_with(prefix) {
+            return Ok(None);
+        }
+        let found = read(&self.key, &self.value)?;
+        self.advance()?;
+        Ok(Some(found))
+    }
+
+    fn skip_to(&mut self, key: &[u8]) -> Result<()> {
+        while self.next_part.is_some() && *self.key < *key {
+            self.advance()?;
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self) -> Result<()> {
+        while self.unread_rows.is_empty() {
+            let Some(offset) = self.next_part.take() else { return Ok(()) };
+            if let Some((rows, next_part)) = self.tables.read_part(offset)? {
+                (self.unread_rows, self.next_part) = (rows, Some(next_part));
+            }
+        }
+        let mut rest = &self.unread_rows[..];
+        let value = take_row(&mut rest, &mut self.key)
+            .ok_or_else(|| Error::refused(format!("{} has changed while it was read", self.tables.path.display())))?;
+        self.value = self.unread_rows.slice_ref(value);
+        self.unread_rows.advance(self.unread_rows.len() - rest.len());
+        if self.key.first() > Some(&self.table) {
+            self.next_part = None;
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::iter;
+
+    use super::super::{SnapshotReader, file::write_snapshot_file};
+    use crate::{
+        disk::{checkpoint::AppliedPoint, kv::KvChecksum},
+        wire::{WireMembership, WireStoredMembership},
+    };
+
+    #[test]
+    fn cursors_read_their_tables_across_parts_and_side_by_side() {
+        let keys = || [2, 3, 7].into_iter().flat_map(|table| (0..50).map(move |nth| [table, nth / 10, nth]));
+        let value = |key: &[u8]| vec![key[2]; usize::from(key[2]) * 2000];
+        let mut sum = KvChecksum::default();
+        keys().for_each(|key| sum.add(&key, &value(&key)));
+        let membership =
+            WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
+        let point = AppliedPoint { applied: None, membership, hash: sum.hash, pairs: sum.pairs };
+        let file = tempfile::NamedTempFile::new().unwrap();
+        write_snapshot_file(file.path(), &point, |sink| keys().try_for_each(|key| sink.push(&key, &value(&key))))
+            .unwrap();
+
+        let tables = SnapshotReader::open(file.path()).unwrap().into_tables().unwrap();
+        let mut cursors = [7, 2, 5, 3].map(|table| (table, tables.cursor(table).unwrap()));
+        for group in [0, 1, 4, 5] {
+            for (table, cursor) in &mut cursors {
+                let prefix = [*table, group];
+                let read = |key: &[u8], found: &[u8]| Ok((key.to_vec(), found == value(key)));
+                let found = iter::from_fn(|| cursor.next_with_prefix(&prefix, read).unwrap());
+                assert!(found.eq(keys().filter(|key| key.starts_with(&prefix)).map(|key| (key.to_vec(), true))));
+            }
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Import of the records of an export. Added in level 18.
+//!
+//! Invariants:
+//! - Messages, deletions and joins keep their positions. So ids in fields stay valid, and so do unread counts and the order
+//!   of rooms. The cluster first skips beyond the export's position, so it assigns none of them again.
+//! - Edits, reactions, read marks and room data get new positions, so every cache receives them.
+//! - An import only adds. It changes nothing that the cluster has, and it is idempotent.
+//! - An import does not bring back a message or a member that a room has had from an earlier one (`origins`).
+//! - Users with a session learn of their own new rooms, read marks and blocks. The backend gets no events of them.
+
+pub(crate) mod origins;
+mod room_writer;
+
+use self::room_writer::RoomWriter;
+use super::{State, user::profile::Profile};
+use crate::{
+    command::{
+        Effect, ExportRecord, Namespace, ReadMark, RecordImport, RecordImportOutcome, RecordRefusal, Stamp, User,
+        UserItem,
+    },
+    keys::{self, Table},
+};
+
+impl State {
+    pub(super) fn import_records(&mut self, import: &RecordImport, effects: &mut Vec<Effect>) -> RecordImportOutcome {
+        self.skip_beyond_position(import.position);
+        let mut outcome = RecordImportOutcome::default();
+        let mut groups = import.records.chunk_by(|_, next| matches!(next, ExportRecord::InRoom { .. })).peekable();
+        while outcome.refusal.is_none()
+            && let Some(group) = groups.next()
+        {
+            let is_whole = !import.is_partial && (groups.peek().is_some() || !import.continues);
+            outcome.refusal = self.import_group(import, group, is_whole, &mut outcome, effects).err();
+        }
+        outcome
+    }
+
+    /// Imports a room with its items, or one other record. `is_whole` is true if the room has no further items.
+    fn import_group(
+        &mut self,
+        import: &RecordImport,
+        group: &[ExportRecord],
+        is_whole: bool,
+        outcome: &mut RecordImportOutcome,
+        effects: &mut Vec<Effect>,
+    ) -> Result<(), RecordRefusal> {
+        // Each event needs a position of its own.
+        self.position.0 += 1;
+        match group {
+            [ExportRecord::Room { ns, room, about }, items @ ..] => {
+                let mut writer = RoomWriter::begin(self, effects, import, ns, room, about, outcome)?;
+                let result = items.iter().try_for_each(|record| match record {
+                    ExportRecord::InRoom { ns: item_ns, room: item_room, item }
+                        if (item_ns, item_room) == (ns, room) =>
+                    {
+                        writer.add(item).map(|is_added| outcome.added.push(is_added))
+                    }
+                    _ => Err(RecordRefusal::NoRoom),
+                });
+                writer.finish((is_whole && result.is_ok()).then_some(import.position));
+                return result;
+            }
+            [ExportRecord::OfUser { ns, user, item }] => {
+                outcome.added.push(self.import_user_item(ns, user, item, effects)?);
+            }
+            [ExportRecord::Ban { user, until, reason }] => {
+                outcome.added.push(self.import_ban(user, *until, reason, effects));
+            }
+            _ => return Err(RecordRefusal::NoRoom),
+        }
+        Ok(())
+    }
+
+    /// Returns false if the user has the item already, or lacks the membership that it belongs to.
+    fn import_user_item(
+        &mut self,
+        ns: &Namespace,
+        user: &User,
+        item: &UserItem,
+        effects: &mut Vec<Effect>,
+    ) -> Result<bool, RecordRefusal> {
+        match item {
+            UserItem::Grant(room)
+                if self.is_member(ns, user, room) && !self.operator_granted_rooms(ns, user).contains(room.as_str()) =>
+            {
+                return Ok(self.grant_membership(ns, user, room, effects).is_ok());
+            }
+            UserItem::ReadMark { room, message }
+                if self.is_member(ns, user, room) && self.read_mark(ns, user, room) < Some(*message) =>
+            {
+                let mark = ReadMark { ns: ns.clone(), user: user.clone(), room: room.clone(), message: *message };
+                self.move_read_mark(mark, effects);
+            }
+            UserItem::Block(other) if !self.blocked_users(ns, user).contains(other.as_str()) => {
+                self.store_block(ns, user, other, false, effects).map_err(|_| RecordRefusal::TooManyBlocks)?;
+            }
+            UserItem::Profile { info, seen }
+                if self.is_user_known_in_namespace(ns, user) && self.profile(ns, user).is_none() =>
+            {
+                self.put_row(
+                    keys::per_user_key(Table::Profiles, ns, user),
+                    &Profile { info: info.clone(), seen: *seen },
+                );
+            }
+            _ => return Ok(false),
+        }
+        Ok(true)
+    }
+
+    /// Returns false if the ban has ended, or the user has a ban that lasts as long.
+    fn import_ban(&mut self, user: &User, until: Option<Stamp>, reason: &str, effects: &mut Vec<Effect>) -> bool {
+        let banned_until = self.active_ban(user).map_or(0, |ban| ban.until.unwrap_or(Stamp::MAX));
+        until.unwrap_or(Stamp::MAX) > banned_until.max(self.time())
+            && self.ban(user, until.map(|until| until - self.time()), reason, effects).is_ok()
+    }
+}

@@ -1,0 +1,141 @@
+//! Records of an export: they keep their positions, only add, and leave the counts of their rooms right.
+
+use moim_raft::command::{
+    ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, RecordImport,
+    RecordImportOutcome, RecordRefusal, RoomItem,
+};
+
+use super::*;
+
+const EXPORT_POSITION: Position = Position(1000);
+
+fn message(id: u64) -> RoomItem {
+    let reaction = ExportedReaction { emoji: "x".into(), count: 1, users: vec![test_user("old")] };
+    RoomItem::Message(ExportedMessage {
+        id: Position(id),
+        at: TEST_START_TIME_MS - DAY_MS,
+        user: test_user("old"),
+        text: id.to_string(),
+        fields: String::new(),
+        mid: None,
+        edited: id.is_multiple_of(2).then_some(TEST_START_TIME_MS),
+        revision: Some(1),
+        reactions: id.is_multiple_of(3).then_some(reaction).into_iter().collect(),
+    })
+}
+
+fn member(name: &str, joined: u64) -> RoomItem {
+    RoomItem::Member { user: test_user(name), joined: Position(joined), at: Some(TEST_START_TIME_MS) }
+}
+
+fn conversation(users: &[&str]) -> ExportedRoom {
+    let users: Vec<User> = users.iter().copied().map(test_user).collect();
+    let conversation = ExportedConversation { writers: Some(users.clone()), users, guests: Vec::new() };
+    ExportedRoom { conversation: Some(conversation), ..ExportedRoom::default() }
+}
+
+fn export_of(room: &str, about: ExportedRoom, items: &[RoomItem]) -> RecordImport {
+    let mut records = vec![ExportRecord::Room { ns: test_ns(), room: test_room(room), about: about.into() }];
+    records.extend(items.iter().cloned().map(|item| ExportRecord::InRoom {
+        ns: test_ns(),
+        room: test_room(room),
+        item,
+    }));
+    RecordImport {
+        cluster: "old".into(),
+        position: EXPORT_POSITION,
+        is_own: false,
+        is_partial: false,
+        continues: false,
+        records,
+    }
+}
+
+fn export(items: &[RoomItem]) -> RecordImport {
+    export_of("r", ExportedRoom::default(), items)
+}
+
+fn import(s: &mut StateTestDriver, export: RecordImport) -> RecordImportOutcome {
+    let Reply::RecordsImported(outcome) = s.apply_for_reply(Command::ImportRecords(export.into())) else { panic!() };
+    user_index::assert_user_index_is_exact(&s.state);
+    totals::assert_totals_are_exact(&s.state);
+    *outcome
+}
+
+/// A cluster whose own positions are above those of the export, in which alice has joined the room `r`.
+fn later_cluster(history_size: u64) -> (StateTestDriver, SessionEpoch) {
+    let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = history_size);
+    import(&mut s, RecordImport { records: Vec::new(), ..export(&[]) });
+    let alice = s.open_session("a", "alice");
+    assert!(s.join(&alice, "r").position > EXPORT_POSITION);
+    (s, alice)
+}
+
+#[test]
+fn repeated_commands_add_nothing_and_a_complete_room_gets_nothing_back() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let first = RecordImport { continues: true, ..export(&[message(101), message(102)]) };
+    let second = export(&[message(105), member("bob", 103)]);
+    for (part, added) in [(&first, [true; 3]), (&first, [false; 3]), (&second, [false, true, true])] {
+        assert_eq!(import(&mut s, part.clone()), RecordImportOutcome { added: added.into(), ..Default::default() });
+    }
+    assert_eq!(s.state.unread_count(&test_ns(), &test_user("bob"), &test_room("r")), 1);
+    s.apply(Command::DeleteEntries { ns: test_ns(), room: test_room("r"), entries: vec![Position(105)] });
+    s.apply(Command::Revoke { ns: test_ns(), user: test_user("bob"), room: test_room("r") });
+    assert_eq!(import(&mut s, second).added, [false; 3]);
+}
+
+#[test]
+fn older_messages_go_before_those_of_the_room_and_are_trimmed_first() {
+    let (mut s, alice) = later_cluster(3);
+    let cursor = s.publish(&alice, "r", "own").position;
+    let outcome = import(&mut s, export(&[message(101), message(102), message(103)]));
+    assert_eq!((outcome.added.len(), outcome.merged_rooms, outcome.refusal), (3, 1, Some(RecordRefusal::RoomFull)));
+    assert!(s.state.room_changes_since(&test_ns(), &test_room("r"), cursor, 9).trimmed, "a cache must be reloaded");
+    s.publish(&alice, "r", "next");
+    assert_eq!(s.history_texts("r"), ["102", "+alice", "own", "next"]);
+}
+
+#[test]
+fn message_that_cannot_keep_its_id_is_refused() {
+    let (mut s, alice) = later_cluster(1);
+    let [_, own] = ["1", "2"].map(|text| s.publish(&alice, "r", text).position);
+    for (id, refusal) in [(101, RecordRefusal::Trimmed), (101, RecordRefusal::Trimmed), (own.0, RecordRefusal::IdTaken)]
+    {
+        assert_eq!(import(&mut s, RecordImport { position: own, ..export(&[message(id)]) }).refusal, Some(refusal));
+    }
+    assert_eq!(s.history_texts("r"), ["+alice", "2"]);
+}
+
+#[test]
+fn conversation_never_goes_into_a_room_of_others() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    import(&mut s, export_of("moim:open", ExportedRoom::default(), &[message(101)]));
+    import(&mut s, export_of("moim:pair", conversation(&["ann", "bob"]), &[message(102)]));
+    for (room, about) in [
+        ("moim:open", conversation(&["ann", "cy"])),
+        ("moim:pair", conversation(&["ann", "cy"])),
+        ("moim:pair", ExportedRoom::default()),
+    ] {
+        assert_eq!(import(&mut s, export_of(room, about, &[message(103)])).refusal, Some(RecordRefusal::OtherRoom));
+    }
+}
+
+#[test]
+fn imported_rooms_that_expire_leave_no_rows() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let deletion = RoomItem::Deletion { position: Position(99), at: TEST_START_TIME_MS, message: Position(98) };
+    let mut items = vec![deletion, member("ann", 97), RoomItem::ImportKeys(vec![(1, 2)])];
+    items.extend((100..107).map(message));
+    let imported = ExportedRoom { imported: 1, ..ExportedRoom::default() };
+    for (room, about) in
+        [("r", imported), ("moim:a", conversation(&["ann"])), ("moim:b", conversation(&["ann", "bob"]))]
+    {
+        assert_eq!(import(&mut s, export_of(room, about, &items)).refusal, None);
+    }
+    s.apply(Command::DeleteUser { user: test_user("ann") });
+    s.stamp += 8 * DAY_MS;
+    s.apply_all(Vec::new());
+    s.apply(Command::Sweep(s.state.stale_rooms(None, 100).0));
+    assert_eq!(s.state.pairs().map(|(key, _)| key[0]).max(), Some(0x02), "only single values and nodes are left");
+}
