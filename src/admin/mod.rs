@@ -14,12 +14,15 @@
 //! | `routes` | the table of routes |
 //! | `api_description` | the type of a row of that table, and the OpenAPI document |
 //! | `nodes`, `monitoring`, `storage`, `events`, `users`, `rooms` | the handlers, by subject |
+//! | `export_format` | the lines of an export |
 //! | `peers` | requests between nodes |
 //! | `common` | extractors, responses and errors |
 
 mod api_description;
 mod common;
 mod events;
+#[doc(hidden)]
+pub mod export_format;
 mod monitoring;
 mod nodes;
 mod peers;
@@ -35,7 +38,7 @@ pub use self::{
     monitoring::{client_count_history::record_cluster_timeline, status_types},
     peers::peer_requests::respond_to_peer,
     port::listener::serve,
-    rooms::import_types,
+    rooms::{import_types, record_import_types},
     routes::ROUTES,
 };
 #[doc(hidden)]

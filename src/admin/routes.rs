@@ -17,7 +17,7 @@ use super::{
     events::{emit, event_stream, webhook, worker_link},
     monitoring::{client_count_history, dashboard_page_and_cors, deploy_summary, status},
     nodes::{cluster_membership, node_actions},
-    rooms::{direct_messages, import, message_edit, messages, push_queries, room_data, room_queries},
+    rooms::{direct_messages, import, message_edit, messages, push_queries, record_import, room_data, room_queries},
     storage::{backup, compaction, snapshot, state_dump},
     users::{room_and_user_deletion, session_queries, user_actions, user_queries},
 };
@@ -71,6 +71,8 @@ pub static ROUTES: &[Route] = &[
         || post_route_with_schemas(direct_messages::post_direct_message)),
     mutating_route(Backend, POST, "/v1/import", &[], "Imports messages with their original times, and notifies nobody.",
         || post_route_with_schemas(import::import_messages)),
+    mutating_route(Backend, POST, "/v1/import/records", &[], "Imports lines of a file that `moim export` has written.",
+        || post_route_with_schemas(record_import::import_records)),
     read_route(Read, "/v1/sids", &["ns", "node", "user", "limit", "after", "consistency"], "Sessions.", || get_route_with_schemas(session_queries::list_sessions)),
     read_route(Read, "/v1/sids/{sid}", &["consistency"], "A session.", || get_route_with_schemas(session_queries::get_session)),
     read_route(Read, "/v1/users", &["ns", "prefix", "limit", "after", "consistency"], "Users with their counts.",

@@ -9,7 +9,7 @@ use super::{READ_ONLY_CLAIM, Rights, rights::ClaimedRights, token::TokenRefusal,
 use crate::json::{self, RawJsonObject};
 
 /// Largest size of the data that others may see of a user, as JSON.
-const USER_INFO_BYTES_MAX: usize = 1024;
+pub(crate) const USER_INFO_BYTES_MAX: usize = 1024;
 
 /// Requirements for the claims of all tokens.
 #[derive(Clone, Debug, Default)]

@@ -23,7 +23,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
         "npm program namespaces status message frame stop_log socket_table link router_node router socket_handlers connection \
          first_request recovery connect upgrade owner",
     ),
-    ("src/admin", "common peers rooms users events storage monitoring nodes api_description routes port"),
+    ("src/admin", "common peers export_format rooms users events storage monitoring nodes api_description routes port"),
     ("src/admin/peers", "removal_barrier node_reports local_actions peer_requests"),
     (
         "src/client",
@@ -41,7 +41,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     ("raft/src/net", "transport protocol local connect rpc replication listener"),
     (
         "raft/src/state",
-        "name_set cluster session room read listing message user replay dispatch command_cost command_events",
+        "name_set cluster session room read listing message user record_import replay dispatch command_cost command_events",
     ),
 ];
 /// Modules that stand above all layers of their folder.

@@ -7,4 +7,5 @@ pub mod handler_schemas;
 pub mod mutation_helpers;
 pub mod request_response;
 pub mod requirement;
+pub mod size_limits;
 pub mod streaming_body;

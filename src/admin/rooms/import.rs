@@ -65,7 +65,7 @@ pub async fn import_messages(
     if command.size() > TEXT_BYTES_MAX {
         return Err(too_large());
     }
-    _ = timeout(RAISED_LIMITS_TIMEOUT, wait_for_raised_limits(&node)).await;
+    wait_for_raised_limits(&node).await;
     let (outcome, changed) = match propose_bulk_write(&node, command).await? {
         Reply::Imported(outcome) => (outcome, Vec::new()),
         Reply::ImportedWithIds { outcome, changed } => (outcome, changed),
@@ -89,13 +89,16 @@ pub(super) async fn propose_bulk_write(node: &Node, command: Command) -> Result<
 }
 
 /// Waits until the cluster's limits are at least this voter's, because operators raise them just before an import.
-async fn wait_for_raised_limits(Node { config, explicit_defaults, store, .. }: &Node) {
+pub(super) async fn wait_for_raised_limits(Node { config, explicit_defaults, store, .. }: &Node) {
     let own = config.explicit_limits(explicit_defaults);
-    while store.read(|state| own.iter().any(|(limit, value)| state.limits().get(*limit) < *value))
-        && store.status().voters.contains(&store.node())
-    {
-        sleep(LIMITS_POLL_INTERVAL).await;
-    }
+    let raised = async {
+        while store.read(|state| own.iter().any(|(limit, value)| state.limits().get(*limit) < *value))
+            && store.status().voters.contains(&store.node())
+        {
+            sleep(LIMITS_POLL_INTERVAL).await;
+        }
+    };
+    _ = timeout(RAISED_LIMITS_TIMEOUT, raised).await;
 }
 
 fn checked_room(node: &Node, import: &ImportRoom) -> Result<RoomImportWithIds, AdminFailure> {

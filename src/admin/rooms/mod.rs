@@ -8,5 +8,8 @@ pub mod import_types;
 pub mod message_edit;
 pub mod messages;
 pub mod push_queries;
+pub mod record_import;
+#[doc(hidden)]
+pub mod record_import_types;
 pub mod room_data;
 pub mod room_queries;

@@ -14,13 +14,11 @@ use crate::{
         canonical_names::parse_canonical_room,
         mutation_helpers::{BodyWithExample, EmptyResponseData, JsonBody, MutationResponse, propose_and_await_play},
         request_response::{AdminFailure, PathNameExtractor, QueryParams},
+        size_limits::ROOM_DATA_BYTES_MAX,
     },
     json,
     node::Node,
 };
-
-/// Largest size of a room's data. A client gets that of up to 1000 rooms in one ack.
-const ROOM_DATA_BYTES_MAX: usize = 4 << 10;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -19,6 +19,7 @@ use crate::{
                 AdminFailure, AdminReadRequest, AdminReadResult, PathNameExtractor, QueryParams, await_fresh_state,
                 scan_page,
             },
+            size_limits::BAN_REASON_BYTES_MAX,
         },
         peers::removal_barrier::propose_removal,
     },
@@ -26,9 +27,6 @@ use crate::{
     config::{Auth, value},
     node::Node,
 };
-
-/// Largest size of a ban's reason, in bytes. It is limited because every node stores it.
-const BAN_REASON_BYTES_MAX: usize = 1024;
 
 #[derive(Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

@@ -1,4 +1,5 @@
-// A long history on one node: memory and disk as it grows, latency, a read of everything, a compaction, a new node that catches up, and a restart.
+// A long history on one node: memory and disk as it grows, latency, a read of everything, a compaction, an export and its import,
+// a new node that catches up, and a restart.
 //
 //   node tests/clients/bench/history.mjs --messages 10000000 --rooms 1000 --imported 0.98
 //
@@ -13,6 +14,7 @@ import { adminOf, moim } from "../harness/cli.mjs";
 import { Cluster } from "../harness/cluster.mjs";
 import { http } from "../harness/http.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
+import { measureExportAndImport } from "./export_import.mjs";
 
 const option = (value) => ({ type: "string", default: value });
 const { values } = parseArgs({ options: { messages: option("10000000"), rooms: option("1000"), imported: option("0.98") } });
@@ -132,6 +134,7 @@ try {
   while (isCompacting) slowest = Math.max(slowest, await timed(() => send(pick(writers))));
   report("compaction", await compaction, node, { slowest_message_ms: Math.round(slowest) });
   writers.forEach(({ socket }) => socket.close());
+  await measureExportAndImport(node, settings);
 
   const { applied } = await cluster.admin(node, "/v1/cluster");
   Object.assign(newcomer, { env: { MOIM_JOIN: `127.0.0.1:${node.peer}` } }).start();

@@ -3,6 +3,7 @@
 mod rotation;
 
 use std::{
+    fs::File,
     io::{self, IsTerminal, Write},
     num::NonZeroUsize,
     path::{Path, PathBuf},
@@ -58,7 +59,7 @@ impl BackupCommand {
         let mut path = folder.as_ref().map_or(Ok(self.file.clone()), BackupFolder::provisional_path)?;
         let output = Output::open(&path, refuse_non_backup);
         let mut output = output.map_err(|error| CliError::Usage(format!("cannot write {name}: {error}")))?;
-        let from = download_backup(&admin, self.stale, &output).await?;
+        let from = download_backup(&admin, self.stale, output.draft(), &output.draft_name()).await?;
         let about = verify_download(&output)?;
         if let Some(folder) = &folder {
             path = folder.final_path(&about)?;
@@ -104,13 +105,14 @@ fn refuse_non_backup(file: &Path) -> io::Result<()> {
     Backup::open(file).map(drop).map_err(|_| io::Error::other("it exists and is no backup, so name another file"))
 }
 
-async fn download_backup(admin: &AdminClient, stale: bool, to: &Output) -> Result<String, CliError> {
-    let (mut progress, mut out) = (DownloadProgressLine::begin(), to.draft());
+/// Writes a backup into a file that messages call `name`. Returns the address of the node.
+pub async fn download_backup(admin: &AdminClient, stale: bool, mut out: &File, name: &str) -> Result<String, CliError> {
+    let mut progress = DownloadProgressLine::begin();
     // Versions that do not know the parameter refuse it.
     let path = if stale { "/v1/backup?stale=true" } else { "/v1/backup" };
     let from = admin.download(path, BACKUP_DOWNLOAD_TIMEOUTS, |chunk| {
         progress.add_bytes(chunk.len());
-        out.write_all(chunk).map_err(|error| format!("cannot write {}: {error}", to.draft_name()))
+        out.write_all(chunk).map_err(|error| format!("cannot write {name}: {error}"))
     });
     let from = from.await.map(str::to_owned);
     progress.clear();

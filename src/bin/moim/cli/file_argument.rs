@@ -1,4 +1,4 @@
-//! Files that `backup`, `restore` and `import` take as arguments: a path, a symbolic link, a pipe, or `-` for standard
+//! Files that `backup`, `restore`, `export` and `import` take as arguments: a path, a symbolic link, a pipe, or `-` for standard
 //! input or output.
 //!
 //! Output goes to a draft first, and reaches its target only when the command has checked it. So a file is replaced
@@ -75,6 +75,11 @@ pub fn temporary_file() -> io::Result<File> {
     })
 }
 
+/// Location of a [`temporary_file`], for messages.
+pub fn temporary_file_name() -> String {
+    format!("a temporary file in {} (TMPDIR)", std::env::temp_dir().display())
+}
+
 /// A file or a stream that a command writes.
 pub struct Output {
     /// The output so far, which only this user can read.
@@ -137,11 +142,21 @@ impl Output {
         &self.draft
     }
 
+    /// The file for output that needs no check afterwards. A stream gets such output directly, and its draft stays empty.
+    pub fn stream_or_draft(&self) -> &File {
+        if let Target::Stream(stream) = &self.target { stream } else { &self.draft }
+    }
+
+    /// True after `2>&1`: a message would mix with the output.
+    pub fn is_stderr(&self) -> bool {
+        self.stream_or_draft().metadata().is_ok_and(|found| is_open_as(&found, stderr()))
+    }
+
     /// Location of the draft, for messages.
     pub fn draft_name(&self) -> String {
         match &self.target {
             Target::File { draft_path, .. } => draft_path.display().to_string(),
-            Target::Stream(_) => format!("a temporary file in {} (TMPDIR)", std::env::temp_dir().display()),
+            Target::Stream(_) => temporary_file_name(),
         }
     }
 
@@ -173,7 +188,7 @@ impl Output {
     pub fn print_summary(&self, text: &str) {
         match &self.target {
             Target::File { .. } => print_stdout(text),
-            Target::Stream(stream) if stream.metadata().is_ok_and(|found| is_open_as(&found, stderr())) => {}
+            Target::Stream(_) if self.is_stderr() => {}
             Target::Stream(_) => print_progress(text.trim_end()),
         }
     }

@@ -1,4 +1,5 @@
-//! `moim import`: brings the history of another chat from a file of JSON or CSV.
+//! `moim import`: brings the history of another chat from a file of JSON or CSV. `own_export` takes the files of
+//! `moim export`.
 //!
 //! ```text
 //! file ─▶ decode ─▶ objects ─▶ record_parser ─▶ shared_ids ─┬▶ batches ─▶ sender ─▶ POST /v1/import
@@ -10,6 +11,7 @@
 //! messages that it has, so the command keeps no state between runs.
 
 mod backslashes;
+mod bad_lines;
 mod batches;
 mod cells;
 mod csv;
@@ -21,6 +23,7 @@ mod field_map;
 mod json_stream;
 mod lines;
 mod objects;
+mod own_export;
 mod record;
 mod record_parser;
 mod room_totals;
@@ -29,18 +32,16 @@ mod shared_ids;
 mod time;
 mod warnings;
 
-use std::{
-    io,
-    path::PathBuf,
-    time::{Duration, Instant},
-};
+use std::{io, path::PathBuf};
 
 use clap::Args;
-use moim::admin::import_types::ImportCounts;
+use moim::admin::{export_format::is_header, import_types::ImportCounts};
 
 use self::{
+    bad_lines::BadLines,
     batches::Batcher,
     objects::Objects,
+    own_export::CheckedExport,
     record::{Location, Record},
     record_parser::{ParseOptions, RecordParser},
     room_totals::{RoomCounter, RoomTotals},
@@ -51,15 +52,12 @@ use super::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs},
     file_argument::{input_name, open_input},
-    output::sanitize_for_terminal,
-    pluralize, print_error, print_progress, print_wrapped,
+    pluralize, print_error, print_wrapped,
+    progress::Progress,
 };
 
-/// Number of bad lines after which the rest of a file is not read.
-const BAD_LINES_MAX: u64 = 20;
 /// Bytes of messages that are sorted in memory.
 const SORT_BUFFER_BYTES: usize = 8 << 20;
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Args)]
 #[command(after_help = r#"Each object, or each row of CSV, is one message. Other fields are kept:
@@ -68,6 +66,9 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 The time may also be seconds or milliseconds since 1970. Nobody is notified,
 and a second run adds only what is missing. history.ttl and history.size of the
 nodes must be large enough for the messages.
+
+A file of "moim export" also restores members, conversations, reactions, read
+marks, blocks and bans, and its messages keep their ids.
 
 Examples:
   moim import history.jsonl
@@ -79,6 +80,9 @@ pub struct ImportCommand {
     /// Check the file against the cluster's limits, and import nothing
     #[arg(long)]
     dry_run: bool,
+    /// Take an export of moim with messages that are older than history.ttl; the nodes then delete those
+    #[arg(long)]
+    allow_expired: bool,
     #[command(flatten)]
     admin: AdminConnectionArgs,
 }
@@ -95,10 +99,21 @@ struct ImportSource {
 impl ImportCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let input = open_input(&self.source.file).map_err(|error| self.source.read_error(error))?;
-        let mut admin = self.admin.open_client_for_change().await?;
+        let mut admin = self.admin.clone().open_client_for_change().await?;
         // A wrong address or token is reported before a large file is read.
         admin.cluster_status().await?;
-        let objects = Objects::open(input, &self.source.options.map).map_err(|error| self.source.read_error(error))?;
+        let mut objects =
+            Objects::open(input, &self.source.options.map).map_err(|error| self.source.read_error(error))?;
+        if let Some((_, Ok(first))) = objects.peek().map_err(|error| self.source.read_error(error))?
+            && is_header(first)
+        {
+            return self.import_own_export(&mut admin, objects).await;
+        }
+        if self.allow_expired {
+            return Err(CliError::Usage(
+                "--allow-expired is only for a file of \"moim export\"; leave it out".to_owned(),
+            ));
+        }
         let (records, totals) = self.source.read(objects)?;
         let (records, warning) = records.into_sorted().map_err(sort_error)?;
         if let Some(warning) = warning {
@@ -121,6 +136,21 @@ impl ImportCommand {
         }
         Ok(())
     }
+
+    async fn import_own_export(&self, admin: &mut AdminClient, objects: Objects) -> Result<(), CliError> {
+        if !self.source.options.are_default() {
+            let why = "an export of moim is imported as it is, so leave out --ns, --room and the options for fields and times. \
+                       To import only a part, export only that part";
+            return Err(CliError::Usage(why.to_owned()));
+        }
+        let export = CheckedExport::read(objects, |error| self.source.read_error(error))?;
+        export.check_cluster(admin, self.allow_expired).await?;
+        if self.dry_run {
+            export.print_dry_run();
+            return Ok(());
+        }
+        export.send(admin).await
+    }
 }
 
 impl ImportSource {
@@ -130,8 +160,8 @@ impl ImportSource {
         let (mut records, mut counter) = (RecordSort::new(SORT_BUFFER_BYTES), RoomCounter::new());
         let mut parser = RecordParser::new(&self.options, objects.is_csv());
         let mut location = Location::default();
-        let (mut bad, mut progress) = (0, Progress { due: Instant::now() + PROGRESS_INTERVAL });
-        while bad < BAD_LINES_MAX
+        let (mut bad_lines, mut progress) = (BadLines::default(), Progress::delayed());
+        while !bad_lines.are_too_many()
             && let Some((line, text)) = objects.next_object().map_err(|error| self.read_error(error))?
         {
             location = location.next(line);
@@ -140,18 +170,11 @@ impl ImportSource {
                     counter.add(&record.room).map_err(sort_error)?;
                     records.push(record.bytes(), record).map_err(sort_error)?;
                 }
-                Err(why) => {
-                    bad += 1;
-                    print_error(&format!("{location}: {}", sanitize_for_terminal(why)));
-                }
+                Err(why) => bad_lines.report(location, why),
             }
             progress.show(|| format!("read up to {location}"));
         }
-        if bad > 0 {
-            let more = if bad == BAD_LINES_MAX { " and any more like them" } else { "" };
-            let bad = pluralize(bad, "bad line");
-            return Err(CliError::Usage(format!("nothing was imported; correct the {bad}{more}, then run this again")));
-        }
+        bad_lines.into_result()?;
         if let Some(field) = parser.unmatched_field()
             && location.line > 0
         {
@@ -173,13 +196,9 @@ async fn send(
 ) -> Result<ImportCounts, CliError> {
     let total = totals.messages;
     let (mut batcher, mut sender) = (Batcher::new(records, totals), BatchSender::new(admin).await?);
-    let (mut sum, mut progress) = (ImportCounts::default(), Progress { due: Instant::now() });
+    let (mut sum, mut progress) = (ImportCounts::default(), Progress::immediate());
     while let Some(batch) = batcher.next_batch().map_err(sort_error)? {
-        let counts = sender.send(batch).await.map_err(|error| {
-            let code = error.print_and_get_exit_code();
-            print_error("the import is not complete; correct the cause and run this again, which makes no doubles");
-            CliError::Reported(code)
-        })?;
+        let counts = sender.send(batch).await.map_err(report_incomplete_import)?;
         sum.imported += counts.imported;
         sum.skipped += counts.skipped;
         sum.out_of_order += counts.out_of_order;
@@ -190,24 +209,16 @@ async fn send(
     Ok(sum)
 }
 
+fn report_incomplete_import(error: CliError) -> CliError {
+    let code = error.print_and_get_exit_code();
+    print_error("the import is not complete; correct the cause and run this again, which makes no doubles");
+    CliError::Reported(code)
+}
+
 fn sort_error(error: io::Error) -> CliError {
     let folder = std::env::temp_dir();
     CliError::failed(format!(
         "cannot sort the messages in {}: {error}; name another folder in TMPDIR",
         folder.display()
     ))
-}
-
-/// Throttles the lines of progress.
-struct Progress {
-    due: Instant,
-}
-
-impl Progress {
-    fn show(&mut self, line: impl FnOnce() -> String) {
-        if Instant::now() >= self.due {
-            self.due = Instant::now() + PROGRESS_INTERVAL;
-            print_progress(&line());
-        }
-    }
 }

@@ -12,6 +12,7 @@ mod config;
 mod deploy_check;
 mod drain;
 mod events;
+mod export;
 mod file_argument;
 mod folder_owner;
 mod gate;
@@ -21,6 +22,7 @@ mod log_setup;
 mod node_membership;
 mod output;
 mod probe;
+mod progress;
 mod recover_cluster;
 mod restore;
 mod rolling_restart;
@@ -92,7 +94,9 @@ enum MoimCommand {
     Backup(backup::BackupCommand),
     /// Begin a new cluster with a backup
     Restore(restore::RestoreCommand),
-    /// Import the messages of another chat from JSON Lines
+    /// Write the chat, or the data of one user, as JSON Lines
+    Export(export::ExportCommand),
+    /// Import an export, or the messages of another chat
     Import(import::ImportCommand),
     /// Show the backlog of the webhook, or skip an event
     Webhook(webhook::WebhookCommand),
@@ -212,6 +216,7 @@ async fn run_cli_subcommand(command: MoimCommand) -> Result<(), CliError> {
         MoimCommand::Compact(compact) => compact.run().await,
         MoimCommand::Backup(backup) => backup.run().await,
         MoimCommand::Restore(restore) => restore.run().await,
+        MoimCommand::Export(export) => export.run().await,
         MoimCommand::Import(import) => import.run().await,
         MoimCommand::Webhook(webhook) => webhook.run().await,
         MoimCommand::Bench(bench) => bench.run().await,

@@ -1,6 +1,9 @@
 //! `moim restore`: makes the data folder of a new cluster's first node from a backup.
 
-use std::{io, path::PathBuf};
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
 
 use clap::Args;
 use moim_raft::{
@@ -62,16 +65,21 @@ impl RestoreCommand {
     }
 
     async fn restore(&self) -> Result<RestoredBackup, CliError> {
-        let name = input_name(&self.file);
-        let unreadable = |error: io::Error| CliError::Unsafe(format!("cannot read {}: {error}", name.display()));
-        let mut input = open_input(&self.file).map_err(unreadable)?;
-        refuse_compressed(&mut input).map_err(unreadable)?;
-        let backup = match input.get_ref().metadata().map_err(unreadable)?.is_file() {
-            true => Backup::from_file(input, name)?,
-            false => Backup::from_stream(input, name, temporary_file().map_err(CliError::failed)?)?,
-        };
-        Ok(backup.restore(&self.data, &self.join).await?)
+        Ok(open_backup(&self.file)?.restore(&self.data, &self.join).await?)
     }
+}
+
+/// Opens a backup that is a file or a stream.
+pub fn open_backup(file: &Path) -> Result<Backup, CliError> {
+    let name = input_name(file);
+    let unreadable = |error: io::Error| CliError::Unsafe(format!("cannot read {}: {error}", name.display()));
+    let mut input = open_input(file).map_err(unreadable)?;
+    refuse_compressed(&mut input).map_err(unreadable)?;
+    let backup = match input.get_ref().metadata().map_err(unreadable)?.is_file() {
+        true => Backup::from_file(input, name)?,
+        false => Backup::from_stream(input, name, temporary_file().map_err(CliError::failed)?)?,
+    };
+    Ok(backup)
 }
 
 /// Warns if the name of an old node does not exist. The node counts as down then, but the name may be mistyped.

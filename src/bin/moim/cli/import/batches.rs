@@ -12,7 +12,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use super::{record::Record, room_totals::RoomTotals};
 
 /// Largest size of a request with several messages. Messages of clients wait behind it on the links between nodes.
-const REQUEST_BYTES_MAX: usize = 256 << 10;
+pub const REQUEST_BYTES_MAX: usize = 256 << 10;
 
 pub struct Batcher<I: Iterator> {
     records: Peekable<I>,

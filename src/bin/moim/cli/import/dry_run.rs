@@ -16,7 +16,7 @@ use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
 
 use super::{
-    BAD_LINES_MAX,
+    bad_lines::BAD_LINES_MAX,
     record::{Location, Record},
     sort_error,
 };

@@ -36,7 +36,7 @@ impl fmt::Display for Field {
     }
 }
 
-#[derive(Args, Default)]
+#[derive(Args, Default, PartialEq)]
 pub struct FieldMap {
     /// Read room, user, text, time, id or ns from another field or column, such as user=author.name. If a field is
     /// mapped several times, the first name that has a value counts

@@ -39,6 +39,12 @@ pub struct ParseOptions {
     time: TimeOptions,
 }
 
+impl ParseOptions {
+    pub fn are_default(&self) -> bool {
+        self.ns == "/" && self.room.is_none() && self.map == FieldMap::default() && self.time == TimeOptions::default()
+    }
+}
+
 pub struct RecordParser<'a> {
     options: &'a ParseOptions,
     is_csv: bool,

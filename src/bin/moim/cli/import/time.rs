@@ -13,7 +13,7 @@ use super::extended_json::{unwrap_date, unwrap_scalar};
 /// Formats without a time zone that have only one meaning.
 const LOCAL_FORMATS: [&str; 6] = ["%F %T%.f", "%FT%T%.f", "%F %R", "%FT%R", "%Y/%m/%d %T%.f", "%Y/%m/%d %R"];
 
-#[derive(Args, Default)]
+#[derive(Args, Default, PartialEq)]
 pub struct TimeOptions {
     /// Time zone of times that have none, such as UTC, Europe/Berlin or +09:00
     #[arg(long, value_name = "ZONE", value_parser = parse_zone, allow_hyphen_values = true)]

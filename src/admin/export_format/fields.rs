@@ -1,0 +1,120 @@
+//! Typed access to the fields of a line, with errors that name the field.
+
+use moim_raft::command::{NAME_BYTES_MAX, Position, User};
+use serde::Deserialize;
+
+use crate::json::{JSON_TOO_DEEP_MESSAGE, RawJsonObject, is_nested_too_deep};
+
+/// The fields of a line that have not been read yet.
+pub struct Fields<'a> {
+    unread: Vec<(&'a str, &'a str)>,
+    /// Highest valid id.
+    id_max: Position,
+}
+
+impl<'a> Fields<'a> {
+    pub fn new(object: &'a RawJsonObject, id_max: Position) -> Self {
+        Self { unread: object.members().collect(), id_max }
+    }
+
+    /// Refuses a line with a field that was not read.
+    pub fn finish(self) -> Result<(), String> {
+        self.unread.first().map_or(Ok(()), |(name, _)| Err(format!("\"{name:.60}\" is unknown, or is there twice")))
+    }
+
+    fn take(&mut self, field: &str) -> Option<&'a str> {
+        Some(self.unread.remove(self.unread.iter().position(|(name, _)| *name == field)?).1)
+    }
+
+    /// Reads a value. A missing field counts as `null`, so it is allowed if `T` is an `Option`.
+    pub fn value<T: Deserialize<'a>>(&mut self, field: &str) -> Result<T, String> {
+        let json = self.take(field);
+        serde_json::from_str(json.unwrap_or("null")).map_err(|error| match json {
+            Some(_) => format!("\"{field}\": {:.200}", error.to_string().split(" at line ").next().unwrap_or_default()),
+            None => missing(field),
+        })
+    }
+
+    /// Reads a list, which is empty if the field is missing.
+    pub fn list<T: Deserialize<'a>>(&mut self, field: &str) -> Result<Vec<T>, String> {
+        Ok(self.value::<Option<_>>(field)?.unwrap_or_default())
+    }
+
+    /// Reads any JSON that clients can decode.
+    pub fn json(&mut self, field: &str, bytes_max: usize) -> Result<Option<String>, String> {
+        self.take(field).map(|json| checked_json(field, json, bytes_max)).transpose()
+    }
+
+    /// Reads the members of an object, without its braces.
+    pub fn members(&mut self, field: &str, bytes_max: usize) -> Result<String, String> {
+        let json = self.take(field).unwrap_or("{}");
+        let members = json.strip_prefix('{').and_then(|json| json.strip_suffix('}'));
+        checked_json(field, members.ok_or_else(|| format!("\"{field}\" must be an object"))?.trim(), bytes_max)
+    }
+
+    pub fn name<T>(&mut self, field: &str, new: fn(String) -> Option<T>) -> Result<T, String> {
+        self.optional_name(field, new)?.ok_or_else(|| missing(field))
+    }
+
+    pub fn optional_name<T>(&mut self, field: &str, new: fn(String) -> Option<T>) -> Result<Option<T>, String> {
+        self.value::<Option<String>>(field)?.map(|name| new(name).ok_or_else(|| invalid_name(field))).transpose()
+    }
+
+    /// Reads the author of a message, which is `null` for the server.
+    pub fn author(&mut self, field: &str) -> Result<User, String> {
+        match self.unread.iter().any(|(name, _)| *name == field) {
+            true => Ok(self.optional_name(field, User::new)?.unwrap_or(User::SERVER)),
+            false => Err(missing(field)),
+        }
+    }
+
+    pub fn users(&mut self, field: &str) -> Result<Option<Vec<User>>, String> {
+        self.value::<Option<_>>(field)?.map(|users| sorted_users(field, users)).transpose()
+    }
+
+    /// Reads the id of an entry, which is never zero.
+    pub fn id(&mut self, field: &str) -> Result<Position, String> {
+        self.position(field)?.filter(|id| *id > Position(0)).ok_or_else(|| missing(field))
+    }
+
+    pub fn position(&mut self, field: &str) -> Result<Option<Position>, String> {
+        self.value::<Option<&str>>(field)?.map(|text| self.parse_position(field, text)).transpose()
+    }
+
+    pub fn parse_position(&self, field: &str, text: &str) -> Result<Position, String> {
+        match text.parse() {
+            Ok(position) if position <= self.id_max => Ok(position),
+            Ok(_) => Err(format!("\"{field}\" is above the highest position, {}", self.id_max)),
+            Err(()) => Err(format!("\"{field}\" is no id of moim, such as \"000000000mk\"")),
+        }
+    }
+}
+
+/// Checks names that serde has read, and sorts them.
+pub fn sorted_users(field: &str, mut users: Vec<User>) -> Result<Vec<User>, String> {
+    users.sort_unstable();
+    if !users.is_sorted_by(|one, next| one < next) {
+        return Err(format!("\"{field}\" names a user twice"));
+    }
+    users.iter().map(|user| User::new(user.as_str()).ok_or_else(|| invalid_name(field))).collect()
+}
+
+pub fn check_size(field: &str, text: &str, bytes_max: usize) -> Result<(), String> {
+    match text.len() {
+        bytes if bytes > bytes_max => Err(format!("\"{field}\" has {bytes} bytes, and the limit is {bytes_max}")),
+        _ => Ok(()),
+    }
+}
+
+fn checked_json(field: &str, json: &str, bytes_max: usize) -> Result<String, String> {
+    check_size(field, json, bytes_max)?;
+    if is_nested_too_deep(json) { Err(format!("\"{field}\": {JSON_TOO_DEEP_MESSAGE}")) } else { Ok(json.to_owned()) }
+}
+
+pub fn missing(field: &str) -> String {
+    format!("\"{field}\" is missing")
+}
+
+fn invalid_name(field: &str) -> String {
+    format!("a name in \"{field}\" must have 1 to {NAME_BYTES_MAX} bytes, without control characters")
+}

@@ -1,0 +1,180 @@
+//! Reads and validates the lines of an export. People edit such files, and the state machine trusts each record.
+
+use moim_raft::{
+    backup::ExportSelection,
+    command::{
+        EXPORT_POSITION_MAX, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom,
+        Namespace, Position, Room, RoomItem, User, UserItem,
+    },
+    propose::TEXT_BYTES_MAX,
+    state::Conversation,
+};
+
+use super::{
+    ExportHeader, ExportLine, FORMAT_VERSION, HEADER_TYPE,
+    fields::{Fields, check_size, missing, sorted_users},
+};
+use crate::{
+    admin::common::size_limits::{BAN_REASON_BYTES_MAX, ROOM_DATA_BYTES_MAX},
+    auth::claims::USER_INFO_BYTES_MAX,
+    chat::{external::post_message::checked_mid, wire::payload::parse_emoji},
+    json::RawJsonObject,
+};
+
+/// Highest count of a reaction or of imported messages. Sums of such counts do not overflow.
+const COUNT_MAX: u64 = 1 << 40;
+
+/// True if a first line is that of an export. A line with a text is a message of another chat, whatever its type.
+pub fn is_header(json: &str) -> bool {
+    let kind = format!("\"{HEADER_TYPE}\"");
+    RawJsonObject::read(json).is_some_and(|line| line.get("type") == Some(&kind) && line.get("text").is_none())
+}
+
+pub fn read_header(json: &str) -> Result<ExportHeader, String> {
+    read_object(json, EXPORT_POSITION_MAX, |kind, line| {
+        if kind != HEADER_TYPE {
+            return Err(format!("the header must have the type \"{HEADER_TYPE}\""));
+        }
+        let version: u64 = line.value("version")?;
+        if version != FORMAT_VERSION {
+            return Err(format!(
+                "the export has format version {version}, and this moim reads version {FORMAT_VERSION}; use the version of \
+                 moim that wrote it, or a newer one"
+            ));
+        }
+        Ok(ExportHeader {
+            // The id of a cluster has the bounds of a name.
+            cluster: line.name("cluster", Room::new)?.to_string(),
+            position: line.id("position")?,
+            at: line.value("at")?,
+            selection: ExportSelection {
+                ns: line.optional_name("ns", Namespace::new)?,
+                room: line.optional_name("room", Room::new)?,
+                user: line.optional_name("user", User::new)?,
+            },
+        })
+    })
+}
+
+pub fn read_line(json: &str, header: &ExportHeader) -> Result<ExportLine, String> {
+    read_object(json, header.position, |kind, line| match kind {
+        "end" => Ok(ExportLine::End { records: line.value("records")? }),
+        HEADER_TYPE => Err("another export begins here; import one export at a time".to_owned()),
+        _ => read_record(kind, line).map(ExportLine::Record),
+    })
+}
+
+/// Passes the type and the other fields of a line to `read`, which must read all of them.
+fn read_object<T>(
+    json: &str,
+    id_max: Position,
+    read: impl FnOnce(&str, &mut Fields) -> Result<T, String>,
+) -> Result<T, String> {
+    let object: RawJsonObject =
+        serde_json::from_str(json).map_err(|error| format!("this is no JSON object: {:.200}", error.to_string()))?;
+    let mut line = Fields::new(&object, id_max);
+    let found = read(line.value("type")?, &mut line)?;
+    line.finish().map(|()| found)
+}
+
+fn read_record(kind: &str, line: &mut Fields) -> Result<ExportRecord, String> {
+    match kind {
+        "room" => {
+            let (ns, room) = (line.name("ns", Namespace::new)?, line.name("room", Room::new)?);
+            Ok(ExportRecord::Room { about: read_room(&room, line)?.into(), ns, room })
+        }
+        "deletion" => {
+            let (position, at, message) = (line.id("id")?, line.value("at")?, line.id("message")?);
+            in_room(RoomItem::Deletion { position, at, message }, line)
+        }
+        "message" => in_room(RoomItem::Message(read_message(line)?), line),
+        "reaction" => {
+            let (message, user, emoji) = (line.id("message")?, line.name("user", User::new)?, line.value("emoji")?);
+            in_room(RoomItem::Reaction { message, user, emoji }, line)
+        }
+        "member" => {
+            let (user, joined, at) = (line.name("user", User::new)?, line.id("joined")?, line.value("at")?);
+            in_room(RoomItem::Member { user, joined, at }, line)
+        }
+        "import_keys" => {
+            let keys: Option<_> = line.list("keys")?.into_iter().map(parse_import_key).collect();
+            in_room(RoomItem::ImportKeys(keys.ok_or("\"keys\" has a key that moim has not written")?), line)
+        }
+        "grant" => of_user(UserItem::Grant(line.name("room", Room::new)?), line),
+        "read" => {
+            let message = line.position("message")?.ok_or_else(|| missing("message"))?;
+            of_user(UserItem::ReadMark { room: line.name("room", Room::new)?, message }, line)
+        }
+        "block" => of_user(UserItem::Block(line.name("blocked", User::new)?), line),
+        "profile" => {
+            let info = line.json("info", USER_INFO_BYTES_MAX)?.ok_or_else(|| missing("info"))?;
+            of_user(UserItem::Profile { info, seen: line.value("seen")? }, line)
+        }
+        "ban" => {
+            let reason: String = line.value("reason")?;
+            check_size("reason", &reason, BAN_REASON_BYTES_MAX)?;
+            Ok(ExportRecord::Ban { user: line.name("user", User::new)?, until: line.value("until")?, reason })
+        }
+        _ => Err(format!("the type \"{kind:.60}\" is unknown")),
+    }
+}
+
+fn in_room(item: RoomItem, line: &mut Fields) -> Result<ExportRecord, String> {
+    Ok(ExportRecord::InRoom { ns: line.name("ns", Namespace::new)?, room: line.name("room", Room::new)?, item })
+}
+
+fn of_user(item: UserItem, line: &mut Fields) -> Result<ExportRecord, String> {
+    Ok(ExportRecord::OfUser { ns: line.name("ns", Namespace::new)?, user: line.name("user", User::new)?, item })
+}
+
+fn read_room(room: &Room, line: &mut Fields) -> Result<ExportedRoom, String> {
+    let conversation = match line.users("users")? {
+        Some(users) if users.len() > 2 || !Conversation::has_room_name_prefix(room) => {
+            return Err("a conversation has at most two users, and a name that begins with \"moim:\"".to_owned());
+        }
+        Some(users) => {
+            let (guests, writers) = (line.users("guests")?.unwrap_or_default(), line.users("writers")?);
+            Some(ExportedConversation { users, guests, writers })
+        }
+        None => None,
+    };
+    let ranges: Vec<(&str, &str)> = line.list("imported_ranges")?;
+    let position = |text| line.parse_position("imported_ranges", text);
+    let range = |(after, upto)| Ok::<_, String>((position(after)?, position(upto)?));
+    Ok(ExportedRoom {
+        imported_ranges: ranges.into_iter().map(range).collect::<Result<_, _>>()?,
+        imported: line.value::<Option<u64>>("imported")?.unwrap_or_default().min(COUNT_MAX),
+        data: line.json("data", ROOM_DATA_BYTES_MAX)?.filter(|data| data != "null"),
+        conversation,
+        floor: line.position("expired")?.unwrap_or_default(),
+        changes_floor: line.position("changes_expired")?,
+        reactions_closed: line.position("reactions_closed")?.unwrap_or_default(),
+    })
+}
+
+fn read_message(line: &mut Fields) -> Result<ExportedMessage, String> {
+    Ok(ExportedMessage {
+        id: line.id("id")?,
+        at: line.value("at")?,
+        user: line.author("user")?,
+        text: line.json("text", TEXT_BYTES_MAX)?.ok_or_else(|| missing("text"))?,
+        // Earlier versions have stored names that are reserved now. Receivers never get those, so they need no check.
+        fields: line.members("fields", TEXT_BYTES_MAX)?,
+        mid: checked_mid(line.value("mid")?).map_err(|refusal| refusal.message)?,
+        edited: line.value("edited")?,
+        revision: line.value("revision")?,
+        reactions: line.list("reactions")?.into_iter().map(checked_reaction).collect::<Result<_, _>>()?,
+    })
+}
+
+fn checked_reaction(ExportedReaction { emoji, count, users }: ExportedReaction) -> Result<ExportedReaction, String> {
+    if !(users.len().max(1) as u64..=COUNT_MAX).contains(&count) {
+        return Err(format!("a reaction with {} users cannot have the count {count}", users.len()));
+    }
+    Ok(ExportedReaction { emoji: parse_emoji(&emoji)?, count, users: sorted_users("reactions", users)? })
+}
+
+fn parse_import_key(key: &str) -> Option<(u64, u64)> {
+    let (first, second) = key.split_once('-')?;
+    u64::from_str_radix(first, 16).ok().zip(u64::from_str_radix(second, 16).ok())
+}

@@ -1,0 +1,200 @@
+//! `moim export`: writes the chat, or a part of it, as JSON Lines.
+//!
+//! ```text
+//! GET /v1/backup ─▶ temporary file ─▶ verified ─▶ records ─▶ lines
+//! ```
+//!
+//! The command does the conversion, not a node. So an export costs a cluster no more than a backup, and also works with
+//! an earlier version, or with only a backup file.
+
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write},
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+use moim::admin::export_format::{ExportCounts, ExportHeader, is_header, write_end, write_header, write_record};
+use moim_raft::{
+    backup::{Backup, BackupHeader, ExportSelection, ExportSource},
+    command::{ExportRecord, NAME_BYTES_MAX, Namespace, Room, User},
+};
+
+use super::{
+    CliError,
+    admin_client::AdminConnectionArgs,
+    backup::{download_backup, stale_backup_warning},
+    file_argument::{Output, open_input, output_name, temporary_file, temporary_file_name},
+    pluralize,
+    progress::Progress,
+    restore::open_backup,
+};
+
+const WRITE_BUFFER_BYTES: usize = 256 << 10;
+/// Longest header of an export.
+const HEADER_BYTES_MAX: u64 = 4096;
+
+#[derive(Args)]
+#[command(after_help = "\
+It holds rooms with their data, members, conversations, messages with edits and reactions, read marks, blocks and bans as \
+of one moment. The chat keeps running. \"moim import\" reads the file.
+
+Examples:
+  moim export chat.jsonl
+  moim export - | gzip > chat.jsonl.gz
+  moim export ada.jsonl --user ada
+  moim export lobby.jsonl --room lobby --from chat.backup")]
+pub struct ExportCommand {
+    /// File to write, or - for standard output; an earlier export of that name is replaced once the new one is complete
+    file: PathBuf,
+    /// Only this namespace
+    #[arg(long, value_name = "NS", value_parser = |name: &str| Namespace::new(name).ok_or_else(invalid_name))]
+    ns: Option<Namespace>,
+    /// Only this room, in the namespace of --ns or else in /
+    #[arg(long, value_name = "ROOM", value_parser = |name: &str| Room::new(name).ok_or_else(invalid_name))]
+    room: Option<Room>,
+    /// Only this user's own data and conversations, for a request under data protection law
+    #[arg(long, value_name = "USER", value_parser = |name: &str| User::new(name).ok_or_else(invalid_name))]
+    user: Option<User>,
+    /// Read this backup file, or - for standard input, instead of a running cluster
+    #[arg(long, value_name = "BACKUP")]
+    from: Option<PathBuf>,
+    #[command(flatten)]
+    admin: AdminConnectionArgs,
+}
+
+fn invalid_name() -> String {
+    format!("a name has 1 to {NAME_BYTES_MAX} bytes, without control characters")
+}
+
+impl ExportCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        let name = output_name(&self.file).display();
+        let write_error = |error: io::Error| format!("cannot write {name}: {error}");
+        let output = Output::open(&self.file, refuse_non_export).map_err(write_error).map_err(CliError::Usage)?;
+        let backup = match &self.from {
+            Some(file) => open_backup(file)?,
+            None => self.download().await?,
+        };
+        let source = ExportSource::open(&backup)?;
+        for selection in self.selections() {
+            let mut writer = ExportWriter::new(&output, &backup.about, selection.clone());
+            source.for_each(&selection, &mut |record| {
+                writer.write(&record).map_err(write_error).map_err(moim_raft::Error::unavailable)
+            })?;
+            if writer.records > 0 || selection == ExportSelection::default() {
+                let counts = writer.finish().map_err(write_error).map_err(CliError::Failed)?;
+                let BackupHeader { position, cluster, .. } = &backup.about;
+                let (contents, warning) = (describe_counts(counts), stale_backup_warning(&backup.about));
+                output.print_summary(&format!(
+                    "{name} has {contents}, up to position {position} of cluster {cluster}.\n{warning}"
+                ));
+                return Ok(());
+            }
+        }
+        Err(CliError::failed(format!(
+            "nothing is stored for {}, so nothing was written; check the name",
+            self.subject()
+        )))
+    }
+
+    async fn download(&self) -> Result<Backup, CliError> {
+        let admin = self.admin.clone().open_client().await?;
+        let (mut file, name) = (temporary_file().map_err(CliError::failed)?, temporary_file_name());
+        download_backup(&admin, false, &file, &name).await?;
+        file.rewind().map_err(|error| CliError::failed(format!("cannot read {name}: {error}")))?;
+        Ok(Backup::from_file(BufReader::new(file), Path::new("the download"))?)
+    }
+
+    fn namespace(&self) -> Option<Namespace> {
+        self.ns.clone().or(self.room.as_ref().and(Namespace::new("/")))
+    }
+
+    /// The selection as it was typed, and then with normalized names. Earlier versions have stored names in any form.
+    fn selections(&self) -> Vec<ExportSelection> {
+        let typed = ExportSelection { ns: self.namespace(), room: self.room.clone(), user: self.user.clone() };
+        let normalized = ExportSelection {
+            ns: self.namespace(),
+            room: self.room.clone().map(|room| room.normalized().unwrap_or(room)),
+            user: self.user.clone().map(|user| user.normalized().unwrap_or(user)),
+        };
+        if typed == normalized { vec![typed] } else { vec![typed, normalized] }
+    }
+
+    /// The selection in words.
+    fn subject(&self) -> String {
+        let parts = [
+            self.user.as_ref().map(|user| format!("the user {:?}", user.as_str())),
+            self.room.as_ref().map(|room| format!("the room {:?}", room.as_str())),
+            self.namespace().map(|ns| format!("the namespace {:?}", ns.as_str())),
+        ];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(" in ")
+    }
+}
+
+struct ExportWriter<'a> {
+    output: &'a Output,
+    out: BufWriter<&'a File>,
+    /// The header, until it is written. A selection without records writes nothing.
+    header: Option<ExportHeader>,
+    records: u64,
+    counts: ExportCounts,
+    /// Number of all messages, if all are selected.
+    total: Option<u64>,
+    progress: Option<Progress>,
+}
+
+impl<'a> ExportWriter<'a> {
+    fn new(output: &'a Output, backup: &BackupHeader, selection: ExportSelection) -> Self {
+        let BackupHeader { cluster, position, made_at, counts, .. } = backup;
+        Self {
+            output,
+            out: BufWriter::with_capacity(WRITE_BUFFER_BYTES, output.stream_or_draft()),
+            total: (selection == ExportSelection::default()).then_some(counts.messages),
+            header: Some(ExportHeader { cluster: cluster.clone(), position: *position, at: *made_at, selection }),
+            records: 0,
+            counts: ExportCounts::default(),
+            progress: (!output.is_stderr()).then(Progress::delayed),
+        }
+    }
+
+    fn write(&mut self, record: &ExportRecord) -> io::Result<()> {
+        self.write_header_once()?;
+        write_record(&mut self.out, record)?;
+        self.records += 1;
+        self.counts += ExportCounts::of(record);
+        if let Some(progress) = &mut self.progress {
+            let done = self.counts.messages;
+            progress.show(|| match self.total {
+                Some(total @ 1..) => format!("{done} of {total} messages ({}%)", done * 100 / total),
+                _ => pluralize(done, "message"),
+            });
+        }
+        Ok(())
+    }
+
+    fn finish(mut self) -> io::Result<ExportCounts> {
+        self.write_header_once()?;
+        write_end(&mut self.out, self.records)?;
+        self.out.flush()?;
+        self.output.commit().map(|()| self.counts)
+    }
+
+    fn write_header_once(&mut self) -> io::Result<()> {
+        self.header.take().map_or(Ok(()), |header| write_header(&mut self.out, &header))
+    }
+}
+
+/// Refuses to replace a file that is no export.
+fn refuse_non_export(file: &Path) -> io::Result<()> {
+    let mut first_line = Vec::new();
+    open_input(file)?.take(HEADER_BYTES_MAX).read_until(b'\n', &mut first_line)?;
+    match str::from_utf8(&first_line).is_ok_and(is_header) {
+        true => Ok(()),
+        false => Err(io::Error::other("it exists and is no export, so name another file")),
+    }
+}
+
+pub fn describe_counts(counts: ExportCounts) -> String {
+    counts.with_nouns().map(|(count, noun)| pluralize(count, noun)).join(", ")
+}

@@ -1,0 +1,30 @@
+//! Throttles the progress lines of long commands.
+
+use std::time::{Duration, Instant};
+
+use super::print_progress;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
+
+pub struct Progress {
+    due: Instant,
+}
+
+impl Progress {
+    /// Shows its first line at once.
+    pub fn immediate() -> Self {
+        Self { due: Instant::now() }
+    }
+
+    /// Shows nothing for work that is over quickly.
+    pub fn delayed() -> Self {
+        Self { due: Instant::now() + PROGRESS_INTERVAL }
+    }
+
+    pub fn show(&mut self, line: impl FnOnce() -> String) {
+        if Instant::now() >= self.due {
+            *self = Self::delayed();
+            print_progress(&line());
+        }
+    }
+}
