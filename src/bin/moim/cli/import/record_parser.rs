@@ -74,6 +74,7 @@ impl<'a> RecordParser<'a> {
             Some(json) => parse_name(field, json),
             None => default.map(str::to_owned).ok_or_else(|| missing(field)),
         };
+        let ns = ns.filter(|ns| ns.json != "null" || ns.name == Some("ns"));
         // The id stays among the fields, because replies name a message by it. Slack's `ts` is such an id too.
         let used = [ns, room, user, text, time.filter(|time| time.name != Some("ts"))].map(|member| member?.name);
         let record = Record {
@@ -357,6 +358,8 @@ mod tests {
         let record = parse("--room general", json).unwrap();
         assert_eq!((record.room.1.as_str(), record.user.as_str()), ("general", "1234567890123456789"));
         assert_eq!(record.fields.unwrap(), r#"{"original_room":{},"original_original_id":1,"original_id":2}"#);
+        let json = r#"{"room":"r","user":"u","text":"","time":1512085950,"namespace":null}"#;
+        assert_eq!(parse("", json).unwrap().fields.unwrap(), r#"{"namespace":null}"#);
     }
 
     #[test]
