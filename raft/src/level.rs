@@ -204,6 +204,8 @@ features! {
     IMPORT_IDS = 18;
     /// Operators import the records of an export, with their positions.
     RECORD_IMPORTS = 18;
+    /// A node checks a batch of messages without importing it.
+    IMPORT_DRY_RUNS = 18;
 }
 
 /// A range of levels, both ends included.

@@ -6,7 +6,8 @@
 //! Invariants:
 //! - Each command advances the position by one, even if it is refused, and by one more for each further entry that it
 //!   writes, such as the leaves of a guest. A skipped batch does not advance it. No two entries have the same position,
-//!   whatever their rooms are. A cold start advances it by many (`skipped_positions`).
+//!   whatever their rooms are. A cold start advances it by many (`skipped_positions`). Only the entries of an export have
+//!   positions that another cluster has assigned (`record_import`).
 //! - A batch takes effect only in its node's live incarnation and in sequence: exactly once, and in the order in which
 //!   its node made it, whatever happened to it in transit.
 //! - A session is *attached* when no loss of it is recorded and its incarnation is live. So a node's start and its death
@@ -70,8 +71,6 @@ pub use cluster::{
 };
 pub use command_cost::Growth;
 use command_events::EventFacts;
-#[doc(hidden)]
-pub use message::oldest_entry_cache::HISTORY_ENTRY_OVERHEAD_BYTES;
 use message::oldest_entry_cache::OldestEntryCache;
 pub use message::{
     deduplication::{MidRecord, MidSummary},
@@ -84,6 +83,8 @@ pub use message::{
     read_marks::{StoredReadMark, UNREAD_MAX},
     trimmed_messages::AuthorDigests,
 };
+#[doc(hidden)]
+pub use message::{import::FUTURE_LEEWAY_MS, oldest_entry_cache::HISTORY_ENTRY_OVERHEAD_BYTES};
 pub use name_set::NameSet;
 pub use replay::member_notices::MemberNotice;
 use room::{conversation_activity_cache::ActivityCache, former_member_negative_cache::NeverLeftCache};

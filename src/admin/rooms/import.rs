@@ -46,7 +46,7 @@ impl BodyWithExample for ImportRequest {
 
 pub async fn import_messages(
     State(node): State<Arc<Node>>,
-    JsonBody(ImportRequest { mut rooms, resume }): JsonBody<ImportRequest>,
+    JsonBody(ImportRequest { mut rooms, dry_run, resume }): JsonBody<ImportRequest>,
 ) -> Result<MutationResponse<ImportCounts>, AdminFailure> {
     rooms.retain(|room| !room.messages.is_empty());
     let messages = || rooms.iter().flat_map(|room| (0..room.messages.len()).map(move |index| (room, index)));
@@ -54,6 +54,9 @@ pub async fn import_messages(
         return Err(too_large());
     }
     let checked: Vec<_> = rooms.iter().map(|room| checked_room(&node, room)).collect::<Result<_, _>>()?;
+    if dry_run {
+        return Ok(MutationResponse::new(ImportCounts::default()).with_audit_detail("dry run"));
+    }
     if let resume @ Some(_) = backfill_ids(&node, &checked, resume).await? {
         return Ok(MutationResponse::new(ImportCounts { resume, ..ImportCounts::default() }));
     }

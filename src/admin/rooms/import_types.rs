@@ -22,6 +22,9 @@ pub const EXTENDED_JSON_SCALARS: [&str; 6] =
 pub struct ImportRequest {
     /// Rooms with together at most 1000 messages and 1 MiB.
     pub rooms: Vec<ImportRoom>,
+    /// True to check only the names and the sizes of the messages, and import nothing.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
     /// `{ "after": 0 }` allows a response with `resume`. To continue, send the same rooms with the `resume` of that response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resume: Option<BackfillCursor>,

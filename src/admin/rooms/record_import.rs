@@ -6,7 +6,6 @@ use axum::extract::State;
 use http::StatusCode;
 use moim_raft::{
     command::{Command, ExportRecord, Limit, Limits, Namespace, RecordImport, RecordRefusal, Reply, RoomItem, Stamp},
-    level,
     propose::TEXT_BYTES_MAX,
 };
 
@@ -42,7 +41,6 @@ pub async fn import_records(
         read_header(request.header.get()).map_err(|why| AdminFailure::bad_request(format!("header: {why}")))?;
     let check = |line| checked_record(&node, &header, line).map_err(|failure| at_line(failure, line));
     let records: Vec<ExportRecord> = request.records.iter().map(check).collect::<Result<_, _>>()?;
-    node.chat.await_level(level::RECORD_IMPORTS).await?;
     wait_for_raised_limits(&node).await;
     if let Some(needs) = &request.needs {
         check_needs(&node, needs)?;

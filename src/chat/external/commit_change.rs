@@ -64,7 +64,15 @@ impl fmt::Display for ExternalChangeError {
 impl Chat {
     /// Writes a command to the log and waits until this node has played it.
     pub async fn commit_external_change(&self, command: Command) -> Result<AppliedCommand, ExternalChangeError> {
-        self.await_level(command.level()).await?;
+        let level = command.level();
+        let level_supported = async {
+            while !self.store.cluster_supports(level) {
+                sleep(LEVEL_POLL_INTERVAL).await;
+            }
+        };
+        if timeout(CLUSTER_LEVEL_TIMEOUT, level_supported).await.is_err() {
+            return Err(ExternalChangeError::NotKnown(self.nodes_without_level(level)));
+        }
         let late = "the log accepts nothing now; it is done as soon as there is a quorum";
         let applied = timeout(CHANGE_COMMIT_TIMEOUT, self.store.propose_and_wait(command)).await;
         let applied = applied.map_err(|_| ExternalChangeError::Unavailable(late.to_owned()))?;
@@ -73,17 +81,6 @@ impl Chat {
             Reply::Refused(refusal) => Err(ExternalChangeError::Refused(*refusal)),
             _ => Ok(applied),
         }
-    }
-
-    /// Waits a moment for the cluster to reach a level.
-    pub(crate) async fn await_level(&self, level: Level) -> Result<(), ExternalChangeError> {
-        let level_supported = async {
-            while !self.store.cluster_supports(level) {
-                sleep(LEVEL_POLL_INTERVAL).await;
-            }
-        };
-        let reached = timeout(CLUSTER_LEVEL_TIMEOUT, level_supported).await;
-        reached.map_err(|_| ExternalChangeError::NotKnown(self.nodes_without_level(level)))
     }
 
     /// Names of the nodes whose version does not know a level yet.

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// Time by which the other system's clock may be ahead. A later message would keep all after it from expiring.
-const FUTURE_LEEWAY_MS: Stamp = 3_600_000;
+pub const FUTURE_LEEWAY_MS: Stamp = 3_600_000;
 
 /// Summary of all imports into a room.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -50,7 +50,7 @@ impl<I: Iterator<Item = io::Result<Record>>> Batcher<I> {
                 }),
             }
         }
-        Ok((!rooms.is_empty()).then_some(ImportRequest { rooms, resume: None }))
+        Ok((!rooms.is_empty()).then_some(ImportRequest { rooms, ..ImportRequest::default() }))
     }
 
     /// Converts a record, and numbers it among its equals.

@@ -1,8 +1,7 @@
 //! `moim import --dry-run`: says what a file has, and what the cluster would refuse.
 //!
-//! The limits of the history are in the cluster's status. The namespaces and `limits.text` are settings of a node, so a
-//! *probe* checks them: an import of one message, followed by a room without a name. A node validates a whole request in
-//! order before it writes anything. So it refuses each probe, and its error shows whether the message has passed.
+//! The limits of the history are in the cluster's status. The namespaces and `limits.text` are settings of a node, so the
+//! node checks each message that is the largest of its namespace so far.
 
 use std::io;
 
@@ -10,7 +9,8 @@ use http::Method;
 use moim_raft::{
     cluster::clock::wall_clock,
     command::{Namespace, Stamp},
-    state::RoomName,
+    level,
+    state::{FUTURE_LEEWAY_MS, HISTORY_ENTRY_OVERHEAD_BYTES, RoomName},
 };
 use serde::{Deserialize, de::IgnoredAny};
 use serde_json::json;
@@ -18,6 +18,7 @@ use serde_json::json;
 use super::{
     bad_lines::BAD_LINES_MAX,
     record::{Location, Record},
+    sender::all_nodes_support,
     sort_error,
 };
 use crate::cli::{
@@ -30,10 +31,6 @@ use crate::cli::{
 
 /// Number of rooms that are listed.
 const LISTED_ROOMS_MAX: u64 = 20;
-/// Two rules of the replicated state, which cannot change within a level: how far a time may be ahead, and what
-/// `history.bytes` counts for a message besides its content.
-const FUTURE_LEEWAY_MS: Stamp = 3_600_000;
-const ENTRY_OVERHEAD_BYTES: u64 = 64;
 const DAY_MS: Stamp = 86_400_000;
 
 #[derive(Deserialize)]
@@ -65,6 +62,10 @@ pub async fn check(admin: &mut AdminClient, sorted: impl Iterator<Item = io::Res
     if chat.retention.is_none() {
         print_error("warning: the cluster does not report the limits of its history, so they are not checked");
     }
+    let has_node_check = all_nodes_support(admin, level::IMPORT_DRY_RUNS).await?;
+    if !has_node_check {
+        print_error("warning: namespaces and limits.text are not checked until all nodes are upgraded");
+    }
     let mut run = DryRun { admin, chat, accepted: None, rooms: 0, messages: 0, refusals: Vec::new() };
     let mut current: Option<RoomSummary> = None;
     for record in sorted {
@@ -73,7 +74,9 @@ pub async fn check(admin: &mut AdminClient, sorted: impl Iterator<Item = io::Res
             run.check_room(&room).await?;
         }
         current.get_or_insert_with(|| RoomSummary::starting_at(&record)).add(&record);
-        run.probe(&record).await?;
+        if has_node_check {
+            run.check_on_node(&record).await?;
+        }
     }
     if let Some(room) = current {
         run.check_room(&room).await?;
@@ -84,7 +87,7 @@ pub async fn check(admin: &mut AdminClient, sorted: impl Iterator<Item = io::Res
 struct DryRun<'a> {
     admin: &'a mut AdminClient,
     chat: Chat,
-    /// Namespace and size of the last message that has passed a probe. A smaller message there needs no probe.
+    /// Namespace and size of the last message that the node has accepted. A smaller message there needs no check.
     accepted: Option<(Namespace, u64)>,
     rooms: u64,
     messages: u64,
@@ -92,7 +95,7 @@ struct DryRun<'a> {
 }
 
 impl DryRun<'_> {
-    async fn probe(&mut self, record: &Record) -> Result<(), CliError> {
+    async fn check_on_node(&mut self, record: &Record) -> Result<(), CliError> {
         let Record { room: (ns, room), line, .. } = record;
         let bytes = content_bytes(record);
         if self.is_full() || self.accepted.as_ref().is_some_and(|(known, most)| known == ns && bytes <= *most) {
@@ -100,15 +103,13 @@ impl DryRun<'_> {
         }
         // Only the size matters, and the quotes count.
         let text = "x".repeat((bytes as usize).saturating_sub(2));
-        let body = json!({ "rooms": [
+        let body = json!({ "dry_run": true, "rooms": [
             { "ns": ns.as_str(), "room": room.as_str(), "messages": [{ "text": text, "at": 0, "line": line }] },
-            { "room": "", "messages": [{ "text": "", "at": 0, "line": 0 }] },
         ] });
         match self.admin.send_idempotent::<IgnoredAny>(Method::POST, "/v1/import", body.to_string().into()).await {
-            Err(CliError::Usage(why)) if why.starts_with("line 0: ") => self.accepted = Some((ns.clone(), bytes)),
+            Ok(_) => self.accepted = Some((ns.clone(), bytes)),
             Err(refusal) if refusal.to_string().contains(&format!("line {line}: ")) => self.refusals.push(refusal),
             Err(error) => return Err(error),
-            Ok(_) => return Err(CliError::failed("the node has accepted a request that is invalid")),
         }
         Ok(())
     }
@@ -191,7 +192,7 @@ impl RoomSummary {
 
     fn add(&mut self, record: &Record) {
         self.messages += 1;
-        self.bytes += ENTRY_OVERHEAD_BYTES + content_bytes(record);
+        self.bytes += HISTORY_ENTRY_OVERHEAD_BYTES + content_bytes(record);
         self.newest = MessageTime::of(record);
     }
 

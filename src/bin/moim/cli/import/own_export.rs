@@ -16,19 +16,19 @@ use moim::admin::{
     export_format::{ExportCounts, ExportLine, read_header, read_line},
     record_import_types::{ImportNeeds, NumberedRecord, RecordImportRequest, RecordImportResult},
 };
+use moim_raft::level;
 use serde_json::value::RawValue;
 
 use self::{
     spool::{Batch, Spool},
     survey::Survey,
 };
-use super::{bad_lines::BadLines, objects::Objects, report_incomplete_import};
+use super::{bad_lines::BadLines, objects::Objects, report_incomplete_import, sender::all_nodes_support};
 use crate::cli::{
     CliError, admin_client::AdminClient, export::describe_counts, file_argument::temporary_file_name,
     output::sanitize_for_terminal, pluralize, print_error, print_wrapped, progress::Progress,
 };
 
-const ROUTE: &str = "/v1/import/records";
 const NAMESPACES_PER_REQUEST: usize = 1000;
 
 /// An export that was read to its end.
@@ -73,6 +73,9 @@ impl CheckedExport {
 
     /// Refuses a cluster that would not take or keep all records.
     pub async fn check_cluster(&self, admin: &mut AdminClient, allow_expired: bool) -> Result<(), CliError> {
+        if !all_nodes_support(admin, level::RECORD_IMPORTS).await? {
+            return Err(CliError::Unsafe("some nodes are too old to import an export; upgrade all of them".to_owned()));
+        }
         let mut namespaces = self.survey.namespaces.iter().map(ToString::to_string).peekable();
         loop {
             let needs = ImportNeeds {
@@ -81,13 +84,6 @@ impl CheckedExport {
                 ..self.survey.needs
             };
             self.post(admin, Batch::default(), Some(needs)).await.map_err(|error| {
-                let error = match error {
-                    // This is the 404 of an earlier version.
-                    CliError::Usage(why) if why.starts_with("there is no such route") => {
-                        CliError::Unsafe("the nodes are too old to import an export; upgrade all of them".to_owned())
-                    }
-                    error => error,
-                };
                 let code = error.print_and_get_exit_code();
                 print_error("nothing was imported");
                 CliError::Reported(code)
@@ -133,7 +129,7 @@ impl CheckedExport {
     ) -> Result<RecordImportResult, CliError> {
         let (header, partial) = (self.header.clone(), self.survey.is_edited());
         let body = serde_json::to_vec(&RecordImportRequest { header, records, continues, partial, needs });
-        admin.send_idempotent(Method::POST, ROUTE, body.map_err(CliError::failed)?.into()).await
+        admin.send_idempotent(Method::POST, "/v1/import/records", body.map_err(CliError::failed)?.into()).await
     }
 }
 

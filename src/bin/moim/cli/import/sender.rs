@@ -11,6 +11,14 @@ use crate::cli::{
 /// Number of changed messages whose ids are shown.
 const EXAMPLES_MAX: usize = 5;
 
+/// True if the cluster has a feature, or is about to: its level rises a moment after the last node's upgrade, and requests are
+/// retried until then.
+pub async fn all_nodes_support(admin: &AdminClient, feature: level::Level) -> Result<bool, CliError> {
+    let status = admin.cluster_status().await?;
+    let known_to_all = status.nodes.iter().map(|node| node.max_level).min().flatten();
+    Ok(status.level.max(known_to_all) >= Some(feature))
+}
+
 pub struct BatchSender<'a> {
     admin: &'a mut AdminClient,
     supports_ids: bool,
@@ -21,10 +29,7 @@ pub struct BatchSender<'a> {
 
 impl<'a> BatchSender<'a> {
     pub async fn new(admin: &'a mut AdminClient) -> Result<Self, CliError> {
-        // The level rises a moment after the last node's upgrade. Until then, requests with ids are retried.
-        let status = admin.cluster_status().await?;
-        let known_to_all = status.nodes.iter().map(|node| node.max_level).min().flatten();
-        let supports_ids = status.level.max(known_to_all) >= Some(level::IMPORT_IDS);
+        let supports_ids = all_nodes_support(admin, level::IMPORT_IDS).await?;
         Ok(Self { admin, supports_ids, has_dropped_ids: false, changed: 0, changed_examples: Vec::new() })
     }
 
