@@ -35,6 +35,7 @@ pub struct ExportHeader {
 
 /// A line after the header.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(clippy::large_enum_variant, reason = "all lines but one are records")]
 pub enum ExportLine {
     Record(ExportRecord),
     /// The last line, with the number of lines between the header and itself.
