@@ -52,12 +52,13 @@ test("selections and files", withSource(async ({ cluster, source, step, another 
 
   await step("the export of a user has its own data and its conversations, and nothing else", async () => {
     const ofAda = await exported(source, "--user", "adé".normalize("NFD"));
-    assert.deepEqual(inWords(ofAda), ["room hr", "message hr adé mine", "room lobby", "reaction lobby adé a", "member lobby adé",
+    assert.deepEqual(inWords(ofAda), ["room hr", "message hr adé mine", "message hr adé", "room lobby", "reaction lobby adé a", "member lobby adé",
       "room adé,bob", "message bob direct", "member adé", "read lobby adé", "block adé cy"]);
     assert.doesNotMatch(ofAda.text + (await exported(source, "--user", "eve")).text, /secret/);
+    assert.match(await moim(["export", ofAda.file, "--user", "adé", ...adminOf(source)]), /The text of 1 message is null/);
     const target = await another();
-    assert.match(await importInto(target, ofAda.text), /2 messages.*leaves out 1 reaction/s);
-    assert.match(await importInto(target, (await exported(source)).text), /Imported 2 rooms, 5 memberships, 4 messages/);
+    assert.match(await importInto(target, ofAda.text), /3 messages.*leaves out 1 reaction/s);
+    assert.match(await importInto(target, (await exported(source)).text, { code: 3 }), /has 3 rooms of the export already/);
   });
 
   await step("a namespace or a room comes with only the bans and blocks that apply in it", async () => {
@@ -74,6 +75,7 @@ test("selections and files", withSource(async ({ cluster, source, step, another 
       assert.deepEqual(shell(script).split("\n").slice(1), text.split("\n").slice(1));
     }
     assert.match(await moim(["export", backup, "--from", backup], { code: 2 }), /is no export/);
+    assert.match(await moim(["export", `${file}.gz`, "--from", backup], { code: 2 }), /gzip/);
     assert.match(await moim(["export", "/dev/full", "--from", backup], { code: 1 }), /No space left/);
     assert.match(await moim(["export", file, "--from", backup, "--user", "nobody"], { code: 1 }), /nothing is stored for the user "nobody"/);
     assert.match(await moim(["export", file, "--from", "-"], { input: readFileSync(backup).subarray(0, -9), code: 3 }), /cut short/);
@@ -85,7 +87,8 @@ test("selections and files", withSource(async ({ cluster, source, step, another 
     const { text } = await exported(source);
     await bob.ok("delete", others);
     await change(source, "/v1/rooms/hr", undefined, "DELETE");
-    assert.match(await importInto(source, text), /Imported 1 room, 2 memberships, 2 messages/);
+    assert.match(await importInto(source, text, { code: 3, flags: ["--dry-run"] }), /"lobby" in "\/" has another history.*4 rooms/s);
+    assert.match(await importInto(source, text, { flags: ["--skip-existing"] }), /Imported 1 room, 2 memberships, 2 messages/);
     assert.deepEqual([await textsOf(bob, "hr"), await textsOf(bob, "lobby")], [["mine", "secret"], []]);
   });
 
@@ -125,7 +128,11 @@ test("import of an export", withSource(async ({ source, step, another }) => {
       [text + text, 2, /another export begins/],
       [jsonLines(lines.with(0, { ...lines[0], version: 2 })), 2, /format version 2/],
       [jsonLines(lines.with(2000, { ...lines[2000], id: 7 })), 2, /line 2001: "id"/],
-      [jsonLines(lines.toSpliced(1, 1)), 2, /line 2: .*does not follow/],
+      [jsonLines(lines.toSpliced(1, 1)), 2, /line 2: .*does not follow.*the 1 bad line/s],
+      [jsonLines(lines.toSpliced(2000, 0, lines[2000])), 2, /line 2002: the id must be above/],
+      [jsonLines(lines.with(2000, { ...lines[2000], at: 9e15 })), 2, /line 2001: "at"/],
+      [text.replace('"users":["ada"', '"users":["abe"'), 2, /not among the users/],
+      [text.replaceAll('"room":"long"', '"room":"idle"'), 2, /in the file twice/],
       [jsonLines(lines.slice(1)), 2, /line 1: "user" is missing/],
       [text.replaceAll('"ns":"/"', '"ns":"/shop"'), 2, /no namespace "\/shop"/],
       [text, 2, /leave out --ns, --room/, ["--room", "lobby"]],
@@ -138,7 +145,7 @@ test("import of an export", withSource(async ({ source, step, another }) => {
 
   await step("a second run completes a failed one, and the cache of a client stays right", async () => {
     const target = await another({ settings: { ...settings, "limits.rooms-per-user": 2 } });
-    assert.match(await importInto(target, text, { code: 3 }), /line \d+: .*limits.rooms-per-user.*not complete/s);
+    assert.match(await importInto(target, text, { code: 3 }), /line \d+: the user "ada" .*limits.rooms-per-user \(2\).*not complete/s);
     await target.kill9();
     target.env.MOIM_LIMITS_ROOMS_PER_USER = "3";
     target.start();
@@ -150,34 +157,37 @@ test("import of an export", withSource(async ({ source, step, another }) => {
     assert.deepEqual((await updated(moved, "lobby", cache)).map(({ text }) => text), ["one"]);
   });
 
-  await step("lines that were left out are added by a later run", async () => {
-    const target = await another();
-    assert.match(await importInto(target, jsonLines(lines.toSpliced(2000, 1))), /warning: the export was written with \d+ records/);
-    assert.match(await importInto(target, text), /Imported 0 rooms, 0 memberships, 1 message,/);
+  await step("an edited file is imported with a warning, and is not taken for the whole export", async () => {
+    const [target, shorter] = [await another(), jsonLines(lines.toSpliced(2000, 1))];
+    assert.match(await importInto(target, shorter), /warning: the export was written with \d+ records/);
+    assert.match(await importInto(target, shorter), /Imported 0 rooms, 0 memberships, 0 messages/);
+    assert.match(await importInto(target, text, { code: 3 }), /"long" in "\/" has another history/);
   });
 
   await step("a cluster in use keeps what it has, and its clients learn of their new rooms", async () => {
     const target = await another();
     const [here, away] = [...await connect(target, "ada"), await Client.ready(target.url, { user: "bob", reconnection: false })];
     await here.ok("join", "lobby");
-    await say(here, "lobby", "own");
-    await here.ok("message", { to: "bob", text: "after" });
+    const { room: conversation } = await here.ok("message", { to: "bob", text: "after" });
     await away.next("message");
     away.dropTransport();
-    assert.match(await importInto(target, text), /warning: the cluster had 2 rooms/);
-    assert.doesNotMatch((await http(target.admin, "/v1/events?follow=false")).text, /"idle"|"before"/);
+    assert.ok((await importInto(target, text, { code: 3 })).includes(conversation));
+    assert.match(await importInto(target, text, { flags: ["--skip-existing"] }), /Imported 3 rooms.*leaves 1 room out/s);
+    assert.doesNotMatch((await http(target.admin, "/v1/events?follow=false")).text, /"idle"|"one"/);
     await here.next("joined", ({ room }) => room === "idle");
     away.socket.connect();
     const { recovered, rooms } = await away.waitReady(2);
     assert.deepEqual([recovered, rooms], [false, ["idle", "lobby", "long"]]);
     await say(away, "idle", "live");
     await here.next("message", (message) => message.text === "live");
-    assert.deepEqual(await textsOf(here, { to: "bob" }), ["before", "after"]);
+    assert.deepEqual(await textsOf(here, { to: "bob" }), ["after"]);
 
     await away.ok("delete", edited);
     await say(bob, "lobby", "two");
-    assert.match(await importInto(target, (await exported(source)).text), /0 memberships, 1 message,.*only adds/s);
-    assert.deepEqual(await textsOf(here, "lobby"), ["two", "own"]);
+    await ada.ok("block", { user: "bob" });
+    const output = await importInto(target, (await exported(source)).text, { flags: ["--skip-existing"] });
+    assert.match(output, /0 memberships, 1 message,.*leaves 2 rooms out.*an earlier export has brought 2 rooms/s);
+    assert.deepEqual([await textsOf(here, "lobby"), await detailsOf(here, conversation)], [["two"], undefined]);
   });
 }));
 

@@ -49,15 +49,26 @@ impl ExportSource {
             filter.add_banned_user(user);
             Ok(())
         })?;
-        self.read_user_table(Table::FormerMembers, |row, spans: MembershipSpans| {
-            if let Some(left) = spans.spans.last().and_then(|span| span.left) {
-                filter.add_leave(&row.user, (row.ns.clone(), row.room()?), left);
-            }
-            Ok(())
-        })?;
+        if selection.user.is_some() {
+            self.read_memberships(&mut filter)?;
+        }
         RoomReader::new(&self.tables).read_all(&mut filter)?;
         self.read_users(&mut filter)?;
         self.read_bans(|user, Ban { until, reason }| filter.push_ban(user, until, reason))
+    }
+
+    fn read_memberships(&self, filter: &mut RecordFilter) -> Result<()> {
+        self.read_user_table(Table::FormerMembers, |row, spans: MembershipSpans| {
+            let left = spans.spans.last().and_then(|span| span.left).unwrap_or_default();
+            filter.add_membership(&row.user, (row.ns.clone(), row.room()?), Some(left));
+            Ok(())
+        })?;
+        self.read_user_table(Table::JoinedRooms, |row, rooms: NameSet| {
+            for room in rooms.names().filter_map(Room::new) {
+                filter.add_membership(&row.user, (row.ns.clone(), room), None);
+            }
+            Ok(())
+        })
     }
 
     fn read_users(&self, filter: &mut RecordFilter) -> Result<()> {

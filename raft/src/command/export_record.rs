@@ -127,17 +127,32 @@ pub enum UserItem {
     },
 }
 
-/// Consecutive records of one export. If they begin inside a room, that room's first record is repeated before them.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RecordImport {
-    /// Id of the exported cluster.
+/// Identifies the contents of an export's rooms.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportId {
     pub cluster: String,
     /// Position of the exported cluster. No record has a higher one.
     pub position: Position,
-    /// True if the export is of the importing cluster itself.
-    pub is_own: bool,
-    /// True if the export lacks some items of its rooms.
-    pub is_partial: bool,
+    /// Digest of a file whose rooms are not whole: it was edited, or is the export of one user.
+    pub digest: Option<String>,
+}
+
+impl ExportId {
+    /// True if both have whole rooms of the same cluster, and this one is later.
+    pub(crate) fn follows(&self, earlier: &Self) -> bool {
+        self.cluster == earlier.cluster
+            && self.position > earlier.position
+            && self.digest.is_none()
+            && earlier.digest.is_none()
+    }
+}
+
+/// Consecutive records of one export. If they begin inside a room, that room's first record is repeated before them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordImport {
+    pub export: ExportId,
+    /// True if a room with a conflict is skipped instead of refused.
+    pub skips_conflicts: bool,
     /// True if the last room has further items in the next command.
     pub continues: bool,
     pub records: Vec<ExportRecord>,
@@ -148,8 +163,8 @@ pub struct RecordImport {
 pub struct RecordImportOutcome {
     /// For each record before the refusal: true if it was added, and false if the cluster has or had it.
     pub added: Vec<bool>,
-    /// Number of rooms that existed before this export was first imported.
-    pub merged_rooms: u64,
+    /// Number of rooms that an earlier export has brought, and this one has begun to extend.
+    pub extended_rooms: u64,
     pub refusal: Option<RecordRefusal>,
 }
 
@@ -158,12 +173,10 @@ pub struct RecordImportOutcome {
 pub enum RecordRefusal {
     /// The item does not follow its room.
     NoRoom,
-    /// The room is a conversation in only one of the clusters, or one of other users.
-    OtherRoom,
-    /// The room has another message with this id.
-    IdTaken,
-    /// The room has trimmed messages with higher ids.
-    Trimmed,
+    /// The cluster has this room, or a conversation of these users, with another history.
+    Conflict,
+    /// The id is that of another message, or is not above the room's floor.
+    BadId,
     /// The room would exceed its number of messages or bytes.
     RoomFull,
     TooManyRooms,
@@ -171,6 +184,15 @@ pub enum RecordRefusal {
 }
 
 impl ExportedMessage {
+    /// Removes the content of an edited message from the export of a user.
+    pub(crate) fn withhold_content(&mut self) {
+        (self.text, self.fields) = ("null".to_owned(), String::new());
+    }
+
+    pub fn is_content_withheld(&self) -> bool {
+        self.edited.is_some() && self.text == "null" && self.fields.is_empty()
+    }
+
     pub fn content(&self) -> MessageContent<'_> {
         MessageContent { text: &self.text, fields: &self.fields, mid: self.mid.as_deref() }
     }

@@ -6,18 +6,22 @@ use super::{
 };
 use crate::{
     command::{
-        Command, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, Position,
-        RecordImport, RoomItem, UserItem,
+        Command, ExportId, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom,
+        Position, RecordImport, RoomItem, UserItem,
     },
-    state::record_import::origins::RoomOrigin,
+    state::record_import::origin::RoomOrigin,
 };
 
 const SAMPLE_TIME: u64 = 1_512_085_950_000;
 
 pub fn sample_record_import_command() -> Command {
-    let (cluster, position, records) = ("abc".to_owned(), Position(900), sample_records());
-    let import = RecordImport { cluster, position, is_own: false, is_partial: true, continues: false, records };
+    let import =
+        RecordImport { export: sample_export_id(), skips_conflicts: true, continues: false, records: sample_records() };
     Command::ImportRecords(import.into())
+}
+
+fn sample_export_id() -> ExportId {
+    ExportId { cluster: "abc".to_owned(), position: Position(900), digest: Some("7f".to_owned()) }
 }
 
 fn sample_records() -> Vec<ExportRecord> {
@@ -68,10 +72,10 @@ fn export_records_match_golden_files() {
     check_golden_variants("export_room_item", room_items);
     check_golden_variants("export_user_item", user_items);
     let origin = RoomOrigin {
-        cluster: "abc".to_owned(),
+        export: sample_export_id(),
         first: Some(Position(811)),
-        begun: Position(900),
         complete: Position(850),
+        completed_at: Position(990),
     };
-    check_golden_body("state_room_origins", vec![vec![origin]]);
+    check_golden_body("state_room_origin", vec![origin]);
 }

@@ -5,31 +5,31 @@
 //!   of rooms. The cluster first skips beyond the export's position, so it assigns none of them again.
 //! - Edits, reactions, read marks and room data get new positions, so every cache receives them.
 //! - An import only adds. It changes nothing that the cluster has, and it is idempotent.
-//! - An import does not bring back a message or a member that a room has had from an earlier one (`origins`).
+//! - A room has the history of one cluster, and does not get back a message or a member that it has lost (`origin`).
 //! - Users with a session learn of their own new rooms, read marks and blocks. The backend gets no events of them.
 
-pub(crate) mod origins;
+pub(crate) mod origin;
 mod room_writer;
 
 use self::room_writer::RoomWriter;
 use super::{State, user::profile::Profile};
 use crate::{
     command::{
-        Effect, ExportRecord, Namespace, ReadMark, RecordImport, RecordImportOutcome, RecordRefusal, Stamp, User,
-        UserItem,
+        Effect, ExportId, ExportRecord, Namespace, ReadMark, RecordImport, RecordImportOutcome, RecordRefusal, Stamp,
+        User, UserItem,
     },
     keys::{self, Table},
 };
 
 impl State {
     pub(super) fn import_records(&mut self, import: &RecordImport, effects: &mut Vec<Effect>) -> RecordImportOutcome {
-        self.skip_beyond_position(import.position);
+        self.skip_beyond_position(import.export.position);
         let mut outcome = RecordImportOutcome::default();
         let mut groups = import.records.chunk_by(|_, next| matches!(next, ExportRecord::InRoom { .. })).peekable();
         while outcome.refusal.is_none()
             && let Some(group) = groups.next()
         {
-            let is_whole = !import.is_partial && (groups.peek().is_some() || !import.continues);
+            let is_whole = groups.peek().is_some() || !import.continues;
             outcome.refusal = self.import_group(import, group, is_whole, &mut outcome, effects).err();
         }
         outcome
@@ -47,8 +47,16 @@ impl State {
         // Each event needs a position of its own.
         self.position.0 += 1;
         match group {
+            [ExportRecord::Room { ns, room, about }, ..]
+                if self.conflicting_room(&import.export, ns, room, about).is_some() =>
+            {
+                if !import.skips_conflicts {
+                    return Err(RecordRefusal::Conflict);
+                }
+                outcome.added.extend(group.iter().map(|_| false));
+            }
             [ExportRecord::Room { ns, room, about }, items @ ..] => {
-                let mut writer = RoomWriter::begin(self, effects, import, ns, room, about, outcome)?;
+                let mut writer = RoomWriter::begin(self, effects, &import.export, ns, room, about, outcome);
                 let result = items.iter().try_for_each(|record| match record {
                     ExportRecord::InRoom { ns: item_ns, room: item_room, item }
                         if (item_ns, item_room) == (ns, room) =>
@@ -57,11 +65,11 @@ impl State {
                     }
                     _ => Err(RecordRefusal::NoRoom),
                 });
-                writer.finish((is_whole && result.is_ok()).then_some(import.position));
+                writer.finish(is_whole && result.is_ok());
                 return result;
             }
             [ExportRecord::OfUser { ns, user, item }] => {
-                outcome.added.push(self.import_user_item(ns, user, item, effects)?);
+                outcome.added.push(self.import_user_item(&import.export, ns, user, item, effects)?);
             }
             [ExportRecord::Ban { user, until, reason }] => {
                 outcome.added.push(self.import_ban(user, *until, reason, effects));
@@ -74,6 +82,7 @@ impl State {
     /// Returns false if the user has the item already, or lacks the membership that it belongs to.
     fn import_user_item(
         &mut self,
+        export: &ExportId,
         ns: &Namespace,
         user: &User,
         item: &UserItem,
@@ -81,18 +90,27 @@ impl State {
     ) -> Result<bool, RecordRefusal> {
         match item {
             UserItem::Grant(room)
-                if self.is_member(ns, user, room) && !self.operator_granted_rooms(ns, user).contains(room.as_str()) =>
+                if self.is_member_since_import(export, ns, user, room)
+                    && !self.operator_granted_rooms(ns, user).contains(room.as_str()) =>
             {
                 return Ok(self.grant_membership(ns, user, room, effects).is_ok());
             }
             UserItem::ReadMark { room, message }
-                if self.is_member(ns, user, room) && self.read_mark(ns, user, room) < Some(*message) =>
+                if self.is_member_since_import(export, ns, user, room)
+                    && self.read_mark(ns, user, room) < Some(*message) =>
             {
                 let mark = ReadMark { ns: ns.clone(), user: user.clone(), room: room.clone(), message: *message };
                 self.move_read_mark(mark, effects);
             }
             UserItem::Block(other) if !self.blocked_users(ns, user).contains(other.as_str()) => {
                 self.store_block(ns, user, other, false, effects).map_err(|_| RecordRefusal::TooManyBlocks)?;
+                // The blocking user leaves a conversation of this cluster. An imported one has the right members already.
+                if let Some(room) = self.conversation_of(ns, user, other)
+                    && !self.is_member_since_import(export, ns, user, &room)
+                {
+                    self.advance_past_user_event();
+                    self.remove_member(ns, user, &room, effects);
+                }
             }
             UserItem::Profile { info, seen }
                 if self.is_user_known_in_namespace(ns, user) && self.profile(ns, user).is_none() =>

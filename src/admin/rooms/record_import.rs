@@ -5,26 +5,27 @@ use std::sync::Arc;
 use axum::extract::State;
 use http::StatusCode;
 use moim_raft::{
-    command::{Command, ExportRecord, Limit, Limits, Namespace, RecordImport, RecordRefusal, Reply, RoomItem, Stamp},
+    command::{Command, ExportId, ExportRecord, Limit, Limits, RecordImport, RecordRefusal, Reply, RoomItem, Stamp},
     propose::TEXT_BYTES_MAX,
 };
 
 use super::{
     import::{propose_bulk_write, wait_for_raised_limits},
     import_types::IMPORT_MESSAGES_MAX,
-    record_import_types::{ImportNeeds, NumberedRecord, RecordImportRequest, RecordImportResult},
+    record_import_types::{
+        DIGEST_BYTES_MAX, ExistingRoom, ImportNeeds, NumberedRecord, RecordImportRequest, RecordImportResult,
+    },
 };
 use crate::{
     admin::{
         common::{
             mutation_helpers::{BodyWithExample, JsonBody, MutationResponse, change_refused_error},
-            request_response::{AdminFailure, require_chat_namespace},
+            request_response::{AdminFailure, await_fresh_state, require_chat_namespace},
         },
         export_format::{ExportCounts, ExportHeader, ExportLine, read_header, read_line},
     },
     config::cluster_limits::show_limit,
     node::Node,
-    socketio::invalid_name_message,
 };
 
 const DAY_MS: u64 = 86_400_000;
@@ -39,43 +40,64 @@ pub async fn import_records(
 ) -> Result<MutationResponse<RecordImportResult>, AdminFailure> {
     let header =
         read_header(request.header.get()).map_err(|why| AdminFailure::bad_request(format!("header: {why}")))?;
+    if request.records.len() > IMPORT_MESSAGES_MAX {
+        return Err(too_large(format!("a request takes up to {IMPORT_MESSAGES_MAX} lines; send them in several")));
+    }
+    if request.digest.as_ref().is_some_and(|digest| digest.len() > DIGEST_BYTES_MAX) {
+        return Err(AdminFailure::bad_request(format!("digest has at most {DIGEST_BYTES_MAX} bytes")));
+    }
     let check = |line| checked_record(&node, &header, line).map_err(|failure| at_line(failure, line));
-    let records: Vec<ExportRecord> = request.records.iter().map(check).collect::<Result<_, _>>()?;
-    wait_for_raised_limits(&node).await;
-    if let Some(needs) = &request.needs {
-        check_needs(&node, needs)?;
-    }
-    let Some(last_line) = request.records.last() else {
-        return Ok(MutationResponse::new(RecordImportResult::default()));
-    };
-    let counts: Vec<ExportCounts> = records.iter().map(ExportCounts::of).collect();
-    let command = Command::ImportRecords(Box::new(RecordImport {
-        is_own: node.store.cluster().as_ref() == Some(&header.cluster),
-        is_partial: request.partial || header.selection.user.is_some(),
+    let import = RecordImport {
+        records: request.records.iter().map(check).collect::<Result<_, _>>()?,
+        export: ExportId { cluster: header.cluster, position: header.position, digest: request.digest },
+        skips_conflicts: request.skip_existing,
         continues: request.continues,
-        cluster: header.cluster,
-        position: header.position,
-        records,
-    }));
-    if counts.len() > IMPORT_MESSAGES_MAX || command.size() > TEXT_BYTES_MAX {
-        return Err(at_line(
-            too_large(format!("a request takes up to {IMPORT_MESSAGES_MAX} lines and 1 MiB")),
-            last_line,
-        ));
+    };
+    wait_for_raised_limits(&node).await;
+    if let Some(needs) = &request.check {
+        await_fresh_state(&node).await?;
+        check_needs(&node, needs)?;
+        let result = RecordImportResult { existing: conflicting_rooms(&node, &import), ..Default::default() };
+        return Ok(MutationResponse::new(result).with_audit_detail("dry run"));
     }
-    let reply = propose_bulk_write(&node, command).await?;
+    let result = commit(&node, import, &request.records).await?;
+    let detail = result.imported.with_nouns().map(|(count, noun)| format!("{noun}s: {count}")).join("; ");
+    Ok(MutationResponse::new(result).with_audit_detail(detail))
+}
+
+/// `lines` are those of the import's records.
+async fn commit(
+    node: &Node,
+    import: RecordImport,
+    lines: &[NumberedRecord],
+) -> Result<RecordImportResult, AdminFailure> {
+    let mut result = RecordImportResult::default();
+    let Some(last_line) = lines.last() else { return Ok(result) };
+    let (records, command) = (import.records.clone(), Command::ImportRecords(Box::new(import)));
+    if command.size() > TEXT_BYTES_MAX {
+        return Err(at_line(too_large("the lines of a request must fit into 1 MiB".to_owned()), last_line));
+    }
+    let reply = propose_bulk_write(node, command).await?;
     let Reply::RecordsImported(outcome) = reply else {
         return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}")));
     };
-    if let Some(refusal) = outcome.refusal {
-        let line = request.records.get(outcome.added.len()).unwrap_or(last_line);
-        return Err(at_line(change_refused_error(describe_refusal(refusal)), line));
+    if let Some((refusal, (record, line))) = outcome.refusal.zip(records.iter().zip(lines).nth(outcome.added.len())) {
+        let why = node.store.read(|state| describe_refusal(refusal, record, state.limits()));
+        return Err(at_line(change_refused_error(why), line));
     }
-    let mut imported = ExportCounts::default();
-    counts.into_iter().zip(outcome.added).filter(|(_, is_added)| *is_added).for_each(|(one, _)| imported += one);
-    let detail = imported.with_nouns().map(|(count, noun)| format!("{noun}s: {count}")).join("; ");
-    Ok(MutationResponse::new(RecordImportResult { imported, merged_rooms: outcome.merged_rooms })
-        .with_audit_detail(detail))
+    for (record, _) in records.iter().zip(outcome.added).filter(|(_, is_added)| *is_added) {
+        result.imported += ExportCounts::of(record);
+    }
+    Ok(RecordImportResult { extended_rooms: outcome.extended_rooms, ..result })
+}
+
+fn conflicting_rooms(node: &Node, RecordImport { export, records, .. }: &RecordImport) -> Vec<ExistingRoom> {
+    let conflict = |record: &ExportRecord| {
+        let ExportRecord::Room { ns, room, about } = record else { return None };
+        let room = node.store.read(|state| state.conflicting_room(export, ns, room, about))?;
+        Some(ExistingRoom { ns: ns.clone(), room })
+    };
+    records.iter().filter_map(conflict).collect()
 }
 
 fn checked_record(node: &Node, header: &ExportHeader, line: &NumberedRecord) -> Result<ExportRecord, AdminFailure> {
@@ -96,10 +118,6 @@ fn checked_record(node: &Node, header: &ExportHeader, line: &NumberedRecord) -> 
 }
 
 fn check_needs(node: &Node, needs: &ImportNeeds) -> Result<(), AdminFailure> {
-    for ns in &needs.namespaces {
-        let ns = Namespace::new(ns).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("ns", ns)))?;
-        require_chat_namespace(node, &ns)?;
-    }
     let now = node.store.time();
     let lacking = node.store.read(|state| lacking_settings(needs, state.limits(), node.config.limits.text, now));
     match lacking.is_empty() {
@@ -129,21 +147,29 @@ fn lacking_settings(needs: &ImportNeeds, limits: &Limits, text_bytes_max: usize,
     settings.into_iter().filter_map(describe).collect()
 }
 
-fn describe_refusal(refusal: RecordRefusal) -> &'static str {
+fn describe_refusal(refusal: RecordRefusal, record: &ExportRecord, limits: &Limits) -> String {
+    let subject = match record {
+        ExportRecord::InRoom { item: RoomItem::Member { user, .. }, .. }
+        | ExportRecord::OfUser { user, .. }
+        | ExportRecord::Ban { user, .. } => format!("the user {:?}", user.as_str()),
+        ExportRecord::Room { room, .. } | ExportRecord::InRoom { room, .. } => format!("the room {:?}", room.as_str()),
+    };
+    let limit = |limit| show_limit(limit, limits.get(limit));
     match refusal {
-        RecordRefusal::NoRoom => "the lines of a room must directly follow its line of the type \"room\"",
-        RecordRefusal::OtherRoom => "this name belongs to another room or conversation here; delete that room first",
-        RecordRefusal::IdTaken => {
-            "the room has another message with this id; delete the room, or rename it in the file"
+        RecordRefusal::NoRoom => "the lines of a room must directly follow its line of the type \"room\"".to_owned(),
+        RecordRefusal::Conflict => format!("{subject} has another history here; delete it, or add --skip-existing"),
+        RecordRefusal::BadId => format!("in {subject}, this id is that of another message, or has expired"),
+        RecordRefusal::RoomFull => format!(
+            "with the messages that it has, {subject} would exceed history.size ({}) or history.bytes ({}); raise them",
+            limit(Limit::HistorySize),
+            limit(Limit::HistoryBytes)
+        ),
+        RecordRefusal::TooManyRooms => {
+            format!("{subject} would exceed limits.rooms-per-user ({}); raise it", limit(Limit::RoomsPerUser))
         }
-        RecordRefusal::Trimmed => {
-            "the room has already dropped messages with later ids; delete the room, or rename it in the file"
+        RecordRefusal::TooManyBlocks => {
+            format!("{subject} has as many blocks as a user can have, and must remove some")
         }
-        RecordRefusal::RoomFull => {
-            "with the messages that it has, the room would exceed history.size or history.bytes; raise them on the nodes"
-        }
-        RecordRefusal::TooManyRooms => "the user would exceed limits.rooms-per-user; raise it on the nodes",
-        RecordRefusal::TooManyBlocks => "the user has as many blocks as a user can have; remove this line",
     }
 }
 

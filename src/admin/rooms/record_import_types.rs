@@ -1,11 +1,13 @@
 //! Request and response of `POST /v1/import/records`, which `moim import` shares with the node.
 
-use moim_raft::command::Stamp;
+use moim_raft::command::{Namespace, Room, Stamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::admin::export_format::ExportCounts;
+
+pub const DIGEST_BYTES_MAX: usize = 64;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -18,11 +20,14 @@ pub struct RecordImportRequest {
     /// True if the last room has further lines in the next request.
     #[serde(default)]
     pub continues: bool,
-    /// True if lines of the export are left out, so that a later import may add them.
+    /// Identifies a file whose rooms are not whole, because it was edited or is the export of one user.
+    #[schemars(length(max = DIGEST_BYTES_MAX))]
+    pub digest: Option<String>,
+    /// True to skip the rooms that exist with another history. Otherwise such a room is refused.
     #[serde(default)]
-    pub partial: bool,
-    /// Settings that the whole export needs. The request is refused if the cluster lacks them.
-    pub needs: Option<ImportNeeds>,
+    pub skip_existing: bool,
+    /// Imports nothing: checks the lines and these needs of the whole export, and lists the rooms in `existing`.
+    pub check: Option<ImportNeeds>,
 }
 
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
@@ -33,10 +38,9 @@ pub struct NumberedRecord {
     pub record: Box<RawValue>,
 }
 
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(default, deny_unknown_fields)]
 pub struct ImportNeeds {
-    pub namespaces: Vec<String>,
     /// Time of the oldest message that `history.ttl` must keep.
     pub oldest: Option<Stamp>,
     /// Lowest sufficient `history.size`.
@@ -51,6 +55,14 @@ pub struct ImportNeeds {
 pub struct RecordImportResult {
     /// Numbers of the records that the cluster did not have.
     pub imported: ExportCounts,
-    /// Number of rooms that existed before this export was first imported.
-    pub merged_rooms: u64,
+    /// Number of rooms that an earlier export has brought, and this one has begun to extend.
+    pub extended_rooms: u64,
+    /// After a check: the rooms that exist with another history.
+    pub existing: Vec<ExistingRoom>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub struct ExistingRoom {
+    pub ns: Namespace,
+    pub room: Room,
 }

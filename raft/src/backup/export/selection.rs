@@ -4,6 +4,8 @@
 //!   import lets nobody write who could not before.
 //! - The export of a user has its conversations, and otherwise only what the user has done itself. Its right to read any
 //!   other room depends on a token, which the state does not know.
+//! - An operator can edit a user's message after the user has lost access. The state does not know who has made an edit, so
+//!   the content is withheld unless the user had access then.
 
 use std::collections::BTreeMap;
 
@@ -29,8 +31,8 @@ pub struct RecordFilter<'a> {
     write: &'a mut dyn FnMut(ExportRecord) -> Result<()>,
     /// Banned users, each with true if its ban is selected.
     bans: BTreeMap<User, bool>,
-    /// Rooms that the selected user has left, with the position of the leave.
-    leaves: BTreeMap<RoomName, Position>,
+    /// Position up to which the selected user is known to have had access to each room.
+    access_ends: BTreeMap<RoomName, Position>,
     /// The room that was begun last.
     room: Option<CurrentRoom>,
 }
@@ -46,7 +48,7 @@ struct CurrentRoom {
 
 impl<'a> RecordFilter<'a> {
     pub fn new(selection: &'a ExportSelection, write: &'a mut dyn FnMut(ExportRecord) -> Result<()>) -> Self {
-        Self { selection, write, bans: BTreeMap::new(), leaves: BTreeMap::new(), room: None }
+        Self { selection, write, bans: BTreeMap::new(), access_ends: BTreeMap::new(), room: None }
     }
 
     pub fn add_banned_user(&mut self, user: User) {
@@ -55,9 +57,10 @@ impl<'a> RecordFilter<'a> {
         }
     }
 
-    pub fn add_leave(&mut self, user: &User, room: RoomName, left: Position) {
-        if self.selection.user.as_ref() == Some(user) {
-            self.leaves.insert(room, left);
+    /// Records a membership, which has lasted until `left` if it has ended. Call this after all bans are added.
+    pub fn add_membership(&mut self, user: &User, room: RoomName, left: Option<Position>) {
+        if self.selection.user.as_ref() == Some(user) && !self.bans.contains_key(user) {
+            self.access_ends.insert(room, left.unwrap_or(Position(u64::MAX)));
         }
     }
 
@@ -98,9 +101,10 @@ impl<'a> RecordFilter<'a> {
         for reaction in &mut message.reactions {
             (reaction.count, reaction.users) = (1, vec![user.clone()]);
         }
-        // An edit of an earlier message after the user's leave is an operator's, and the user may not read it.
-        let is_replaced = self.leaves.get(name).is_some_and(|left| (message.id..edited).contains(left));
-        if message.user == user && !is_replaced {
+        if message.user == user {
+            if edited > self.access_ends.get(name).copied().unwrap_or_default() {
+                message.withhold_content();
+            }
             return self.write_in_room(Some(RoomItem::Message(message)));
         }
         message.reactions.into_iter().try_for_each(|reaction| {

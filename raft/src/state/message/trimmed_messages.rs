@@ -68,11 +68,6 @@ impl State {
         }
     }
 
-    /// True if the room has trimmed a message since level 8.
-    pub(in crate::state) fn has_trimmed_messages(&self, ns: &Namespace, room: &Room) -> bool {
-        self.kv.has(&keys::trimmed_authors_key(ns, room, RING_SLOTS))
-    }
-
     /// Deletes the digests of a room that is gone.
     pub(in crate::state) fn delete_trimmed_authors(&mut self, ns: &Namespace, room: &Room) {
         let Some(open) = self.get_row::<AuthorDigests>(&keys::trimmed_authors_key(ns, room, RING_SLOTS)) else {

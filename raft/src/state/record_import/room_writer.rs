@@ -1,18 +1,17 @@
 //! Writes the records of one room.
 
-use super::origins::RoomOrigin;
+use super::origin::RoomOrigin;
 use crate::{
     command::{
-        Effect, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, Namespace, Position,
-        RecordImport, RecordImportOutcome, RecordRefusal, Refusal, Room, RoomEntry, RoomEntryBody, RoomItem, User,
-        UserChange,
+        Effect, ExportId, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, Namespace, Position,
+        RecordImportOutcome, RecordRefusal, Refusal, Room, RoomEntry, RoomEntryBody, RoomItem, User, UserChange,
     },
     keys::{self, Table},
     state::{
         State,
         message::{
             import_keys::{ImportKey, ImportKeys},
-            message_changes::MessageChanges,
+            message_changes::{MessageChanges, RoomChanges},
             reactions::EmojiTally,
         },
         room::{
@@ -27,10 +26,9 @@ pub(super) struct RoomWriter<'a> {
     state: &'a mut State,
     effects: &'a mut Vec<Effect>,
     ns: &'a Namespace,
-    room: Room,
+    room: &'a Room,
     record: RoomRecord,
     origin: RoomOrigin,
-    other_origins: Vec<RoomOrigin>,
     /// Highest position in the history. A higher one needs no search for a duplicate.
     newest: Position,
     /// True if a message was inserted while clients could read the room.
@@ -42,39 +40,45 @@ impl<'a> RoomWriter<'a> {
     pub fn begin(
         state: &'a mut State,
         effects: &'a mut Vec<Effect>,
-        import: &RecordImport,
+        export: &ExportId,
         ns: &'a Namespace,
-        room: &Room,
+        room: &'a Room,
         about: &ExportedRoom,
         outcome: &mut RecordImportOutcome,
-    ) -> Result<Self, RecordRefusal> {
-        let room = target_room(state, ns, room, about.conversation.as_ref())?;
-        let exists = state.room(ns, &room).is_some();
-        let mut other_origins = state.room_origins(ns, &room);
-        let known = other_origins.extract_if(.., |origin| origin.cluster == import.cluster).next();
-        let mut origin = known.unwrap_or_else(|| RoomOrigin {
-            cluster: import.cluster.clone(),
-            complete: if exists { shared_history_end(state, import) } else { Position(0) },
-            ..RoomOrigin::default()
-        });
-        outcome.added.push(!exists);
-        outcome.merged_rooms += u64::from(exists && origin.begun < import.position);
-        origin.begun = origin.begun.max(import.position);
+    ) -> Self {
+        let earlier = state.room_origin(ns, room);
+        let is_first = earlier.is_none();
+        outcome.added.push(is_first);
+        outcome.extended_rooms += u64::from(earlier.as_ref().is_some_and(|earlier| earlier.export != *export));
+        let origin = RoomOrigin { export: export.clone(), ..earlier.unwrap_or_default() };
 
-        let mut record = state.room_record_or_new(ns, &room);
-        state.migrate_member_events(ns, &room, &mut record);
-        let newest = state.entry_heads_newest_first(ns, &room).next().map_or(Position(0), |head| head.position);
-        let mut writer =
-            Self { state, effects, ns, room, record, origin, other_origins, newest, has_stale_caches: false };
-        if !exists && let Some(conversation) = &about.conversation {
-            writer.create_conversation(conversation);
+        let mut record = state.room_record_or_new(ns, room);
+        state.migrate_member_events(ns, room, &mut record);
+        let newest = state.entry_heads_newest_first(ns, room).next().map_or(Position(0), |head| head.position);
+        let mut writer = Self { state, effects, ns, room, record, origin, newest, has_stale_caches: false };
+        if is_first {
+            writer.initialize(about);
         }
-        if writer.origin.complete < import.position {
-            writer.merge_floors(about);
-            writer.merge_data(about);
-            writer.merge_imported_ranges(about);
+        writer.add_imported_ranges(about);
+        writer
+    }
+
+    fn initialize(&mut self, about: &ExportedRoom) {
+        let Self { state, effects, ns, room, record, .. } = self;
+        // The floor so far is that of deleted rooms, which may be above the exported messages.
+        record.floor = about.floor;
+        if let Some(trimmed_edit) = about.changes_floor {
+            let changes = RoomChanges { trimmed_edit, closed: about.reactions_closed, ..RoomChanges::default() };
+            state.put_room_change_counts(ns, room, &changes);
         }
-        Ok(writer)
+        if about.data.is_some() {
+            let row = RoomData { changed: state.position, json: about.data.clone() };
+            state.put_row(keys::per_room_key(Table::RoomData, ns, room), &row);
+            effects.push(Effect::RoomData { ns: ns.clone(), room: room.clone(), data: row.json });
+        }
+        if let Some(conversation) = &about.conversation {
+            self.create_conversation(conversation);
+        }
     }
 
     fn create_conversation(&mut self, ExportedConversation { users, guests, writers }: &ExportedConversation) {
@@ -87,32 +91,7 @@ impl<'a> RoomWriter<'a> {
         }
     }
 
-    fn merge_floors(&mut self, about: &ExportedRoom) {
-        let Self { state, ns, room, record, .. } = self;
-        // A room that has trimmed nothing has its floor from deleted rooms. That floor may be above the exported messages.
-        if !state.has_trimmed_messages(ns, room) {
-            record.floor = if record.entries == 0 { about.floor } else { record.floor.min(about.floor) };
-        }
-        if let Some(floor) = about.changes_floor {
-            let mut changes = state.room_change_counts(ns, room).unwrap_or_default();
-            changes.trimmed_edit = changes.trimmed_edit.max(floor);
-            if changes.names == 0 {
-                changes.closed = changes.closed.max(about.reactions_closed);
-            }
-            state.put_room_change_counts(ns, room, &changes);
-        }
-    }
-
-    fn merge_data(&mut self, ExportedRoom { data, .. }: &ExportedRoom) {
-        let Self { state, effects, ns, room, .. } = self;
-        if data.is_some() && state.room_data(ns, room) == RoomData::default() {
-            let row = RoomData { changed: state.position, json: data.clone() };
-            state.put_row(keys::per_room_key(Table::RoomData, ns, room), &row);
-            effects.push(Effect::RoomData { ns: ns.clone(), room: room.clone(), data: row.json });
-        }
-    }
-
-    fn merge_imported_ranges(&mut self, about: &ExportedRoom) {
+    fn add_imported_ranges(&mut self, about: &ExportedRoom) {
         let Self { state, ns, room, .. } = self;
         if about.imported > 0 {
             let mut imports = state.import_record(ns, room);
@@ -143,7 +122,7 @@ impl<'a> RoomWriter<'a> {
             }
             RoomItem::Deletion { position, at, message } if position > complete => {
                 let entry = RoomEntry { position, at, user: User::SERVER, what: RoomEntryBody::Deleted { message } };
-                Ok(self.state.message(self.ns, &self.room, message).is_none() && self.add_tombstone(&entry))
+                Ok(self.state.message(self.ns, self.room, message).is_none() && self.add_tombstone(&entry))
             }
             RoomItem::ImportKeys(ref keys) => Ok(self.add_import_keys(keys)),
             _ => Ok(false),
@@ -154,12 +133,12 @@ impl<'a> RoomWriter<'a> {
         let Self { state, ns, room, .. } = self;
         let key = keys::room_entry_key(Table::History, ns, room, message.id);
         if message.id <= self.record.floor {
-            return if self.origin.covers(message.id) { Ok(false) } else { Err(RecordRefusal::Trimmed) };
+            return if self.origin.covers(message.id) { Ok(false) } else { Err(RecordRefusal::BadId) };
         }
         if message.id <= self.newest
             && let Some(RoomEntry { at, user, .. }) = state.get_row(&key)
         {
-            return if at == message.at && user == message.user { Ok(false) } else { Err(RecordRefusal::IdTaken) };
+            return if at == message.at && user == message.user { Ok(false) } else { Err(RecordRefusal::BadId) };
         }
         let (entry, mut record) = (history_entry(message), self.record.clone());
         record.trim_counters_mut().count_appended_entry(&entry);
@@ -245,52 +224,21 @@ impl<'a> RoomWriter<'a> {
         has_imports
     }
 
-    /// `complete` is the export's position, if the room has now had all items up to it.
-    pub fn finish(self, complete: Option<Position>) {
-        let Self { state, ns, room, mut record, mut origin, other_origins: mut origins, has_stale_caches, .. } = self;
-        origin.complete = origin.complete.max(complete.unwrap_or_default());
-        origins.push(origin);
-        state.put_row(keys::per_room_key(Table::RoomOrigins, ns, &room), &origins);
+    /// `is_complete` is true if the room has now had all of its items.
+    pub fn finish(self, is_complete: bool) {
+        let Self { state, ns, room, mut record, mut origin, has_stale_caches, .. } = self;
+        if is_complete && origin.complete < origin.export.position {
+            (origin.complete, origin.completed_at) = (origin.export.position, state.position);
+        }
+        state.put_row(keys::per_room_key(Table::RoomOrigins, ns, room), &origin);
         if has_stale_caches {
-            let mut changes = state.room_change_counts(ns, &room).unwrap_or_default();
+            let mut changes = state.room_change_counts(ns, room).unwrap_or_default();
             // A cache's cursor may be above the new messages. This floor makes its client reload the room.
             changes.trimmed_edit = state.position;
-            state.put_room_change_counts(ns, &room, &changes);
+            state.put_room_change_counts(ns, room, &changes);
         }
-        state.reread_oldest_entry(ns, &room, &mut record.trim_counters_mut());
-        state.put_room(ns, &room, &record);
-    }
-}
-
-/// The room that takes the records. Two users have only one conversation, so an existing one takes those of the export's.
-fn target_room(
-    state: &State,
-    ns: &Namespace,
-    room: &Room,
-    exported: Option<&ExportedConversation>,
-) -> Result<Room, RecordRefusal> {
-    let users = exported.map(|conversation| &conversation.users[..]);
-    if let Some([one, other]) = users
-        && let Some(existing) = state.conversation_of(ns, one, other)
-    {
-        return Ok(existing);
-    }
-    let is_within = |some: &[User], all: &[User]| some.iter().all(|user| all.contains(user));
-    let is_same_room = match (state.conversation(ns, room), users) {
-        // Either cluster may have deleted a user.
-        (Some(own), Some(users)) => is_within(&own.users, users) || is_within(users, &own.users),
-        (None, Some(_)) => Conversation::has_room_name_prefix(room) && state.room(ns, room).is_none(),
-        (own, None) => own.is_none(),
-    };
-    if is_same_room { Ok(room.clone()) } else { Err(RecordRefusal::OtherRoom) }
-}
-
-/// Position up to which this cluster has had everything of the exported one: it is that cluster, or began with its backup.
-fn shared_history_end(state: &State, import: &RecordImport) -> Position {
-    match state.predecessors.iter().find(|before| before.cluster == import.cluster) {
-        _ if import.is_own => Position(u64::MAX),
-        Some(before) => before.last,
-        None => Position(0),
+        state.reread_oldest_entry(ns, room, &mut record.trim_counters_mut());
+        state.put_room(ns, room, &record);
     }
 }
 

@@ -1,8 +1,8 @@
 //! Records of an export: they keep their positions, only add, and leave the counts of their rooms right.
 
 use moim_raft::command::{
-    ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, RecordImport,
-    RecordImportOutcome, RecordRefusal, RoomItem,
+    ExportId, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, RecordImport,
+    RecordImportOutcome, RecordRefusal, RoomItem, UserItem,
 };
 
 use super::*;
@@ -41,14 +41,11 @@ fn export_of(room: &str, about: ExportedRoom, items: &[RoomItem]) -> RecordImpor
         room: test_room(room),
         item,
     }));
-    RecordImport {
-        cluster: "old".into(),
-        position: EXPORT_POSITION,
-        is_own: false,
-        is_partial: false,
-        continues: false,
-        records,
-    }
+    RecordImport { export: id_at(EXPORT_POSITION.0), skips_conflicts: false, continues: false, records }
+}
+
+fn id_at(position: u64) -> ExportId {
+    ExportId { cluster: "old".into(), position: Position(position), digest: None }
 }
 
 fn export(items: &[RoomItem]) -> RecordImport {
@@ -86,25 +83,70 @@ fn repeated_commands_add_nothing_and_a_complete_room_gets_nothing_back() {
 }
 
 #[test]
-fn older_messages_go_before_those_of_the_room_and_are_trimmed_first() {
+fn messages_that_clients_send_during_an_import_come_last_and_are_not_evicted() {
     let (mut s, alice) = later_cluster(3);
+    import(&mut s, RecordImport { continues: true, ..export(&[message(101)]) });
     let cursor = s.publish(&alice, "r", "own").position;
-    let outcome = import(&mut s, export(&[message(101), message(102), message(103)]));
-    assert_eq!((outcome.added.len(), outcome.merged_rooms, outcome.refusal), (3, 1, Some(RecordRefusal::RoomFull)));
+    let outcome = import(&mut s, export(&[message(102), message(103)]));
+    assert_eq!((outcome.added.len(), outcome.refusal), (2, Some(RecordRefusal::RoomFull)));
     assert!(s.state.room_changes_since(&test_ns(), &test_room("r"), cursor, 9).trimmed, "a cache must be reloaded");
     s.publish(&alice, "r", "next");
     assert_eq!(s.history_texts("r"), ["102", "+alice", "own", "next"]);
 }
 
 #[test]
-fn message_that_cannot_keep_its_id_is_refused() {
-    let (mut s, alice) = later_cluster(1);
-    let [_, own] = ["1", "2"].map(|text| s.publish(&alice, "r", text).position);
-    for (id, refusal) in [(101, RecordRefusal::Trimmed), (101, RecordRefusal::Trimmed), (own.0, RecordRefusal::IdTaken)]
-    {
-        assert_eq!(import(&mut s, RecordImport { position: own, ..export(&[message(id)]) }).refusal, Some(refusal));
+fn room_with_a_history_of_its_own_is_refused_or_skipped() {
+    let uses: [fn(&mut StateTestDriver, &SessionEpoch) -> AppliedCommand; 4] = [
+        |s, by| s.publish(by, "r", "own"),
+        |s, by| s.leave(by, "r"),
+        |s, _| s.apply(Command::SetRoomData { ns: test_ns(), room: test_room("r"), data: Some("1".into()) }),
+        |s, by| {
+            let message = s.publish(by, "r", "own").position;
+            s.apply(Command::Delete { by: by.clone(), room: test_room("r"), message })
+        },
+    ];
+    for use_room in uses {
+        let ((mut s, alice), records) = (later_cluster(9), with_grant(export(&[message(101), member("alice", 100)])));
+        use_room(&mut s, &alice);
+        assert_eq!(import(&mut s, records.clone()).refusal, Some(RecordRefusal::Conflict));
+        assert_eq!(import(&mut s, RecordImport { skips_conflicts: true, ..records }).added, [false; 4]);
     }
-    assert_eq!(s.history_texts("r"), ["+alice", "2"]);
+}
+
+#[test]
+fn only_a_later_whole_export_extends_a_room_in_which_nobody_has_written() {
+    let (mut s, alice) = later_cluster(9);
+    let from = |id, message_id| RecordImport { export: id, ..export(&[message(message_id)]) };
+    import(&mut s, from(id_at(200), 101));
+    for other in [
+        id_at(199),
+        ExportId { cluster: "other".into(), ..id_at(300) },
+        ExportId { digest: Some("7f".into()), ..id_at(300) },
+    ] {
+        assert_eq!(import(&mut s, from(other, 102)).refusal, Some(RecordRefusal::Conflict));
+    }
+    assert_eq!(import(&mut s, from(id_at(300), 201)).extended_rooms, 1);
+    s.publish(&alice, "r", "own");
+    assert_eq!(import(&mut s, from(id_at(400), 301)).refusal, Some(RecordRefusal::Conflict));
+    assert_eq!(s.history_texts("r"), ["101", "201", "+alice", "own"]);
+}
+
+fn with_grant(mut export: RecordImport) -> RecordImport {
+    export.records.push(ExportRecord::OfUser {
+        ns: test_ns(),
+        user: test_user("alice"),
+        item: UserItem::Grant(test_room("r")),
+    });
+    export
+}
+
+#[test]
+fn withdrawn_grant_does_not_return() {
+    let ((mut s, alice), records) = (later_cluster(9), with_grant(export(&[member("alice", 100)])));
+    assert_eq!(import(&mut s, records.clone()).added, [true, false, true]);
+    s.apply(Command::Revoke { ns: test_ns(), user: test_user("alice"), room: test_room("r") });
+    s.join(&alice, "r");
+    assert_eq!(import(&mut s, records).added, [false; 3]);
 }
 
 #[test]
@@ -114,10 +156,10 @@ fn conversation_never_goes_into_a_room_of_others() {
     import(&mut s, export_of("moim:pair", conversation(&["ann", "bob"]), &[message(102)]));
     for (room, about) in [
         ("moim:open", conversation(&["ann", "cy"])),
-        ("moim:pair", conversation(&["ann", "cy"])),
+        ("moim:second", conversation(&["ann", "bob"])),
         ("moim:pair", ExportedRoom::default()),
     ] {
-        assert_eq!(import(&mut s, export_of(room, about, &[message(103)])).refusal, Some(RecordRefusal::OtherRoom));
+        assert_eq!(import(&mut s, export_of(room, about, &[message(103)])).refusal, Some(RecordRefusal::Conflict));
     }
 }
 

@@ -17,7 +17,7 @@ use clap::Args;
 use moim::admin::export_format::{ExportCounts, ExportHeader, is_header, write_end, write_header, write_record};
 use moim_raft::{
     backup::{Backup, BackupHeader, ExportSelection, ExportSource},
-    command::{ExportRecord, NAME_BYTES_MAX, Namespace, Room, User},
+    command::{ExportRecord, NAME_BYTES_MAX, Namespace, Room, RoomItem, User},
 };
 
 use super::{
@@ -71,6 +71,9 @@ impl ExportCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let name = output_name(&self.file).display();
         let write_error = |error: io::Error| format!("cannot write {name}: {error}");
+        if self.file.extension().is_some_and(|extension| extension == "gz") {
+            return Err(CliError::Usage("an export is not compressed; run \"moim export - | gzip > FILE\"".to_owned()));
+        }
         let output = Output::open(&self.file, refuse_non_export).map_err(write_error).map_err(CliError::Usage)?;
         let backup = match &self.from {
             Some(file) => open_backup(file)?,
@@ -83,12 +86,8 @@ impl ExportCommand {
                 writer.write(&record).map_err(write_error).map_err(moim_raft::Error::unavailable)
             })?;
             if writer.records > 0 || selection == ExportSelection::default() {
-                let counts = writer.finish().map_err(write_error).map_err(CliError::Failed)?;
-                let BackupHeader { position, cluster, .. } = &backup.about;
-                let (contents, warning) = (describe_counts(counts), stale_backup_warning(&backup.about));
-                output.print_summary(&format!(
-                    "{name} has {contents}, up to position {position} of cluster {cluster}.\n{warning}"
-                ));
+                writer.finish().map_err(write_error).map_err(CliError::Failed)?;
+                output.print_summary(&self.summary(&writer, &backup.about));
                 return Ok(());
             }
         }
@@ -96,6 +95,19 @@ impl ExportCommand {
             "nothing is stored for {}, so nothing was written; check the name",
             self.subject()
         )))
+    }
+
+    fn summary(&self, written: &ExportWriter, backup: &BackupHeader) -> String {
+        let (name, contents) = (output_name(&self.file).display(), describe_counts(written.counts));
+        let mut text =
+            format!("{name} has {contents}, up to position {} of cluster {}.\n", backup.position, backup.cluster);
+        if self.user.is_some() && written.withheld > 0 {
+            text += &format!(
+                "The text of {} is null, because it may have been edited after the user lost access. An export of its room has it.\n",
+                pluralize(written.withheld, "message")
+            );
+        }
+        text + stale_backup_warning(backup)
     }
 
     async fn download(&self) -> Result<Backup, CliError> {
@@ -139,6 +151,8 @@ struct ExportWriter<'a> {
     header: Option<ExportHeader>,
     records: u64,
     counts: ExportCounts,
+    /// Number of messages without their content.
+    withheld: u64,
     /// Number of all messages, if all are selected.
     total: Option<u64>,
     progress: Option<Progress>,
@@ -153,6 +167,7 @@ impl<'a> ExportWriter<'a> {
             total: (selection == ExportSelection::default()).then_some(counts.messages),
             header: Some(ExportHeader { cluster: cluster.clone(), position: *position, at: *made_at, selection }),
             records: 0,
+            withheld: 0,
             counts: ExportCounts::default(),
             progress: (!output.is_stderr()).then(Progress::delayed),
         }
@@ -163,6 +178,9 @@ impl<'a> ExportWriter<'a> {
         write_record(&mut self.out, record)?;
         self.records += 1;
         self.counts += ExportCounts::of(record);
+        if let ExportRecord::InRoom { item: RoomItem::Message(message), .. } = record {
+            self.withheld += u64::from(message.is_content_withheld());
+        }
         if let Some(progress) = &mut self.progress {
             let done = self.counts.messages;
             progress.show(|| match self.total {
@@ -173,11 +191,11 @@ impl<'a> ExportWriter<'a> {
         Ok(())
     }
 
-    fn finish(mut self) -> io::Result<ExportCounts> {
+    fn finish(&mut self) -> io::Result<()> {
         self.write_header_once()?;
         write_end(&mut self.out, self.records)?;
         self.out.flush()?;
-        self.output.commit().map(|()| self.counts)
+        self.output.commit()
     }
 
     fn write_header_once(&mut self) -> io::Result<()> {

@@ -41,7 +41,7 @@ use self::{
     bad_lines::BadLines,
     batches::Batcher,
     objects::Objects,
-    own_export::CheckedExport,
+    own_export::{CheckedExport, ExportOptions},
     record::{Location, Record},
     record_parser::{ParseOptions, RecordParser},
     room_totals::{RoomCounter, RoomTotals},
@@ -80,9 +80,8 @@ pub struct ImportCommand {
     /// Check the file against the cluster's limits, and import nothing
     #[arg(long)]
     dry_run: bool,
-    /// Take an export of moim with messages that are older than history.ttl; the nodes then delete those
-    #[arg(long)]
-    allow_expired: bool,
+    #[command(flatten)]
+    export: ExportOptions,
     #[command(flatten)]
     admin: AdminConnectionArgs,
 }
@@ -109,10 +108,9 @@ impl ImportCommand {
         {
             return self.import_own_export(&mut admin, objects).await;
         }
-        if self.allow_expired {
-            return Err(CliError::Usage(
-                "--allow-expired is only for a file of \"moim export\"; leave it out".to_owned(),
-            ));
+        if self.export != ExportOptions::default() {
+            let why = "--allow-expired and --skip-existing are only for a file of \"moim export\"; leave them out";
+            return Err(CliError::Usage(why.to_owned()));
         }
         let (records, totals) = self.source.read(objects)?;
         let (records, warning) = records.into_sorted().map_err(sort_error)?;
@@ -143,8 +141,8 @@ impl ImportCommand {
                        To import only a part, export only that part";
             return Err(CliError::Usage(why.to_owned()));
         }
-        let export = CheckedExport::read(objects, |error| self.source.read_error(error))?;
-        export.check_cluster(admin, self.allow_expired).await?;
+        let mut export = CheckedExport::read(objects, self.export, |error| self.source.read_error(error))?;
+        export.check_cluster(admin).await?;
         if self.dry_run {
             export.print_dry_run();
             return Ok(());

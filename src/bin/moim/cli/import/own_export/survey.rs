@@ -1,29 +1,31 @@
 //! Checks the order of an export's lines, counts them, and finds the settings that a cluster needs for them.
 
-use std::collections::BTreeSet;
-
 use moim::admin::{
     export_format::{ExportCounts, ExportLine},
     record_import_types::ImportNeeds,
 };
 use moim_raft::{
-    command::{ExportRecord, Namespace, RoomItem, Stamp},
+    backup::ExportSelection,
+    command::{ExportRecord, ExportedRoom, Position, RoomItem, Stamp, User},
     state::{HISTORY_ENTRY_OVERHEAD_BYTES, RoomName},
 };
 
 use crate::cli::pluralize;
 
+/// Latest time of a message: the year 5138. A later one has a wrong unit, and would keep its room from expiring.
+const TIME_MAX: Stamp = 100_000_000_000_000;
+
 #[derive(Default)]
 pub struct Survey {
     pub records: u64,
     pub counts: ExportCounts,
-    pub namespaces: BTreeSet<Namespace>,
-    /// All needs but the namespaces.
     pub needs: ImportNeeds,
+    selection: ExportSelection,
     room: Option<RoomSurvey>,
+    has_bad_lines: bool,
     is_past_rooms: bool,
-    /// True if the rooms are not in the order of their names, so that one of them may be there twice.
-    is_reordered: bool,
+    /// True if the rooms are not in the order of their names, or not the selected one.
+    is_renamed: bool,
     lone_reactions: u64,
     /// Number of records that the last line names.
     exported_records: Option<u64>,
@@ -31,6 +33,10 @@ pub struct Survey {
 
 struct RoomSurvey {
     name: RoomName,
+    /// The users of a conversation.
+    users: Option<Vec<User>>,
+    /// Id of the last message so far, or the room's floor.
+    last_id: Position,
     messages: u64,
     bytes: u64,
     /// Bytes without the contents of edited messages.
@@ -42,6 +48,14 @@ struct RoomSurvey {
 }
 
 impl Survey {
+    pub fn new(selection: ExportSelection) -> Self {
+        Self { selection, ..Self::default() }
+    }
+
+    pub fn add_bad_line(&mut self) {
+        self.has_bad_lines = true;
+    }
+
     /// Takes the next line, or says why it cannot come here.
     pub fn add(&mut self, line: &ExportLine) -> Result<(), &'static str> {
         let record = match line {
@@ -55,25 +69,25 @@ impl Survey {
         };
         self.records += 1;
         self.counts += ExportCounts::of(record);
-        if let ExportRecord::Room { ns, .. } | ExportRecord::OfUser { ns, .. } = record {
-            self.namespaces.insert(ns.clone());
-        }
         match record {
             ExportRecord::Room { .. } if self.is_past_rooms => {
                 return Err("all rooms must come before the lines of grants, read marks, blocks, profiles and bans");
             }
             ExportRecord::Room { ns, room, about } => {
-                let (name, missing_members) = ((ns.clone(), room.clone()), 1 + u64::from(about.conversation.is_some()));
-                self.is_reordered |= self.room.as_ref().is_some_and(|previous| previous.name >= name);
+                let name = (ns.clone(), room.clone());
+                self.is_renamed |= self.room.as_ref().is_some_and(|previous| previous.name >= name)
+                    || self.selection.ns.as_ref().is_some_and(|selected| selected != ns)
+                    || self.selection.room.as_ref().is_some_and(|selected| selected != room);
                 self.end_room();
-                self.room =
-                    Some(RoomSurvey { name, messages: 0, bytes: 0, unedited_bytes: 0, last: None, missing_members });
+                self.room = Some(RoomSurvey::new(name, about));
             }
             ExportRecord::InRoom { ns, room, item } => {
-                let current = self.room.as_mut().filter(|current| current.name.0 == *ns && current.name.1 == *room);
-                current
-                    .ok_or("this line does not follow the line of the type \"room\" for its room")?
-                    .add(item, &mut self.needs);
+                match self.room.as_mut().filter(|current| current.name.0 == *ns && current.name.1 == *room) {
+                    Some(current) => current.add(item, &mut self.needs)?,
+                    // The room's own line may be among the bad ones.
+                    None if self.has_bad_lines => {}
+                    None => return Err("this line does not follow the line of the type \"room\" for its room"),
+                }
                 self.lone_reactions += u64::from(matches!(item, RoomItem::Reaction { .. }));
             }
             ExportRecord::OfUser { .. } | ExportRecord::Ban { .. } => {
@@ -100,9 +114,9 @@ impl Survey {
         self.exported_records.is_some()
     }
 
-    /// True if somebody has removed, added or moved lines.
-    pub fn is_edited(&self) -> bool {
-        self.is_reordered || self.exported_records != Some(self.records)
+    /// True if the rooms may differ from those of a whole export with the same header.
+    pub fn is_partial(&self) -> bool {
+        self.selection.user.is_some() || self.is_renamed || self.exported_records != Some(self.records)
     }
 
     pub fn warnings(&self) -> impl Iterator<Item = String> {
@@ -120,10 +134,35 @@ impl Survey {
 }
 
 impl RoomSurvey {
-    fn add(&mut self, item: &RoomItem, needs: &mut ImportNeeds) {
+    fn new(name: RoomName, about: &ExportedRoom) -> Self {
+        let users = about.conversation.as_ref().map(|conversation| conversation.users.clone());
+        let missing_members = if users.is_some() { 2 } else { 1 };
+        Self {
+            name,
+            users,
+            last_id: about.floor,
+            messages: 0,
+            bytes: 0,
+            unedited_bytes: 0,
+            last: None,
+            missing_members,
+        }
+    }
+
+    fn add(&mut self, item: &RoomItem, needs: &mut ImportNeeds) -> Result<(), &'static str> {
         match item {
+            RoomItem::Message(message) if message.id <= self.last_id => {
+                return Err("the id must be above those of the room's earlier messages, and above its \"expired\"");
+            }
+            RoomItem::Message(message) if message.at > TIME_MAX => {
+                return Err("\"at\" must be milliseconds since 1970");
+            }
+            RoomItem::Member { user, .. } if self.users.as_ref().is_some_and(|users| !users.contains(user)) => {
+                return Err("this member is not among the users of the conversation");
+            }
             RoomItem::Message(message) => {
                 let content = message.content().bytes();
+                self.last_id = message.id;
                 self.messages += 1;
                 self.bytes += HISTORY_ENTRY_OVERHEAD_BYTES + content as u64;
                 self.unedited_bytes +=
@@ -134,6 +173,7 @@ impl RoomSurvey {
             RoomItem::Member { .. } => self.missing_members = self.missing_members.saturating_sub(1),
             RoomItem::Deletion { .. } | RoomItem::Reaction { .. } | RoomItem::ImportKeys(_) => {}
         }
+        Ok(())
     }
 }
 
