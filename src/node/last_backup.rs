@@ -4,39 +4,33 @@
 //! the reports that nodes exchange anyway, and each node saves it. It is not in the log, so it needs no format level, and a
 //! cluster whose full disks refuse commands still records a backup.
 
-use std::path::Path;
+use std::{mem, path::Path};
 
-use moim_raft::{
-    command::Stamp,
-    disk::last_backup_file::{self, BackupRecord},
-};
+use moim_raft::{command::Stamp, disk::last_backup_file};
 use tokio::{sync::watch, task::spawn_blocking};
 
+/// Time by which another node's clock may be ahead.
+const CLOCK_SKEW_MAX_MS: Stamp = 60_000;
+
 /// The latest record that this node knows.
-pub(crate) struct LastBackup(watch::Sender<Option<BackupRecord>>);
+pub(crate) struct LastBackup(watch::Sender<Option<Stamp>>);
 
 impl LastBackup {
     pub fn load(data: &Path) -> Self {
         Self(watch::Sender::new(last_backup_file::read(data)))
     }
 
-    pub fn get(&self) -> Option<BackupRecord> {
+    pub fn get(&self) -> Option<Stamp> {
         *self.0.borrow()
     }
 
-    /// Records a backup that is later than all backups that this node knows.
-    pub fn record(&self, at: Stamp) {
-        let number = self.get().map_or(1, |last| last.number.saturating_add(1));
-        self.merge([BackupRecord { number, at }]);
-    }
-
-    /// Adopts the latest of these records, unless this node knows a later one.
-    pub fn merge(&self, records: impl IntoIterator<Item = BackupRecord>) {
-        let latest = records.into_iter().max();
+    /// Keeps the latest of these times and the known one. A time in the future ranks below all others, so that a clock which
+    /// was ahead does not hide later backups.
+    pub fn merge(&self, times: impl IntoIterator<Item = Stamp>, now: Stamp) {
+        let rank = |at: &Stamp| (at.saturating_sub(now) <= CLOCK_SKEW_MAX_MS, *at);
         self.0.send_if_modified(|known| {
-            let is_later = latest > *known;
-            *known = latest.max(*known);
-            is_later
+            let latest = times.into_iter().chain(*known).max_by_key(rank);
+            mem::replace(known, latest) != latest
         });
     }
 
@@ -60,12 +54,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_from_the_future_does_not_hide_the_next_backup() {
-        let data = tempfile::tempdir().unwrap();
-        let (last, future) = (LastBackup::load(data.path()), BackupRecord { number: 4, at: 9000 });
-        last.merge([future]);
-        last.record(100);
-        last.merge([future]);
-        assert_eq!(last.get(), Some(BackupRecord { number: 5, at: 100 }));
+    fn the_latest_time_that_is_not_in_the_future_wins() {
+        let (data, now, future) = (tempfile::tempdir().unwrap(), 500, 9_000_000);
+        let last = LastBackup::load(data.path());
+        for (at, expected) in [(future, future), (300, 300), (100, 300), (200, 300), (future, 300), (501, 501)] {
+            last.merge([at], now);
+            assert_eq!(last.get(), Some(expected));
+        }
     }
 }

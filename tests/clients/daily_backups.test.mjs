@@ -98,6 +98,12 @@ test("a folder of backups", withCluster({ nodes: 1 }, async ({ cluster, step, cl
     assert.doesNotMatch(await rotate(await mockNode((response) => response.end(whole), 404), 1, folder), /has not recorded/);
   });
 
+  await step("the node that has sent the backup records it", async () => {
+    const [failing, before] = [await mockNode((response) => response.writeHead(503).end()), await lastBackupTime()];
+    await moim(["backup", path("second.backup"), ...adminOf(failing), ...adminOf(node)]);
+    assert.ok(await lastBackupTime() > before);
+  });
+
   await step("a backup to a full disk deletes nothing, and is not recorded", async (t) => {
     const disk = path("disk");
     mkdirSync(disk);
@@ -112,6 +118,7 @@ test("a folder of backups", withCluster({ nodes: 1 }, async ({ cluster, step, cl
 
   await step("wrong arguments are refused", async () => {
     assert.match(await rotate(node, 0, folder, 2), /at least 1/);
+    assert.match(await moim(["backup", folder, ...adminOf(node)], { code: 2 }), /is a folder.*--keep/);
     for (const target of ["-", join(folder, list(folder)[0])]) assert.match(await rotate(node, 1, target, 2), /--keep needs a folder/);
     assert.match(await rotate(node, 1, path("unmounted", "backups"), 1), /cannot use the folder/);
     assert.match(await moim(["backup", "--keep=1", "--stale", folder, ...adminOf(node)], { code: 2 }), /--stale/);
@@ -142,5 +149,6 @@ test("the time of the last backup", withCluster({ nodes: 3 }, async ({ cluster, 
     absent.start();
     await eventually("the node responds", () => http(absent.admin, "/livez"));
     assert.equal(await metric(absent), time);
+    assert.match(await rotate(absent, 1, join(cluster.folder, "backups"), 1), /FILE --stale", without --keep/);
   });
 }));

@@ -61,7 +61,10 @@ impl Store {
     pub fn backup<'a>(&'a self, version: &'a str) -> BoxFuture<'a, Result<TakenBackup>> {
         async move {
             self.linearizable().await.map_err(|error| {
-                Error::unavailable(format!("{}; \"moim backup --stale\" takes what one node has", error.why()))
+                Error::unavailable(format!(
+                    "{}; \"moim backup FILE --stale\", without --keep, takes what one node has",
+                    error.why()
+                ))
             })?;
             self.backup_of_this_node(version.to_owned()).await
         }

@@ -57,8 +57,7 @@ pub async fn cluster_status(
     let now = read.node.store.time();
     let starts = read.node.store.events().node_starts_since(now.saturating_sub(window));
     let chat = Some(read.node.store.read(|state| ChatSummary::of(state, now)));
-    let last_backup =
-        read.node.last_backup.get().map(|last| LastBackupStatus { at: last.at, ago: now.saturating_sub(last.at) });
+    let last_backup = read.node.last_backup.get().map(|at| LastBackupStatus { at, ago: now.saturating_sub(at) });
     seen.map(|(nodes, drain, position, deploy)| {
         let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
         for node in &mut cluster.nodes {
@@ -232,7 +231,7 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
         clients: node.sessions.transports.counts(),
         store_gauges: measures,
         starts: node.store.incarnation(),
-        last_backup_at: node.last_backup.get().map(|last| last.at),
+        last_backup_at: node.last_backup.get(),
         certificates: node.certificates.clone(),
         problems: node.service_problems(),
     });

@@ -3,7 +3,11 @@
 use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
-use moim_raft::{NodeId, StoreStatus, command::Incarnation, disk::last_backup_file::BackupRecord, resolver};
+use moim_raft::{
+    NodeId, StoreStatus,
+    command::{Incarnation, Stamp},
+    resolver,
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -63,7 +67,7 @@ pub struct NodeStatusReport {
     #[serde(default)]
     pub service: Option<ServiceStatus>,
     #[serde(default)]
-    pub last_backup: Option<BackupRecord>,
+    pub last_backup: Option<Stamp>,
 }
 
 /// Numbers that show whether a node is in trouble.
@@ -206,6 +210,6 @@ pub async fn fetch_node_reports(
         }
     });
     let reports: BTreeMap<_, NodeStatusReport> = join_all(requests).await.into_iter().flatten().collect();
-    node.last_backup.merge(reports.values().filter_map(|report| report.last_backup));
+    node.last_backup.merge(reports.values().filter_map(|report| report.last_backup), node.store.time());
     reports
 }

@@ -11,15 +11,12 @@ use http::header::{CONTENT_DISPOSITION, CONTENT_TYPE};
 use schemars::SchemaGenerator;
 
 use crate::{
-    admin::{
-        common::{
-            handler_schemas::{ContentSpec, HandlerResponse},
-            mutation_helpers::{EmptyResponseData, MutationResponse},
-            request_response::{AdminFailure, QueryParams},
-            requirement::Requirement,
-            streaming_body,
-        },
-        peers::node_reports::fetch_node_reports,
+    admin::common::{
+        handler_schemas::{ContentSpec, HandlerResponse},
+        mutation_helpers::{EmptyResponseData, MutationResponse},
+        request_response::{AdminFailure, QueryParams},
+        requirement::Requirement,
+        streaming_body,
     },
     node::Node,
 };
@@ -65,8 +62,7 @@ pub async fn download_backup(
 
 /// `POST /v1/backup/done`
 pub async fn record_backup(State(node): State<Arc<Node>>) -> Result<MutationResponse, AdminFailure> {
-    // The new record must follow those of the other nodes, which a node that has just started does not know yet.
-    fetch_node_reports(&node, node.store.status().peers.into_iter().map(|(id, _)| id)).await;
-    node.last_backup.record(node.store.time());
+    let now = node.store.time();
+    node.last_backup.merge([now], now);
     Ok(MutationResponse::new(EmptyResponseData {}))
 }

@@ -86,7 +86,7 @@ impl AdminClient {
     }
 
     /// Returns a client with the same token for one address.
-    fn at_address(&self, address: &str) -> Self {
+    pub fn at_address(&self, address: &str) -> Self {
         Self { addresses: vec![address.to_owned()], authorization: self.authorization.clone() }
     }
 

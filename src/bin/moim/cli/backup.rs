@@ -19,7 +19,7 @@ use self::rotation::BackupFolder;
 use super::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs},
-    file_argument::{Output, output_name},
+    file_argument::{Output, STANDARD_STREAM_ARGUMENT, output_name},
     pluralize, print_error,
 };
 use crate::http_request::DownloadTimeouts;
@@ -54,7 +54,12 @@ pub struct BackupCommand {
 
 impl BackupCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let (mut admin, name) = (self.admin.open_client().await?, output_name(&self.file).display());
+        let (admin, name) = (self.admin.open_client().await?, output_name(&self.file).display());
+        if self.keep.is_none() && self.file != Path::new(STANDARD_STREAM_ARGUMENT) && self.file.is_dir() {
+            return Err(CliError::Usage(format!(
+                "{name} is a folder; name a file, or add --keep N to keep the last N backups in it"
+            )));
+        }
         let folder = self.keep.map(|keep| BackupFolder::open(&self.file, keep)).transpose()?;
         let mut path = folder.as_ref().map_or(Ok(self.file.clone()), BackupFolder::provisional_path)?;
         let output = Output::open(&path, refuse_non_backup);
@@ -81,7 +86,8 @@ impl BackupCommand {
             folder.delete_oldest(&about.cluster)?;
         }
         if output.is_file() && !about.is_stale() {
-            report_stored_backup(&mut admin).await;
+            // The addresses before this node have just failed, and may hang.
+            report_stored_backup(&mut admin.at_address(&from)).await;
         }
         Ok(())
     }
