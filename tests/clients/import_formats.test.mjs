@@ -1,6 +1,7 @@
 // `moim import` with the files of other tools, and its dry run.
 import test from "node:test";
 import assert from "node:assert/strict";
+import { join } from "node:path";
 import { gzipSync } from "node:zlib";
 import { adminOf, moim } from "./harness/cli.mjs";
 import { withCluster } from "./harness/cluster.mjs";
@@ -25,7 +26,7 @@ test("formats of an import", withCluster({ nodes: 1, settings }, async ({ cluste
       assert.match(await run("sheet", input, flags, 2), hint);
       flags.push(flag);
     }
-    assert.match(await run("sheet", input, [...flags, "--map=id=key"], 2), /no line has the name in --map id=/);
+    assert.match(await run("sheet", input, [...flags, "--map=id=key"], 2), /no line has the name in --map id=key/);
     assert.match(await run("sheet", input, flags), /line 6: the user is empty.*line 6: this time occurred twice/s);
     assert.deepEqual((await stored("sheet")).map(({ user, text, at, fields }) => [user, text, at, fields]), [
       ["007", 'é; "a"\nb', AT, { original_ID: "7" }],
@@ -46,6 +47,44 @@ test("formats of an import", withCluster({ nodes: 1, settings }, async ({ cluste
     assert.match(await run("copy", doubled("a\nb")), /warning: line 1: .*COPY/);
     assert.doesNotMatch(await run("copy", lines({ text: "C:\\new\n" })), /warning/);
     assert.deepEqual(await texts("copy"), ["a\\nb", "C:\\new\n"]);
+  });
+
+  await step("quotes in the output of a tool that quotes no cells are reported", async () => {
+    const table = (delimiter, ...cells) => ["user,time,text", ...cells.map((text) => `ada,${AT},${text}`)].join("\n").replaceAll(",", delimiter);
+    for (const delimiter of "\t|") {
+      assert.match(await run("quotes", table(delimiter, '"begin', "second", 'size 5"'), [], 2), /line 2: .*later rows.*sqlite3 -csv/);
+      assert.match(await run("quotes", table(delimiter, '"a"', "b", '"c\nd"')), /warning: line 2 and 1 other: quotes/);
+      assert.doesNotMatch(await run("quotes", table(delimiter, '"a"').replace("user", '"user"')), /warning/);
+    }
+    assert.doesNotMatch(await run("quotes", table(",", '"a"')), /warning/);
+    assert.deepEqual(await texts("quotes"), ["a", "b", "c\nd"]);
+  });
+
+  await step("spaces after delimiters are kept with a warning", async () => {
+    assert.match(await run("padded", `user, text, time\nada, hi, ${AT}`), /warning: .*space after each delimiter/);
+    assert.deepEqual(await texts("padded"), [" hi"]);
+  });
+
+  await step("an empty name or id gives way to the next mapping, and an empty text does not", async () => {
+    const flags = ["user", "id", "text"].flatMap((field) => [`--map=${field}=${field}`, `--map=${field}=bot`]);
+    for (const text of ["", "edited"]) await run("fallback", lines({ user: "", id: "", text, bot: "b" }), flags);
+    assert.deepEqual((await stored("fallback")).map(({ user, text }) => [user, text]), [["b", ""]]);
+  });
+
+  await step("a time format that would misread the zone or the year is refused", async () => {
+    const runWith = (format, time, code) => run("zones", lines({ time }), ["--time-zone=-07:00", `--time-format=${format}`], code);
+    assert.match(await runWith("%F %R %Z", "2024-05-01 09:30 UTC", 2), /%Z cannot be read/);
+    assert.match(await runWith("%d/%m/%Y %R", "1/5/24 02:30", 2), /write %y/);
+    await runWith("%F %R PDT", "2024-05-01 02:30 PDT");
+    await runWith("%F %R %z %Z", "2024-05-01 11:30 +0200 CEST");
+    assert.deepEqual((await stored("zones")).map(({ at }) => at), [AT]);
+  });
+
+  await step("a backup and empty input are named", async () => {
+    const backup = join(cluster.folder, "chat.backup");
+    await moim(["backup", backup, ...adminOf(node)]);
+    assert.match(await run("none", "", [backup], 2), /moim restore.*moim export --from/);
+    for (const input of ["", "[]", "user,text,time"]) assert.match(await run("none", input), /warning: standard input has no messages/);
   });
 
   await step("an oversized object is refused inside gzip", async () => {

@@ -13,10 +13,10 @@ import { PATIENCE, eventually, within } from "./harness/wait.mjs";
 /// A release that imports without comparing ids.
 const RELEASE = "a7cd9a8";
 const AT = 1512085950000;
-const settings = { can: "edit,delete", "history.size": 3000, "history.ttl": "36500d" };
+const settings = { can: "edit,delete", "history.size": 4000, "history.ttl": "36500d" };
 
 const lines = (room, messages) => messages.map((message) => JSON.stringify({ room, user: "ada", text: "ok", at: AT, ...message })).join("\n");
-const run = async (node, room, messages) => (await moim(["import", ...adminOf(node)], { input: lines(room, messages) })).replace(/\s+/g, " ");
+const run = async (node, room, messages, ...flags) => (await moim(["import", ...flags, ...adminOf(node)], { input: lines(room, messages) })).replace(/\s+/g, " ");
 const post = (node, room, messages, resume) => http(node.admin, "/v1/import", { method: "POST", body: { rooms: [{ room, messages }], resume } });
 const texts = async (node, room) => (await http(node.admin, `/v1/rooms/${room}/messages`)).json.messages.flatMap(({ text }) => text ?? []);
 const names = ({ rooms }) => rooms.map(({ room }) => room);
@@ -46,9 +46,28 @@ test("ids of imported messages", withCluster({ nodes: 1, settings }, async ({ cl
     assert.match(await run(node, "shared", file), /Imported 0 messages/);
   });
 
+  await step("lines with one id that differ only in a field are all imported", async () => {
+    for (const summary of [/Imported 2 messages/, /Imported 0 messages/]) {
+      assert.match(await run(node, "joined", [{ id: 1, file: "a" }, { id: 1, file: "b" }]), summary);
+    }
+  });
+
+  await step("a line's original_id is not its id", async () => {
+    await run(node, "forwards", [{ original_id: 5, text: "a" }]);
+    await run(node, "forwards", [{ id: 5, text: "b" }, { id: 6, original_id: 5, text: "b" }]);
+    await run(node, "forwards", [{ id: 7, original_id: 5, text: "c" }]);
+    assert.deepEqual(await texts(node, "forwards"), [..."abbc"]);
+  });
+
+  await step("a known content under a new id is skipped if the line has its old id, and else reported", async () => {
+    assert.doesNotMatch(await run(node, "renumbered", [{ _id: "a" }, { _id: "b" }]), /warning/);
+    assert.match(await run(node, "renumbered", [{ id: 1, _id: "a" }, { id: 2, _id: "b" }]), /Imported 0 messages/);
+    assert.match(await run(node, "renumbered", [{ id: 3 }, { id: 4 }]), /warning: imported 2 messages .* under another id/);
+  });
+
   await step("the route takes ids, and names those of changed messages", async () => {
     const messages = [[1, "a"], [2, "a"], ["1", "b"], ["", "c"], ["", "d"]].map(([id, text]) => ({ id, text, at: AT }));
-    assert.deepEqual((await post(node, "posted", messages)).json, { ok: true, imported: 4, skipped: 1, out_of_order: 0, changed: ["1"] });
+    assert.deepEqual((await post(node, "posted", messages)).json, { ok: true, imported: 4, skipped: 1, out_of_order: 0, changed: ["1"], possible_duplicates: 1 });
     assert.deepEqual(await texts(node, "posted"), [..."aacd"]);
   });
 }));
@@ -87,9 +106,12 @@ test("what a release has imported is not doubled", { skip: skipWithoutRelease(RE
   const runReleased = (room, messages) => execFileSync(old, ["import", ...adminOf(node)], { input: lines(room, messages), stdio: "pipe" });
   const upgrade = (each) => cluster.restart(Object.assign(each, { bin: BIN }));
 
-  const long = Array.from({ length: 2500 }, (_, id) => ({ id, at: AT + id }));
+  // The backfill of this room takes two requests.
+  const long = Array.from({ length: 3500 }, (_, id) => ({ id, at: AT + id }));
   runReleased("long", long);
   runReleased("slack", [{ at: undefined, ts: "1512085950.000216" }]);
+  const equal = (first) => Array.from({ length: 40 }, (_, nth) => ({ id: first + nth, key: `k${nth}` }));
+  runReleased("equal", equal(0));
   runReleased("deleted", [{ id: 1 }, { id: 2, text: "kept" }]);
   const ada = await Client.ready(node.url, { user: "ada" });
   for (const room of ["deleted", "long", "slack"]) await ada.ok("join", room);
@@ -102,9 +124,11 @@ test("what a release has imported is not doubled", { skip: skipWithoutRelease(RE
   for (const other of others) await upgrade(other);
 
   const renamed = long.map((line) => ({ ...line, user: "eve", at: line.at + 1 }));
-  assert.match(await run(node, "long", [...renamed, { ...long.at(-1), id: "new" }]), /Imported 1 message .*skipped 2500 messages whose/);
+  assert.match(await run(node, "long", [...renamed, { ...long.at(-1), id: "new" }]), /Imported 1 message .*reading the ids.*skipped 3500 messages whose/);
   assert.match(await run(node, "slack", [{ id: "1512085950.000216", text: "edited" }]), /Imported 0 messages/);
   for (const text of ["ok", "edited"]) assert.match(await run(node, "deleted", [{ id: 1, text }]), /Imported 0 messages/);
+  assert.match(await run(node, "equal", equal(0), "--map=id=key"), /Imported 0 messages/);
+  assert.match(await run(node, "equal", equal(100)), /Imported 40 messages/);
   // The cursor of another room must not make this room skip its ids.
   const resume = { ns: "/", room: "long", after: Number.MAX_SAFE_INTEGER };
   assert.equal((await post(node, "mixed", [{ id: 1, text: "edited", at: AT }], resume)).json.imported, 0);

@@ -29,7 +29,8 @@ impl SourceId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportId {
     /// The import names the id, which identifies the message. `repeat` is the argument of the message's [`content_digest`].
-    Given { id: SourceId, repeat: u64 },
+    /// `alias` is another id in its fields, which an earlier import may have used. It counts only together with the content.
+    Given { id: SourceId, repeat: u64, alias: Option<SourceId> },
     /// The message's fields have the id. It is only recorded for later imports, because other messages may have it too.
     InFields(SourceId),
     /// A field has a value that a later import may name as the id. It counts only together with the message's time.

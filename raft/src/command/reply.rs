@@ -44,6 +44,8 @@ pub enum Reply {
     ImportedWithIds {
         outcome: ImportOutcome,
         changed: Vec<usize>,
+        /// Number of imported messages whose content the room had under another id.
+        possible_duplicates: u64,
     },
     RecordsImported(Box<RecordImportOutcome>),
 }

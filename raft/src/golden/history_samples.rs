@@ -41,7 +41,10 @@ pub fn sample_import_command() -> Command {
 
 pub fn sample_import_id_commands() -> [Command; 2] {
     let id = SourceId::new("4711");
-    let import = RoomImportWithIds { import: sample_room_import(), ids: vec![Some(ImportId::Given { id, repeat: 1 })] };
+    let import = RoomImportWithIds {
+        import: sample_room_import(),
+        ids: vec![Some(ImportId::Given { id, repeat: 1, alias: Some(id) })],
+    };
     let ids = vec![(Position(811), ImportId::InFields(id)), (Position(812), ImportId::Candidate(id))];
     let backfill = ImportIdBackfill { ns: sample_namespace(), room: sample_room(), ids, is_last: true };
     [Command::ImportWithIds(vec![import]), Command::BackfillImportIds(Box::new(backfill))]

@@ -15,7 +15,7 @@ use moim_raft::{
 use tokio::time::{sleep, timeout};
 
 use super::{
-    import_backfill::{backfill_ids, has_given_ids, id_in_fields},
+    import_backfill::{alias_in_fields, backfill_ids, candidate_in_fields, has_given_ids, id_in_fields},
     import_types::{
         IMPORT_MESSAGES_MAX, ImportCounts, ImportMessage, ImportRequest, ImportRoom, check_imported_room,
         parse_source_id,
@@ -46,14 +46,14 @@ impl BodyWithExample for ImportRequest {
 
 pub async fn import_messages(
     State(node): State<Arc<Node>>,
-    JsonBody(ImportRequest { mut rooms, dry_run, resume }): JsonBody<ImportRequest>,
+    JsonBody(ImportRequest { mut rooms, dry_run, explicit_ids, resume }): JsonBody<ImportRequest>,
 ) -> Result<MutationResponse<ImportCounts>, AdminFailure> {
     rooms.retain(|room| !room.messages.is_empty());
     let messages = || rooms.iter().flat_map(|room| (0..room.messages.len()).map(move |index| (room, index)));
     if messages().count() > IMPORT_MESSAGES_MAX {
         return Err(too_large());
     }
-    let checked: Vec<_> = rooms.iter().map(|room| checked_room(&node, room)).collect::<Result<_, _>>()?;
+    let checked: Vec<_> = rooms.iter().map(|room| checked_room(&node, room, explicit_ids)).collect::<Result<_, _>>()?;
     if dry_run {
         return Ok(MutationResponse::new(ImportCounts::default()).with_audit_detail("dry run"));
     }
@@ -69,9 +69,9 @@ pub async fn import_messages(
         return Err(too_large());
     }
     wait_for_raised_limits(&node).await;
-    let (outcome, changed) = match propose_bulk_write(&node, command).await? {
-        Reply::Imported(outcome) => (outcome, Vec::new()),
-        Reply::ImportedWithIds { outcome, changed } => (outcome, changed),
+    let (outcome, changed, duplicates) = match propose_bulk_write(&node, command).await? {
+        Reply::Imported(outcome) => (outcome, Vec::new(), 0),
+        Reply::ImportedWithIds { outcome, changed, possible_duplicates } => (outcome, changed, possible_duplicates),
         reply => return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}"))),
     };
     let ImportOutcome { imported, skipped, out_of_order, refusal } = outcome;
@@ -81,7 +81,8 @@ pub async fn import_messages(
     }
     let changed = messages().enumerate().filter(|(nth, _)| changed.binary_search(nth).is_ok());
     let changed = changed.filter_map(|(_, (room, index))| given_id(&room.messages[index])).collect();
-    let counts = ImportCounts { imported, skipped, out_of_order, changed, resume: None };
+    let possible_duplicates = (duplicates > 0).then_some(duplicates);
+    let counts = ImportCounts { imported, skipped, out_of_order, changed, possible_duplicates, resume: None };
     Ok(MutationResponse::new(counts).with_audit_detail(format!("messages: {imported}")))
 }
 
@@ -104,7 +105,7 @@ pub(super) async fn wait_for_raised_limits(Node { config, explicit_defaults, sto
     _ = timeout(RAISED_LIMITS_TIMEOUT, raised).await;
 }
 
-fn checked_room(node: &Node, import: &ImportRoom) -> Result<RoomImportWithIds, AdminFailure> {
+fn checked_room(node: &Node, import: &ImportRoom, explicit_ids: bool) -> Result<RoomImportWithIds, AdminFailure> {
     let names = || {
         let ns = import.ns.as_deref().unwrap_or("/");
         let ns = Namespace::new(ns).ok_or_else(|| AdminFailure::bad_request(invalid_name_message("ns", ns)))?;
@@ -118,7 +119,11 @@ fn checked_room(node: &Node, import: &ImportRoom) -> Result<RoomImportWithIds, A
         |(index, message)| checked_message(node, &ns, message).map_err(|failure| with_location(failure, import, index));
     let messages: Vec<_> = import.messages.iter().enumerate().map(check).collect::<Result<_, _>>()?;
     let id_of = |(sent, checked): (&ImportMessage, &ImportedMessage)| match given_id(sent) {
-        Some(id) => Some(ImportId::Given { id: SourceId::new(&id), repeat: sent.repeat }),
+        Some(id) => {
+            let id = SourceId::new(&id);
+            Some(ImportId::Given { id, repeat: sent.repeat, alias: alias_in_fields(&checked.fields, id) })
+        }
+        None if explicit_ids => candidate_in_fields(&checked.fields),
         None => id_in_fields(&checked.fields),
     };
     let ids = import.messages.iter().zip(&messages).map(id_of).collect();

@@ -1,7 +1,5 @@
 //! Finds the ids of imported messages in their fields, and backfills them in rooms that an older version has imported.
 
-use std::time::{Duration, Instant};
-
 use moim_raft::{
     command::{Command, ImportId, ImportIdBackfill, Position, RoomImport, RoomImportWithIds, SourceId},
     propose::TEXT_BYTES_MAX,
@@ -18,11 +16,25 @@ use crate::{admin::common::request_response::AdminFailure, json::RawJsonObject, 
 const ID_FIELDS: [&str; 3] = ["original_original_id", "original_id", "_id"];
 /// Usual names of ids in other systems, which a later export may turn into its `id`.
 const CANDIDATE_FIELDS: [&str; 5] = ["message_id", "messageid", "msg_id", "uuid", "ts"];
-/// Time after which a request with a cursor is interrupted. It is well below the timeout of `moim import`.
-const TIME_SLICE: Duration = Duration::from_secs(1);
+/// Number of steps after which a request with a cursor is interrupted. Even with backpressure, they take less than the timeout
+/// of `moim import`.
+const STEPS_PER_REQUEST: usize = 3;
 
 /// The id in a message's stored fields.
 pub fn id_in_fields(fields: &str) -> Option<ImportId> {
+    find_id(fields, &ID_FIELDS, None).map(ImportId::InFields).or_else(|| candidate_in_fields(fields))
+}
+
+pub fn candidate_in_fields(fields: &str) -> Option<ImportId> {
+    find_id(fields, &CANDIDATE_FIELDS, None).map(ImportId::Candidate)
+}
+
+/// The id that a message would have without the given one.
+pub fn alias_in_fields(fields: &str, given: SourceId) -> Option<SourceId> {
+    find_id(fields, &ID_FIELDS, Some(given))
+}
+
+fn find_id(fields: &str, names: &[&str], except: Option<SourceId>) -> Option<SourceId> {
     let json = format!("{{{fields}}}");
     let object = RawJsonObject::read(&json)?;
     let find = |wanted: &str| {
@@ -30,8 +42,7 @@ pub fn id_in_fields(fields: &str) -> Option<ImportId> {
         let (_, json) = named(str::eq).or_else(|| named(str::eq_ignore_ascii_case))?;
         Some(SourceId::new(&parse_source_id(json)?))
     };
-    let id = ID_FIELDS.into_iter().find_map(find).map(ImportId::InFields);
-    id.or_else(|| CANDIDATE_FIELDS.into_iter().find_map(find).map(ImportId::Candidate))
+    names.iter().copied().filter_map(find).find(|id| Some(*id) != except)
 }
 
 pub fn has_given_ids(room: &RoomImportWithIds) -> bool {
@@ -44,14 +55,15 @@ pub async fn backfill_ids(
     rooms: &[RoomImportWithIds],
     cursor: Option<BackfillCursor>,
 ) -> Result<Option<BackfillCursor>, AdminFailure> {
-    let deadline = Instant::now() + TIME_SLICE;
+    let mut steps = 0;
     for RoomImportWithIds { import, .. } in rooms.iter().filter(|room| has_given_ids(room)) {
         let (ns, room) = (Some(import.ns.to_string()), Some(import.room.to_string()));
         let start = cursor.as_ref().filter(|cursor| cursor.ns == ns && cursor.room == room);
         let mut after = Position(start.map_or(0, |start| start.after));
         while let Some(step) = node.store.read(|state| next_step(state, import, &mut after)) {
             propose_bulk_write(node, Command::BackfillImportIds(Box::new(step))).await?;
-            if cursor.is_some() && Instant::now() >= deadline {
+            steps += 1;
+            if cursor.is_some() && steps == STEPS_PER_REQUEST {
                 return Ok(Some(BackfillCursor { ns, room, after: after.0 }));
             }
         }

@@ -25,6 +25,9 @@ pub struct ImportRequest {
     /// True to check only the names and the sizes of the messages, and import nothing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub dry_run: bool,
+    /// True if a message without `id` has none. Otherwise, its field `original_id` or `_id` is recorded as its id.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub explicit_ids: bool,
     /// `{ "after": 0 }` allows a response with `resume`. To continue, send the same rooms with the `resume` of that response.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resume: Option<BackfillCursor>,
@@ -85,6 +88,9 @@ pub struct ImportCounts {
     /// Ids of the skipped messages that were imported with another time, user or text. Left out if there are none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub changed: Vec<String>,
+    /// Number of imported messages whose time, user and text the room had under another id. Left out if there are none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub possible_duplicates: Option<u64>,
     /// Only if the request has `resume`: nothing was imported yet, and the request must be sent again with this cursor.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub resume: Option<BackfillCursor>,

@@ -38,20 +38,34 @@ pub struct ImportRecord {
     pub ranges: Vec<(Position, Position)>,
 }
 
+/// What the comparison of ids adds to an [`ImportOutcome`]. See [`Reply::ImportedWithIds`].
+#[derive(Default)]
+struct IdConflicts {
+    changed: Vec<usize>,
+    possible_duplicates: u64,
+}
+
 impl State {
     pub(in crate::state) fn import_messages(&mut self, rooms: &[RoomImport]) -> ImportOutcome {
         let mut outcome = ImportOutcome::default();
-        let refusal =
-            rooms.iter().try_for_each(|import| self.import_into_room(import, &[], &mut outcome, &mut Vec::new())).err();
+        let refusal = rooms
+            .iter()
+            .try_for_each(|import| self.import_into_room(import, &[], &mut outcome, &mut IdConflicts::default()))
+            .err();
         ImportOutcome { refusal, ..outcome }
     }
 
     pub(in crate::state) fn import_messages_with_ids(&mut self, rooms: &[RoomImportWithIds]) -> Reply {
-        let (mut outcome, mut changed) = (ImportOutcome::default(), Vec::new());
+        let (mut outcome, mut conflicts) = (ImportOutcome::default(), IdConflicts::default());
         let result = rooms
             .iter()
-            .try_for_each(|room| self.import_into_room(&room.import, &room.ids, &mut outcome, &mut changed));
-        Reply::ImportedWithIds { outcome: ImportOutcome { refusal: result.err(), ..outcome }, changed }
+            .try_for_each(|room| self.import_into_room(&room.import, &room.ids, &mut outcome, &mut conflicts));
+        let IdConflicts { changed, possible_duplicates } = conflicts;
+        Reply::ImportedWithIds {
+            outcome: ImportOutcome { refusal: result.err(), ..outcome },
+            changed,
+            possible_duplicates,
+        }
     }
 
     fn import_into_room(
@@ -59,7 +73,7 @@ impl State {
         import: &RoomImport,
         ids: &[Option<ImportId>],
         outcome: &mut ImportOutcome,
-        changed: &mut Vec<usize>,
+        conflicts: &mut IdConflicts,
     ) -> Result<(), ImportRefusal> {
         let RoomImport { ns, room, total, messages } = import;
         if Conversation::is_generated_name(room) || self.conversation(ns, room).is_some() {
@@ -74,9 +88,9 @@ impl State {
         let result = messages.iter().enumerate().try_for_each(|(index, message)| {
             let id = ids.get(index).copied().flatten();
             let recognition = known.recognize(self, message, id);
-            let Recognition::New(key) = recognition else {
+            let Recognition::New { key, is_possible_duplicate } = recognition else {
                 if matches!(recognition, Recognition::Changed) {
-                    changed.push((outcome.imported + outcome.skipped) as usize);
+                    conflicts.changed.push((outcome.imported + outcome.skipped) as usize);
                 }
                 outcome.skipped += 1;
                 return Ok(());
@@ -93,6 +107,7 @@ impl State {
             record.trim_counters_mut().count_appended_entry(&entry);
             known.insert(self, key, id);
             outcome.imported += 1;
+            conflicts.possible_duplicates += u64::from(is_possible_duplicate);
             outcome.out_of_order += u64::from(entry.at < imports.latest);
             (imports.messages, imports.latest) = (imports.messages + 1, imports.latest.max(entry.at));
             Ok(())

@@ -6,7 +6,7 @@
 //! | key | meaning |
 //! | --- | --- |
 //! | content | A message without an id had this content. The first unknown id with this content *claims* that message |
-//! | claimed content | A message with an id had this content, so a message with another id is another message |
+//! | claimed content | A message with an id had this content, so another id is another message, unless its alias is known |
 //! | changed content | A known id came again with this content, so a file without ids does not add it either |
 //! | id | A message had this id |
 //! | time and id | A message of this time had an [`ImportId::Candidate`] |
@@ -34,12 +34,13 @@ const CHANGED: u64 = 0x85eb_ca6b;
 /// Bit that puts the keys of ids after the keys of all times.
 const ID_BIT: u64 = 1 << 62;
 const IDS_COMPLETE: ImportKey = ImportKey { at: ID_BIT - 1, digest: 0 };
-/// Largest number of equal messages that are tried in search of an unclaimed one. It bounds the work for a message.
-const REPEAT_PROBES_MAX: u64 = 16;
 
 pub(super) enum Recognition {
-    /// The room does not have the message. It gets this content key.
-    New(ImportKey),
+    /// The room does not have the message. It gets this content key. A possible duplicate has the content of another id.
+    New {
+        key: ImportKey,
+        is_possible_duplicate: bool,
+    },
     Known,
     /// The room has imported the message's id with another content.
     Changed,
@@ -57,10 +58,12 @@ impl<'a> KnownMessages<'a> {
     pub fn load(state: &mut State, ns: &'a Namespace, room: &'a Room, ids: impl Iterator<Item = ImportId>) -> Self {
         let mut keys = ImportKeys::new(ns, room);
         let mut ids: BTreeSet<SourceId> = ids
-            .filter_map(|id| match id {
-                ImportId::Given { id, .. } | ImportId::InFields(id) => Some(id),
-                ImportId::Candidate(_) => None,
+            .flat_map(|id| match id {
+                ImportId::Given { id, alias, .. } => [Some(id), alias],
+                ImportId::InFields(id) => [Some(id), None],
+                ImportId::Candidate(_) => [None, None],
             })
+            .flatten()
             .collect();
         ids.retain(|id| keys.contains(state, id_key(*id)));
         Self { keys, ids }
@@ -69,16 +72,21 @@ impl<'a> KnownMessages<'a> {
     /// Looks a message up. If the room has it, its id and its content are both known from now on.
     pub fn recognize(&mut self, state: &mut State, message: &ImportedMessage, id: Option<ImportId>) -> Recognition {
         let key = ImportKey { at: message.at, digest: message.digest };
-        let Some(ImportId::Given { id, repeat }) = id else {
+        let Some(ImportId::Given { id, repeat, alias }) = id else {
             let masks: &[u64] = if state.cluster_supports(level::IMPORT_IDS) { &[0, CLAIMED, CHANGED] } else { &[0] };
-            return if self.has_any(state, key, masks) { Recognition::Known } else { Recognition::New(key) };
+            return match self.has_any(state, key, masks) {
+                true => Recognition::Known,
+                false => Recognition::New { key, is_possible_duplicate: false },
+            };
         };
         let key_of = |nth| if nth == repeat { key } else { content_key(message.at, &message.user, &message.text, nth) };
         if !self.ids.contains(&id) {
-            let unclaimed = self.first_unclaimed(state, repeat, key_of);
-            let has_claimed = unclaimed.is_some_and(|key| self.claim(state, key));
-            if !has_claimed && !self.keys.contains(state, candidate_key(message.at, id)) {
-                return Recognition::New(unclaimed.unwrap_or(key));
+            let has_other_id = self.has_any(state, key, &[CLAIMED]);
+            if !(has_other_id && alias.is_some_and(|alias| self.ids.contains(&alias))) {
+                let key = self.next_unclaimed(state, repeat, key_of);
+                if !self.claim(state, key) && !self.keys.contains(state, candidate_key(message.at, id)) {
+                    return Recognition::New { key, is_possible_duplicate: has_other_id };
+                }
             }
             self.ids.insert(id);
         }
@@ -113,9 +121,8 @@ impl<'a> KnownMessages<'a> {
         if let Some(content) = entry.what.message()
             && self.keys.contains_time(state, entry.at)
             && self.insert_id(state, entry.at, id)
-            && let Some(key) =
-                self.first_unclaimed(state, 0, |nth| content_key(entry.at, &entry.user, content.text, nth))
         {
+            let key = self.next_unclaimed(state, 0, |nth| content_key(entry.at, &entry.user, content.text, nth));
             self.claim(state, key);
         }
     }
@@ -131,15 +138,20 @@ impl<'a> KnownMessages<'a> {
         }
     }
 
-    /// The first key among those of equal messages that no id has claimed, from the number `repeat` on.
-    fn first_unclaimed(
-        &mut self,
-        state: &mut State,
-        repeat: u64,
-        key_of: impl Fn(u64) -> ImportKey,
-    ) -> Option<ImportKey> {
-        let mut keys = (repeat..repeat.saturating_add(REPEAT_PROBES_MAX)).map(key_of);
-        keys.find(|key| !self.keys.contains(state, masked(*key, CLAIMED)))
+    /// The key after the claimed keys of equal messages, from the number `repeat` on. Ids claim these keys in order, so an
+    /// exponential search finds it. The search may pass over a gap in the claims, which loses no message.
+    fn next_unclaimed(&mut self, state: &mut State, repeat: u64, key_of: impl Fn(u64) -> ImportKey) -> ImportKey {
+        let key_at = |offset| key_of(repeat.wrapping_add(offset));
+        let mut is_claimed = |offset| self.has_any(state, key_at(offset), &[CLAIMED]);
+        let (mut low, mut high) = (0, 0);
+        while high < u64::MAX && is_claimed(high) {
+            (low, high) = (high + 1, high * 2 + 1);
+        }
+        while low < high {
+            let middle = low.midpoint(high);
+            (low, high) = if is_claimed(middle) { (middle + 1, high) } else { (low, middle) };
+        }
+        key_at(high)
     }
 
     /// Claims the message with this content key. Returns false if there is none.

@@ -22,11 +22,11 @@ fn import(s: &mut StateTestDriver, file: &str) -> (u64, Vec<usize>) {
     let lines: Vec<_> = file.split_whitespace().map(|line| line.split_once(':').unwrap_or(("", line))).collect();
     let ids = lines.iter().enumerate().map(|(nth, (id, text))| {
         let repeat = lines[..nth].iter().filter(|(_, earlier)| earlier == text).count() as u64;
-        (!id.is_empty()).then(|| ImportId::Given { id: SourceId::new(id), repeat })
+        (!id.is_empty()).then(|| ImportId::Given { id: SourceId::new(id), repeat, alias: None })
     });
     let room = RoomImportWithIds { import: room_import(lines.iter().map(|(_, text)| *text)), ids: ids.collect() };
     match s.apply_for_reply(Command::ImportWithIds(vec![room])) {
-        Reply::ImportedWithIds { outcome, changed } => (outcome.imported, changed),
+        Reply::ImportedWithIds { outcome, changed, .. } => (outcome.imported, changed),
         other => panic!("{other:?}"),
     }
 }
@@ -77,6 +77,15 @@ fn any_number_of_equal_messages_with_different_ids_is_imported() {
         for nth in 0..200 {
             assert_eq!(import(&mut s, &format!("{}:a", nth * 37 % 200)), (expected, vec![]));
         }
+    }
+}
+
+#[test]
+fn each_of_many_equal_messages_is_claimed_once() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    import(&mut s, &"a ".repeat(70));
+    for id in 0..80 {
+        assert_eq!(import(&mut s, &format!("{id}:a")).0, u64::from(id >= 70), "{id}");
     }
 }
 

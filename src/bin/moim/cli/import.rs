@@ -154,7 +154,6 @@ impl ImportCommand {
 impl ImportSource {
     /// Reads all messages, and reports each bad line.
     fn read(&self, mut objects: Objects) -> Result<(RecordSort, RoomTotals), CliError> {
-        objects.notices().iter().for_each(|notice| print_error(notice));
         let (mut records, mut counter) = (RecordSort::new(SORT_BUFFER_BYTES), RoomCounter::new());
         let mut parser = RecordParser::new(&self.options, objects.is_csv());
         let mut location = Location::default();
@@ -172,11 +171,16 @@ impl ImportSource {
             }
             progress.show(|| format!("read up to {location}"));
         }
+        objects.notices().iter().for_each(|notice| print_error(notice));
         bad_lines.into_result()?;
-        if let Some(field) = parser.unmatched_field()
-            && location.line > 0
-        {
-            return Err(CliError::Usage(format!("nothing was imported; no line has the name in --map {field}=NAME")));
+        if location.line == 0 {
+            print_error(&format!("warning: {} has no messages", input_name(&self.file).display()));
+        } else if let Some(field) = parser.unmatched_field() {
+            let flags: Vec<_> = self.options.map.names(field).map(|name| format!("--map {field}={name}")).collect();
+            return Err(CliError::Usage(format!(
+                "nothing was imported; no line has the name in {}",
+                flags.join(" or ")
+            )));
         }
         parser.into_warnings().lines().for_each(|warning| print_error(&warning));
         Ok((records, counter.finish().map_err(sort_error)?))
@@ -203,7 +207,7 @@ async fn send(
         let done = sum.imported + sum.skipped;
         progress.show(|| format!("{done} of {total} messages ({}%)", done * 100 / total));
     }
-    sender.warn_of_changed_messages();
+    sender.warn_of_id_conflicts();
     Ok(sum)
 }
 

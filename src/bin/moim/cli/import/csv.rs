@@ -15,9 +15,13 @@ use super::{
     decode::{Input, text},
     field_map::{Field, FieldMap},
     objects::{OBJECT_BYTES_MAX, Object, too_large},
+    warnings::Warnings,
 };
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
+/// Delimiters of `sqlite3` and `mysql`, which quote no cells. A quote in their output is a part of the text.
+const UNQUOTED_DELIMITERS: [u8; 2] = *b"\t|";
+const UNQUOTED_ADVICE: &str = "export JSON, or CSV with commas, as with \"sqlite3 -csv\" or \"psql --csv\"";
 /// Most cells of a row, which is the number of columns in Excel.
 const CELLS_MAX: usize = 16_384;
 /// The fields by which the header is recognised.
@@ -28,16 +32,18 @@ pub struct Csv {
     header: Header,
     /// JSON of each column's name.
     keys: Vec<String>,
+    warnings: Warnings,
 }
 
 impl Csv {
     /// `start` is a copy of the first bytes of the input, which must contain the header.
     pub fn new(start: &[u8], input: Input, map: &FieldMap) -> io::Result<Self> {
         let header = Header::find(start, map).map_err(io::Error::other)?;
-        Ok(Self { rows: Rows::new(input, header.delimiter), keys: header.keys().map_err(io::Error::other)?, header })
+        let keys = header.keys().map_err(io::Error::other)?;
+        Ok(Self { rows: Rows::new(input, header.delimiter), header, keys, warnings: Warnings::default() })
     }
 
-    /// What the operator should know about how the file is read.
+    /// What the operator should know about how the file was read.
     pub fn notices(&self) -> Vec<String> {
         let mut notices = Vec::new();
         if let line @ 2.. = self.header.line {
@@ -46,20 +52,37 @@ impl Csv {
         if self.header.is_padded {
             notices.push("warning: the header has a space after each delimiter; texts keep such spaces".to_owned());
         }
+        notices.extend(self.warnings.lines());
         notices
     }
 
     pub fn next_object(&mut self) -> io::Result<Option<Object>> {
-        while let Some(Row { line, cells }) = self.rows.next_row()? {
+        while let Some(Row { line, cells, has_quotes }) = self.rows.next_row()? {
             // Files that were concatenated have a header each.
             let is_filler = cells.as_ref().is_ok_and(|cells| {
                 cells.iter().all(|cell| cell.trim().is_empty()) || column_names(cells).eq(&self.header.names)
             });
             if line > self.header.line && !is_filler {
+                let cells = match cells {
+                    Ok(cells) if has_quotes && self.header.may_be_unquoted => self.check_quotes(line, cells),
+                    cells => cells,
+                };
                 return Ok(Some((line, cells.and_then(|cells| self.to_json(cells)))));
             }
         }
         Ok(None)
+    }
+
+    /// Reports quotes that may be a part of a text. Refuses them if they join lines that are each a whole row.
+    fn check_quotes(&mut self, line: u64, cells: Vec<String>) -> Result<Vec<String>, String> {
+        let delimiter = char::from(self.header.delimiter).to_string();
+        let row = cells.join(&delimiter);
+        if row.lines().count() > 1 && row.lines().all(|line| line.split(&delimiter).count() == self.keys.len()) {
+            return Err(format!("a quote at the start of a cell makes later rows a part of it; {UNQUOTED_ADVICE}"));
+        }
+        let effect = "quotes around a cell are removed, and all lines between them are one cell";
+        self.warnings.add(line, &format!("{effect}; if the quotes belong to the text, {UNQUOTED_ADVICE}"));
+        Ok(cells)
     }
 
     fn to_json(&self, cells: Vec<String>) -> Result<String, String> {
@@ -83,6 +106,8 @@ struct Header {
     names: Vec<String>,
     /// True if a space follows each delimiter.
     is_padded: bool,
+    /// True if the file may come from a tool that quotes no cells.
+    may_be_unquoted: bool,
 }
 
 impl Header {
@@ -117,12 +142,13 @@ impl Header {
     /// The rows that have several cells.
     fn candidates(start: &[u8], delimiter: u8) -> impl Iterator<Item = Self> {
         let mut rows = Rows::new(start, delimiter);
-        iter::from_fn(move || rows.next_row().ok()?).filter_map(move |Row { line, cells }| {
+        iter::from_fn(move || rows.next_row().ok()?).filter_map(move |Row { line, cells, has_quotes }| {
             let cells = cells.ok()?;
             let is_padded = cells.iter().skip(1).all(|cell| cell.starts_with(' '));
             let names: Vec<_> = column_names(&cells).map(str::to_owned).collect();
             let named = names.iter().filter(|name| !name.is_empty()).count();
-            (named > 1).then_some(Self { line, delimiter, names, is_padded })
+            let may_be_unquoted = !has_quotes && UNQUOTED_DELIMITERS.contains(&delimiter);
+            (named > 1).then_some(Self { line, delimiter, names, is_padded, may_be_unquoted })
         })
     }
 
@@ -151,6 +177,8 @@ struct Row {
     /// The line in which the row begins.
     line: u64,
     cells: Result<Vec<String>, String>,
+    /// True if a cell was in quotes.
+    has_quotes: bool,
 }
 
 struct Rows<R> {
@@ -170,7 +198,7 @@ impl<R: BufRead> Rows<R> {
             self.lines.count(&[line_end]);
             self.input.consume(1);
         }
-        let (line, mut cells, mut row_bytes) = (self.lines.line, Vec::new(), 0);
+        let (line, mut cells, mut row_bytes, mut has_quotes) = (self.lines.line, Vec::new(), 0, false);
         let (mut raw, mut cell, mut output) = (Vec::new(), Vec::new(), [0; 1024]);
         loop {
             let buffer = self.input.fill_buf()?;
@@ -193,9 +221,10 @@ impl<R: BufRead> Rows<R> {
                     // Except at the end of the input, the last byte is a delimiter or a line end.
                     raw.truncate(raw.len() - usize::from(read > 0));
                     cells.push(checked_cell(&raw, mem::take(&mut cell)));
+                    has_quotes |= raw.starts_with(b"\"");
                     raw.clear();
                     if record_end {
-                        return Ok(Some(Row { line, cells: cells.into_iter().collect() }));
+                        return Ok(Some(Row { line, cells: cells.into_iter().collect(), has_quotes }));
                     }
                 }
             }

@@ -7,7 +7,7 @@ use flate2::bufread::MultiGzDecoder;
 use crate::cli::file_argument::refuse_compressed;
 
 /// Number of bytes that identify a type of file.
-const MAGIC_BYTES: usize = 8;
+const MAGIC_BYTES: usize = 16;
 const UTF16_CHUNK_BYTES: u64 = 8 << 10;
 /// A byte that UTF-8 never has. It replaces damaged UTF-16, so that the line with the damage is reported.
 const INVALID_UTF8: u8 = 0xff;
@@ -21,6 +21,9 @@ pub fn decode(input: Input) -> io::Result<Input> {
         (magic, input) = peek(Box::new(BufReader::new(Gzip(MultiGzDecoder::new(input)))), MAGIC_BYTES)?;
     }
     let refuse = |why| Err(io::Error::other(why));
+    if let Some([b'0'..=b'9', ..]) = magic.strip_prefix(b"moim backup ") {
+        return refuse("it is a backup, so use \"moim restore\", or convert it with \"moim export --from\"");
+    }
     let unit = match magic[..] {
         [b'P', b'K', 3, 4, ..] => {
             return refuse("it is a workbook or a ZIP archive, so save it as \"CSV UTF-8\", or unpack it with unzip");

@@ -81,10 +81,12 @@ impl FieldMap {
         self.names(field).any(|name| name.eq_ignore_ascii_case(column))
     }
 
-    /// Prefers a value to `null`, then an exact name to another case, then the earlier name.
+    /// Prefers a value to `null`, then an exact name to another case, then the earlier name. An empty string is a value only
+    /// for the text.
     pub fn find<'a>(&self, field: Field, object: &'a RawJsonObject) -> Option<Member<'a>> {
         let members = self.names(field).filter_map(|name| find_path(object, name));
-        members.min_by_key(|member| (member.json == "null", member.case != Case::Exact))
+        let is_empty = |json| field != Field::Text && json == "\"\"";
+        members.min_by_key(|member| (member.json == "null", is_empty(member.json), member.case != Case::Exact))
     }
 }
 

@@ -25,15 +25,24 @@ pub struct BatchSender<'a> {
     has_dropped_ids: bool,
     changed: u64,
     changed_examples: Vec<String>,
+    possible_duplicates: u64,
 }
 
 impl<'a> BatchSender<'a> {
     pub async fn new(admin: &'a mut AdminClient) -> Result<Self, CliError> {
         let supports_ids = all_nodes_support(admin, level::IMPORT_IDS).await?;
-        Ok(Self { admin, supports_ids, has_dropped_ids: false, changed: 0, changed_examples: Vec::new() })
+        Ok(Self {
+            admin,
+            supports_ids,
+            has_dropped_ids: false,
+            changed: 0,
+            changed_examples: Vec::new(),
+            possible_duplicates: 0,
+        })
     }
 
     pub async fn send(&mut self, mut batch: ImportRequest) -> Result<ImportCounts, CliError> {
+        batch.explicit_ids = self.supports_ids;
         match self.supports_ids {
             true => batch.resume = Some(BackfillCursor::default()),
             false => self.drop_ids(&mut batch),
@@ -45,14 +54,24 @@ impl<'a> BatchSender<'a> {
                 let examples = counts.changed.iter().take(EXAMPLES_MAX - self.changed_examples.len());
                 self.changed_examples.extend(examples.map(|id| sanitize_for_terminal(format!("{id:.64}"))));
                 self.changed += counts.changed.len() as u64;
+                self.possible_duplicates += counts.possible_duplicates.unwrap_or_default();
                 return Ok(counts);
             }
-            print_progress("reading the ids of messages that an older version has imported");
+            if batch.resume.is_some_and(|cursor| cursor.room.is_none()) {
+                print_progress("reading the ids of messages that an older version has imported");
+            }
             batch.resume = counts.resume;
         }
     }
 
-    pub fn warn_of_changed_messages(&self) {
+    pub fn warn_of_id_conflicts(&self) {
+        if self.possible_duplicates > 0 {
+            print_error(&format!(
+                "warning: imported {} whose time, user and text an earlier import had under another id; if the ids have \
+                 changed between the files, these are doubles, so undo the import and use the same ids in each file",
+                pluralize(self.possible_duplicates, "message"),
+            ));
+        }
         if self.changed > 0 {
             print_error(&format!(
                 "warning: skipped {} whose time, user or text has changed since an earlier import (id {}{}); an import \

@@ -22,7 +22,7 @@ const ID_BUFFER_DIVISOR: usize = 4;
 /// A message with an id. The order of the fields puts the uses of one id next to each other.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct IdUse {
-    /// Hash of the room and the id, and hash of the user and the text.
+    /// Hash of the room and the id, and hash of the user, the text and the fields.
     id: u64,
     content: u64,
     micros: u64,
@@ -56,7 +56,7 @@ impl RecordSort {
     /// Adds a record that takes this many bytes of memory.
     pub fn push(&mut self, bytes: usize, record: Record) -> io::Result<()> {
         if let Some(id) = id_hash(&record) {
-            let content = hash((&record.user, &record.text));
+            let content = hash((&record.user, &record.text, &record.fields));
             let id_use =
                 IdUse { id, content, micros: record.micros, location: record.location(), room: record.room.clone() };
             self.uses.push(id_use.bytes(), id_use)?;

@@ -1,6 +1,6 @@
 //! Reads the times of exported messages. A time zone and the order of day and month are never guessed.
 
-use chrono::{DateTime, FixedOffset, NaiveDateTime};
+use chrono::{DateTime, Datelike, FixedOffset, NaiveDateTime};
 use clap::Args;
 use jiff::{
     Timestamp,
@@ -19,7 +19,7 @@ pub struct TimeOptions {
     #[arg(long, value_name = "ZONE", value_parser = parse_zone, allow_hyphen_values = true)]
     time_zone: Option<TimeZone>,
     /// Format of times that do not begin with the year, as for strftime, such as "%d/%m/%Y %H:%M"
-    #[arg(long, value_name = "FORMAT")]
+    #[arg(long, value_name = "FORMAT", value_parser = parse_format)]
     time_format: Option<String>,
 }
 
@@ -44,13 +44,16 @@ impl TimeOptions {
     }
 
     fn parse_text(&self, text: &str) -> Result<Time, &'static str> {
-        if let Some(format) = &self.time_format {
-            if let Ok(date) = DateTime::parse_from_str(text, format) {
-                return from_micros(date.timestamp_micros());
-            }
-            if let Ok(local) = NaiveDateTime::parse_from_str(text, format) {
-                return self.resolve(local);
-            }
+        if let Some(format) = &self.time_format
+            && let Ok(local) = NaiveDateTime::parse_from_str(text, format)
+        {
+            return match DateTime::parse_from_str(text, format) {
+                _ if (0..100).contains(&local.year()) => {
+                    Err("has a year of two digits; write %y for it in --time-format")
+                }
+                Ok(date) => from_micros(date.timestamp_micros()),
+                Err(_) => self.resolve(local),
+            };
         }
         if let Some(micros) = epoch_micros(text).or_else(|| date_micros(text)) {
             return from_micros(micros);
@@ -87,6 +90,18 @@ impl TimeOptions {
         }
         Ok(Time { is_ambiguous, ..from_micros(earlier.as_microsecond())? })
     }
+}
+
+/// Refuses a format whose only time zone is `%Z`, because the parser skips that name.
+fn parse_format(format: &str) -> Result<String, &'static str> {
+    let has = |specifier| format.split("%%").any(|part| part.contains(specifier));
+    if has("%Z") && !["%z", "%:z", "%#z"].into_iter().any(has) {
+        return Err(
+            "%Z cannot be read, because a name such as CST stands for several zones; export offsets and use %z, \
+             or write the name itself in the format and give its offset in --time-zone",
+        );
+    }
+    Ok(format.to_owned())
 }
 
 fn parse_zone(text: &str) -> Result<TimeZone, &'static str> {
