@@ -42,7 +42,7 @@
 //! | room changes | ns, room | [`crate::state::RoomChanges`]: counts of deletions and reactions |
 //! | trimmed authors | ns, room, slot | [`crate::state::AuthorDigests`] |
 //! | room data | ns, room | [`crate::state::RoomData`] |
-//! | room origins | ns, room | the export that the room was imported from, and the positions that it has received |
+//! | room origins | ns, room | the digest and the positions of the records that the room was imported from |
 //! | imports | ns, room | [`crate::state::ImportRecord`] |
 //! | import keys | ns, room, upper bound | a sorted page of the times and digests of imported messages |
 //! | read marks | ns, user, room | [`crate::state::StoredReadMark`] |

@@ -58,7 +58,8 @@ test("selections and files", withSource(async ({ cluster, source, step, another 
     assert.match(await moim(["export", ofAda.file, "--user", "adé", ...adminOf(source)]), /The text of 1 message is null/);
     const target = await another();
     assert.match(await importInto(target, ofAda.text), /3 messages.*leaves out 1 reaction/s);
-    assert.match(await importInto(target, (await exported(source)).text, { code: 3 }), /has 3 rooms of the export already/);
+    assert.match(await importInto(target, (await exported(source)).text, { code: 3 }), /has 2 rooms of the export already/);
+    assert.match(await importInto(source, ofAda.text, { code: 3, flags: ["--replace"] }), /leave --replace out/);
   });
 
   await step("a namespace or a room comes with only the bans and blocks that apply in it", async () => {
@@ -121,7 +122,7 @@ test("import of an export", withSource(async ({ source, step, another }) => {
   const { text, lines } = await exported(source);
 
   await step("a bad file or a low setting changes nothing", async () => {
-    const target = await another({ settings: {} });
+    const target = await another({ settings: { "limits.rooms-per-user": 2 } });
     for (const [input, code, cause, flags] of [
       [jsonLines(lines.slice(0, -1)), 2, /cut short/],
       [text.slice(0, text.length / 2), 2, /cut short/],
@@ -136,20 +137,21 @@ test("import of an export", withSource(async ({ source, step, another }) => {
       [jsonLines(lines.slice(1)), 2, /line 1: "user" is missing/],
       [text.replaceAll('"ns":"/"', '"ns":"/shop"'), 2, /no namespace "\/shop"/],
       [text, 2, /leave out --ns, --room/, ["--room", "lobby"]],
-      [text, 3, /history.size from 1000 to at least 2500, and history.ttl from (7d|1w) to at least 10d/],
-      [text, 3, /at least 2500\n/, ["--dry-run", "--allow-expired"]],
+      [text, 3, /history.size from 1000 to at least 2500, and limits.rooms-per-user from 2 to at least 3, and history.ttl from (7d|1w) to at least 10d/],
+      [text, 3, /at least 3\n/, ["--dry-run", "--allow-expired"]],
       [(await exported(source, "--room", "idle")).text, 0, /1 room, 2 memberships, 1 message.*Nothing was imported/, ["--dry-run"]],
     ]) assert.match(await importInto(target, input, { code, flags }), cause);
     assert.deepEqual(inWords(await exported(target)), []);
   });
 
   await step("a second run completes a failed one, and the cache of a client stays right", async () => {
-    const target = await another({ settings: { ...settings, "limits.rooms-per-user": 2 } });
-    assert.match(await importInto(target, text, { code: 3 }), /line \d+: the user "ada" .*limits.rooms-per-user \(2\).*not complete/s);
+    const target = await another({ settings: { ...settings, "limits.rooms-per-user": 3 } });
+    await change(target, "/v1/users/ada/join", { room: "own" });
+    assert.match(await importInto(target, text, { code: 3 }), /line \d+: the user "ada" .*limits.rooms-per-user \(3\).*not complete/s);
     await target.kill9();
-    target.env.MOIM_LIMITS_ROOMS_PER_USER = "3";
     target.start();
     await target.cluster.ready(target);
+    await change(target, "/v1/rooms/own", undefined, "DELETE");
     assert.doesNotMatch(await importInto(target, gzipSync(text)), /warning/);
     assert.deepEqual((await exported(target)).lines.slice(1), lines.slice(1));
     assert.match(await importInto(target, jsonLines(old)), /Imported 0 messages/);
@@ -161,7 +163,7 @@ test("import of an export", withSource(async ({ source, step, another }) => {
     const [target, shorter] = [await another(), jsonLines(lines.toSpliced(2000, 1))];
     assert.match(await importInto(target, shorter), /warning: the export was written with \d+ records/);
     assert.match(await importInto(target, shorter), /Imported 0 rooms, 0 memberships, 0 messages/);
-    assert.match(await importInto(target, text, { code: 3 }), /"long" in "\/" has another history/);
+    assert.match(await importInto(target, text.replace('"one"', '"two"'), { code: 3 }), /"lobby" in .*"long" in .*has 2 rooms/s);
   });
 
   await step("a cluster in use keeps what it has, and its clients learn of their new rooms", async () => {
@@ -171,10 +173,11 @@ test("import of an export", withSource(async ({ source, step, another }) => {
     const { room: conversation } = await here.ok("message", { to: "bob", text: "after" });
     await away.next("message");
     away.dropTransport();
-    assert.ok((await importInto(target, text, { code: 3 })).includes(conversation));
+    assert.ok((await importInto(target, text, { code: 3 })).includes(`${conversation} of "ada" and "bob"`));
     assert.match(await importInto(target, text, { flags: ["--skip-existing"] }), /Imported 3 rooms.*leaves 1 room out/s);
     assert.doesNotMatch((await http(target.admin, "/v1/events?follow=false")).text, /"idle"|"one"/);
     await here.next("joined", ({ room }) => room === "idle");
+    assert.deepEqual(await detailsOf(here, "lobby"), await detailsOf(ada, "lobby"));
     away.socket.connect();
     const { recovered, rooms } = await away.waitReady(2);
     assert.deepEqual([recovered, rooms], [false, ["idle", "lobby", "long"]]);
@@ -182,12 +185,26 @@ test("import of an export", withSource(async ({ source, step, another }) => {
     await here.next("message", (message) => message.text === "live");
     assert.deepEqual(await textsOf(here, { to: "bob" }), ["after"]);
 
-    await away.ok("delete", edited);
-    await say(bob, "lobby", "two");
     await ada.ok("block", { user: "bob" });
-    const output = await importInto(target, (await exported(source)).text, { flags: ["--skip-existing"] });
-    assert.match(output, /0 memberships, 1 message,.*leaves 2 rooms out.*an earlier export has brought 2 rooms/s);
-    assert.deepEqual([await textsOf(here, "lobby"), await detailsOf(here, conversation)], [["two"], undefined]);
+    await importInto(target, (await exported(source)).text, { flags: ["--skip-existing"] });
+    assert.equal(await detailsOf(here, conversation), undefined);
+  });
+
+  await step("a later export replaces the rooms that have changed, but only on request", async () => {
+    const target = await another();
+    await importInto(target, text);
+    const [[reader], stale] = [await connect(target, "bob"), { messages: new Map() }];
+    await updated(reader, "lobby", stale);
+    await bob.ok("delete", edited);
+    await say(bob, "lobby", "two");
+    await ada.ok("leave", "lobby");
+    const later = await exported(source);
+    assert.match(await importInto(target, later.text, { code: 3 }), /has 2 rooms.*--replace/);
+    assert.match(await importInto(target, later.text, { flags: ["--replace", "--dry-run"] }), /deletes 2 rooms/);
+    assert.deepEqual((await exported(target)).lines.slice(1), lines.slice(1));
+    assert.match(await importInto(target, later.text, { flags: ["--replace"] }), /Imported 2 rooms, 2 memberships, 2 messages/);
+    assert.deepEqual((await exported(target)).lines.slice(1), later.lines.slice(1));
+    assert.deepEqual((await updated(reader, "lobby", stale)).map(({ text }) => text), ["two"]);
   });
 }));
 

@@ -38,6 +38,8 @@ pub enum ExportRecord {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExportedRoom {
+    /// Digest of all records of the room. The import computes it, so it is zero in an export.
+    pub digest: u64,
     /// JSON of the room's data.
     pub data: Option<String>,
     pub conversation: Option<ExportedConversation>,
@@ -127,32 +129,15 @@ pub enum UserItem {
     },
 }
 
-/// Identifies the contents of an export's rooms.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ExportId {
-    pub cluster: String,
-    /// Position of the exported cluster. No record has a higher one.
-    pub position: Position,
-    /// Digest of a file whose rooms are not whole: it was edited, or is the export of one user.
-    pub digest: Option<String>,
-}
-
-impl ExportId {
-    /// True if both have whole rooms of the same cluster, and this one is later.
-    pub(crate) fn follows(&self, earlier: &Self) -> bool {
-        self.cluster == earlier.cluster
-            && self.position > earlier.position
-            && self.digest.is_none()
-            && earlier.digest.is_none()
-    }
-}
-
 /// Consecutive records of one export. If they begin inside a room, that room's first record is repeated before them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecordImport {
-    pub export: ExportId,
+    /// Position of the exported cluster. No record has a higher one.
+    pub position: Position,
     /// True if a room with a conflict is skipped instead of refused.
     pub skips_conflicts: bool,
+    /// True if the first room has begun in the previous command.
+    pub resumes: bool,
     /// True if the last room has further items in the next command.
     pub continues: bool,
     pub records: Vec<ExportRecord>,
@@ -163,8 +148,6 @@ pub struct RecordImport {
 pub struct RecordImportOutcome {
     /// For each record before the refusal: true if it was added, and false if the cluster has or had it.
     pub added: Vec<bool>,
-    /// Number of rooms that an earlier export has brought, and this one has begun to extend.
-    pub extended_rooms: u64,
     pub refusal: Option<RecordRefusal>,
 }
 
@@ -175,6 +158,8 @@ pub enum RecordRefusal {
     NoRoom,
     /// The cluster has this room, or a conversation of these users, with another history.
     Conflict,
+    /// The room was deleted after the previous command.
+    Deleted,
     /// The id is that of another message, or is not above the room's floor.
     BadId,
     /// The room would exceed its number of messages or bytes.

@@ -25,7 +25,7 @@ use serde::{Deserialize, Serialize};
 pub(crate) use self::cluster_event::NODE_EVENT_TYPES;
 #[doc(hidden)]
 pub use self::export_record::{
-    EXPORT_POSITION_MAX, ExportId, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom,
+    EXPORT_POSITION_MAX, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom,
     RecordImport, RecordImportOutcome, RecordRefusal, RoomItem, UserItem,
 };
 #[doc(hidden)]

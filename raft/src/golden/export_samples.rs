@@ -6,8 +6,8 @@ use super::{
 };
 use crate::{
     command::{
-        Command, ExportId, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom,
-        Position, RecordImport, RoomItem, UserItem,
+        Command, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, Position,
+        RecordImport, RoomItem, UserItem,
     },
     state::record_import::origin::RoomOrigin,
 };
@@ -15,17 +15,19 @@ use crate::{
 const SAMPLE_TIME: u64 = 1_512_085_950_000;
 
 pub fn sample_record_import_command() -> Command {
-    let import =
-        RecordImport { export: sample_export_id(), skips_conflicts: true, continues: false, records: sample_records() };
+    let import = RecordImport {
+        position: Position(900),
+        resumes: false,
+        skips_conflicts: true,
+        continues: false,
+        records: sample_records(),
+    };
     Command::ImportRecords(import.into())
-}
-
-fn sample_export_id() -> ExportId {
-    ExportId { cluster: "abc".to_owned(), position: Position(900), digest: Some("7f".to_owned()) }
 }
 
 fn sample_records() -> Vec<ExportRecord> {
     let about = ExportedRoom {
+        digest: 7,
         data: Some("7".to_owned()),
         conversation: Some(ExportedConversation { users: vec![user()], guests: vec![], writers: Some(vec![user()]) }),
         floor: Position(1),
@@ -72,10 +74,11 @@ fn export_records_match_golden_files() {
     check_golden_variants("export_room_item", room_items);
     check_golden_variants("export_user_item", user_items);
     let origin = RoomOrigin {
-        export: sample_export_id(),
+        digest: 7,
+        export: Position(900),
         first: Some(Position(811)),
-        complete: Position(850),
-        completed_at: Position(990),
+        begun_at: Position(950),
+        completed_at: Some(Position(990)),
     };
     check_golden_body("state_room_origin", vec![origin]);
 }

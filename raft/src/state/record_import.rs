@@ -4,8 +4,8 @@
 //! - Messages, deletions and joins keep their positions. So ids in fields stay valid, and so do unread counts and the order
 //!   of rooms. The cluster first skips beyond the export's position, so it assigns none of them again.
 //! - Edits, reactions, read marks and room data get new positions, so every cache receives them.
-//! - An import only adds. It changes nothing that the cluster has, and it is idempotent.
-//! - A room has the history of one cluster, and does not get back a message or a member that it has lost (`origin`).
+//! - An import is idempotent, and deletes no message.
+//! - A room has the history of one export, and does not get back a message or a member that it has lost (`origin`).
 //! - Users with a session learn of their own new rooms, read marks and blocks. The backend gets no events of them.
 
 pub(crate) mod origin;
@@ -15,7 +15,7 @@ use self::room_writer::RoomWriter;
 use super::{State, user::profile::Profile};
 use crate::{
     command::{
-        Effect, ExportId, ExportRecord, Namespace, ReadMark, RecordImport, RecordImportOutcome, RecordRefusal, Stamp,
+        Effect, ExportRecord, Namespace, Position, ReadMark, RecordImport, RecordImportOutcome, RecordRefusal, Stamp,
         User, UserItem,
     },
     keys::{self, Table},
@@ -23,7 +23,7 @@ use crate::{
 
 impl State {
     pub(super) fn import_records(&mut self, import: &RecordImport, effects: &mut Vec<Effect>) -> RecordImportOutcome {
-        self.skip_beyond_position(import.export.position);
+        self.skip_beyond_position(import.position);
         let mut outcome = RecordImportOutcome::default();
         let mut groups = import.records.chunk_by(|_, next| matches!(next, ExportRecord::InRoom { .. })).peekable();
         while outcome.refusal.is_none()
@@ -47,16 +47,19 @@ impl State {
         // Each event needs a position of its own.
         self.position.0 += 1;
         match group {
-            [ExportRecord::Room { ns, room, about }, ..]
-                if self.conflicting_room(&import.export, ns, room, about).is_some() =>
-            {
+            [ExportRecord::Room { ns, room, about }, ..] if self.conflicting_room(ns, room, about).is_some() => {
                 if !import.skips_conflicts {
                     return Err(RecordRefusal::Conflict);
                 }
                 outcome.added.extend(group.iter().map(|_| false));
             }
             [ExportRecord::Room { ns, room, about }, items @ ..] => {
-                let mut writer = RoomWriter::begin(self, effects, &import.export, ns, room, about, outcome);
+                let is_new = self.room_origin(ns, room).is_none();
+                if is_new && import.resumes && outcome.added.is_empty() {
+                    return Err(RecordRefusal::Deleted);
+                }
+                outcome.added.push(is_new);
+                let mut writer = RoomWriter::begin(self, effects, import.position, ns, room, about);
                 let result = items.iter().try_for_each(|record| match record {
                     ExportRecord::InRoom { ns: item_ns, room: item_room, item }
                         if (item_ns, item_room) == (ns, room) =>
@@ -69,7 +72,7 @@ impl State {
                 return result;
             }
             [ExportRecord::OfUser { ns, user, item }] => {
-                outcome.added.push(self.import_user_item(&import.export, ns, user, item, effects)?);
+                outcome.added.push(self.import_user_item(import.position, ns, user, item, effects)?);
             }
             [ExportRecord::Ban { user, until, reason }] => {
                 outcome.added.push(self.import_ban(user, *until, reason, effects));
@@ -82,7 +85,7 @@ impl State {
     /// Returns false if the user has the item already, or lacks the membership that it belongs to.
     fn import_user_item(
         &mut self,
-        export: &ExportId,
+        export: Position,
         ns: &Namespace,
         user: &User,
         item: &UserItem,

@@ -142,6 +142,7 @@ fn read_room(room: &Room, line: &mut Fields) -> Result<ExportedRoom, String> {
     let position = |text| line.parse_position("imported_ranges", text);
     let range = |(after, upto)| Ok::<_, String>((position(after)?, position(upto)?));
     Ok(ExportedRoom {
+        digest: 0,
         imported_ranges: ranges.into_iter().map(range).collect::<Result<_, _>>()?,
         imported: line.value::<Option<u64>>("imported")?.unwrap_or_default().min(COUNT_MAX),
         data: line.json("data", ROOM_DATA_BYTES_MAX)?.filter(|data| data != "null"),

@@ -5,16 +5,14 @@ use std::sync::Arc;
 use axum::extract::State;
 use http::StatusCode;
 use moim_raft::{
-    command::{Command, ExportId, ExportRecord, Limit, Limits, RecordImport, RecordRefusal, Reply, RoomItem, Stamp},
+    command::{Command, ExportRecord, Limit, Limits, RecordImport, RecordRefusal, Reply, RoomItem, Stamp},
     propose::TEXT_BYTES_MAX,
 };
 
 use super::{
     import::{propose_bulk_write, wait_for_raised_limits},
     import_types::IMPORT_MESSAGES_MAX,
-    record_import_types::{
-        DIGEST_BYTES_MAX, ExistingRoom, ImportNeeds, NumberedRecord, RecordImportRequest, RecordImportResult,
-    },
+    record_import_types::{ExistingRoom, ImportNeeds, NumberedRecord, RecordImportRequest, RecordImportResult},
 };
 use crate::{
     admin::{
@@ -43,13 +41,11 @@ pub async fn import_records(
     if request.records.len() > IMPORT_MESSAGES_MAX {
         return Err(too_large(format!("a request takes up to {IMPORT_MESSAGES_MAX} lines; send them in several")));
     }
-    if request.digest.as_ref().is_some_and(|digest| digest.len() > DIGEST_BYTES_MAX) {
-        return Err(AdminFailure::bad_request(format!("digest has at most {DIGEST_BYTES_MAX} bytes")));
-    }
     let check = |line| checked_record(&node, &header, line).map_err(|failure| at_line(failure, line));
     let import = RecordImport {
         records: request.records.iter().map(check).collect::<Result<_, _>>()?,
-        export: ExportId { cluster: header.cluster, position: header.position, digest: request.digest },
+        position: header.position,
+        resumes: request.resumes,
         skips_conflicts: request.skip_existing,
         continues: request.continues,
     };
@@ -57,7 +53,7 @@ pub async fn import_records(
     if let Some(needs) = &request.check {
         await_fresh_state(&node).await?;
         check_needs(&node, needs)?;
-        let result = RecordImportResult { existing: conflicting_rooms(&node, &import), ..Default::default() };
+        let result = RecordImportResult { existing: conflicting_rooms(&node, &import.records), ..Default::default() };
         return Ok(MutationResponse::new(result).with_audit_detail("dry run"));
     }
     let result = commit(&node, import, &request.records).await?;
@@ -88,22 +84,27 @@ async fn commit(
     for (record, _) in records.iter().zip(outcome.added).filter(|(_, is_added)| *is_added) {
         result.imported += ExportCounts::of(record);
     }
-    Ok(RecordImportResult { extended_rooms: outcome.extended_rooms, ..result })
+    Ok(result)
 }
 
-fn conflicting_rooms(node: &Node, RecordImport { export, records, .. }: &RecordImport) -> Vec<ExistingRoom> {
+fn conflicting_rooms(node: &Node, records: &[ExportRecord]) -> Vec<ExistingRoom> {
     let conflict = |record: &ExportRecord| {
         let ExportRecord::Room { ns, room, about } = record else { return None };
-        let room = node.store.read(|state| state.conflicting_room(export, ns, room, about))?;
-        Some(ExistingRoom { ns: ns.clone(), room })
+        let room = node.store.read(|state| state.conflicting_room(ns, room, about))?;
+        let users = about.conversation.iter().flat_map(|conversation| conversation.users.clone()).collect();
+        Some(ExistingRoom { ns: ns.clone(), room, users })
     };
     records.iter().filter_map(conflict).collect()
 }
 
 fn checked_record(node: &Node, header: &ExportHeader, line: &NumberedRecord) -> Result<ExportRecord, AdminFailure> {
-    let ExportLine::Record(record) = read_line(line.record.get(), header).map_err(AdminFailure::bad_request)? else {
+    let ExportLine::Record(mut record) = read_line(line.record.get(), header).map_err(AdminFailure::bad_request)?
+    else {
         return Err(AdminFailure::bad_request("the end of an export is no record; leave it out"));
     };
+    if let ExportRecord::Room { about, .. } = &mut record {
+        about.digest = line.digest.ok_or_else(|| AdminFailure::bad_request("the line of a room needs a digest"))?;
+    }
     let bytes_max = node.config.limits.text;
     match &record {
         ExportRecord::Room { ns, .. } | ExportRecord::OfUser { ns, .. } => require_chat_namespace(node, ns)?,
@@ -123,7 +124,7 @@ fn check_needs(node: &Node, needs: &ImportNeeds) -> Result<(), AdminFailure> {
     match lacking.is_empty() {
         true => Ok(()),
         false => Err(change_refused_error(format!(
-            "the cluster would not keep all messages; on the nodes, raise {}",
+            "the cluster would not keep the whole export; on the nodes, raise {}",
             lacking.join(", and ")
         ))),
     }
@@ -137,6 +138,7 @@ fn lacking_settings(needs: &ImportNeeds, limits: &Limits, text_bytes_max: usize,
         ("history.size", Limit::HistorySize, limits.history_size, needs.room_messages, 1),
         ("history.bytes", Limit::HistoryBytes, limits.history_bytes, needs.room_bytes, 1 << 20),
         ("limits.text", Limit::HistoryBytes, text_bytes_max as u64, needs.message_bytes as u64, 1),
+        ("limits.rooms-per-user", Limit::RoomsPerUser, limits.rooms_per_user, needs.rooms_per_user, 1),
         ("history.ttl", Limit::HistoryTtl, limits.history_ttl_ms, age, DAY_MS),
     ];
     let describe = |(name, unit, present, needed, step): (&str, Limit, u64, u64, u64)| {
@@ -157,7 +159,8 @@ fn describe_refusal(refusal: RecordRefusal, record: &ExportRecord, limits: &Limi
     let limit = |limit| show_limit(limit, limits.get(limit));
     match refusal {
         RecordRefusal::NoRoom => "the lines of a room must directly follow its line of the type \"room\"".to_owned(),
-        RecordRefusal::Conflict => format!("{subject} has another history here; delete it, or add --skip-existing"),
+        RecordRefusal::Conflict => format!("{subject} has another history here; add --skip-existing or --replace"),
+        RecordRefusal::Deleted => format!("{subject} was deleted during its import"),
         RecordRefusal::BadId => format!("in {subject}, this id is that of another message, or has expired"),
         RecordRefusal::RoomFull => format!(
             "with the messages that it has, {subject} would exceed history.size ({}) or history.bytes ({}); raise them",

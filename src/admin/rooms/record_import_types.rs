@@ -1,13 +1,11 @@
 //! Request and response of `POST /v1/import/records`, which `moim import` shares with the node.
 
-use moim_raft::command::{Namespace, Room, Stamp};
+use moim_raft::command::{Namespace, Room, Stamp, User};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use crate::admin::export_format::ExportCounts;
-
-pub const DIGEST_BYTES_MAX: usize = 64;
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -17,12 +15,12 @@ pub struct RecordImportRequest {
     /// Consecutive lines, at most 1000 and 1 MiB. If they begin inside a room, that room's line is repeated before them.
     #[serde(default)]
     pub records: Vec<NumberedRecord>,
+    /// True if the first room has begun in the previous request. It is refused if it was deleted since.
+    #[serde(default)]
+    pub resumes: bool,
     /// True if the last room has further lines in the next request.
     #[serde(default)]
     pub continues: bool,
-    /// Identifies a file whose rooms are not whole, because it was edited or is the export of one user.
-    #[schemars(length(max = DIGEST_BYTES_MAX))]
-    pub digest: Option<String>,
     /// True to skip the rooms that exist with another history. Otherwise such a room is refused.
     #[serde(default)]
     pub skip_existing: bool,
@@ -36,6 +34,9 @@ pub struct NumberedRecord {
     /// Number of the line in its file, which an error names.
     pub line: u64,
     pub record: Box<RawValue>,
+    /// For the line that begins a room: a digest of all its lines. A room takes further lines only under the same digest.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub digest: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -49,14 +50,14 @@ pub struct ImportNeeds {
     pub room_bytes: u64,
     /// Lowest sufficient `limits.text`.
     pub message_bytes: usize,
+    /// Lowest sufficient `limits.rooms-per-user`.
+    pub rooms_per_user: u64,
 }
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 pub struct RecordImportResult {
     /// Numbers of the records that the cluster did not have.
     pub imported: ExportCounts,
-    /// Number of rooms that an earlier export has brought, and this one has begun to extend.
-    pub extended_rooms: u64,
     /// After a check: the rooms that exist with another history.
     pub existing: Vec<ExistingRoom>,
 }
@@ -65,4 +66,6 @@ pub struct RecordImportResult {
 pub struct ExistingRoom {
     pub ns: Namespace,
     pub room: Room,
+    /// The users of a conversation.
+    pub users: Vec<User>,
 }

@@ -54,6 +54,7 @@ impl<'a> RoomReader<'a> {
         let changes: Option<RoomChanges> = self.next_value(&key(Table::RoomChanges))?;
         let imports: ImportRecord = self.next_value(&key(Table::Imports))?.unwrap_or_default();
         Ok(ExportedRoom {
+            digest: 0,
             data: self.next_value(&key(Table::RoomData))?.and_then(|data: RoomData| data.json),
             conversation: self.read_conversation(ns, room)?,
             floor: record.floor,

@@ -1,26 +1,29 @@
-//! The origin of a room: the export that it was imported from. It decides whether the room takes further records.
+//! The origin of a room: the records that it was imported from. It decides whether the room takes further records.
 //!
-//! Two histories are never merged. The ids of two clusters are not in the order of time, so read marks and trimming would be
-//! wrong. A merge would also bring back what one cluster has deleted, and open each history to the members of the other.
+//! Two histories are never merged, not even two exports of one room. The ids of two clusters are not in the order of time, so
+//! read marks and trimming would be wrong. A merge would also bring back what one cluster has deleted, and open each
+//! history to the members of the other.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    command::{ExportId, ExportedRoom, Namespace, Position, Room, User},
+    command::{ExportedRoom, Namespace, Position, Room, User},
     keys::{self, Table},
     state::State,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RoomOrigin {
-    /// The newest export whose import has begun.
-    pub export: ExportId,
+    /// Digest of the room's records.
+    pub digest: u64,
+    /// Position of the last export that had these records.
+    pub export: Position,
     /// Position of the oldest imported message or deletion.
     pub first: Option<Position>,
-    /// The room has had all messages and members up to this position, although it may have lost some since.
-    pub complete: Position,
-    /// This cluster's position at which the room last became complete.
-    pub completed_at: Position,
+    /// Position at which the import of the room began.
+    pub begun_at: Position,
+    /// Position at which the room had all of its records. It takes none after that, because it may have lost some on purpose.
+    pub completed_at: Option<Position>,
 }
 
 impl RoomOrigin {
@@ -29,7 +32,7 @@ impl RoomOrigin {
     }
 
     pub(super) fn covers(&self, position: Position) -> bool {
-        self.first.is_some_and(|first| (first..=self.export.position).contains(&position))
+        self.first.is_some_and(|first| (first..=self.export).contains(&position))
     }
 }
 
@@ -40,13 +43,7 @@ impl State {
 
     /// The room of this cluster that keeps an exported room from being imported.
     #[doc(hidden)]
-    pub fn conflicting_room(
-        &self,
-        export: &ExportId,
-        ns: &Namespace,
-        room: &Room,
-        about: &ExportedRoom,
-    ) -> Option<Room> {
+    pub fn conflicting_room(&self, ns: &Namespace, room: &Room, about: &ExportedRoom) -> Option<Room> {
         // Two users have only one conversation.
         if let Some([one, other]) = about.conversation.as_ref().map(|conversation| &conversation.users[..])
             && let Some(existing) = self.conversation_of(ns, one, other).filter(|existing| existing != room)
@@ -57,10 +54,7 @@ impl State {
         let is_conversation = self.conversation(ns, room).is_some();
         let takes_records = match self.room_origin(ns, room) {
             _ if is_conversation != about.conversation.is_some() => false,
-            Some(RoomOrigin { export: earlier, .. }) => {
-                let has_own_messages = || self.newest_message(ns, room) > Some(earlier.position);
-                *export == earlier || export.follows(&earlier) && !has_own_messages()
-            }
+            Some(origin) => origin.digest == about.digest,
             None => !is_conversation && self.has_only_joins(ns, room),
         };
         (!takes_records).then(|| room.clone())
@@ -74,15 +68,18 @@ impl State {
     }
 
     /// True if the room is from this export, and the user has been its member ever since.
-    pub(super) fn is_member_since_import(&self, export: &ExportId, ns: &Namespace, user: &User, room: &Room) -> bool {
+    pub(super) fn is_member_since_import(&self, export: Position, ns: &Namespace, user: &User, room: &Room) -> bool {
         let facts = self.room_origin(ns, room).zip(self.joined_at(ns, user, room));
-        facts.is_some_and(|(origin, joined)| origin.export == *export && joined <= origin.completed_at)
+        facts.is_some_and(|(origin, joined)| origin.export == export && Some(joined) <= origin.completed_at)
     }
 
-    /// True if a client's cursor is from a history that the room does not have: the cluster has skipped the position, and no
-    /// export has filled the gap.
+    /// True if a client's cursor is from a history that the room does not have. That is a skipped position which no export has
+    /// filled, or one between the export and its import, such as a cursor of a room that the import has replaced.
     #[doc(hidden)]
     pub fn is_cursor_of_lost_history(&self, ns: &Namespace, room: &Room, cursor: Position) -> bool {
-        self.is_skipped_position(cursor) && !self.room_origin(ns, room).is_some_and(|origin| origin.covers(cursor))
+        match self.room_origin(ns, room) {
+            Some(origin) if Position(0) < cursor && cursor < origin.begun_at => !origin.covers(cursor),
+            _ => self.is_skipped_position(cursor),
+        }
     }
 }

@@ -3,20 +3,23 @@
 use super::origin::RoomOrigin;
 use crate::{
     command::{
-        Effect, ExportId, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, Namespace, Position,
-        RecordImportOutcome, RecordRefusal, Refusal, Room, RoomEntry, RoomEntryBody, RoomItem, User, UserChange,
+        Effect, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, Namespace, Position,
+        RecordRefusal, Refusal, Room, RoomEntry, RoomEntryBody, RoomItem, User, UserChange,
     },
     keys::{self, Table},
     state::{
         State,
         message::{
+            import::ImportRecord,
             import_keys::{ImportKey, ImportKeys},
             message_changes::{MessageChanges, RoomChanges},
             reactions::EmojiTally,
         },
         room::{
-            conversation_visibility::ConversationUser, direct_messages::Conversation, room_data::RoomData,
-            room_membership::RoomRecord,
+            conversation_visibility::ConversationUser,
+            direct_messages::Conversation,
+            room_data::RoomData,
+            room_membership::{MembershipSpan, MembershipSpans, RoomRecord},
         },
     },
 };
@@ -36,21 +39,18 @@ pub(super) struct RoomWriter<'a> {
 }
 
 impl<'a> RoomWriter<'a> {
-    /// Creates the room unless it exists, and counts it in `outcome`.
+    /// Creates the room unless it exists.
     pub fn begin(
         state: &'a mut State,
         effects: &'a mut Vec<Effect>,
-        export: &ExportId,
+        export: Position,
         ns: &'a Namespace,
         room: &'a Room,
         about: &ExportedRoom,
-        outcome: &mut RecordImportOutcome,
     ) -> Self {
         let earlier = state.room_origin(ns, room);
         let is_first = earlier.is_none();
-        outcome.added.push(is_first);
-        outcome.extended_rooms += u64::from(earlier.as_ref().is_some_and(|earlier| earlier.export != *export));
-        let origin = RoomOrigin { export: export.clone(), ..earlier.unwrap_or_default() };
+        let origin = RoomOrigin { export, digest: about.digest, ..earlier.unwrap_or_default() };
 
         let mut record = state.room_record_or_new(ns, room);
         state.migrate_member_events(ns, room, &mut record);
@@ -59,12 +59,12 @@ impl<'a> RoomWriter<'a> {
         if is_first {
             writer.initialize(about);
         }
-        writer.add_imported_ranges(about);
         writer
     }
 
     fn initialize(&mut self, about: &ExportedRoom) {
-        let Self { state, effects, ns, room, record, .. } = self;
+        let Self { state, effects, ns, room, record, origin, .. } = self;
+        origin.begun_at = state.position;
         // The floor so far is that of deleted rooms, which may be above the exported messages.
         record.floor = about.floor;
         if let Some(trimmed_edit) = about.changes_floor {
@@ -75,6 +75,10 @@ impl<'a> RoomWriter<'a> {
             let row = RoomData { changed: state.position, json: about.data.clone() };
             state.put_row(keys::per_room_key(Table::RoomData, ns, room), &row);
             effects.push(Effect::RoomData { ns: ns.clone(), room: room.clone(), data: row.json });
+        }
+        if about.imported > 0 {
+            let imports = ImportRecord { messages: about.imported, latest: 0, ranges: about.imported_ranges.clone() };
+            state.put_row(keys::per_room_key(Table::Imports, ns, room), &imports);
         }
         if let Some(conversation) = &about.conversation {
             self.create_conversation(conversation);
@@ -91,41 +95,25 @@ impl<'a> RoomWriter<'a> {
         }
     }
 
-    fn add_imported_ranges(&mut self, about: &ExportedRoom) {
-        let Self { state, ns, room, .. } = self;
-        if about.imported > 0 {
-            let mut imports = state.import_record(ns, room);
-            imports.messages = imports.messages.max(about.imported);
-            imports.ranges.extend(&about.imported_ranges);
-            imports.ranges.sort_unstable();
-            imports.ranges.dedup();
-            state.put_row(keys::per_room_key(Table::Imports, ns, room), &imports);
-        }
-    }
-
     /// Adds an item. Returns false if the room has it, or has had it.
     pub fn add(&mut self, item: &RoomItem) -> Result<bool, RecordRefusal> {
-        let complete = self.origin.complete;
         match *item {
-            RoomItem::Message(ref message) if message.id > complete => self.add_message(message),
-            RoomItem::Member { ref user, joined, at } if joined > complete => {
+            _ if self.origin.completed_at.is_some() => Ok(false),
+            RoomItem::Message(ref message) => self.add_message(message),
+            RoomItem::Member { ref user, joined, at } => {
                 let is_added = self.add_member(user, joined)?;
                 if is_added && let Some(at) = at {
-                    self.add_join_event(&RoomEntry {
-                        position: joined,
-                        at,
-                        user: user.clone(),
-                        what: RoomEntryBody::Joined,
-                    });
+                    let what = RoomEntryBody::Joined;
+                    self.add_join_event(&RoomEntry { position: joined, at, user: user.clone(), what });
                 }
                 Ok(is_added)
             }
-            RoomItem::Deletion { position, at, message } if position > complete => {
-                let entry = RoomEntry { position, at, user: User::SERVER, what: RoomEntryBody::Deleted { message } };
-                Ok(self.state.message(self.ns, self.room, message).is_none() && self.add_tombstone(&entry))
+            RoomItem::Deletion { position, at, message } => {
+                let what = RoomEntryBody::Deleted { message };
+                Ok(self.add_tombstone(&RoomEntry { position, at, user: User::SERVER, what }))
             }
             RoomItem::ImportKeys(ref keys) => Ok(self.add_import_keys(keys)),
-            _ => Ok(false),
+            RoomItem::Reaction { .. } => Ok(false),
         }
     }
 
@@ -189,12 +177,23 @@ impl<'a> RoomWriter<'a> {
 
     fn add_member(&mut self, user: &User, joined: Position) -> Result<bool, RecordRefusal> {
         let Self { state, effects, ns, room, record, .. } = self;
+        let other = state.conversation(ns, room).and_then(|conversation| conversation.other_user(user).cloned());
+        let has_blocked = other.is_some_and(|other| state.blocked_users(ns, user).contains(other.as_str()));
+        if has_blocked || state.joined_at(ns, user, room) == Some(joined) {
+            return Ok(false);
+        }
         state.position.0 += 1;
         match state.add_membership_rows(ns, user, room, joined, effects) {
             Ok(true) => record.members += 1,
+            // The user has joined here already. The exported join counts, because unread messages begin there.
+            Ok(false) => {
+                let spans =
+                    MembershipSpans { spans: vec![MembershipSpan { joined, left: None }], dropped: Position(0) };
+                state.put_row(keys::room_member_key(ns, room, user), &spans);
+            }
             Err(Refusal::TooManyRooms) => return Err(RecordRefusal::TooManyRooms),
             // The other refusal is for a user who was deleted from this conversation.
-            Ok(false) | Err(_) => return Ok(false),
+            Err(_) => return Ok(false),
         }
         if state.has_sessions(ns, user) {
             state.publish_user_event(ns, user, UserChange::Joined(state.member_room(ns, user, room)), effects);
@@ -227,8 +226,8 @@ impl<'a> RoomWriter<'a> {
     /// `is_complete` is true if the room has now had all of its items.
     pub fn finish(self, is_complete: bool) {
         let Self { state, ns, room, mut record, mut origin, has_stale_caches, .. } = self;
-        if is_complete && origin.complete < origin.export.position {
-            (origin.complete, origin.completed_at) = (origin.export.position, state.position);
+        if is_complete {
+            origin.completed_at.get_or_insert(state.position);
         }
         state.put_row(keys::per_room_key(Table::RoomOrigins, ns, room), &origin);
         if has_stale_caches {

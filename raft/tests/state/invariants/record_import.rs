@@ -1,7 +1,7 @@
-//! Records of an export: they keep their positions, only add, and leave the counts of their rooms right.
+//! Records of an export: they keep their positions, are never merged, and leave the counts of their rooms right.
 
 use moim_raft::command::{
-    ExportId, ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, RecordImport,
+    ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, RecordImport,
     RecordImportOutcome, RecordRefusal, RoomItem, UserItem,
 };
 
@@ -41,11 +41,7 @@ fn export_of(room: &str, about: ExportedRoom, items: &[RoomItem]) -> RecordImpor
         room: test_room(room),
         item,
     }));
-    RecordImport { export: id_at(EXPORT_POSITION.0), skips_conflicts: false, continues: false, records }
-}
-
-fn id_at(position: u64) -> ExportId {
-    ExportId { cluster: "old".into(), position: Position(position), digest: None }
+    RecordImport { position: EXPORT_POSITION, resumes: false, skips_conflicts: false, continues: false, records }
 }
 
 fn export(items: &[RoomItem]) -> RecordImport {
@@ -114,21 +110,26 @@ fn room_with_a_history_of_its_own_is_refused_or_skipped() {
 }
 
 #[test]
-fn only_a_later_whole_export_extends_a_room_in_which_nobody_has_written() {
+fn room_takes_only_the_records_that_it_began_with() {
+    let mut s = StateTestDriver::at_newest_level(|_| {});
+    import(&mut s, RecordImport { continues: true, ..export(&[message(101)]) });
+    let other = export_of("r", ExportedRoom { digest: 7, ..ExportedRoom::default() }, &[message(102)]);
+    assert_eq!(import(&mut s, other).refusal, Some(RecordRefusal::Conflict));
+    s.apply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") });
+    let rest = RecordImport { resumes: true, ..export(&[message(102)]) };
+    assert_eq!(import(&mut s, rest).refusal, Some(RecordRefusal::Deleted));
+    assert_eq!(s.state.room(&test_ns(), &test_room("r")), None);
+}
+
+#[test]
+fn user_stays_out_of_a_conversation_with_somebody_it_has_blocked() {
     let (mut s, alice) = later_cluster(9);
-    let from = |id, message_id| RecordImport { export: id, ..export(&[message(message_id)]) };
-    import(&mut s, from(id_at(200), 101));
-    for other in [
-        id_at(199),
-        ExportId { cluster: "other".into(), ..id_at(300) },
-        ExportId { digest: Some("7f".into()), ..id_at(300) },
-    ] {
-        assert_eq!(import(&mut s, from(other, 102)).refusal, Some(RecordRefusal::Conflict));
-    }
-    assert_eq!(import(&mut s, from(id_at(300), 201)).extended_rooms, 1);
-    s.publish(&alice, "r", "own");
-    assert_eq!(import(&mut s, from(id_at(400), 301)).refusal, Some(RecordRefusal::Conflict));
-    assert_eq!(s.history_texts("r"), ["101", "201", "+alice", "own"]);
+    s.apply(Command::Block { by: alice, user: test_user("eve"), remove: false });
+    let items = [message(103), member("alice", 101), member("eve", 102)];
+    assert_eq!(
+        import(&mut s, export_of("moim:a", conversation(&["alice", "eve"]), &items)).added,
+        [true, true, false, true]
+    );
 }
 
 fn with_grant(mut export: RecordImport) -> RecordImport {
@@ -143,10 +144,10 @@ fn with_grant(mut export: RecordImport) -> RecordImport {
 #[test]
 fn withdrawn_grant_does_not_return() {
     let ((mut s, alice), records) = (later_cluster(9), with_grant(export(&[member("alice", 100)])));
-    assert_eq!(import(&mut s, records.clone()).added, [true, false, true]);
+    assert_eq!(import(&mut s, records.clone()).added, [true; 3]);
     s.apply(Command::Revoke { ns: test_ns(), user: test_user("alice"), room: test_room("r") });
     s.join(&alice, "r");
-    assert_eq!(import(&mut s, records).added, [false; 3]);
+    assert_eq!(import(&mut s, RecordImport { position: Position(2000), ..records }).added, [false; 3]);
 }
 
 #[test]

@@ -41,7 +41,7 @@ use self::{
     bad_lines::BadLines,
     batches::Batcher,
     objects::Objects,
-    own_export::{CheckedExport, ExportOptions},
+    own_export::{CheckedExport, ExportImporter, ExportOptions},
     record::{Location, Record},
     record_parser::{ParseOptions, RecordParser},
     room_totals::{RoomCounter, RoomTotals},
@@ -109,7 +109,8 @@ impl ImportCommand {
             return self.import_own_export(&mut admin, objects).await;
         }
         if self.export != ExportOptions::default() {
-            let why = "--allow-expired and --skip-existing are only for a file of \"moim export\"; leave them out";
+            let why =
+                "--allow-expired, --skip-existing and --replace are only for a file of \"moim export\"; leave them out";
             return Err(CliError::Usage(why.to_owned()));
         }
         let (records, totals) = self.source.read(objects)?;
@@ -141,13 +142,8 @@ impl ImportCommand {
                        To import only a part, export only that part";
             return Err(CliError::Usage(why.to_owned()));
         }
-        let mut export = CheckedExport::read(objects, self.export, |error| self.source.read_error(error))?;
-        export.check_cluster(admin).await?;
-        if self.dry_run {
-            export.print_dry_run();
-            return Ok(());
-        }
-        export.send(admin).await
+        let export = CheckedExport::read(objects, |error| self.source.read_error(error))?;
+        ExportImporter { admin, export, options: self.export }.run(self.dry_run).await
     }
 }
 

@@ -1,12 +1,14 @@
 //! Imports a file that `moim export` has written.
 //!
 //! ```text
-//! objects ─▶ survey ─▶ spool ─▶ check of the cluster ─▶ POST /v1/import/records
+//! objects ─▶ checked_export (survey, room_index, spool) ─▶ check of the cluster ─▶ POST /v1/import/records
 //! ```
 //!
 //! The whole file is read before the first request. So a bad line, a missing end, a setting that is too low or a room that
 //! exists changes nothing.
 
+mod checked_export;
+mod room_index;
 mod spool;
 mod survey;
 
@@ -15,30 +17,19 @@ use std::io;
 use clap::Args;
 use http::Method;
 use moim::admin::{
-    export_format::{ExportCounts, ExportLine, read_header, read_line},
-    record_import_types::{ExistingRoom, ImportNeeds, NumberedRecord, RecordImportRequest, RecordImportResult},
+    export_format::ExportCounts,
+    record_import_types::{ExistingRoom, ImportNeeds, RecordImportRequest, RecordImportResult},
 };
-use moim_raft::{command::ExportRecord, level, state::RoomName};
-use serde_json::value::RawValue;
-use sha2::{Digest, Sha256};
+use moim_raft::level;
+use serde::de::IgnoredAny;
 
-use self::{
-    spool::{Batch, Spool},
-    survey::Survey,
-};
-use super::{
-    SORT_BUFFER_BYTES, bad_lines::BadLines, external_sort::ExternalSort, objects::Objects, report_incomplete_import,
-    sender::all_nodes_support,
-};
+pub use self::checked_export::CheckedExport;
+use self::spool::Batch;
+use super::{report_incomplete_import, sender::all_nodes_support};
 use crate::cli::{
     CliError, admin_client::AdminClient, export::describe_counts, file_argument::temporary_file_name,
-    output::sanitize_for_terminal, pluralize, print_error, print_wrapped, progress::Progress,
+    listing::percent_encode, pluralize, print_error, print_wrapped, progress::Progress,
 };
-
-/// Number of existing rooms that are named.
-const LISTED_ROOMS_MAX: u64 = 20;
-/// Upper bound of the memory for the name of a room and the number of its line.
-const ROOM_LINE_BYTES: usize = 400;
 
 #[derive(Args, Clone, Copy, Default, PartialEq)]
 pub struct ExportOptions {
@@ -48,169 +39,118 @@ pub struct ExportOptions {
     /// Leave out the rooms of an export of moim that the cluster has with another history
     #[arg(long)]
     skip_existing: bool,
+    /// Delete such rooms, with their messages and members, and import those of the export instead
+    #[arg(long, conflicts_with = "skip_existing")]
+    replace: bool,
 }
 
-/// An export that was read to its end.
-pub struct CheckedExport {
-    options: ExportOptions,
-    header: Box<RawValue>,
-    survey: Survey,
-    digest: Sha256,
-    lines: Spool,
-    /// The lines that the cluster checks beforehand: those of rooms, and those that begin a namespace.
-    outline: Spool,
+pub struct ExportImporter<'a> {
+    pub admin: &'a mut AdminClient,
+    pub export: CheckedExport,
+    pub options: ExportOptions,
 }
 
-impl CheckedExport {
-    /// Reads all lines, and reports each bad one.
-    pub fn read(
-        mut objects: Objects,
-        options: ExportOptions,
-        read_error: impl Fn(io::Error) -> CliError,
-    ) -> Result<Self, CliError> {
-        let refuse = |why: String| read_error(io::Error::other(sanitize_for_terminal(why)));
-        let first = objects.next_object().map_err(&read_error)?.and_then(|(_, json)| json.ok()).unwrap_or_default();
-        let header = read_header(&first).map_err(|why| refuse(format!("in its header, {why}")))?;
-        let mut export = Self {
-            options,
-            header: RawValue::from_string(first).map_err(CliError::failed)?,
-            survey: Survey::new(header.selection.clone()),
-            digest: Sha256::new(),
-            lines: Spool::new().map_err(spool_error)?,
-            outline: Spool::new().map_err(spool_error)?,
-        };
-        let (mut bad_lines, mut progress, mut last_ns) = (BadLines::default(), Progress::delayed(), None);
-        let mut rooms = ExternalSort::new(SORT_BUFFER_BYTES);
-        while !bad_lines.are_too_many()
-            && let Some((line, json)) = objects.next_object().map_err(&read_error)?
-        {
-            let checked = json.and_then(|json| {
-                let parsed = read_line(&json, &header)?;
-                export.survey.add(&parsed)?;
-                export.digest.update(&json);
-                Ok((
-                    parsed,
-                    NumberedRecord { line, record: RawValue::from_string(json).map_err(|error| error.to_string())? },
-                ))
-            });
-            match checked {
-                Ok((ExportLine::Record(record), line)) => {
-                    let is_in_outline = match &record {
-                        ExportRecord::OfUser { ns, .. } => last_ns.replace(ns.clone()) != last_ns,
-                        ExportRecord::Room { ns, room, .. } => {
-                            rooms
-                                .push(ROOM_LINE_BYTES, ((ns.clone(), room.clone()), line.line))
-                                .map_err(spool_error)?;
-                            true
-                        }
-                        ExportRecord::InRoom { .. } | ExportRecord::Ban { .. } => false,
-                    };
-                    if is_in_outline {
-                        export.outline.push(&record, line.clone()).map_err(spool_error)?;
-                    }
-                    export.lines.push(&record, line).map_err(spool_error)?;
-                }
-                Ok((ExportLine::End { .. }, _)) => {}
-                Err(why) => {
-                    export.survey.add_bad_line();
-                    bad_lines.report(format_args!("line {line}"), why);
-                }
-            }
-            progress.show(|| format!("read up to line {line}"));
+impl ExportImporter<'_> {
+    pub async fn run(mut self, is_dry_run: bool) -> Result<(), CliError> {
+        let existing = self.check_cluster().await.map_err(|error| {
+            let code = error.print_and_get_exit_code();
+            print_error("nothing was imported");
+            CliError::Reported(code)
+        })?;
+        if is_dry_run {
+            let contents = describe_counts(self.export.survey.counts);
+            print_wrapped(&format!(
+                "The export has {contents}. It fits the cluster's settings. Nothing was imported.\n"
+            ));
+            return Ok(());
         }
-        if !bad_lines.are_too_many() && !export.survey.has_ended() {
-            return Err(refuse("the export is cut short: its last line, of the type \"end\", is missing".to_owned()));
+        if self.options.replace {
+            self.delete_rooms(&existing).await.map_err(report_incomplete_import)?;
         }
-        report_repeated_rooms(rooms, &mut bad_lines).map_err(spool_error)?;
-        bad_lines.into_result()?;
-        export.survey.warnings().for_each(|warning| print_error(&format!("warning: {warning}")));
-        Ok(export)
+        let imported = self.send().await.map_err(report_incomplete_import)?;
+        print_wrapped(&summary(self.export.survey.counts, imported));
+        Ok(())
     }
 
-    /// Refuses a cluster that would not take or keep all records.
-    pub async fn check_cluster(&mut self, admin: &mut AdminClient) -> Result<(), CliError> {
-        if !all_nodes_support(admin, level::RECORD_IMPORTS).await? {
+    /// Refuses a cluster that would not take or keep all records. Returns the rooms that it has with another history.
+    async fn check_cluster(&mut self) -> Result<Vec<ExistingRoom>, CliError> {
+        let ExportOptions { allow_expired, skip_existing, replace } = self.options;
+        if replace && self.export.header.selection.user.is_some() {
+            let why = "the export of one user would replace the messages of all others; leave --replace out";
+            return Err(CliError::Unsafe(why.to_owned()));
+        }
+        if !all_nodes_support(self.admin, level::RECORD_IMPORTS).await? {
             return Err(CliError::Unsafe("some nodes are too old to import an export; upgrade all of them".to_owned()));
         }
-        let oldest = self.survey.needs.oldest.filter(|_| !self.options.allow_expired);
-        let (needs, mut existing) = (ImportNeeds { oldest, ..self.survey.needs }, 0);
-        for batch in self.outline.take_batches().map_err(spool_error)? {
-            let result = self.post(admin, batch.map_err(spool_error)?, Some(needs)).await.map_err(|error| {
-                let code = error.print_and_get_exit_code();
-                print_error("nothing was imported");
-                CliError::Reported(code)
-            })?;
-            for ExistingRoom { ns, room } in result.existing {
-                existing += 1;
-                if existing <= LISTED_ROOMS_MAX {
-                    print_error(&format!("the room {:?} in {:?} has another history here", room.as_str(), ns.as_str()));
-                }
+        let needs = ImportNeeds {
+            oldest: self.export.survey.needs.oldest.filter(|_| !allow_expired),
+            rooms_per_user: self.export.rooms.rooms_per_user,
+            ..self.export.survey.needs
+        };
+        let mut existing = Vec::new();
+        for batch in self.export.outline.take_batches().map_err(spool_error)? {
+            existing.extend(self.post(batch.map_err(spool_error)?, Some(needs)).await?.existing);
+        }
+        existing.iter().for_each(|room| print_error(&describe_conflict(room)));
+        match pluralize(existing.len() as u64, "room") {
+            _ if existing.is_empty() => {}
+            rooms if skip_existing => print_error(&format!("--skip-existing leaves {rooms} out")),
+            rooms if replace => print_error(&format!("--replace deletes {rooms} first")),
+            rooms => {
+                return Err(CliError::Unsafe(format!(
+                    "the cluster has {rooms} of the export already, and two histories are not merged. Add --skip-existing to \
+                     keep the cluster's rooms, or --replace to delete them and import those of the export"
+                )));
             }
         }
-        let rooms = pluralize(existing, "room");
-        if existing > 0 && !self.options.skip_existing {
-            return Err(CliError::Unsafe(format!(
-                "the cluster has {rooms} of the export already, and two histories are not merged; nothing was imported. Delete \
-                 such rooms here, rename them in the file, or add --skip-existing to import only the others"
-            )));
-        }
-        if existing > 0 {
-            print_error(&format!("--skip-existing leaves {rooms} out"));
+        Ok(existing)
+    }
+
+    async fn delete_rooms(&self, rooms: &[ExistingRoom]) -> Result<(), CliError> {
+        let mut progress = Progress::delayed();
+        for (done, ExistingRoom { ns, room, .. }) in rooms.iter().enumerate() {
+            progress.show(|| format!("deleted {done} of {} rooms", rooms.len()));
+            let path = format!("/v1/rooms/{}?ns={}", percent_encode(room.as_str()), percent_encode(ns.as_str()));
+            self.admin.delete_in_steps::<IgnoredAny>(&path).await?;
         }
         Ok(())
     }
 
-    pub fn print_dry_run(&self) {
-        let contents = describe_counts(self.survey.counts);
-        print_wrapped(&format!("The export has {contents}. It fits the cluster's settings. Nothing was imported.\n"));
-    }
-
-    pub async fn send(mut self, admin: &mut AdminClient) -> Result<(), CliError> {
-        let (mut imported, mut extended_rooms, mut progress) = (ExportCounts::default(), 0, Progress::immediate());
-        let total = self.survey.records;
-        for batch in self.lines.take_batches().map_err(spool_error)? {
+    async fn send(&mut self) -> Result<ExportCounts, CliError> {
+        let (mut imported, mut progress) = (ExportCounts::default(), Progress::immediate());
+        for batch in self.export.lines.take_batches().map_err(spool_error)? {
             let batch = batch.map_err(spool_error)?;
-            let done = batch.records_so_far;
-            let result = self.post(admin, batch, None).await.map_err(report_incomplete_import)?;
-            imported += result.imported;
-            extended_rooms += result.extended_rooms;
+            let (done, total) = (batch.records_so_far, self.export.survey.records);
+            imported += self.post(batch, None).await?.imported;
             progress.show(|| format!("{done} of {total} records ({}%)", done * 100 / total));
         }
-        print_wrapped(&summary(self.survey.counts, imported));
-        if extended_rooms > 0 {
-            print_error(&format!(
-                "warning: an earlier export has brought {}. Such rooms have got only the new messages and members, and no \
-                 later edits, reactions, deletions or leaves. For an exact copy, delete them first, or use a new cluster",
-                pluralize(extended_rooms, "room")
-            ));
-        }
-        Ok(())
+        Ok(imported)
     }
 
-    async fn post(
-        &self,
-        admin: &mut AdminClient,
-        Batch { records, continues, .. }: Batch,
-        check: Option<ImportNeeds>,
-    ) -> Result<RecordImportResult, CliError> {
-        let digest = self.survey.is_partial().then(|| format!("{:.16x}", self.digest.clone().finalize()));
-        let (header, skip_existing) = (self.header.clone(), self.options.skip_existing);
-        let body =
-            serde_json::to_vec(&RecordImportRequest { header, records, continues, digest, skip_existing, check });
-        admin.send_idempotent(Method::POST, "/v1/import/records", body.map_err(CliError::failed)?.into()).await
+    async fn post(&mut self, mut batch: Batch, check: Option<ImportNeeds>) -> Result<RecordImportResult, CliError> {
+        for record in &mut batch.records {
+            record.digest = self.export.rooms.digest_at(record.line);
+        }
+        let request = RecordImportRequest {
+            header: self.export.header_json.clone(),
+            records: batch.records,
+            // A room that has only expired messages so far may end between two batches.
+            resumes: batch.resumes && !self.options.allow_expired,
+            continues: batch.continues,
+            skip_existing: self.options.skip_existing,
+            check,
+        };
+        let body = serde_json::to_vec(&request).map_err(CliError::failed)?;
+        self.admin.send_idempotent(Method::POST, "/v1/import/records", body.into()).await
     }
 }
 
-/// Reports each room that has a second line, as after a rename. The cluster would take it for a repetition, and skip it.
-fn report_repeated_rooms(rooms: ExternalSort<(RoomName, u64)>, bad_lines: &mut BadLines) -> io::Result<()> {
-    let mut previous = None;
-    for room in rooms.into_sorted()? {
-        let (name, line) = room?;
-        if previous.replace(name) == previous && !bad_lines.are_too_many() {
-            bad_lines.report(format_args!("line {line}"), "this room is in the file twice; rename it".to_owned());
-        }
-    }
-    Ok(())
+fn describe_conflict(ExistingRoom { ns, room, users }: &ExistingRoom) -> String {
+    let subject = match &users[..] {
+        [one, other] => format!("the conversation {room} of {:?} and {:?}", one.as_str(), other.as_str()),
+        _ => format!("the room {:?}", room.as_str()),
+    };
+    format!("{subject} in {:?} has another history here", ns.as_str())
 }
 
 fn summary(all: ExportCounts, imported: ExportCounts) -> String {

@@ -20,6 +20,8 @@ const INSEPARABLE_MEMBERS: usize = 2;
 #[derive(Default, Serialize, Deserialize)]
 pub struct Batch {
     pub records: Vec<NumberedRecord>,
+    /// True if the first room has begun in the previous batch.
+    pub resumes: bool,
     /// True if the last room continues in the next batch.
     pub continues: bool,
     /// Number of the file's records up to the end of this batch.
@@ -32,6 +34,7 @@ pub struct Spool {
     lengths: Vec<usize>,
     open: Vec<NumberedRecord>,
     open_bytes: usize,
+    open_resumes: bool,
     pushed: u64,
     /// The line that has begun the current room.
     room: Option<NumberedRecord>,
@@ -46,6 +49,7 @@ impl Spool {
             lengths: Vec::new(),
             open: Vec::new(),
             open_bytes: 0,
+            open_resumes: false,
             pushed: 0,
             room: None,
             items_in_room: 0,
@@ -83,8 +87,12 @@ impl Spool {
         if self.open.is_empty() {
             return Ok(());
         }
-        let json =
-            serde_json::to_vec(&Batch { records: mem::take(&mut self.open), continues, records_so_far: self.pushed })?;
+        let json = serde_json::to_vec(&Batch {
+            records: mem::take(&mut self.open),
+            resumes: mem::replace(&mut self.open_resumes, continues),
+            continues,
+            records_so_far: self.pushed,
+        })?;
         self.lengths.push(json.len());
         self.file.write_all(&json)
     }
@@ -109,7 +117,7 @@ mod tests {
 
     use super::*;
 
-    /// Spools one line for each letter: a room, an item or a member. A `+` marks a batch whose room continues.
+    /// Spools one line for each letter: a room, an item or a member. A `+` marks a room that is in two batches.
     fn batches(letters: &str) -> Vec<String> {
         let mut spool = Spool::new().unwrap();
         for letter in letters.chars() {
@@ -125,20 +133,21 @@ mod tests {
             };
             // Three such lines fill a batch.
             let json = to_raw_value(&letter.to_string().repeat(REQUEST_BYTES_MAX / 4)).unwrap();
-            spool.push(&record, NumberedRecord { line: 0, record: json }).unwrap();
+            spool.push(&record, NumberedRecord { line: 0, record: json, digest: None }).unwrap();
         }
         let show = |batch: Batch| {
-            batch.records.iter().map(|line| &line.record.get()[1..2]).chain(batch.continues.then_some("+")).collect()
+            let letters = batch.records.iter().map(|line| &line.record.get()[1..2]);
+            batch.resumes.then_some("+").into_iter().chain(letters).chain(batch.continues.then_some("+")).collect()
         };
         spool.take_batches().unwrap().map(|batch| show(batch.unwrap())).collect()
     }
 
     #[test]
     fn each_batch_has_its_room_and_survives_a_sweep() {
-        assert_eq!(batches("riiii"), ["rii+", "rii"]);
+        assert_eq!(batches("riiii"), ["rii+", "+rii"]);
         assert_eq!(batches("riiri"), ["rii", "ri"]);
         assert_eq!(batches("riri"), ["ri", "ri"]);
-        assert_eq!(batches("riimmm"), ["riimm+", "rm"]);
+        assert_eq!(batches("riimmm"), ["riimm+", "+rm"]);
         assert_eq!(batches(""), [""; 0]);
     }
 }

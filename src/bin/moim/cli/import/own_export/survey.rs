@@ -5,7 +5,6 @@ use moim::admin::{
     record_import_types::ImportNeeds,
 };
 use moim_raft::{
-    backup::ExportSelection,
     command::{ExportRecord, ExportedRoom, Position, RoomItem, Stamp, User},
     state::{HISTORY_ENTRY_OVERHEAD_BYTES, RoomName},
 };
@@ -20,12 +19,9 @@ pub struct Survey {
     pub records: u64,
     pub counts: ExportCounts,
     pub needs: ImportNeeds,
-    selection: ExportSelection,
     room: Option<RoomSurvey>,
     has_bad_lines: bool,
     is_past_rooms: bool,
-    /// True if the rooms are not in the order of their names, or not the selected one.
-    is_renamed: bool,
     lone_reactions: u64,
     /// Number of records that the last line names.
     exported_records: Option<u64>,
@@ -48,10 +44,6 @@ struct RoomSurvey {
 }
 
 impl Survey {
-    pub fn new(selection: ExportSelection) -> Self {
-        Self { selection, ..Self::default() }
-    }
-
     pub fn add_bad_line(&mut self) {
         self.has_bad_lines = true;
     }
@@ -74,12 +66,8 @@ impl Survey {
                 return Err("all rooms must come before the lines of grants, read marks, blocks, profiles and bans");
             }
             ExportRecord::Room { ns, room, about } => {
-                let name = (ns.clone(), room.clone());
-                self.is_renamed |= self.room.as_ref().is_some_and(|previous| previous.name >= name)
-                    || self.selection.ns.as_ref().is_some_and(|selected| selected != ns)
-                    || self.selection.room.as_ref().is_some_and(|selected| selected != room);
                 self.end_room();
-                self.room = Some(RoomSurvey::new(name, about));
+                self.room = Some(RoomSurvey::new((ns.clone(), room.clone()), about));
             }
             ExportRecord::InRoom { ns, room, item } => {
                 match self.room.as_mut().filter(|current| current.name.0 == *ns && current.name.1 == *room) {
@@ -112,11 +100,6 @@ impl Survey {
 
     pub fn has_ended(&self) -> bool {
         self.exported_records.is_some()
-    }
-
-    /// True if the rooms may differ from those of a whole export with the same header.
-    pub fn is_partial(&self) -> bool {
-        self.selection.user.is_some() || self.is_renamed || self.exported_records != Some(self.records)
     }
 
     pub fn warnings(&self) -> impl Iterator<Item = String> {
