@@ -190,7 +190,7 @@ test("import of an export", withSource(async ({ source, step, another }) => {
     assert.equal(await detailsOf(here, conversation), undefined);
   });
 
-  await step("a later export replaces the rooms that have changed, but only on request", async () => {
+  await step("a later export replaces its rooms, but only on request", async () => {
     const target = await another();
     await importInto(target, text);
     const [[reader], stale] = [await connect(target, "bob"), { messages: new Map() }];
@@ -200,11 +200,29 @@ test("import of an export", withSource(async ({ source, step, another }) => {
     await ada.ok("leave", "lobby");
     const later = await exported(source);
     assert.match(await importInto(target, later.text, { code: 3 }), /has 2 rooms.*--replace/);
-    assert.match(await importInto(target, later.text, { flags: ["--replace", "--dry-run"] }), /deletes 2 rooms/);
+    assert.match(await importInto(target, later.text, { flags: ["--replace", "--dry-run"] }), /deletes 4 rooms/);
     assert.deepEqual((await exported(target)).lines.slice(1), lines.slice(1));
-    assert.match(await importInto(target, later.text, { flags: ["--replace"] }), /Imported 2 rooms, 2 memberships, 2 messages/);
+    await say(reader, "idle", "a rehearsal");
+    assert.match(await importInto(target, later.text, { flags: ["--replace"] }), /Imported 4 rooms, 6 memberships, 2503 messages/);
     assert.deepEqual((await exported(target)).lines.slice(1), later.lines.slice(1));
     assert.deepEqual((await updated(reader, "lobby", stale)).map(({ text }) => text), ["two"]);
+  });
+
+  await step("a room is deleted only when its replacement is due, and only once", async () => {
+    const target = await another({ settings: { ...settings, "limits.rooms-per-user": 3 } });
+    for (const room of ["a", "b", "c"]) await change(target, "/v1/users/ada/join", { room });
+    const [here] = await connect(target, "ada");
+    await here.ok("message", { to: "bob", text: "own" });
+    await change(target, "/v1/rooms/lobby/messages", { text: "own" });
+    assert.match(await importInto(target, text, { code: 3, flags: ["--replace"] }), /"lobby" in "\/" was deleted.*rooms-per-user/s);
+    assert.deepEqual(await textsOf(here, { to: "bob" }), ["own"]);
+
+    // The cluster's conversation has the name of one exported conversation, and the users of another.
+    const rehearsed = await another();
+    await importInto(rehearsed, text);
+    await change(source, "/v1/users/ada", undefined, "DELETE");
+    await bob.ok("message", { to: "ada", text: "again" });
+    assert.match(await importInto(rehearsed, (await exported(source)).text, { flags: ["--replace"] }), /Imported 5 rooms.*deletes 4 rooms/s);
   });
 }));
 

@@ -1,6 +1,6 @@
 //! `POST /v1/import/records`: validates lines of an export, and writes them to the log as one command.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use axum::extract::State;
 use http::StatusCode;
@@ -53,7 +53,8 @@ pub async fn import_records(
     if let Some(needs) = &request.check {
         await_fresh_state(&node).await?;
         check_needs(&node, needs)?;
-        let result = RecordImportResult { existing: conflicting_rooms(&node, &import.records), ..Default::default() };
+        let existing = existing_rooms(&node, &import.records, request.all_existing);
+        let result = RecordImportResult { existing, ..Default::default() };
         return Ok(MutationResponse::new(result).with_audit_detail("dry run"));
     }
     let result = commit(&node, import, &request.records).await?;
@@ -87,14 +88,20 @@ async fn commit(
     Ok(result)
 }
 
-fn conflicting_rooms(node: &Node, records: &[ExportRecord]) -> Vec<ExistingRoom> {
-    let conflict = |record: &ExportRecord| {
-        let ExportRecord::Room { ns, room, about } = record else { return None };
-        let room = node.store.read(|state| state.conflicting_room(ns, room, about))?;
-        let users = about.conversation.iter().flat_map(|conversation| conversation.users.clone()).collect();
-        Some(ExistingRoom { ns: ns.clone(), room, users })
-    };
-    records.iter().filter_map(conflict).collect()
+/// The rooms that conflict with those of the records, each once. `all` adds the other rooms with their names.
+fn existing_rooms(node: &Node, records: &[ExportRecord], all: bool) -> Vec<ExistingRoom> {
+    let mut found = BTreeSet::new();
+    for record in records {
+        let ExportRecord::Room { ns, room, about } = record else { continue };
+        node.store.read(|state| {
+            let same_name = (all && state.room(ns, room).is_some()).then(|| room.clone());
+            for room in state.conflicting_room(ns, room, about).into_iter().chain(same_name) {
+                let users = state.conversation(ns, &room).map_or(Vec::new(), |conversation| conversation.users);
+                found.insert(ExistingRoom { ns: ns.clone(), room, users });
+            }
+        });
+    }
+    found.into_iter().collect()
 }
 
 fn checked_record(node: &Node, header: &ExportHeader, line: &NumberedRecord) -> Result<ExportRecord, AdminFailure> {
@@ -159,7 +166,9 @@ fn describe_refusal(refusal: RecordRefusal, record: &ExportRecord, limits: &Limi
     let limit = |limit| show_limit(limit, limits.get(limit));
     match refusal {
         RecordRefusal::NoRoom => "the lines of a room must directly follow its line of the type \"room\"".to_owned(),
-        RecordRefusal::Conflict => format!("{subject} has another history here; add --skip-existing or --replace"),
+        RecordRefusal::Conflict => format!(
+            "{subject} has got another history during the import; stop its writers and use --replace, or use --skip-existing"
+        ),
         RecordRefusal::Deleted => format!("{subject} was deleted during its import"),
         RecordRefusal::BadId => format!("in {subject}, this id is that of another message, or has expired"),
         RecordRefusal::RoomFull => format!(

@@ -26,6 +26,9 @@ pub struct RecordImportRequest {
     pub skip_existing: bool,
     /// Imports nothing: checks the lines and these needs of the whole export, and lists the rooms in `existing`.
     pub check: Option<ImportNeeds>,
+    /// True if a check also lists the existing rooms that would take their lines.
+    #[serde(default)]
+    pub all_existing: bool,
 }
 
 #[derive(Clone, Serialize, Deserialize, JsonSchema)]
@@ -62,7 +65,7 @@ pub struct RecordImportResult {
     pub existing: Vec<ExistingRoom>,
 }
 
-#[derive(Serialize, Deserialize, JsonSchema)]
+#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct ExistingRoom {
     pub ns: Namespace,
     pub room: Room,

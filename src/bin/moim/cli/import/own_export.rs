@@ -12,7 +12,7 @@ mod room_index;
 mod spool;
 mod survey;
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
 use clap::Args;
 use http::Method;
@@ -39,7 +39,7 @@ pub struct ExportOptions {
     /// Leave out the rooms of an export of moim that the cluster has with another history
     #[arg(long)]
     skip_existing: bool,
-    /// Delete such rooms, with their messages and members, and import those of the export instead
+    /// Delete each room of an export of moim that the cluster has, and import it anew
     #[arg(long, conflicts_with = "skip_existing")]
     replace: bool,
 }
@@ -52,7 +52,7 @@ pub struct ExportImporter<'a> {
 
 impl ExportImporter<'_> {
     pub async fn run(mut self, is_dry_run: bool) -> Result<(), CliError> {
-        let existing = self.check_cluster().await.map_err(|error| {
+        self.check_cluster().await.map_err(|error| {
             let code = error.print_and_get_exit_code();
             print_error("nothing was imported");
             CliError::Reported(code)
@@ -64,18 +64,16 @@ impl ExportImporter<'_> {
             ));
             return Ok(());
         }
-        if self.options.replace {
-            self.delete_rooms(&existing).await.map_err(report_incomplete_import)?;
-        }
         let imported = self.send().await.map_err(report_incomplete_import)?;
         print_wrapped(&summary(self.export.survey.counts, imported));
         Ok(())
     }
 
-    /// Refuses a cluster that would not take or keep all records. Returns the rooms that it has with another history.
-    async fn check_cluster(&mut self) -> Result<Vec<ExistingRoom>, CliError> {
+    /// Refuses a cluster that would not take or keep all records.
+    async fn check_cluster(&mut self) -> Result<(), CliError> {
         let ExportOptions { allow_expired, skip_existing, replace } = self.options;
-        if replace && self.export.header.selection.user.is_some() {
+        let is_of_user = self.export.header.selection.user.is_some();
+        if replace && is_of_user {
             let why = "the export of one user would replace the messages of all others; leave --replace out";
             return Err(CliError::Unsafe(why.to_owned()));
         }
@@ -87,33 +85,38 @@ impl ExportImporter<'_> {
             rooms_per_user: self.export.rooms.rooms_per_user,
             ..self.export.survey.needs
         };
-        let mut existing = Vec::new();
+        let mut existing = BTreeSet::new();
         for batch in self.export.outline.take_batches().map_err(spool_error)? {
             existing.extend(self.post(batch.map_err(spool_error)?, Some(needs)).await?.existing);
         }
-        existing.iter().for_each(|room| print_error(&describe_conflict(room)));
+        let finding = if replace { "exists here" } else { "has another history here" };
+        existing.iter().for_each(|room| print_error(&format!("{} {finding}", describe_room(room))));
         match pluralize(existing.len() as u64, "room") {
             _ if existing.is_empty() => {}
             rooms if skip_existing => print_error(&format!("--skip-existing leaves {rooms} out")),
-            rooms if replace => print_error(&format!("--replace deletes {rooms} first")),
+            rooms if replace => print_error(&format!("--replace deletes {rooms}")),
             rooms => {
+                let or_replace =
+                    if is_of_user { "" } else { ", or --replace to delete them and import those of the export" };
                 return Err(CliError::Unsafe(format!(
                     "the cluster has {rooms} of the export already, and two histories are not merged. Add --skip-existing to \
-                     keep the cluster's rooms, or --replace to delete them and import those of the export"
+                     keep the cluster's rooms{or_replace}"
                 )));
             }
         }
-        Ok(existing)
+        Ok(())
     }
 
-    async fn delete_rooms(&self, rooms: &[ExistingRoom]) -> Result<(), CliError> {
-        let mut progress = Progress::delayed();
-        for (done, ExistingRoom { ns, room, .. }) in rooms.iter().enumerate() {
-            progress.show(|| format!("deleted {done} of {} rooms", rooms.len()));
+    /// Deletes the rooms that begin in a batch. This happens just before the batch, so that each room is missing only briefly.
+    async fn delete_rooms_of(&mut self, batch: &Batch) -> Result<Vec<ExistingRoom>, CliError> {
+        let new_lines = batch.records.iter().skip(usize::from(batch.resumes));
+        let records = new_lines.filter(|record| self.export.rooms.digest_at(record.line).is_some()).cloned().collect();
+        let rooms = self.post(Batch { records, ..Batch::default() }, Some(ImportNeeds::default())).await?.existing;
+        for ExistingRoom { ns, room, .. } in &rooms {
             let path = format!("/v1/rooms/{}?ns={}", percent_encode(room.as_str()), percent_encode(ns.as_str()));
             self.admin.delete_in_steps::<IgnoredAny>(&path).await?;
         }
-        Ok(())
+        Ok(rooms)
     }
 
     async fn send(&mut self) -> Result<ExportCounts, CliError> {
@@ -121,7 +124,13 @@ impl ExportImporter<'_> {
         for batch in self.export.lines.take_batches().map_err(spool_error)? {
             let batch = batch.map_err(spool_error)?;
             let (done, total) = (batch.records_so_far, self.export.survey.records);
-            imported += self.post(batch, None).await?.imported;
+            let deleted = if self.options.replace { self.delete_rooms_of(&batch).await? } else { Vec::new() };
+            let result = self.post(batch, None).await.inspect_err(|_| {
+                for room in &deleted {
+                    print_error(&format!("{} was deleted, and may not be imported yet", describe_room(room)));
+                }
+            })?;
+            imported += result.imported;
             progress.show(|| format!("{done} of {total} records ({}%)", done * 100 / total));
         }
         Ok(imported)
@@ -138,6 +147,7 @@ impl ExportImporter<'_> {
             resumes: batch.resumes && !self.options.allow_expired,
             continues: batch.continues,
             skip_existing: self.options.skip_existing,
+            all_existing: self.options.replace,
             check,
         };
         let body = serde_json::to_vec(&request).map_err(CliError::failed)?;
@@ -145,12 +155,12 @@ impl ExportImporter<'_> {
     }
 }
 
-fn describe_conflict(ExistingRoom { ns, room, users }: &ExistingRoom) -> String {
+fn describe_room(ExistingRoom { ns, room, users }: &ExistingRoom) -> String {
     let subject = match &users[..] {
         [one, other] => format!("the conversation {room} of {:?} and {:?}", one.as_str(), other.as_str()),
         _ => format!("the room {:?}", room.as_str()),
     };
-    format!("{subject} in {:?} has another history here", ns.as_str())
+    format!("{subject} in {:?}", ns.as_str())
 }
 
 fn summary(all: ExportCounts, imported: ExportCounts) -> String {
