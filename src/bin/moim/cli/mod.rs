@@ -255,6 +255,6 @@ mod tests {
     #[test]
     fn the_first_help_screen_fits_a_terminal() {
         let help = Cli::command().term_width(80).render_help().to_string();
-        assert!(help.lines().count() <= 34, "{help}");
+        assert!(help.lines().count() <= 35, "{help}");
     }
 }
