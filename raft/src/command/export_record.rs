@@ -146,7 +146,7 @@ pub struct RecordImport {
 /// Result of [`Command::ImportRecords`](super::Command::ImportRecords).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordImportOutcome {
-    /// For each record before the refusal: true if it was added, and false if the cluster has or had it.
+    /// One flag for each record before the refusal: true if it was added, and false if the cluster has or had it.
     pub added: Vec<bool>,
     pub refusal: Option<RecordRefusal>,
 }

@@ -25,7 +25,7 @@ impl SourceId {
     }
 }
 
-/// What is known about the id of an imported message.
+/// The id of an imported message, by where it was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportId {
     /// The import names the id, which identifies the message. `repeat` is the argument of the message's [`content_digest`].

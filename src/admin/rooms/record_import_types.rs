@@ -37,7 +37,7 @@ pub struct NumberedRecord {
     /// Number of the line in its file, which an error names.
     pub line: u64,
     pub record: Box<RawValue>,
-    /// For the line that begins a room: a digest of all its lines. A room takes further lines only under the same digest.
+    /// Digest of all lines of a room, given with its first line. A room takes further lines only under the same digest.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub digest: Option<u64>,
 }

@@ -38,7 +38,7 @@ pub struct ImportRecord {
     pub ranges: Vec<(Position, Position)>,
 }
 
-/// What the comparison of ids adds to an [`ImportOutcome`]. See [`Reply::ImportedWithIds`].
+/// Messages whose id and content disagree with an earlier import. See [`Reply::ImportedWithIds`].
 #[derive(Default)]
 struct IdConflicts {
     changed: Vec<usize>,

@@ -10,7 +10,7 @@ pub fn has_doubled_quote_escape(json: &str) -> bool {
     runs(json).all(|(length, _)| length % 2 == 0) && runs(json).any(|(length, next)| length % 4 == 2 && next == '"')
 }
 
-/// What the objects of a file have shown so far.
+/// The state of the backslashes in the objects that were read so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backslashes {
     Absent,

@@ -1,4 +1,4 @@
-//! What spreadsheets and database tools do to the values in CSV. Each function takes the JSON of a cell.
+//! Cells of CSV whose values a spreadsheet or a database tool has changed. Each function takes the JSON of a cell.
 
 use super::field_map::Field;
 

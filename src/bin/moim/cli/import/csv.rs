@@ -43,7 +43,7 @@ impl Csv {
         Ok(Self { rows: Rows::new(input, header.delimiter), header, keys, warnings: Warnings::default() })
     }
 
-    /// What the operator should know about how the file was read.
+    /// Notices and warnings about how the file was read.
     pub fn notices(&self) -> Vec<String> {
         let mut notices = Vec::new();
         if let line @ 2.. = self.header.line {

@@ -222,7 +222,7 @@ fn other_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool)
     (!written.is_empty()).then(|| format!("{{{}}}", written.join(",")))
 }
 
-/// Of members with the same name only the last one counts, as in `JSON.parse`.
+/// An object's members, each name once. The last value counts, as in `JSON.parse`.
 fn distinct_members<'a>(object: &'a RawJsonObject) -> Vec<(&'a str, &'a str)> {
     let mut members: Vec<_> = object.members().collect();
     let mut seen = HashSet::with_capacity(members.len());
