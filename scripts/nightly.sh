@@ -76,7 +76,7 @@ api() (
     cargo install cargo-semver-checks --version 0.51.0 --locked --debug --root target/tools || return
   baseline=$(mktemp -d) || return
   trap 'rm -rf "$baseline"' EXIT
-  git archive a7cd9a81 | tar -x -C "$baseline" || return
+  git archive 48a3ec7a | tar -x -C "$baseline" || return
   cargo semver-checks -p moim -p moim-raft --default-features --baseline-root "$baseline" --release-type minor
 )
 
