@@ -4,12 +4,20 @@
 //! `4` message). A message continues with a digit of Socket.IO (`0` connect, `1` disconnect, `2` event, `3` ack, `4`
 //! refused), then `/namespace,` unless it is `/`, the number of the ack, and JSON.
 
-use std::time::{Duration, Instant};
+use std::{
+    io,
+    net::Ipv4Addr,
+    sync::atomic::{AtomicU8, Ordering::Relaxed},
+    time::{Duration, Instant},
+};
 
 use futures_util::{SinkExt, StreamExt};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use tokio::{net::TcpStream, time::timeout};
+use tokio::{
+    net::{TcpSocket, TcpStream},
+    time::timeout,
+};
 use tokio_tungstenite::{
     WebSocketStream,
     tungstenite::{Message, Utf8Bytes, protocol::WebSocketConfig},
@@ -33,6 +41,21 @@ pub struct ServerUrl {
 impl ServerUrl {
     pub fn is_loopback(&self) -> bool {
         self.host == "localhost" || self.host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
+    }
+
+    /// Opens a TCP connection. On loopback, it comes from one of many addresses: once 14,000 connections have the same source and
+    /// destination, Linux takes milliseconds to find a port for the next one, and the bench would measure that.
+    async fn connect(&self) -> io::Result<TcpStream> {
+        static CONNECTIONS: AtomicU8 = AtomicU8::new(0);
+        match self.host.parse::<Ipv4Addr>() {
+            Ok(ip) if ip.is_loopback() && cfg!(target_os = "linux") => {
+                let source = Ipv4Addr::new(127, 0, 2, CONNECTIONS.fetch_add(1, Relaxed));
+                let socket = TcpSocket::new_v4()?;
+                socket.bind((source, 0).into())?;
+                socket.connect((ip, self.port).into()).await
+            }
+            _ => TcpStream::connect((self.host.as_str(), self.port)).await,
+        }
     }
 }
 
@@ -140,7 +163,7 @@ impl BenchClient {
             ))
         };
         let begun = Instant::now();
-        let stream = with_packet_timeout(TcpStream::connect((target.url.host.as_str(), target.url.port))).await;
+        let stream = with_packet_timeout(target.url.connect()).await;
         let stream = stream?.map_err(|e| wrong("cannot connect", &e))?;
         stream.set_nodelay(true).map_err(|e| wrong("cannot connect", &e))?;
         let connected = Instant::now();

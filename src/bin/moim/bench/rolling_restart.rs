@@ -5,7 +5,7 @@
 //! once with each method and new clients, so that the two can be compared. Otherwise somebody else restarts them while
 //! the clients run for `--seconds`. Each client reconnects as a stock client with `reconnectionDelay: 50` would. If
 //! there are several URLs, it tries them round-robin. A message is lost for a member if the server acknowledged it and
-//! the member never got it.
+//! the member never got it. A client does not retry, so an emit stays unacknowledged if its connection ends first.
 
 mod reconnecting_client;
 
@@ -16,13 +16,18 @@ use std::{
 };
 
 use clap::Args;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde::de::IgnoredAny;
-use tokio::{sync::Mutex, task::JoinSet, time::sleep};
+use tokio::{
+    sync::Mutex,
+    task::JoinSet,
+    time::{Instant, sleep},
+};
 
 use self::reconnecting_client::{ReconnectingClient, RestartBenchState};
 use super::{
-    BenchConnectTarget, CommonBenchArgs, parse_positive, parse_run_seconds, print_progress,
+    BenchClient, BenchConnectTarget, CONCURRENT_CONNECTS_MAX, CommonBenchArgs, parse_positive, parse_run_seconds,
+    print_progress,
     result_figures::{BenchFigures, LatencyHistogram},
 };
 use crate::cli::{AdminClient, AdminConnectionArgs, CliError, RestartMethods, catch_stop_signal, restart_all_nodes};
@@ -92,51 +97,59 @@ impl RollingRestartBench {
         methods: Option<RestartMethods>,
         deploying: &Mutex<()>,
     ) -> Result<BenchFigures, CliError> {
-        let (run, gaps) = (Arc::new(RestartBenchState::default()), LatencyHistogram::new());
-        let mut members = JoinSet::new();
-        // All clients join before the first message is sent, because each message must reach all members.
-        let mut ready = Vec::new();
-        for (number, mut client) in self.common.connect_clients(self.sockets).await?.into_iter().enumerate() {
-            let member = self.new_client(run.clone(), number, gaps.clone());
-            client.emit_and_await_ok("join", &member.room_name_json()).await?;
-            ready.push((member, client));
-        }
-        for (member, client) in ready {
-            members.spawn(member.run(client));
-        }
+        let run = Arc::new(RestartBenchState::new());
+        let members = self.start_clients(&run).await?;
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
+        let began = Instant::now();
         match methods {
             Some(methods) => {
                 let _deploying = deploying.lock().await;
                 restart_all_nodes(self.open_cluster_of_clients().await?, methods, print_progress).await?;
             }
-            None => self.wait_for_manual_restart(&gaps).await?,
+            None => self.wait_for_manual_restart(&run.gaps).await?,
         }
+        let took = began.elapsed();
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
         run.stop_sending.cancel();
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
         run.finished.cancel();
-        let members: Vec<ReconnectingClient> = members.join_all().await;
-        Ok(self.collect_figures(&run, &gaps, &members))
+        Ok(self.collect_figures(&run, &members.join_all().await, took))
     }
 
-    fn new_client(&self, run: Arc<RestartBenchState>, number: usize, gaps: LatencyHistogram) -> ReconnectingClient {
+    /// Connects all clients. Each runs from its join on, so that it responds to pings. None sends before all have joined, because
+    /// each message must reach all members.
+    async fn start_clients(&self, run: &Arc<RestartBenchState>) -> Result<JoinSet<ReconnectingClient>, CliError> {
+        let join = async |number| {
+            let member = self.new_client(run.clone(), number);
+            let (mut client, _) = BenchClient::connect(self.common.connect_target(number), None).await?;
+            client.emit_and_await_ok("join", &member.room_name_json()).await?;
+            Ok::<_, CliError>((member, client))
+        };
+        let mut joined = stream::iter(0..self.sockets).map(join).buffer_unordered(CONCURRENT_CONNECTS_MAX);
+        let mut members = JoinSet::new();
+        while let Some((member, client)) = joined.try_next().await? {
+            members.spawn(member.run(client));
+        }
+        run.sending_began.set(Instant::now()).map_err(CliError::failed)?;
+        Ok(members)
+    }
+
+    fn new_client(&self, run: Arc<RestartBenchState>, number: usize) -> ReconnectingClient {
         let targets = (0..self.common.url.len()).map(|shift| {
             let url = self.common.url[(number + shift) % self.common.url.len()].clone();
             BenchConnectTarget { url, ..self.common.connect_target(number) }
         });
-        let send_interval =
-            Duration::from_secs_f64(self.sockets as f64 / self.rate.max(1) as f64).max(Duration::from_nanos(1));
-        let (targets, received) = (targets.collect(), Vec::new());
+        // The clients take turns. So the rate is steady, and a silence of any node delays some message by its whole length.
+        let time_of = |messages: usize| Duration::from_secs_f64(messages as f64 / self.rate.max(1) as f64);
         ReconnectingClient {
             run,
             number,
-            targets,
-            gaps,
-            send_interval,
+            targets: targets.collect(),
+            next_send: time_of(number),
+            send_interval: time_of(self.sockets).max(Duration::from_nanos(1)),
             recovery: None,
             disconnected_at: None,
-            received,
+            received: Vec::new(),
         }
     }
 
@@ -151,27 +164,25 @@ impl RollingRestartBench {
         Ok(())
     }
 
-    fn collect_figures(
-        &self,
-        run: &RestartBenchState,
-        gaps: &LatencyHistogram,
-        members: &[ReconnectingClient],
-    ) -> BenchFigures {
-        let acked = run.acked.lock();
+    fn collect_figures(&self, run: &RestartBenchState, members: &[ReconnectingClient], took: Duration) -> BenchFigures {
+        let (acked, gaps) = (run.acked.lock(), &run.gaps);
         let (mut due, mut lost, mut doubled) = (0_u64, 0_u64, 0_u64);
         for member in members {
             let mut times: HashMap<u32, u64> = HashMap::new();
             member.received.iter().for_each(|message| *times.entry(*message).or_default() += 1);
-            for message in acked.iter().filter(|(_, room)| **room == member.room_number()).map(|(message, _)| message) {
+            for message in acked.get(&member.room_number()).into_iter().flatten() {
                 due += 1;
                 lost += u64::from(!times.contains_key(message));
             }
             doubled += times.values().map(|times| times - 1).sum::<u64>();
         }
+        let emitted = f64::from(run.emitted.load(Ordering::Relaxed));
+        let acked = acked.values().map(Vec::len).sum::<usize>() as f64;
         let (back, fresh) = (gaps.count() as f64, run.new_sessions.load(Ordering::Relaxed) as f64);
         let mut report = BenchFigures::new("rolling-restart");
         let away = members.iter().filter(|member| member.disconnected_at.is_some()).count() as f64;
         report.add("sockets", self.sockets as f64);
+        report.add("restart_seconds", took.as_secs_f64());
         report.add("disconnects", back + away);
         report.add("silence_max_ms", run.silence_ms.load(Ordering::Relaxed) as f64);
         report.add("gaps", back);
@@ -179,7 +190,10 @@ impl RollingRestartBench {
         report.add("recovered", if back > 0.0 { 1.0 - fresh / back } else { 1.0 });
         report.add("refused_connects", run.refused_connects.load(Ordering::Relaxed) as f64);
         report.add("still_away", away);
-        report.add("acked", acked.len() as f64);
+        report.add("emitted", emitted);
+        report.add("acked", acked);
+        report.add("unacked", emitted - acked);
+        report.add_percentiles("ack_", &run.acks);
         report.add("deliveries_due", due as f64);
         report.add("lost", lost as f64);
         report.add("doubled", doubled as f64);
@@ -189,8 +203,6 @@ impl RollingRestartBench {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
-
     use super::{reconnecting_client::BENCH_MEMBERS_PER_ROOM, *};
 
     #[derive(clap::Parser)]
@@ -200,22 +212,24 @@ mod tests {
     }
 
     #[test]
-    fn lost_and_duplicate_messages_are_counted() {
+    fn lost_duplicate_and_unacknowledged_messages_are_counted() {
         let bench = <BenchArgsTestParser as clap::Parser>::parse_from(["bench"]).bench;
-        let (run, gaps) = (Arc::new(RestartBenchState::default()), LatencyHistogram::new());
-        run.acked.lock().extend([(1, 0), (2, 0), (3, 1)]);
+        let run = Arc::new(RestartBenchState::new());
+        run.emitted.store(4, Ordering::Relaxed);
+        run.acked.lock().extend([(0, vec![1, 2]), (1, vec![3])]);
         run.new_sessions.store(1, Ordering::Relaxed);
-        (0..4).for_each(|_| gaps.record(TRAFFIC_TIME_AROUND_RESTART));
+        (0..4).for_each(|_| run.gaps.record(TRAFFIC_TIME_AROUND_RESTART));
         let members =
             [(0, vec![1, 2, 2]), (1, vec![1]), (BENCH_MEMBERS_PER_ROOM, vec![3, 4])].map(|(number, received)| {
-                let member = bench.new_client(run.clone(), number, gaps.clone());
+                let member = bench.new_client(run.clone(), number);
                 ReconnectingClient { received, disconnected_at: (number == 1).then(Instant::now), ..member }
             });
         let report: serde_json::Value =
-            serde_json::from_str(&bench.collect_figures(&run, &gaps, &members).to_json()).unwrap();
+            serde_json::from_str(&bench.collect_figures(&run, &members, Duration::ZERO).to_json()).unwrap();
         let figures = ["acked", "deliveries_due", "lost", "doubled", "gaps", "recovered", "still_away", "disconnects"];
         // Message 2 did not reach the second member of the first room. Message 4 was never acknowledged, so it is due
         // to nobody.
         assert_eq!(figures.map(|name| report[name].as_f64().unwrap()), [3.0, 5.0, 1.0, 1.0, 4.0, 0.75, 1.0, 5.0]);
+        assert_eq!(report["unacked"], 1.0);
     }
 }

@@ -6,11 +6,14 @@ use std::{
         Arc, LazyLock,
         atomic::{AtomicU32, AtomicU64, Ordering},
     },
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
-use tokio::time::{MissedTickBehavior, interval, sleep};
+use tokio::{
+    sync::SetOnce,
+    time::{Instant, sleep, sleep_until},
+};
 use tokio_util::sync::CancellationToken;
 
 use super::super::{
@@ -29,18 +32,47 @@ const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(50);
 const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
 /// Data that all clients of a run share.
-#[derive(Default)]
 pub struct RestartBenchState {
-    next_message: AtomicU32,
+    /// Number of messages so far, which is also the number of the next one.
+    pub emitted: AtomicU32,
     /// Longest time that a message took to reach a member, in milliseconds.
     pub silence_ms: AtomicU64,
     pub refused_connects: AtomicU64,
     pub new_sessions: AtomicU64,
-    /// Room of each acknowledged message.
-    pub acked: Mutex<HashMap<u32, usize>>,
+    /// The acknowledged messages of each room.
+    pub acked: Mutex<HashMap<usize, Vec<u32>>>,
+    pub gaps: LatencyHistogram,
+    /// Times from an emit to its ack. Only a client that has kept its connection meanwhile gets one.
+    pub acks: LatencyHistogram,
+    pub sending_began: SetOnce<Instant>,
     /// Cancelled when clients must stop sending.
     pub stop_sending: CancellationToken,
     pub finished: CancellationToken,
+}
+
+impl RestartBenchState {
+    pub fn new() -> Self {
+        Self {
+            emitted: AtomicU32::new(0),
+            silence_ms: AtomicU64::new(0),
+            refused_connects: AtomicU64::new(0),
+            new_sessions: AtomicU64::new(0),
+            acked: Mutex::default(),
+            gaps: LatencyHistogram::new(),
+            acks: LatencyHistogram::new(),
+            sending_began: SetOnce::new(),
+            stop_sending: CancellationToken::new(),
+            finished: CancellationToken::new(),
+        }
+    }
+
+    /// Waits until this time after the first message. Never returns once the clients have stopped sending.
+    async fn wait_for_send_time(&self, time: Duration) {
+        sleep_until(*self.sending_began.wait().await + time).await;
+        if self.stop_sending.is_cancelled() {
+            std::future::pending().await
+        }
+    }
 }
 
 /// One client, across all its connections.
@@ -48,7 +80,8 @@ pub struct ReconnectingClient {
     pub run: Arc<RestartBenchState>,
     pub number: usize,
     pub targets: Vec<BenchConnectTarget>,
-    pub gaps: LatencyHistogram,
+    /// Time of the next message, from the first message of the run.
+    pub next_send: Duration,
     pub send_interval: Duration,
     pub recovery: Option<ClientResumeState>,
     /// Time at which the client lost its connection. `None` while it is connected.
@@ -93,32 +126,34 @@ impl ReconnectingClient {
 
     /// Sends and receives messages until the connection ends.
     async fn exchange_messages(&mut self, client: &mut BenchClient) {
-        let stop_sending = self.run.stop_sending.clone();
-        let mut timer = interval(self.send_interval);
-        timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
-        let mut unacked: HashMap<u64, u32> = HashMap::new();
+        let run = self.run.clone();
+        let mut unacked: HashMap<u64, (u32, Instant)> = HashMap::new();
         loop {
             tokio::select! {
                 packet = client.next_packet() => match packet {
                     Ok(ReceivedBenchPacket::Event(body)) => self.record_event(&body),
                     Ok(ReceivedBenchPacket::Ack { id, body }) => {
-                        if let Some(message) = unacked.remove(&id) && is_ok_ack(&body) {
-                            let mut acked = self.run.acked.lock();
-                            acked.insert(message, self.room_number());
+                        if let Some((message, sent_at)) = unacked.remove(&id) && is_ok_ack(&body) {
+                            run.acks.record(sent_at.elapsed());
+                            run.acked.lock().entry(self.room_number()).or_default().push(message);
                         }
                     }
                     Err(_) => return,
                 },
-                _ = timer.tick(), if !stop_sending.is_cancelled() => {
-                    let message = self.run.next_message.fetch_add(1, Ordering::Relaxed);
-                    let payload = format!("{{\"room\":{},\"text\":\"{TIMESTAMP_DELIMITER}{message} {}{TIMESTAMP_DELIMITER}\"}}", self.room_name_json(), process_elapsed_ms());
-                    match client.emit("message", &payload).await {
-                        Ok(id) => _ = unacked.insert(id, message),
-                        Err(_) => return,
-                    }
+                // A message that was due without a connection is sent now, as a stock client sends its buffer.
+                () = run.wait_for_send_time(self.next_send) => {
+                    self.next_send += self.send_interval;
+                    let message = run.emitted.fetch_add(1, Ordering::Relaxed);
+                    let Ok(id) = client.emit("message", &self.message_json(message)).await else { return };
+                    unacked.insert(id, (message, Instant::now()));
                 }
             }
         }
+    }
+
+    fn message_json(&self, message: u32) -> String {
+        let text = format!("{TIMESTAMP_DELIMITER}{message} {}{TIMESTAMP_DELIMITER}", process_elapsed_ms());
+        format!("{{\"room\":{},\"text\":\"{text}\"}}", self.room_name_json())
     }
 
     fn record_event(&mut self, body: &str) {
@@ -141,7 +176,7 @@ impl ReconnectingClient {
             match BenchClient::connect(target, self.recovery.clone()).await {
                 Ok((client, timing)) => {
                     if let Some(away) = self.disconnected_at.take() {
-                        self.gaps.record(away.elapsed());
+                        self.run.gaps.record(away.elapsed());
                     }
                     self.run.new_sessions.fetch_add(u64::from(!timing.recovered), Ordering::Relaxed);
                     return (client, timing.recovered);
