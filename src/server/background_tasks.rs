@@ -134,6 +134,7 @@ impl Node {
         let (mut has_released, mut limits_check, mut status_log) =
             (false, ClusterLimitsChecker::default(), ClusterStatusLogger::default());
         let mut level = 0;
+        let mut unchecked_seats = Vec::new();
         loop {
             ticker.tick().await;
             limits_check.log_differences(self);
@@ -141,7 +142,7 @@ impl Node {
             status_log.log_changes(&self.health, &self.store);
             self.access_check.broadcast(&self.config, &self.chat.auth, &self.sessions.hub);
             self.sessions.metrics.count_store_status_changes(&self.store.status());
-            for seat in self.chat.seats.abandoned() {
+            for seat in self.chat.seats.next_abandoned(&mut unchecked_seats) {
                 self.chat.release_seat(&seat);
                 // The transport is cut, so that the client connects again. The end of a new session alone would leave
                 // the transport open, and the client would wait for ever.

@@ -38,6 +38,8 @@ use crate::{
 
 /// Timeout for a new seat to be claimed for its socket.
 const SEAT_CLAIM_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of seats that are checked at once. That takes about a millisecond, for which the player waits.
+const SEAT_SCAN_BATCH: usize = 1000;
 /// Minimum number of this node's seats in a *crowded* room: one whose reactions are merged, and whose `typing` is throttled.
 const CROWDED_ROOM_SEATS_MIN: usize = 101;
 
@@ -254,9 +256,25 @@ impl Seats {
 
     /// Seats whose transport has ended, or that got no socket in time.
     pub fn abandoned(&self) -> Vec<Arc<Seat>> {
-        let late = |seat: &Seat| seat.is_unclaimed() && seat.made.elapsed() >= SEAT_CLAIM_TIMEOUT;
-        self.all().into_iter().filter(|seat| seat.is_transport_closed() || late(seat)).collect()
+        self.all().into_iter().filter(|seat| is_abandoned(seat)).collect()
     }
+
+    /// The same among the next seats of a pass over all. `unchecked` has the rest of that pass.
+    pub(crate) fn next_abandoned(&self, unchecked: &mut Vec<Sid>) -> Vec<Arc<Seat>> {
+        let tables = self.tables.lock();
+        if unchecked.is_empty() {
+            unchecked.extend(tables.seats.keys().cloned());
+        }
+        let batch = unchecked.drain(unchecked.len().saturating_sub(SEAT_SCAN_BATCH)..);
+        let mut seats: Vec<_> = batch.filter_map(|sid| Some(tables.seats.get(&sid)?.seat.clone())).collect();
+        drop(tables);
+        seats.retain(|seat| is_abandoned(seat));
+        seats
+    }
+}
+
+fn is_abandoned(seat: &Seat) -> bool {
+    seat.is_transport_closed() || seat.is_unclaimed() && seat.made.elapsed() >= SEAT_CLAIM_TIMEOUT
 }
 
 /// Keeps a pending attach registered until it is dropped: see [`Seats::register_pending_attach`].
