@@ -130,6 +130,7 @@ where
                 return self.reject_websocket(parts, &connection);
             }
             Ok(EngineIoRequest::Open { websocket }) => {
+                self.transports.wait_for_handshake_slot(client.ip()).await;
                 // The session keeps this request. Handlers, workers and a successor see it as the client has sent it.
                 if let Some(OriginalUri(uri)) = parts.extensions.remove() {
                     parts.uri = uri;
@@ -217,7 +218,7 @@ where
                 client,
                 proxied,
             ),
-            EngineIoOperation::Release => self.proxy.handle_release(transport).await,
+            EngineIoOperation::Release => self.proxy.handle_release(transport),
             EngineIoOperation::Wait => empty_response(StatusCode::OK),
         }
     }

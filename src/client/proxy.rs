@@ -47,6 +47,7 @@ use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
+pub(crate) use self::drain::ProxiedWebSocket;
 pub use self::tunnel::DialPeerFn;
 use self::tunnel::{TunnelBody, TunnelPool, prepare_tunnel_request, strip_tunnel_headers};
 pub(super) use self::upgrade_retry::NODE_UPGRADING_HTTP_STATUS;

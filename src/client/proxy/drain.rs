@@ -1,7 +1,5 @@
 //! A draining node releases the clients that it proxies. The nodes of their sessions close them as in a drain.
 
-use std::iter;
-
 use axum::body::Body;
 use futures_util::stream::{self, StreamExt};
 use http::{Method, Response};
@@ -13,42 +11,64 @@ use crate::client::{Transport, transport::connection::GRACEFUL_CLOSE_TIMEOUT};
 /// Largest number of proxied polls that a draining node releases at the same time.
 const CONCURRENT_POLL_RELEASES_MAX: usize = 16;
 
+/// A WebSocket that this node proxies, or has proxied.
+pub(crate) struct ProxiedWebSocket {
+    proxy: Proxy,
+    key: u64,
+    request: ProxiedRequest,
+}
+
+impl ProxiedWebSocket {
+    pub fn is_closed(&self) -> bool {
+        !self.proxy.0.in_flight.lock().contains_key(&self.key)
+    }
+
+    /// Lets the node of its session close it as in a drain.
+    pub fn release(self) {
+        let Self { proxy, request, .. } = self;
+        let tasks = proxy.0.tasks.clone();
+        tasks.spawn(async move { proxy.request_client_release(request.target_node, &request.id).await });
+    }
+}
+
 impl Proxy {
-    /// Releases everything that this node proxies, because this node is draining. Polls end with a noop, and the
-    /// clients poll again through another node. WebSockets are closed by the nodes of their sessions as in a drain, one
-    /// at each of the `close_times`.
+    /// Releases everything that this node proxies, because this node is draining: the polls at once, and one WebSocket at each of
+    /// the `close_times`.
     pub async fn drain(&self, close_times: impl Iterator<Item = Instant>) {
-        self.release_matching_clients(|_| true, close_times).await;
+        self.release_polls().await;
+        for (websocket, close_time) in self.websockets().into_iter().zip(close_times) {
+            sleep_until(close_time).await;
+            websocket.release();
+        }
     }
 
     /// The same as [`drain`](Self::drain), at once, for all but the WebSockets that an upgrade in place can keep.
     pub(crate) async fn drain_non_inheritable(&self) {
-        self.release_matching_clients(
-            |kind| kind != ProxiedTrafficKind::PlainWebSocket,
-            iter::repeat_with(Instant::now),
-        )
-        .await;
+        self.release_polls().await;
+        for websocket in self.websockets() {
+            if websocket.request.kind == ProxiedTrafficKind::TlsWebSocket {
+                websocket.release();
+            }
+        }
     }
 
-    async fn release_matching_clients(
-        &self,
-        matches: impl Fn(ProxiedTrafficKind) -> bool,
-        close_times: impl Iterator<Item = Instant>,
-    ) {
-        let all: Vec<ProxiedRequest> =
-            self.0.in_flight.lock().values().filter(|each| matches(each.kind)).cloned().collect();
-        let (polls, websockets): (Vec<_>, Vec<_>) =
-            all.into_iter().partition(|each| each.kind == ProxiedTrafficKind::Request);
+    pub(crate) fn websockets(&self) -> Vec<ProxiedWebSocket> {
+        let in_flight = self.0.in_flight.lock();
+        let websockets = in_flight.iter().filter(|(_, request)| request.kind != ProxiedTrafficKind::Request);
+        websockets
+            .map(|(key, request)| ProxiedWebSocket { proxy: self.clone(), key: *key, request: request.clone() })
+            .collect()
+    }
+
+    /// Ends each proxied poll with a noop. Its client polls again through another node.
+    pub(crate) async fn release_polls(&self) {
+        let is_poll = |request: &&ProxiedRequest| request.kind == ProxiedTrafficKind::Request;
+        let polls: Vec<_> = self.0.in_flight.lock().values().filter(is_poll).cloned().collect();
         stream::iter(polls)
-            .for_each_concurrent(CONCURRENT_POLL_RELEASES_MAX, |in_flight| async move {
-                self.request_client_release(in_flight.target_node, &in_flight.id).await
+            .for_each_concurrent(CONCURRENT_POLL_RELEASES_MAX, |poll| async move {
+                self.request_client_release(poll.target_node, &poll.id).await
             })
             .await;
-        for (in_flight, close_time) in websockets.into_iter().zip(close_times) {
-            sleep_until(close_time).await;
-            let proxy = self.clone();
-            self.0.tasks.spawn(async move { proxy.request_client_release(in_flight.target_node, &in_flight.id).await });
-        }
     }
 
     /// Requests that the node `to` releases the client of its session `id`.
@@ -61,16 +81,15 @@ impl Proxy {
     }
 
     /// Releases a client at the request of the node that proxies it: see [`drain`](Self::drain).
-    pub(in crate::client) async fn handle_release(&self, transport: Transport) -> Response<Body> {
+    pub(in crate::client) fn handle_release(&self, transport: Transport) -> Response<Body> {
         match transport.is_websocket() {
             // The draining node repeats its request until it proxies nothing any more, but a client is closed only
             // once.
             true if transport.begin_proxy_drain() => {
-                // This is a task, because the client's handlers may take longer than the other node waits for the
-                // response.
+                // The response does not wait for the close, because each request in flight needs a tunnel of its own.
                 let close =
                     self.0.stop.clone().run_until_cancelled_owned((self.0.callbacks.close_transport)(transport));
-                _ = self.0.tasks.spawn(close).await;
+                self.0.tasks.spawn(close);
             }
             true => {}
             false => transport.end_poll_with_noop(),

@@ -13,7 +13,7 @@ use std::{
 use parking_lot::{Mutex, MutexGuard};
 use socketioxide::socket::Sid;
 use tokio::time::timeout;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
 
 use super::{CloseSessionFn, PollingIds, Transport, connection::GRACEFUL_CLOSE_TIMEOUT};
 use crate::{
@@ -25,6 +25,8 @@ use crate::{
 /// Largest number of pending sessions, which poll and have not connected to a namespace yet. Enough for half of a
 /// node's clients to arrive at once.
 const PENDING_POLLING_SESSIONS_MAX: usize = 10_000;
+/// Largest number of handshakes that begin while the runtime runs each of its waiting tasks once.
+const HANDSHAKES_PER_ROUND_MAX: usize = 8;
 
 /// Transport with which a client begins.
 #[derive(Clone, Copy)]
@@ -59,6 +61,18 @@ pub struct Transports {
     /// Quota for sessions that poll and have no namespace yet. Such sessions have no connection that would count
     /// against a limit.
     pending_quota: PendingSessionQuota,
+    handshake_quota: HandshakeQuota,
+    /// One token for each handshake that waits for its slot, and for each CONNECT that waits for its reply.
+    connects: TaskTracker,
+}
+
+#[derive(Clone)]
+struct HandshakeQuota(AddressQuota);
+
+impl Default for HandshakeQuota {
+    fn default() -> Self {
+        Self(AddressQuota::new(HANDSHAKES_PER_ROUND_MAX))
+    }
 }
 
 #[derive(Clone)]
@@ -102,6 +116,25 @@ impl Transports {
             Transport::new(tables.last_id, peer, packet_max, self.rates.clone(), hangup, Arc::downgrade(&self.tables));
         tables.all.insert(transport.id(), transport.clone());
         transport
+    }
+
+    /// Waits until a handshake may begin. The runtime runs tasks in the order in which they became ready. So if the thousands of
+    /// clients of a crashed node all began at once, each ack and each probe would wait for seconds behind them. A permit is held
+    /// only for one round of the runtime, so a slow client or backend delays nobody here.
+    pub(in crate::client) async fn wait_for_handshake_slot(&self, client: IpAddr) {
+        let _waiting = self.begin_connect();
+        let _permit = self.handshake_quota.0.acquire(client).await;
+        tokio::task::yield_now().await;
+    }
+
+    /// Counts a connect as in progress until the token is dropped.
+    pub(crate) fn begin_connect(&self) -> TaskTrackerToken {
+        self.connects.token()
+    }
+
+    /// The signal by which a draining node paces itself.
+    pub(crate) fn connects_in_progress(&self) -> usize {
+        self.connects.len()
     }
 
     /// Acquires a permit for a session that begins with long-polling. `None` if the quota has none for this client.
