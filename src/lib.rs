@@ -76,6 +76,9 @@ pub mod observe;
 pub mod packet;
 mod peer;
 mod protocol;
+#[cfg(test)]
+#[path = "../raft/tests/common/script_folder.rs"]
+mod script_folder;
 pub mod server;
 mod session;
 #[doc(hidden)]

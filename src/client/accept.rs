@@ -9,7 +9,7 @@
 //! | `origins` | the origin check (CORS) of web pages that want to connect |
 //! | `idle_connections` | connections that wait for a request; some are evicted when a node fills up |
 //! | `health_and_admission` | responses to health probes, and to clients that cannot be admitted now |
-//! | `balancer_probes` | the interval at which balancers probe |
+//! | `balancer_probes` | the interval at which balancers probe, and those that ignore a drain |
 
 pub mod balancer_probes;
 pub mod client_path;

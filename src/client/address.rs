@@ -49,6 +49,12 @@ impl TrustedProxies {
         !self.trusted.is_empty()
     }
 
+    /// True if the settings or the headers of a request show that there is a balancer. Any client can forge such a header.
+    pub(super) fn is_behind_balancer(&self, headers: &HeaderMap) -> bool {
+        self.is_configured()
+            || ["x-forwarded-for", "forwarded", "x-real-ip"].iter().any(|name| headers.contains_key(*name))
+    }
+
     /// True if `address` is in a trusted network, so that it may report the addresses of others.
     pub fn trusts(&self, address: IpAddr) -> bool {
         let address = address.to_canonical();

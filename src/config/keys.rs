@@ -203,8 +203,8 @@ keys! { in_config {
     "node.isolation" = "10s", node.isolation as duration "TIME", Stay: "Time after which a node without a leader disconnects its clients";
     "node.replace-after" = "10m", node.replace_after as duration "TIME", Stay: "Time after which an empty node may replace a dead one automatically";
     "drain.delay" = "1s", drain.delay as duration "TIME", Stay: "Time for the balancer to notice, before the first client is moved; longer while one polls /readyz every 2s or less";
-    "drain.window" = "10s", drain.window as duration "TIME", Stay: "Time over which clients are moved";
-    "drain.deadline" = "30s", drain.deadline as duration "TIME", Stay: "Time from the start of a drain to the end of the process";
+    "drain.window" = "10s", drain.window as duration "TIME", Stay: "Shortest time over which clients are moved; longer while other nodes are behind with their connects";
+    "drain.deadline" = "30s", drain.deadline as duration "TIME", Stay: "Longest time from SIGTERM to the end of the process";
     "history.size" = "1000", history.size as count "N", Stay: "Messages kept of each room";
     "history.ttl" = "7d", history.ttl as duration "TIME", Stay: "Time for which a room's messages are kept";
     "history.bytes" = "4MiB", history.bytes as bytes "SIZE", Stay: "Bytes of messages kept of each room; if not set, the default for each 1000 of history.size";

@@ -183,14 +183,14 @@ pub struct Node {
     pub replace_after: Duration,
 }
 
-/// Times of a planned stop: the node waits `delay`, closes all transports within `window`, and has ended at `deadline`.
+/// Times of a planned stop: the node waits `delay`, closes all transports over at least `window`, and has ended at `deadline`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Drain {
     /// Time from "not ready" to the first close, so that the balancer can notice.
     pub delay: Duration,
-    /// Time over which the closes are spread. It ends sooner if nobody is left.
+    /// Shortest time over which the closes are spread. It ends sooner if nobody is left.
     pub window: Duration,
-    /// Longest time from the start of the drain to the end of the process.
+    /// Longest time from the request to stop to the end of the process.
     pub deadline: Duration,
 }
 

@@ -3,9 +3,9 @@
 //! ```text
 //! not ready ─▶ token ─▶ leadership transfer ─▶ balancers notice (`drain.delay`, or as long as they need)
 //!           ─▶ new clients are rejected; they were admitted until now
-//!           ─▶ requests and WebSockets that this node proxies to others are released
-//!           ─▶ transports closed one by one over drain.window, each after its handlers have returned and its acks are written;
-//!              first those that another node proxies, because that node may be the next to be restarted
+//!           ─▶ requests that this node proxies to others are released
+//!           ─▶ clients closed one by one at the `pace`, each after its handlers have returned and its acks are written: first the
+//!              WebSockets that this node proxies, then those that another node proxies, because that may be restarted next
 //!           ─▶ the losses are in the log
 //!           ─▶ if the node stops: the application's remaining handlers and requests are finished
 //! ```
@@ -13,25 +13,41 @@
 //! A drain that an operator requests is refused when another node has the cluster's one drain token, or when the quorum
 //! would be lost. A *signal* is never refused: the node drains in the same way, with or without the token.
 
-use std::{collections::HashSet, sync::Arc, time::Duration};
+mod pace;
+pub(super) mod paced_clients;
 
+use std::{
+    collections::HashSet,
+    iter,
+    pin::pin,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
+
+use futures_util::StreamExt;
 use moim_raft::{
     Store,
     cluster::{limits::READY_WITHOUT_LEADER_TIMEOUT, majority},
     command::{Command, Refusal, Reply},
 };
 use tokio::{
+    sync::Mutex,
     task::{JoinHandle, JoinSet},
     time::Instant,
 };
 use tokio_util::task::TaskTracker;
 
+use self::paced_clients::{Closable, paced};
 use crate::{
     chat::Chat,
-    client::{BalancerProbes, Proxy, Transport, accept::listener::AppRouteRequestTracker},
+    client::{BalancerProbes, Proxy, Transport, accept::listener::AppRouteRequestTracker, proxy::ProxiedWebSocket},
     config,
     observe::health::{self, NodeHealth},
-    session::{Sessions, graceful_close, owner::Owners},
+    session::{
+        Sessions,
+        graceful_close::{DRAIN_NOTICE_PERIOD, SOCKET_FLUSH_TIMEOUT},
+        owner::Owners,
+    },
 };
 
 /// Timeout for a stopping node to get the drain token. It can drain without one.
@@ -54,6 +70,25 @@ pub struct Drainer {
     pub settings: config::Drain,
     pub tasks: TaskTracker,
     pub routes: AppRouteRequestTracker,
+    /// Held while clients are closed. So a signal during an operator's drain continues that drain, and starts no second one.
+    pub(crate) closing: Mutex<()>,
+    /// Time at which the node was told to stop. Only that drain has a deadline.
+    pub(crate) stop_began: OnceLock<Instant>,
+}
+
+/// A connection that a drain closes.
+enum DrainedClient {
+    Local(Transport),
+    Proxied(ProxiedWebSocket),
+}
+
+impl Closable for DrainedClient {
+    fn is_closed(&self) -> bool {
+        match self {
+            Self::Local(transport) => transport.is_closed(),
+            Self::Proxied(websocket) => websocket.is_closed(),
+        }
+    }
 }
 
 impl Drainer {
@@ -132,11 +167,13 @@ impl Drainer {
         let ended = self.store().propose_and_wait(self.store().end_drain_command(self.store().incarnation())).await;
         ended.map_err(|e| DrainRefused(format!("the drain token could not be given back: {e}")))?;
         self.health.set_draining(false);
+        self.balancers.forget_rejections();
         Ok(())
     }
 
     /// Drains a node that is shutting down, with or without the token.
     pub async fn drain_for_shutdown(&self) {
+        self.stop_began.get_or_init(Instant::now);
         self.sessions.told_to_stop.cancel();
         let missing = self.store().voters_missing_for_stop().join(", ");
         let has_quorum = health::recently_seen_leader(&self.store().status()).is_some();
@@ -201,14 +238,13 @@ impl Drainer {
 
     /// Transfers leadership and closes every transport.
     async fn transfer_and_close_clients(&self) {
-        let deadline = Instant::now() + self.settings.handler_timeout();
         self.store().transfer_leadership().await;
         self.wait_for_balancers().await;
         if !self.is_still_draining() {
             return;
         }
         self.health.stop_admitting();
-        self.close_transports(deadline).await;
+        self.close_transports().await;
         self.chat.marks.flush(self.store()).await;
         self.sessions.losses.wait_until_committed().await;
     }
@@ -230,40 +266,42 @@ impl Drainer {
         self.health.is_draining() || self.sessions.told_to_stop.is_cancelled()
     }
 
-    /// Closes every transport. Waits for the application's work for a client until `deadline`.
-    async fn close_transports(&self, deadline: Instant) {
+    async fn wait_until_undrained(&self) {
+        while self.is_still_draining() {
+            tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Deadline for the application's work for a client whose close begins now.
+    fn handler_deadline(&self) -> Instant {
+        self.stop_began.get().copied().unwrap_or_else(Instant::now) + self.settings.handler_timeout()
+    }
+
+    /// Closes every transport, and releases everything that this node proxies.
+    async fn close_transports(&self) {
+        let _only_drain = self.closing.lock().await;
         let clients = &self.sessions.clients;
         let (mut closing, mut begun) = (JoinSet::new(), HashSet::new());
         // Each transport is closed once, so that its client is notified only once, however long closing takes.
         let mut begin = |transport: Transport| {
             if begun.insert(transport.id()) {
-                closing.spawn(graceful_close::close_after_handlers(
-                    self.owners.clone(),
-                    clients.of(&transport),
-                    deadline,
-                ));
+                closing.spawn(self.sessions.close_after_handlers(&self.owners, &transport, self.handler_deadline()));
             }
         };
-        let mut transports: Vec<_> = clients.all().into_iter().map(|client| client.transport).collect();
-        transports.retain(|transport| !transport.is_closed());
-        let proxied = self.proxy.websocket_count();
-        tracing::info!(transports = transports.len(), passing = proxied, "moving all clients to other nodes");
-        shuffle(&mut transports);
-        transports.sort_by_key(|transport| !transport.is_proxied());
-        // The clients of a lone node have nowhere else to go. They wait for its next start, so the window is skipped.
-        let window = if self.sessions.hub.others().is_empty() { Duration::ZERO } else { self.settings.window };
-        let mut times = jittered_close_times(window, transports.len() + proxied);
-        self.proxy.drain(&mut times).await;
-        for (transport, close_at) in transports.into_iter().zip(times) {
-            tokio::select! {
-                biased;
-                () = transport.closed() => continue,
-                () = tokio::time::sleep_until(close_at) => {}
+        let in_order = self.clients_in_close_order();
+        // The clients of a lone node have nowhere else to go. They wait for its next start, so all are closed at once.
+        if !self.sessions.hub.others().is_empty() {
+            self.proxy.release_polls().await;
+            let deadline = || self.stop_began.get().map(|began| *began + last_notice_time(&self.settings));
+            let due = paced(&self.sessions, in_order, self.settings.window, deadline);
+            let mut due = pin!(due.take_until(self.wait_until_undrained()));
+            while let Some(client) = due.next().await {
+                match client {
+                    _ if client.is_closed() => {}
+                    DrainedClient::Local(transport) => begin(transport),
+                    DrainedClient::Proxied(websocket) => websocket.release(),
+                }
             }
-            if !self.is_still_draining() {
-                break;
-            }
-            begin(transport);
         }
         // These clients had sent their CONNECT when the drain began.
         while self.is_still_draining() && !clients.is_empty() {
@@ -273,28 +311,40 @@ impl Drainer {
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
         while closing.join_next().await.is_some() {}
-        self.wait_for_proxied_clients(deadline).await;
+        self.wait_for_proxied_clients().await;
+    }
+
+    fn clients_in_close_order(&self) -> Vec<DrainedClient> {
+        let mut transports: Vec<_> = self.sessions.clients.all().into_iter().map(|client| client.transport).collect();
+        transports.retain(|transport| !transport.is_closed());
+        shuffle(&mut transports);
+        transports.sort_by_key(|transport| !transport.is_proxied());
+        let proxied = self.proxy.websockets();
+        tracing::info!(transports = transports.len(), passing = proxied.len(), "moving all clients to other nodes");
+        proxied
+            .into_iter()
+            .map(DrainedClient::Proxied)
+            .chain(transports.into_iter().map(DrainedClient::Local))
+            .collect()
     }
 
     /// Waits until this node proxies no more connections. The wait has a deadline, because a balancer may notice the
     /// drain late or never, and still send some. A WebSocket may stay until `handler_timeout`, for the handlers on its node.
-    async fn wait_for_proxied_clients(&self, for_work: Instant) {
-        let deadline = Instant::now() + self.settings.delay + graceful_close::SOCKET_FLUSH_TIMEOUT;
+    async fn wait_for_proxied_clients(&self) {
+        let deadline = Instant::now() + self.settings.delay + DRAIN_NOTICE_PERIOD + SOCKET_FLUSH_TIMEOUT;
+        let for_work = self.handler_deadline();
         let may_work =
             || self.owners.run_application() && self.proxy.websocket_count() > 0 && Instant::now() < for_work;
         while self.is_still_draining() && !self.proxy.is_empty() && (Instant::now() < deadline || may_work()) {
-            self.proxy.drain(std::iter::repeat_with(Instant::now)).await;
+            self.proxy.drain(iter::repeat_with(Instant::now)).await;
             tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
         }
     }
 }
 
-/// Times at which transports are closed: the first at once, each other one with random jitter in its part of the
-/// window. If there are more than `count`, the rest are closed at the end of the window.
-pub(super) fn jittered_close_times(window: Duration, count: usize) -> impl Iterator<Item = Instant> {
-    let (begin, interval) = (Instant::now(), window / count.max(1) as u32);
-    let within = move |nth: u32| interval * nth + interval.mul_f64(f64::from(random_u32()) / f64::from(u32::MAX));
-    std::iter::once(begin).chain((0..).map(move |nth| begin + within(nth).min(window)))
+/// Time after which the last client must have its drain notice, so that it is closed in time for `drain.deadline`.
+pub(super) fn last_notice_time(settings: &config::Drain) -> Duration {
+    settings.handler_timeout().saturating_sub(DRAIN_NOTICE_PERIOD)
 }
 
 pub(super) fn shuffle<T>(items: &mut [T]) {
@@ -306,18 +356,4 @@ pub(super) fn shuffle<T>(items: &mut [T]) {
 fn random_u32() -> u32 {
     // The transports are simply not shuffled if there are no random numbers.
     getrandom::u32().unwrap_or(0)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn transports_are_closed_one_after_another_within_the_window() {
-        let (window, count) = (Duration::from_secs(10), 5);
-        let all: Vec<Instant> = jittered_close_times(window, count).take(count + 3).collect();
-        assert!(all.is_sorted() && all[0] <= Instant::now(), "the first is not kept waiting");
-        assert!(all[count - 1] - all[0] <= window / 5 * 4, "the last one has its part of the window left");
-        assert_eq!(all[count + 2] - all[0], window, "more than were counted do not make it longer");
-    }
 }

@@ -114,7 +114,7 @@ pub struct UpgradeClientImpact {
     pub kept: usize,
     /// Number of connections that were closed, or are about to be.
     pub closed: usize,
-    /// Number of those that are still open. They are closed over `drain.window`.
+    /// Number of those that are still open. They are closed at the pace of a drain.
     #[serde(default)]
     pub leaving: usize,
     /// Names of the changed settings for which clients reconnect.

@@ -78,6 +78,8 @@ impl Node {
             settings: config.drain.clone(),
             tasks: TaskTracker::new(),
             routes: Default::default(),
+            closing: Default::default(),
+            stop_began: Default::default(),
         };
         let started_at = health.started_at();
         Self {

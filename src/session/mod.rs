@@ -58,7 +58,7 @@ pub mod socket_rooms;
 pub mod transport_loss_cause;
 pub mod upgrade;
 
-use std::sync::Arc;
+use std::sync::{Arc, atomic::AtomicU64};
 
 use moim_raft::{Store, state::replay::ReplayLimit};
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
@@ -88,6 +88,8 @@ pub(crate) struct Sessions {
     /// Lost sessions that are not in the log yet.
     pub losses: PendingSessionLosses,
     pub encoder: EventEncoder,
+    /// Number of sockets that deploys have closed, and that the deploy record cannot count.
+    pub moved_without_session: AtomicU64,
     /// Rate limiter for CONNECTs.
     pub connect_limiter: Arc<ConnectLimiter>,
     /// Rate limiter for CONNECTs to namespaces that this node does not serve.
@@ -124,6 +126,7 @@ impl Sessions {
             clients: Clients::default(),
             losses: PendingSessionLosses::default(),
             encoder: EventEncoder::default(),
+            moved_without_session: AtomicU64::new(0),
             connect_limiter: Arc::default(),
             unserved: Arc::default(),
             tasks: TaskTracker::new(),

@@ -50,9 +50,14 @@ pub fn register_namespace(
     }
     let pattern = is_namespace_pattern(ns).then(|| Arc::new(DynamicNamespaces::new(io, ns)));
     let (admitting, attaching, shared_pattern) = (owner.clone(), owner.clone(), pattern.clone());
+    let transports = sessions.transports.clone();
     let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
         let (owner, pattern) = (admitting.clone(), shared_pattern.clone());
-        async move { run_connect_middleware(&owner, socket, auth.0.ok(), pattern.as_deref()).await }
+        let in_progress = transports.begin_connect();
+        async move {
+            let _in_progress = in_progress;
+            run_connect_middleware(&owner, socket, auth.0.ok(), pattern.as_deref()).await
+        }
     };
     let attach = move |SocketExtractor(socket)| attaching.clone().attach_socket(socket);
     let handler = || attach.clone().with(middleware.clone());

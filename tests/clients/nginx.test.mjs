@@ -1,6 +1,7 @@
 // nginx with the file of `scripts/deploy/`. It has no active health checks, and learns of a node only from the requests of clients.
 import test from "node:test";
 import assert from "node:assert/strict";
+import { adminOf, moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { Nginx, missing } from "./harness/nginx.mjs";
@@ -31,4 +32,24 @@ test("nginx refuses no WebSocket during a rolling restart", { skip: missing }, w
     node.start();
     await cluster.ready(node);
   }
+}));
+
+const WARNING = /the balancer keeps sending clients to this draining node/g;
+const withStickySessions = (site) => site.replace("least_conn;", "ip_hash;").replace(/^ *proxy_(set_header X-Moim|next_upstream).*/gm, "");
+
+test("a node warns once if a sticky nginx keeps sending its clients back", { skip: missing }, withCluster({}, async ({ cluster, cleanup }) => {
+  const nginx = await Nginx.start(cluster, withStickySessions);
+  cleanup(() => nginx.close());
+  const client = await Client.ready(nginx.url, { user: unique("user") });
+  const node = cluster.nodes.find(({ name }) => name === client.last.node);
+  const status = () => moim(["status", ...adminOf(node)]);
+
+  await moim(["drain", node.name, ...adminOf(node)]);
+  await eventually("the status has the warning", async () => (await status()).match(WARNING));
+  const attempts = client.connects.length;
+  await eventually("the client is rejected again", () => client.connects.length > attempts + 1);
+  await moim(["undrain", node.name, ...adminOf(node)]);
+  await client.waitReady(2);
+  assert.equal((await node.logged(WARNING)).length, 1);
+  assert.equal((await status()).match(WARNING), null);
 }));

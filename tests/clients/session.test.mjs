@@ -202,8 +202,23 @@ test("all owners of a namespace share one session layer", withWorkers({ program:
       await room.reaches(...readers);
       for (const reader of readers) {
         await reader.hasHistory("new", "lost", "recovered");
-        assert.deepEqual(reader.drainNotices, [[{ within: 50 }]]);
+        assert.deepEqual(reader.drainNotices, [[{ within: 500 }]]);
       }
+    });
+
+    await scenario(`${ns}: a WebSocket is served after the drain notice`, async () => {
+      const room = await Room.open(app, ns, stable);
+      // The node waits only for a moment. So several clients try it, one after another, and one ack is enough.
+      const clients = await Promise.all(range(10).map(() => room.reader(first, { reconnection: false })));
+      opened.push(room.writer, ...clients);
+      // The second request follows a round trip after the notice, so it cannot have slipped in before the close.
+      const sendTwice = async ({ socket }) => {
+        await new Promise((resolve) => socket.once("moim:drain", resolve));
+        for (const text of range(2)) await socket.timeout(5000).emitWithAck("message", { room: room.name, text });
+      };
+      const served = Promise.any(clients.map(sendTwice));
+      await first.term();
+      await served;
     });
 
     await scenario(`${ns}: a polling client is served between the drain notice and its next poll`, async () => {
@@ -274,5 +289,5 @@ test("a client of a worker without recovery gets the drain notice, and stays out
   assert.deepEqual(await cluster.list(node, "/v1/sids", "sids"), []);
   await cluster.restart(node);
   await room.writer.hasHistory("new", "lost", "new");
-  assert.deepEqual(room.writer.drainNotices, [[{ within: 50 }]]);
+  assert.deepEqual(room.writer.drainNotices, [[{ within: 500 }]]);
 }));

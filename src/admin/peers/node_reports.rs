@@ -1,6 +1,6 @@
 //! The report in which a node describes itself, and the collection of these reports from other nodes.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use futures_util::future::join_all;
 use moim_raft::{
@@ -82,6 +82,9 @@ pub struct NodeVitals {
     /// Sessions that could not be continued, and connections cut because their client was slow, since the node's start.
     replays_refused: u64,
     slow_clients: u64,
+    /// Sockets of workers without recovery that deploys have closed since the node's start.
+    #[serde(default)]
+    moved_without_recovery: u64,
     /// Resident memory in bytes. `null` if the system or the node's version does not report it.
     memory: Option<u64>,
     /// `null` if the node's version does not report them.
@@ -98,6 +101,7 @@ impl NodeVitals {
             sync_ms: sync.as_millis() as u64,
             replays_refused: metrics.refused_replay_count(),
             slow_clients: metrics.slow_consumers_counter().get(),
+            moved_without_recovery: node.sessions.moved_without_session.load(Relaxed),
             memory: process_usage().map(|usage| usage.resident_bytes),
             messages: Some(metrics.message_traffic()),
         }
@@ -156,6 +160,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     of_store
         .chain(resolver::problems().iter().map(ToString::to_string))
         .chain(node.capacity.full_reason())
+        .chain(node.drain.balancers.warning())
         .chain(certificates)
         .chain(compaction)
         .chain(limits)

@@ -56,6 +56,7 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
         PeerRequest::Events { scope, upto } => PeerResponse::Events(node.store.events().backfill_page(scope, upto)),
         PeerRequest::WebhookInFlight => PeerResponse::WebhookInFlight(!node.webhook.in_flight.is_idle()),
         PeerRequest::AwaitPlay(position) => removal_barrier::await_play(node, position).await,
+        PeerRequest::Connects => PeerResponse::Connects(node.sessions.transports.connects_in_progress()),
         of_adapter => node.sessions.hub.handle_adapter_request(of_adapter).await,
     }
 }

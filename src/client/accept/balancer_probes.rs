@@ -1,4 +1,5 @@
-//! Load balancers in front of this node: measures how long they need to detect that the node is not ready.
+//! Load balancers in front of this node: measures how long they need to detect that the node is not ready, and notices
+//! those that never do.
 //!
 //! Any address that requests `GET /readyz` repeatedly counts as a balancer. Most balancers take a node out after the
 //! third failed probe (HAProxy: `inter 2s fall 3`). They send clients until then, so the node must keep accepting them.
@@ -6,7 +7,10 @@
 use std::{
     collections::HashMap,
     net::IpAddr,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -19,10 +23,19 @@ const UNREADY_DETECTION_TENTHS: u32 = 31;
 const BALANCER_PROBE_INTERVAL_MAX: Duration = Duration::from_millis(2300);
 /// Largest number of addresses that are remembered.
 const BALANCER_ADDRESSES_MAX: usize = 256;
+/// Number of clients that a balancer may send to a draining node before that causes a warning.
+const REJECTIONS_BEFORE_WARNING: usize = 3;
+const IGNORED_DRAIN_WARNING: &str = "the balancer keeps sending clients to this draining node, which rejects them. Switch off its \
+     sticky sessions (ip_hash or hash in nginx), and let it poll /readyz every 2 s, or retry on another node with the header \
+     X-Moim-Passes-On";
 
 /// Time and interval of the requests for `/readyz`, by address. Cheap to clone.
 #[derive(Clone, Default)]
-pub struct BalancerProbes(Arc<Mutex<HashMap<IpAddr, ProbeHistory>>>);
+pub struct BalancerProbes {
+    probes: Arc<Mutex<HashMap<IpAddr, ProbeHistory>>>,
+    /// Number of clients that this drain has rejected, and whose balancer neither probes nor retries.
+    rejections: Arc<AtomicUsize>,
+}
 
 struct ProbeHistory {
     last: Instant,
@@ -43,11 +56,29 @@ impl BalancerProbes {
 
     /// True if anybody has probed this process.
     pub fn was_probed(&self) -> bool {
-        !self.0.lock().is_empty()
+        !self.probes.lock().is_empty()
+    }
+
+    /// Records that a drain has rejected a client whose balancer does not retry. Warns once if no balancer probes this node either.
+    pub(super) fn record_rejection(&self) {
+        if self.time_to_detect_unready().is_zero()
+            && self.rejections.fetch_add(1, Relaxed) + 1 == REJECTIONS_BEFORE_WARNING
+        {
+            tracing::warn!("{IGNORED_DRAIN_WARNING}");
+        }
+    }
+
+    pub(crate) fn forget_rejections(&self) {
+        self.rejections.store(0, Relaxed);
+    }
+
+    /// The warning for the node's status, if a balancer ignores its drain.
+    pub(crate) fn warning(&self) -> Option<String> {
+        (self.rejections.load(Relaxed) >= REJECTIONS_BEFORE_WARNING).then(|| IGNORED_DRAIN_WARNING.to_owned())
     }
 
     fn record_probe_at(&self, from: IpAddr, now: Instant) {
-        let mut all = self.0.lock();
+        let mut all = self.probes.lock();
         if all.len() >= BALANCER_ADDRESSES_MAX {
             all.retain(|_, history| history.is_recent(now));
         }
@@ -65,7 +96,7 @@ impl BalancerProbes {
     }
 
     fn time_to_detect_unready_at(&self, now: Instant) -> Duration {
-        let all = self.0.lock();
+        let all = self.probes.lock();
         let intervals = all.values().filter(|history| history.is_recent(now)).map(|history| history.interval);
         intervals.max().unwrap_or_default() * UNREADY_DETECTION_TENTHS / 10
     }
@@ -117,6 +148,6 @@ mod tests {
             balancers.record_probe_at(IpAddr::from(n.to_be_bytes()), start);
         }
         balancers.record_probe_at(IpAddr::from([10, 0, 0, 1]), start + BALANCER_PROBE_INTERVAL_MAX * 2);
-        assert_eq!(balancers.0.lock().len(), 1);
+        assert_eq!(balancers.probes.lock().len(), 1);
     }
 }

@@ -9,6 +9,7 @@ use http::{HeaderValue, Request, Response, StatusCode, Uri, header::RETRY_AFTER}
 
 use super::balancer_probes::BalancerProbes;
 use crate::client::{
+    address::TrustedProxies,
     library_quirks::needs_http_rejection,
     request::{RejectedHandshakeMarker, is_websocket_handshake, opens_session},
 };
@@ -33,6 +34,9 @@ pub struct AdmissionGate {
     pub balancers: BalancerProbes,
 }
 
+/// The reason with which a draining node rejects clients.
+const DRAINING: &str = "draining";
+
 /// Paths of the liveness probe and of the readiness probe.
 pub(crate) const HEALTH_PROBE_PATHS: [&str; 2] = ["/livez", "/readyz"];
 
@@ -48,6 +52,7 @@ impl AdmissionGate {
         &self,
         request: &mut Request<B>,
         from: IpAddr,
+        proxies: &TrustedProxies,
     ) -> Option<Response<Body>> {
         match request.uri().path() {
             "/livez" => return Some(health_response((self.live)(), "live")),
@@ -59,7 +64,12 @@ impl AdmissionGate {
             _ if opens_session(request.uri()) => {}
             _ => return None,
         }
-        session_rejection_response(request, (self.admit)().err()?)
+        let reason = (self.admit)().err()?;
+        let headers = request.headers();
+        if reason == DRAINING && proxies.is_behind_balancer(headers) && !headers.contains_key(BALANCER_RETRY_HEADER) {
+            self.balancers.record_rejection();
+        }
+        session_rejection_response(request, reason)
     }
 }
 

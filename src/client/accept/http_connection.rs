@@ -134,7 +134,7 @@ where
             _ => is_ours
                 .then(|| preflight_response(&request))
                 .flatten()
-                .or_else(|| gate.respond_to_probe_or_reject(&mut request, conn.peer().ip()))
+                .or_else(|| gate.respond_to_probe_or_reject(&mut request, conn.peer().ip(), &proxies))
                 .or_else(|| {
                     acquire_address_slot(&mut request, address, conn.peer(), &address_limit, &proxies, &outcomes)
                 }),

@@ -8,7 +8,7 @@ use crate::{
         FullConfig,
         open_connections::{OpenConnections, effects_of_changes},
     },
-    node::Node,
+    node::{Node, drain::last_notice_time},
     session::inherited_seats::SeatRecord,
 };
 
@@ -34,8 +34,10 @@ pub(super) struct ChangedSettings {
     pub must_all_reconnect: bool,
     /// Set if `jwt.keys` has lost a URL. A client does not record which URL had its key.
     key_removal: Option<KeyRemoval>,
-    /// Time over which the clients are closed.
+    /// Shortest time over which the clients are closed.
     pub window: Duration,
+    /// Longest such time. The clients keep rights until then that the new settings may deny them.
+    pub deadline: Duration,
 }
 
 impl ChangedSettings {
@@ -56,14 +58,16 @@ impl ChangedSettings {
         let must_all_reconnect = effects.values().any(|effect| *effect == OpenConnections::Reconnect);
         let cause = if must_all_reconnect { OpenConnections::Reconnect } else { OpenConnections::Recheck };
         // A client keeps the timing of its handshake. It must be closed before it misses a ping.
-        let ping_deadline = (before.ping != now.ping).then(|| (before.ping.interval + before.ping.timeout) / 2);
+        let ping_deadline =
+            if before.ping == now.ping { Duration::MAX } else { (before.ping.interval + before.ping.timeout) / 2 };
         let has_lost_key_url = before.jwt.keys.iter().any(|name| name.contains("://") && !now.jwt.keys.contains(name));
         Self {
             has_changes: !effects.is_empty(),
             names: effects.iter().filter(|(_, effect)| **effect == cause).map(|(name, _)| name.to_string()).collect(),
             must_all_reconnect,
             key_removal: has_lost_key_url.then_some(KeyRemoval::WithUrl),
-            window: now.drain.window.min(ping_deadline.unwrap_or(Duration::MAX)),
+            window: now.drain.window.min(ping_deadline),
+            deadline: last_notice_time(&now.drain).min(ping_deadline),
         }
     }
 

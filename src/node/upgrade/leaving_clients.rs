@@ -1,14 +1,19 @@
 //! Closes the inherited clients that have to reconnect, at the pace of a drain. The node stays ready meanwhile.
 
-use std::time::Duration;
-
-use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
+use futures_util::StreamExt;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
 
+use super::changed_settings::ChangedSettings;
 use crate::{
     client::Transport,
-    node::{Node, drain},
+    node::{
+        Node,
+        drain::{
+            self,
+            paced_clients::{Closable, paced},
+        },
+    },
     session::graceful_close::SOCKET_FLUSH_TIMEOUT,
 };
 
@@ -24,14 +29,16 @@ pub(super) enum ResumedClient {
     },
 }
 
-impl ResumedClient {
-    async fn closed(&self) {
+impl Closable for ResumedClient {
+    fn is_closed(&self) -> bool {
         match self {
-            Self::Local(transport) => transport.closed().await,
-            Self::Proxied { end, .. } => end.cancelled().await,
+            Self::Local(transport) => transport.is_closed(),
+            Self::Proxied { end, .. } => end.is_cancelled(),
         }
     }
+}
 
+impl ResumedClient {
     /// Closes the client as a drain does. The application's work for it may take until `deadline`.
     async fn close(self, node: &Node, deadline: Instant) {
         match self {
@@ -45,26 +52,21 @@ impl ResumedClient {
     }
 }
 
-/// Closes the clients one by one over `window`. Calls `on_left` for each, also if it has left by itself.
+/// Closes the clients one by one. Calls `on_left` for each, also if it has left by itself.
 pub(super) async fn close_leaving_clients(
     node: &Node,
     mut clients: Vec<ResumedClient>,
-    window: Duration,
+    changes: &ChangedSettings,
     on_left: impl Fn(),
 ) {
     drain::shuffle(&mut clients);
-    let deadline = Instant::now() + node.config.drain.handler_timeout();
-    let times = drain::jittered_close_times(window, clients.len());
-    let mut leaving = FuturesUnordered::new();
-    for (client, close_at) in clients.into_iter().zip(times) {
-        leaving.push(async move {
-            if timeout_at(close_at, client.closed()).await.is_err() {
-                // Boxed, so that a client that waits reserves no memory for this future.
-                client.close(node, deadline).boxed().await;
-            }
-        });
-    }
-    while leaving.next().await.is_some() {
+    let began = Instant::now();
+    let close = async |client: ResumedClient| {
+        if !client.is_closed() {
+            client.close(node, began + node.config.drain.handler_timeout()).await;
+        }
         on_left();
-    }
+    };
+    let due = paced(&node.sessions, clients, changes.window, || Some(began + changes.deadline));
+    due.for_each_concurrent(None, close).await;
 }

@@ -280,7 +280,7 @@ fn upgrade_too_slow_error() -> UpgradeRefused {
 fn ensure_ready_for_upgrade(node: &Node) -> Result<(), UpgradeRefused> {
     // The next process could not know that these clients have to reconnect.
     if node.upgrade.has_leaving_clients() {
-        let why = "clients still reconnect after its last upgrade; try again after drain.window";
+        let why = "clients still reconnect after its last upgrade; try again when they have left";
         return Err(UpgradeRefused::NotNow(why.to_owned()));
     }
     match node.health.not_ready_reasons().into_iter().next() {

@@ -208,7 +208,7 @@ pub(crate) async fn resume_inherited_clients(
         kept,
         closed: total - kept,
         leaving: leaving.len(),
-        changed: if kept < inherited { changes.names } else { Vec::new() },
+        changed: if kept < inherited { changes.names.clone() } else { Vec::new() },
         #[expect(clippy::disallowed_methods, reason = "measures the silence of an upgrade, which is only shown")]
         silence_ms: silent_since.elapsed().unwrap_or_default().as_millis() as u64,
         failed,
@@ -216,7 +216,7 @@ pub(crate) async fn resume_inherited_clients(
     log_outcome(&outcome);
     node.upgrade.outcome.send_replace(Some(outcome));
     node.workers.await_paused_links();
-    close_leaving_clients(node, leaving, changes.window, || node.upgrade.count_client_as_left()).await;
+    close_leaving_clients(node, leaving, &changes, || node.upgrade.count_client_as_left()).await;
 }
 
 impl InheritedStateInner {

@@ -17,8 +17,6 @@
 //! | `expire`, `backlog BYTES` | `workers.timeout` passes; sets `workers.backlog` |
 //! | `status` | prints the counts that are not zero |
 
-#[path = "../../../raft/tests/common/script_folder.rs"]
-mod script_folder;
 mod script_node;
 
 use std::{error::Error, mem};
@@ -302,5 +300,5 @@ impl goldenscript::Runner for RouterRunner {
 
 #[test]
 fn golden_scripts() {
-    script_folder::run_golden_scripts("router", RouterRunner::new);
+    crate::script_folder::run_golden_scripts("router", RouterRunner::new);
 }

@@ -35,11 +35,12 @@ http {
 export const missing = skipWithout("nginx");
 
 export class Nginx {
-  static async start(cluster) {
+  /// `edit` changes the text of the site.
+  static async start(cluster, edit = (text) => text) {
     const nginx = new Nginx();
     const port = await freePort();
     const [own, sitePath] = ["nginx.conf", "site.conf"].map((name) => join(cluster.folder, name));
-    writeFileSync(sitePath, site(port, cluster.nodes));
+    writeFileSync(sitePath, edit(site(port, cluster.nodes)));
     writeFileSync(own, mainConfig(cluster.folder, sitePath));
     nginx.url = `http://127.0.0.1:${port}`;
     nginx.child = spawnGuarded(BIN, ["-c", own, "-e", join(cluster.folder, "nginx.log")], { logFile: join(cluster.folder, "nginx.out") });

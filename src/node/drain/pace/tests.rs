@@ -1,0 +1,136 @@
+//! Runs the golden scripts in `tests/pace`. They simulate a drain whose clients all return to one peer. Times are seconds.
+//!
+//! | command | effect |
+//! | --- | --- |
+//! | `drain CLIENTS [window=10] [delay=0.55]` | begins a drain. A client returns after `delay`, or never if that is `inf` |
+//! | `peer [capacity=inf] [latency=0] [others=0] [noise=0] [silent]` | the peer finishes so many connects a second, each after `latency` at the earliest. `others` are further connects in progress, and every third second there are `noise` more |
+//! | `deadline SECONDS` | all clients must be closed in this time from now |
+//! | `stall SECONDS` | the draining node takes no step in this time |
+//! | `run SECONDS` | prints the closes of each second, and the end of the drain |
+
+use std::{collections::VecDeque, error::Error};
+
+use goldenscript::Command;
+
+use super::*;
+use crate::script_folder;
+
+const STEP: Duration = Duration::from_millis(10);
+const STEPS_PER_REPORT: u32 = 5;
+const STEPS_PER_SECOND: u32 = 100;
+
+#[derive(Default)]
+struct Peer {
+    capacity: f64,
+    latency: f64,
+    others: usize,
+    noise: usize,
+    is_silent: bool,
+}
+
+#[derive(Default)]
+struct PaceRunner {
+    pace: Option<Pace>,
+    peer: Peer,
+    now: Duration,
+    deadline: Option<Duration>,
+    remaining: usize,
+    delay: f64,
+    /// Times at which the closed clients reach the peer, until it has admitted them.
+    arrivals: VecDeque<f64>,
+    /// Connects that the peer has the capacity to finish.
+    peer_credit: f64,
+    longest_wait: f64,
+}
+
+impl PaceRunner {
+    /// Lets the peer work for one step. Returns its connects in progress.
+    fn serve(&mut self) -> usize {
+        let now = self.now.as_secs_f64();
+        self.peer_credit = self.peer_credit.min(1.0) + self.peer.capacity * STEP.as_secs_f64();
+        while self.peer_credit >= 1.0
+            && let Some(arrival) = self.arrivals.pop_front_if(|arrival| *arrival + self.peer.latency <= now)
+        {
+            self.peer_credit -= 1.0;
+            self.longest_wait = self.longest_wait.max(now - arrival);
+        }
+        let noise = if self.now.as_secs() % 3 == 2 { self.peer.noise } else { 0 };
+        self.peer.others + noise + self.arrivals.partition_point(|arrival| *arrival <= now)
+    }
+
+    /// Runs for a second. Returns the number of closes, with `*` if the deadline has forced one.
+    fn run_second(&mut self, pace: &mut Pace) -> String {
+        let (before, mut mark) = (self.remaining, "");
+        for step in 0..STEPS_PER_SECOND {
+            if self.remaining == 0 {
+                break;
+            }
+            let connects = self.serve();
+            if step % STEPS_PER_REPORT == 0 && !self.peer.is_silent {
+                pace.record(1, connects, self.now);
+            }
+            let time_left = self.deadline.map(|deadline| deadline.saturating_sub(self.now));
+            let Closes { count, limit } = pace.step(self.now, self.remaining, time_left);
+            if let Limit::Deadline = limit {
+                mark = "*";
+            }
+            self.remaining -= count;
+            self.arrivals.extend(std::iter::repeat_n(self.now.as_secs_f64() + self.delay, count));
+            self.now += STEP;
+        }
+        format!("{}{mark}", before - self.remaining)
+    }
+
+    fn run_for(&mut self, seconds: u32) -> Result<String, Box<dyn Error>> {
+        let mut pace = self.pace.take().ok_or("no drain is under way")?;
+        let closes: Vec<_> =
+            (0..seconds).map_while(|_| (self.remaining > 0).then(|| self.run_second(&mut pace))).collect();
+        let closes = closes.join(" ");
+        if self.remaining > 0 {
+            self.pace = Some(pace);
+            return Ok(format!("{closes}, {} remain", self.remaining));
+        }
+        let took = self.now.as_secs_f64();
+        while self.peer.capacity > 0.0 && self.arrivals.front().is_some_and(|arrival| arrival.is_finite()) {
+            self.serve();
+            self.now += STEP;
+        }
+        Ok(format!("{closes}\ndone after {took:.1} s, longest wait at the peer {:.1} s", self.longest_wait))
+    }
+}
+
+impl goldenscript::Runner for PaceRunner {
+    fn run(&mut self, command: &Command) -> Result<String, Box<dyn Error>> {
+        let mut args = command.consume_args();
+        let word = args.next_pos().map_or("", |arg| arg.value.as_str());
+        let mut number = |name, default: f64| args.lookup_parse(name).map(|given| given.unwrap_or(default));
+        match command.name.as_str() {
+            "drain" => {
+                let remaining = word.parse()?;
+                let pace = Some(Pace::new(remaining, Duration::from_secs_f64(number("window", 10.0)?)));
+                let peer = Peer { capacity: f64::INFINITY, ..Peer::default() };
+                *self = Self { pace, peer, remaining, delay: number("delay", 0.55)?, ..Self::default() };
+            }
+            "peer" => {
+                self.peer = Peer {
+                    capacity: number("capacity", f64::INFINITY)?,
+                    latency: number("latency", 0.0)?,
+                    others: number("others", 0.0)? as usize,
+                    noise: number("noise", 0.0)? as usize,
+                    is_silent: word == "silent",
+                };
+            }
+            "deadline" => self.deadline = Some(self.now + Duration::from_secs(word.parse()?)),
+            "stall" => self.now += Duration::from_secs(word.parse()?),
+            "run" => return self.run_for(word.parse()?),
+            _ => return Err(format!("unknown command {command:?}").into()),
+        }
+        args.reject_rest()?;
+        Ok(String::new())
+    }
+}
+
+#[test]
+fn pace_matches_the_golden_scripts() {
+    script_folder::run_golden_scripts("pace", PaceRunner::default);
+}
