@@ -6,7 +6,7 @@ const WHEN = new Intl.DateTimeFormat([], { day: "numeric", month: "short", hour:
 const FIGURES = {
   kept: "stayed connected",
   moved: "moved",
-  recovered: "recovered",
+  recovered: "reconnected",
   lost: "lost: not back in time",
   away: "not back yet",
   p50: "typical gap",

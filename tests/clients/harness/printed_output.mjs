@@ -17,8 +17,9 @@ const VARIABLE = [
   [/^(NODE +voter)[ *]+(\w+) +\d+ (.*?) (\d+m )?\d+s$/gm, "$1 $2 N $3 TIME"],
   // The clients of a node in "moim rolling-restart". A slow machine makes the command wait, or report a client later.
   [/draining \(\d+ sockets?\)/g, "draining (N sockets)"],
-  [/\d+ clients? moved, \d+ recovered/g, "N clients moved, N recovered"],
-  [/recovered, \d+ not back yet/g, "recovered, 0 lost"],
+  [/^NODE: draining \(\d+ sockets? left\)/gm, ""],
+  [/\d+ clients? moved, \d+ reconnected/g, "N clients moved, N reconnected"],
+  [/reconnected, \d+ not back yet/g, "reconnected, 0 lost"],
   [/gap p50 \d+ ms, p99 \d+ ms, max \d+ ms|no gaps/g, "GAPS"],
   [/^waiting: .*/gm, ""],
 ];

@@ -6,19 +6,24 @@ import { join } from "node:path";
 import { BIN } from "./cluster.mjs";
 import { eventually } from "./wait.mjs";
 
-/// Restarts all nodes with this version of moim. Returns what the command printed.
-export async function rollingRestart(cluster, ...options) {
+/// Starts each node once more, with the program `bin`, after it has stopped. Returns the flags with which a command restarts them.
+export function superviseOnce(cluster, bin = BIN) {
   const pidFile = (name) => join(cluster.folder, `${name}.pid`);
   for (const node of cluster.nodes) {
     writeFileSync(pidFile(node.name), String(node.pid));
     node.exit.then(({ code }) => {
       if (code !== 0) return; // the end of the test, or a failure: the command says it
-      node.bin = BIN;
+      node.bin = bin;
       node.start();
     });
   }
   const admin = cluster.nodes.map((node) => `127.0.0.1:${node.admin}`).join();
-  const args = ["rolling-restart", "--admin", admin, "--restart", `kill -TERM $(cat ${pidFile("{name}")})`, ...options];
+  return ["--admin", admin, "--restart", `kill -TERM $(cat ${pidFile("{name}")})`];
+}
+
+/// Restarts all nodes with this version of moim. Returns what the command printed.
+export async function rollingRestart(cluster, ...options) {
+  const args = ["rolling-restart", ...superviseOnce(cluster), ...options];
   const pids = cluster.nodes.map(({ pid }) => pid);
   const run = () => new Promise((resolve) => execFile(BIN, args, (error, stdout, stderr) => resolve({ error, stdout, stderr })));
   // It does not begin while a node takes long to answer, as on a busy machine. It can be asked again.

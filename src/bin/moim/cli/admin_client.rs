@@ -53,6 +53,7 @@ const STATUS_PATH: &str = "/v1/cluster";
 const NEEDS_RESTART_ERROR_CODE: &str = "needs_restart";
 
 /// Client of a cluster's admin ports: the addresses of its nodes, and the token.
+#[derive(Clone)]
 pub struct AdminClient {
     addresses: Vec<String>,
     /// Value of the `Authorization` header.

@@ -11,6 +11,7 @@ mod completions;
 mod config;
 mod deploy_check;
 mod drain;
+mod drain_progress;
 mod events;
 mod export;
 mod file_argument;

@@ -19,8 +19,8 @@ use tokio::time::{Instant, sleep};
 
 use super::{
     CliError,
-    admin_client::{AdminClient, AdminConnectionArgs, NO_LEADER_TABLE_NOTE},
-    drain::request_drain,
+    admin_client::{AdminClient, AdminConnectionArgs, ClusterPoller, NO_LEADER_TABLE_NOTE},
+    drain::{request_drain, wait_until_drained},
     format_table, print_stdout, print_wrapped,
     recover_cluster::RecoverClusterCommand,
 };
@@ -28,8 +28,6 @@ use super::{
 const NODE_LIST_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Interval between two lines that report the reason for the wait.
 const WAIT_REASON_PRINT_INTERVAL: Duration = Duration::from_secs(10);
-/// Timeout for the drain of a node that is to be removed. The node's own deadline is shorter, unless it was changed.
-const REMOVAL_DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 const VOTER_ROLE: &str = "voter";
 
 #[derive(Args)]
@@ -308,19 +306,16 @@ async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
 /// Moves the clients of a node to the others, as before a restart. Returns true if the drain began. A node that is down
 /// has no clients. One that cannot be drained is removed anyway, and its clients recover.
 async fn drain_node_and_wait(admin: &AdminClient, name: &str) -> bool {
-    let sockets = async || {
-        let cluster = admin.cluster_status().await.ok()?;
-        cluster.nodes.into_iter().find(|node| node.name == name)?.sockets.filter(|sockets| *sockets > 0)
-    };
-    let Some(first) = sockets().await else { return false };
+    let Ok(mut poller) = ClusterPoller::open(admin.clone()).await else { return false };
+    let Some(node) = poller.latest().nodes.iter().find(|node| node.name == name).cloned() else { return false };
+    let Some(first @ 1..) = node.sockets else { return false };
     if let Err(why) = request_drain(admin, name).await {
         print_wrapped(&format!("The {first} clients of {name} are not moved first: {why}\n"));
         return false;
     }
     print_wrapped(&format!("Moving {first} clients of {name} to the others.\n"));
-    let deadline = Instant::now() + REMOVAL_DRAIN_TIMEOUT;
-    while sockets().await.is_some() && Instant::now() < deadline {
-        sleep(NODE_LIST_POLL_INTERVAL).await;
+    if let Err(why) = wait_until_drained(&mut poller, &node, None).await {
+        print_wrapped(&format!("Its remaining clients are not moved first: {why}\n"));
     }
     true
 }

@@ -21,9 +21,17 @@ impl Progress {
         Self { due: Instant::now() + PROGRESS_INTERVAL }
     }
 
-    pub fn show(&mut self, line: impl FnOnce() -> String) {
-        if Instant::now() >= self.due {
+    /// True if the caller may show a line now.
+    pub fn is_due(&mut self) -> bool {
+        let is_due = Instant::now() >= self.due;
+        if is_due {
             *self = Self::delayed();
+        }
+        is_due
+    }
+
+    pub fn show(&mut self, line: impl FnOnce() -> String) {
+        if self.is_due() {
             print_progress(&line());
         }
     }

@@ -14,6 +14,7 @@ mod plan;
 mod report;
 mod restart_one_node;
 mod shell_command;
+mod unrecovered;
 
 use std::{
     pin::{Pin, pin},
@@ -28,6 +29,7 @@ use self::{
     plan::DeployPlan,
     report::{DeployReport, NodeRestartReport, NodeVersions},
     restart_one_node::CurrentStep,
+    unrecovered::UnrecoveredCursor,
 };
 use super::{
     CliError,
@@ -39,8 +41,8 @@ use super::{
 };
 use crate::dev::running_dev_clusters;
 
-/// Default timeout for a node to drain, again for its restart command, and again for its return.
-const DEFAULT_TIMEOUT_SECONDS: u64 = 90;
+/// Default timeout for the restart command of a node, and again for its return.
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(90);
 const DEFAULT_WATCH_SECONDS: u64 = 1;
 /// Timeout for the nodes to be ready at the beginning. Nothing is lost if the deploy is refused.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
@@ -63,9 +65,10 @@ pub struct RollingRestartCommand {
     /// Print only the plan, and touch no node
     #[arg(long)]
     dry_run: bool,
-    /// Seconds that each of these may take: a drain, CMD, and the return of the node
-    #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_TIMEOUT_SECONDS, value_parser = clap::value_parser!(u64).range(1..))]
-    timeout: u64,
+    /// Seconds that each of these may take: a drain, CMD, and the return of the node [default: 90, but a drain may take as long as
+    /// clients keep moving]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    timeout: Option<u64>,
     /// Seconds for which each restarted node is watched before the next one is touched
     #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_WATCH_SECONDS)]
     watch: u64,
@@ -81,7 +84,8 @@ impl RollingRestartCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let options = DeployOptions {
             methods: RestartMethods { command: self.restart, in_place: self.in_place },
-            timeout: Duration::from_secs(self.timeout),
+            timeout: self.timeout.map_or(DEFAULT_TIMEOUT, Duration::from_secs),
+            drain_timeout: self.timeout.map(Duration::from_secs),
             watch: Duration::from_secs(self.watch),
             allows_refusals: self.allow_refusals,
             is_dry_run: self.dry_run,
@@ -106,6 +110,8 @@ pub struct RestartMethods {
 struct DeployOptions {
     methods: RestartMethods,
     timeout: Duration,
+    /// `None` waits for as long as clients keep moving.
+    drain_timeout: Option<Duration>,
     watch: Duration,
     allows_refusals: bool,
     is_dry_run: bool,
@@ -124,7 +130,8 @@ pub async fn restart_all_nodes(
 ) -> Result<(), CliError> {
     let options = DeployOptions {
         methods,
-        timeout: Duration::from_secs(DEFAULT_TIMEOUT_SECONDS),
+        timeout: DEFAULT_TIMEOUT,
+        drain_timeout: None,
         watch: Duration::from_secs(DEFAULT_WATCH_SECONDS),
         allows_refusals: false,
         is_dry_run: false,
@@ -193,6 +200,7 @@ struct Deploy {
     /// Ids of the nodes that were restarted and have come back.
     done: Vec<String>,
     reports: Vec<NodeRestartReport>,
+    unrecovered: UnrecoveredCursor,
     /// True if the gate has stopped the deploy only because of refusals.
     may_be_intended: bool,
 }
@@ -212,6 +220,7 @@ impl Deploy {
                 options,
                 poller,
                 gate,
+                unrecovered: UnrecoveredCursor::new(&before),
                 before,
                 began,
                 done: Vec::new(),

@@ -13,12 +13,14 @@ use super::{
     },
     client_moves::ClientMoves,
     plan::DeployPlan,
+    unrecovered::Unrecovered,
 };
 
 /// Restart of one node, as its clients noticed it.
 pub struct NodeRestartReport {
     node: String,
     moves: ClientMoves,
+    unrecovered: Unrecovered,
     /// Duration of the whole step, including the drain.
     took_ms: u64,
     /// Effect on the clients if the node was upgraded in place.
@@ -34,8 +36,8 @@ struct ReconnectGapPercentiles {
 
 impl NodeRestartReport {
     /// A node that was restarted.
-    pub fn new(node: &str, moves: ClientMoves, took_ms: u64) -> Self {
-        Self { node: node.to_owned(), moves, took_ms, in_place: None }
+    pub fn new(node: &str, moves: ClientMoves, unrecovered: Unrecovered, took_ms: u64) -> Self {
+        Self { node: node.to_owned(), moves, unrecovered, took_ms, in_place: None }
     }
 
     pub fn recovered(&self) -> u64 {
@@ -47,11 +49,16 @@ impl NodeRestartReport {
         Self { in_place: upgraded, ..self }
     }
 
+    fn moved(&self) -> u64 {
+        self.moves.moved + self.unrecovered.moved_without_recovery
+    }
+
     /// The numbers that the JSON report has for each node, and for all together.
     fn totals_json(&self) -> Value {
-        let Self { moves, took_ms, .. } = self;
+        let Self { moves, unrecovered, took_ms, .. } = self;
         json!({
-            "moved": moves.moved, "recovered": moves.recovered, "lost": moves.lost, "away": moves.away(),
+            "moved": self.moved(), "recovered": moves.recovered, "lost": moves.lost, "away": moves.away(),
+            "replays_refused": unrecovered.replays_refused, "without_recovery": unrecovered.moved_without_recovery,
             "gap_ms": reconnect_gap_percentiles(moves), "took_ms": took_ms,
         })
     }
@@ -68,12 +75,18 @@ impl NodeRestartReport {
 
 impl fmt::Display for NodeRestartReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { node, moves, took_ms, in_place } = self;
+        let Self { node, moves, unrecovered, took_ms, in_place } = self;
         write!(f, "{node}: ")?;
         if let Some(upgraded) = in_place {
             f.write_str(&describe_upgrade_outcome(upgraded))?;
+        } else if moves.moved == 0 && self.moved() > 0 {
+            write!(f, "{} moved (all of workers without recovery, not tracked)", pluralize(self.moved(), "client"))?;
         } else {
-            write!(f, "{} moved, {} recovered, ", pluralize(moves.moved, "client"), moves.recovered)?;
+            write!(f, "{} moved", pluralize(self.moved(), "client"))?;
+            if unrecovered.moved_without_recovery > 0 {
+                write!(f, " ({} of workers without recovery, not tracked)", unrecovered.moved_without_recovery)?;
+            }
+            write!(f, ", {} reconnected, ", moves.recovered)?;
             match (moves.lost, moves.away()) {
                 (lost, 0) => write!(f, "{lost} lost, ")?,
                 (0, away) => write!(f, "{away} not back yet, ")?,
@@ -85,6 +98,9 @@ impl fmt::Display for NodeRestartReport {
                 }
                 None => write!(f, "no gaps")?,
             }
+        }
+        if unrecovered.replays_refused > 0 {
+            write!(f, ", {} refused", pluralize(unrecovered.replays_refused, "replay"))?;
         }
         write!(f, ", took {:.1} s", *took_ms as f64 / 1000.0)
     }
@@ -167,9 +183,10 @@ impl DeployReport {
 
 /// Sums the steps into one. Its silence is the longest of all.
 fn sum_restart_reports<'a>(name: &str, steps: impl IntoIterator<Item = &'a NodeRestartReport>) -> NodeRestartReport {
-    let mut all = NodeRestartReport::new(name, ClientMoves::default(), 0);
+    let mut all = NodeRestartReport::new(name, ClientMoves::default(), Unrecovered::default(), 0);
     for step in steps {
         all.moves.add(&step.moves);
+        all.unrecovered.add(step.unrecovered);
         all.took_ms += step.took_ms;
         if let Some(UpgradeClientImpact { kept, closed, silence_ms, .. }) = &step.in_place {
             let upgraded = all.in_place.get_or_insert_default();
@@ -197,11 +214,35 @@ mod tests {
         ClientMoves { moved, recovered, lost, gaps_ms: gaps_ms.to_vec(), longest_gap_ms: gaps_ms.iter().copied().max() }
     }
 
+    fn report(moves: ClientMoves) -> NodeRestartReport {
+        NodeRestartReport::new("a", moves, Unrecovered::default(), 1000)
+    }
+
+    #[test]
+    fn report_names_the_clients_that_have_missed_events() {
+        let unrecovered = Unrecovered { replays_refused: 2, moved_without_recovery: 4 };
+        let all = sum_restart_reports("all", &[NodeRestartReport { unrecovered, ..report(moves([3, 3, 0], &[])) }]);
+        assert_eq!(
+            all.to_string(),
+            "all: 7 clients moved (4 of workers without recovery, not tracked), 3 reconnected, 0 lost, no gaps, 2 replays refused, \
+             took 1.0 s"
+        );
+        let json = all.totals_json();
+        assert_eq!(["moved", "recovered", "replays_refused", "without_recovery"].map(|name| &json[name]), [7, 3, 2, 4]);
+
+        let unrecovered = Unrecovered { replays_refused: 0, ..unrecovered };
+        let untracked = NodeRestartReport { unrecovered, ..report(ClientMoves::default()) };
+        assert_eq!(
+            untracked.to_string(),
+            "a: 4 clients moved (all of workers without recovery, not tracked), took 1.0 s"
+        );
+    }
+
     #[test]
     fn restart_report_shows_the_longest_pause_of_all_nodes() {
         let upgraded = |kept, silence_ms| {
             let impact = UpgradeClientImpact { kept, closed: 1, silence_ms, ..Default::default() };
-            NodeRestartReport::new("a", moves([1, 1, 0], &[9]), 1000).in_place(Some(impact))
+            report(moves([1, 1, 0], &[9])).in_place(Some(impact))
         };
         let text = sum_restart_reports("all", &[upgraded(7, 300), upgraded(8, 200)]).to_string();
         assert_eq!(text, "all: 15 connections kept, 2 closed, silent for 300 ms, took 2.0 s");
@@ -209,18 +250,18 @@ mod tests {
 
     #[test]
     fn report_counts_clients_that_have_not_reconnected() {
-        let text = |counts| NodeRestartReport::new("a", moves(counts, &[5, 9]), 0).to_string();
-        let all_back = "a: 2 clients moved, 2 recovered, 0 lost, gap p50 5 ms, p99 9 ms, max 9 ms, took 0.0 s";
+        let text = |counts| report(moves(counts, &[5, 9])).to_string();
+        let all_back = "a: 2 clients moved, 2 reconnected, 0 lost, gap p50 5 ms, p99 9 ms, max 9 ms, took 1.0 s";
         assert_eq!(text([2, 2, 0]), all_back);
-        assert!(text([5, 2, 0]).starts_with("a: 5 clients moved, 2 recovered, 3 not back yet, gap"));
-        assert!(text([5, 2, 1]).starts_with("a: 5 clients moved, 2 recovered, 1 lost, 2 not back yet, gap"));
+        assert!(text([5, 2, 0]).starts_with("a: 5 clients moved, 2 reconnected, 3 not back yet, gap"));
+        assert!(text([5, 2, 1]).starts_with("a: 5 clients moved, 2 reconnected, 1 lost, 2 not back yet, gap"));
     }
 
     #[test]
     fn client_that_returns_during_the_next_restart_is_back_in_the_sum() {
-        let steps = [[2, 1, 0], [2, 3, 0]].map(|counts| NodeRestartReport::new("a", moves(counts, &[]), 0));
+        let steps = [[2, 1, 0], [2, 3, 0]].map(|counts| report(moves(counts, &[])));
         assert!(
-            sum_restart_reports("all", &steps).to_string().starts_with("all: 4 clients moved, 4 recovered, 0 lost")
+            sum_restart_reports("all", &steps).to_string().starts_with("all: 4 clients moved, 4 reconnected, 0 lost")
         );
     }
 

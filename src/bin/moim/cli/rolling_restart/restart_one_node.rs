@@ -10,6 +10,7 @@ use super::{
         admin_client::{
             CAUGHT_UP_LAG_ENTRIES_MAX, NodeStatus, STATUS_POLL_INTERVAL, UpgradeClientImpact, node_readiness,
         },
+        drain_progress::DrainProgress,
         gate::{GATE_TIMEOUT, Phase, Step, StepMoves, Verdict},
         output::pluralize,
         upgrade::{upgrade_node, warn_if_upgrade_irreversible},
@@ -19,6 +20,7 @@ use super::{
     plan::DeployPlan,
     report::NodeRestartReport,
     shell_command::{run_shell_command, shell_command_for},
+    unrecovered::Unrecovered,
 };
 
 /// Timeout for clients that have not returned when their node is already back. It is needed because a client may have
@@ -43,12 +45,22 @@ pub struct CurrentStep {
     /// The clients that have moved so far, and the cursor behind them.
     moves: (ClientMoves, MoveCursor),
     start: MoveCursor,
+    unrecovered: Unrecovered,
 }
 
 impl CurrentStep {
     pub fn new(node: NodeStatus, start: MoveCursor) -> Self {
         let moves = (ClientMoves::default(), start.clone());
-        Self { node, is_drained: false, is_stopped: false, began: Instant::now(), expected: 0, moves, start }
+        Self {
+            node,
+            is_drained: false,
+            is_stopped: false,
+            began: Instant::now(),
+            expected: 0,
+            moves,
+            start,
+            unrecovered: Unrecovered::default(),
+        }
     }
 
     /// The cursor at which the next step begins.
@@ -78,7 +90,8 @@ impl Deploy {
             self.say(&format!("{}: now serves clients at {address}, which the balancer must know", node.name));
         }
         let watched = self.watch(step).await;
-        let report = NodeRestartReport::new(&node.name, step.moves.0.clone(), took_ms).in_place(upgraded);
+        let report =
+            NodeRestartReport::new(&node.name, step.moves.0.clone(), step.unrecovered, took_ms).in_place(upgraded);
         self.say(&report.to_string());
         self.reports.push(report);
         watched
@@ -86,7 +99,7 @@ impl Deploy {
 
     /// Upgrades a node in place. Returns `None` if it has to be restarted instead.
     async fn try_upgrade(&mut self, step: &mut CurrentStep) -> Result<Option<UpgradeClientImpact>, CliError> {
-        self.pass_gate(step, Phase::BeforeUpgrade, |_, _| true).await?;
+        self.pass_gate(step, Phase::BeforeUpgrade, |_, _| Ok(true)).await?;
         self.say(&format!("{}: upgrading in place", step.node.name));
         (step.began, step.is_stopped) = (Instant::now(), true);
         let result = upgrade_node(&mut self.poller, &step.node, self.options.timeout).await;
@@ -107,8 +120,10 @@ impl Deploy {
     async fn drain_and_restart(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
         let (name, timeout) = (step.node.name.clone(), self.options.timeout);
         let command = shell_command_for(self.options.methods.command.as_deref().unwrap_or_default(), &name)?;
-        self.pass_gate(step, Phase::BeforeDrain, |_, _| true).await?;
-        let sockets = self.poller.latest().node_by_id(&step.node.id).and_then(|node| node.sockets).unwrap_or(0) as u64;
+        self.pass_gate(step, Phase::BeforeDrain, |_, _| Ok(true)).await?;
+        let node = self.poller.latest().node_by_id(&step.node.id).unwrap_or(&step.node);
+        let sockets = node.sockets.unwrap_or(0) as u64;
+        let mut progress = DrainProgress::new(node, self.options.drain_timeout, Instant::now());
         self.say(&format!("{name}: draining ({})", pluralize(sockets, "socket")));
         (step.began, step.expected, step.is_drained) = (Instant::now(), sockets, true);
         let drained = self.poller.send_node_action(&name, "drain").await;
@@ -116,14 +131,9 @@ impl Deploy {
         if let Err(failure) = drained {
             return Err(self.find_cause(step, Phase::Draining, failure).await);
         }
-        let is_empty = |node: &NodeStatus| node.sockets == Some(0);
-        let (began, id) = (step.began, step.node.id.clone());
-        self.pass_gate(step, Phase::Draining, |node, _| is_empty(node) || began.elapsed() >= timeout).await?;
-        if let Some(left) = self.poller.latest().node_by_id(&id).filter(|node| !is_empty(node)) {
-            let sockets = pluralize(left.sockets.unwrap_or(0) as u64, "socket");
-            return Err(CliError::failed(format!("it is not empty after {} s ({sockets})", timeout.as_secs())));
-        }
-        self.pass_gate(step, Phase::BeforeStop, |_, _| true).await?;
+        let say = self.options.progress;
+        self.pass_gate(step, Phase::Draining, |node, _| progress.observe(node, Instant::now(), say)).await?;
+        self.pass_gate(step, Phase::BeforeStop, |_, _| Ok(true)).await?;
 
         self.say(&format!("{name}: restarting"));
         step.is_stopped = true;
@@ -165,7 +175,7 @@ impl Deploy {
         let (began, watch, expected) = (Instant::now(), self.options.watch, step.expected);
         let is_done = |_: &NodeStatus, moves: &ClientMoves| {
             let are_back = moves.away() == 0 && moves.moved >= expected;
-            began.elapsed() >= if are_back { watch } else { watch.max(LATE_RETURN_TIMEOUT) }
+            Ok(began.elapsed() >= if are_back { watch } else { watch.max(LATE_RETURN_TIMEOUT) })
         };
         let is_last = self.done.len() == self.before.nodes.len();
         self.pass_gate(step, if is_last { Phase::End } else { Phase::Watch }, is_done).await
@@ -177,7 +187,7 @@ impl Deploy {
         &mut self,
         step: &mut CurrentStep,
         phase: Phase,
-        is_done: impl Fn(&NodeStatus, &ClientMoves) -> bool,
+        mut is_done: impl FnMut(&NodeStatus, &ClientMoves) -> Result<bool, CliError>,
     ) -> Result<(), CliError> {
         let (mut responded_at, mut open_at, mut has_said_why) = (Instant::now(), Instant::now(), false);
         loop {
@@ -189,7 +199,10 @@ impl Deploy {
                     responded_at = Instant::now();
                     let verdict = self.judge(step, phase);
                     let node = self.poller.latest().node_by_id(&step.node.id);
-                    let is_done = node.is_some_and(|node| is_done(node, &step.moves.0));
+                    let is_done = match node {
+                        Some(node) if !matches!(verdict, Verdict::Stop { .. }) => is_done(node, &step.moves.0)?,
+                        _ => false,
+                    };
                     match verdict {
                         Verdict::Stop { why, may_be_intended } => {
                             self.may_be_intended = may_be_intended;
@@ -235,7 +248,7 @@ impl Deploy {
     }
 
     async fn poll_moves(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
-        self.poller.poll().await?;
+        step.unrecovered.add(self.unrecovered.advance(self.poller.poll().await?));
         if let Some(moves) = step.start.read(&self.poller, step.expected).await? {
             step.moves = moves;
         }
