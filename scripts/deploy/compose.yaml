@@ -35,6 +35,8 @@ x-settings: &settings
   MOIM_ADMIN_TOKENS_FILE: /run/secrets/operators
   # The balancer gets its address from one of these networks. The nodes' client ports are not published.
   MOIM_TRUSTED_PROXIES: 10.0.0.0/8,172.16.0.0/12,192.168.0.0/16
+  # This is enough to move 15,000 clients without haste.
+  MOIM_DRAIN_DEADLINE: 90s
 
 # The nodes mount the whole folder. Compose's own "secrets" mount single files, which keep their old content when you replace or delete
 # them, so a revoked token would stay valid.
@@ -48,8 +50,8 @@ x-node: &node
   image: moim
   pull_policy: never
   restart: unless-stopped
-  # This is longer than drain.deadline (30 s).
-  stop_grace_period: 45s
+  # This is longer than drain.deadline (90 s).
+  stop_grace_period: 105s
   read_only: true
   cap_drop: [ALL]
   # The health check asks /readyz instead of the image's /livez, so that --wait returns when the node serves clients. Compose does

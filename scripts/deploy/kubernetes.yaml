@@ -71,8 +71,8 @@ spec:
     metadata:
       labels: { app.kubernetes.io/name: moim }
     spec:
-      # This is longer than preStop and drain.deadline (30 s) together.
-      terminationGracePeriodSeconds: 60
+      # This is longer than preStop and drain.deadline (90 s) together.
+      terminationGracePeriodSeconds: 120
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -106,6 +106,8 @@ spec:
             - --admin=0.0.0.0:3100
             - --advertise-admin=$(POD_NAME).moim-peers:3100
             - --admin-tokens-file=/etc/moim/operators
+            # This is enough to move 15,000 clients without haste.
+            - --drain-deadline=90s
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }

@@ -105,13 +105,16 @@ test("the files for containers, Kubernetes, Prometheus and Grafana fit moim", { 
     });
 
     await step("each stop is given more time than a drain may take", () => {
-      const deadline = seconds(execFileSync(BIN, ["config", "init"], { encoding: "utf8" }).match(/^# deadline = "(.*)"$/m)[1]);
+      const byDefault = seconds(execFileSync(BIN, ["config", "init"], { encoding: "utf8" }).match(/^# deadline = "(.*)"$/m)[1]);
+      const deadline = seconds(read("../../src/docs/operate/install.md").match(/^drain.deadline = "(.*)"/m)[1]);
+      assert.equal(seconds(read("compose.yaml").match(/MOIM_DRAIN_DEADLINE: (.*)/)[1]), deadline);
+      assert.equal(seconds(read("kubernetes.yaml").match(/--drain-deadline=(.*)/)[1]), deadline);
       const pod = set.spec.template.spec;
       const before = seconds(pod.containers[0].lifecycle.preStop.exec.command[1]);
       assert.ok(pod.terminationGracePeriodSeconds > before + deadline);
       assert.ok(seconds(read("moim.service").match(/^TimeoutStopSec=(.*)$/m)[1]) > deadline);
       assert.ok(seconds(read("compose.yaml").match(/stop_grace_period: (.*)/)[1]) > deadline);
-      assert.ok(seconds(read("Dockerfile").match(/--stop-timeout (\d+)/)[1]) > deadline);
+      assert.ok(seconds(read("Dockerfile").match(/--stop-timeout (\d+)/)[1]) > byDefault);
     });
 
     await step("the CronJob takes a backup while the first pod is down, and is no node itself", async () => {
