@@ -14,6 +14,7 @@
 #   hosts     25   each fault of a disk, link or machine on hosts in network namespaces, and random pairs of them (as root)
 #   soak      62   an hour of steady load, in whose second half memory, disk and open files must be level
 #   aged      20   upgrades from each release in MOIM_TEST_RELEASES and rollbacks, with a million messages
+#   crowd     12   rolling restarts under 3,000 to 30,000 clients with a million messages, beside a release; a crash under 10,000
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
 #   api       25   the API of both crates beside that of the last release; most of it builds cargo-semver-checks, once
@@ -66,6 +67,14 @@ aged() {
       node --test --test-reporter=spec --test-force-exit tests/clients/upgrade_aged.test.mjs
 }
 
+crowd() {
+  cargo build --release --locked && install_npm_packages || return
+  local status=0
+  MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/large_roll.mjs || status=1
+  MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/crash.mjs || status=1
+  return "$status"
+}
+
 peer() { cargo clippy --locked -p moim-peer --all-targets -- -D warnings && cargo test --locked -p moim-peer; }
 
 fuzz() { scripts/fuzz.sh 20; }
@@ -98,7 +107,7 @@ systems() {
     RUSTC=$TOOLS/rust/bin/rustc scripts/check-systems.sh
 }
 
-ALL_PARTS=(store clients hosts soak aged peer fuzz api release packaging systems)
+ALL_PARTS=(store clients hosts soak aged crowd peer fuzz api release packaging systems)
 parts=("$@")
 [ $# -gt 0 ] || parts=("${ALL_PARTS[@]}")
 for part in "${parts[@]}"; do

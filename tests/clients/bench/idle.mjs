@@ -1,9 +1,10 @@
-// One process of `crowd.mjs`: idle clients that speak just enough Socket.IO to join a room, answer pings and recover.
+// One process of `idle_crowd.mjs`: idle clients that speak just enough Socket.IO to join a room, answer pings and recover.
 import { connect } from "node:net";
 import { sleep } from "../harness/wait.mjs";
 
-const { first, end, ports, from, rate } = JSON.parse(process.argv[2]);
-const counts = { connected: 0, disconnects: 0, recovered: 0, not_recovered: 0 };
+const { first, end, ports, homes, from, rate, delay } = JSON.parse(process.argv[2]);
+const counts = { connected: 0, disconnects: 0, recovered: 0, not_recovered: 0, failed_attempts: 0 };
+const connections = new Map(ports.map((port) => [port, 0]));
 process.on("message", () => process.send(counts));
 process.on("disconnect", () => process.exit());
 
@@ -33,9 +34,13 @@ function frames(bytes, hear) {
 let lastPort = 0;
 const nextPort = () => 10_000 + (lastPort++ % 55_000);
 
+/// The port with the fewest connections, as a balancer chooses it.
+const leastBusyBesides = (last) => ports.filter((port) => port !== last).sort((a, b) => connections.get(a) - connections.get(b))[0] ?? last;
+
 /// Connects a client to its next node, and again whenever the connection ends.
 function attempt(client) {
-  const socket = connect({ host: "127.0.0.1", port: ports[client.turn % ports.length], localAddress: from, localPort: nextPort(), noDelay: true });
+  const socket = connect({ host: "127.0.0.1", port: client.port, localAddress: from, localPort: nextPort(), noDelay: true });
+  connections.set(client.port, connections.get(client.port) + 1);
   let [rest, isIn] = [undefined, false];
   const enter = () => ([isIn, counts.connected] = [true, counts.connected + 1]);
   const hear = (packet) => {
@@ -61,15 +66,15 @@ function attempt(client) {
   socket.on("error", () => {}); // the connection is closed after it
   socket.on("close", () => {
     if (isIn) Object.assign(counts, { connected: counts.connected - 1, disconnects: counts.disconnects + 1 });
+    else if (rest) counts.failed_attempts += 1;
     client.wasIn ||= isIn;
-    // The clients of a node spread evenly over all others.
-    client.turn += 1 + (Math.floor(client.number / ports.length) % Math.max(1, ports.length - 1));
-    setTimeout(attempt, 500 + (client.number % 1000), client);
+    connections.set(client.port, connections.get(client.port) - 1);
+    setTimeout(() => attempt(Object.assign(client, { port: leastBusyBesides(client.port) })), delay * (0.5 + (client.number % 1000) / 1000));
   });
 }
 
 for (let [number, begun] = [first, performance.now()]; number < end; number++) {
   const early = begun + ((number - first) * 1000) / rate - performance.now();
   if (early > 0) await sleep(early);
-  attempt({ number, turn: number, room: `room-${Math.floor(number / 10)}`, auth: { user: `user-${number}` } });
+  attempt({ number, port: homes[number % homes.length], room: `room-${Math.floor(number / 10)}`, auth: { user: `user-${number}` } });
 }

@@ -10,8 +10,10 @@ import { promisify } from "node:util";
 import { Server } from "socket.io";
 import { BIN, withCluster } from "../harness/cluster.mjs";
 import { skipWithout } from "../harness/installed.mjs";
+import { eventually, sleep } from "../harness/wait.mjs";
 
 const run = promisify(execFile);
+const SILENCE_MS = 1600;
 
 test("each row of moim bench measures what it says", withCluster({}, async ({ cluster, step }) => {
   const urls = cluster.nodes.map((node) => node.url).join();
@@ -46,6 +48,24 @@ test("each row of moim bench measures what it says", withCluster({}, async ({ cl
     const { sockets, disconnects, lost, doubled } = figures;
     assert.deepEqual({ sockets, disconnects, lost, doubled }, { sockets: 20, disconnects: 0, lost: 0, doubled: 0 });
     assert.ok(figures.acked > 0 && figures.silence_max_ms > 0);
+    assert.deepEqual([figures.unacked, figures.emitted], [0, figures.acked]);
+  });
+  await step("rolling-restart sees a silence between two messages of a client, and counts emits without an ack", async () => {
+    const node = await cluster.follower();
+    const sockets = async () => (await cluster.admin(node, "/v1/cluster")).nodes.find(({ name }) => name === node.name).sockets;
+    await eventually("the earlier clients have left", async () => (await sockets()) === 0);
+    // Each client sends once in a minute.
+    const running = bench("rolling-restart", "--sockets", "3000", "--rate", "50", "--seconds", "10");
+    await eventually("the clients are connected", async () => (await sockets()) === 1000);
+    await sleep(3000);
+    await node.freeze();
+    await sleep(SILENCE_MS);
+    await node.kill9();
+    const { silence_max_ms, unacked, lost } = await running;
+    assert.ok(silence_max_ms >= SILENCE_MS - 100 && unacked > 0, `${silence_max_ms} ms, ${unacked} without an ack`);
+    assert.equal(lost, 0);
+    node.start();
+    await cluster.ready(node);
   });
   await step("a bound that is missed is an exit code", async () => {
     const missed = bench("storm", "--sockets", "20", "--rounds", "1", "--min", "recovered=2");
@@ -53,6 +73,13 @@ test("each row of moim bench measures what it says", withCluster({}, async ({ cl
     assert.equal(error.code, 1);
     assert.match(error.stderr, /recovered/);
   });
+}));
+
+const SHORT_PINGS = { settings: { "ping.interval": "1s", "ping.timeout": "1s", "limits.handshakes": 50 } };
+
+test("the clients of rolling-restart respond to pings while the others connect", withCluster(SHORT_PINGS, async ({ cluster }) => {
+  const args = `bench rolling-restart --sockets 300 --seconds 1 --json --url ${cluster.nodes[0].url}`.split(" ");
+  assert.equal(JSON.parse((await run(BIN, args, { timeout: 300_000 })).stdout).disconnects, 0);
 }));
 
 test("a storm with messages joins again on a server without recovery", async () => {
