@@ -19,13 +19,15 @@ use crate::{
 const STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval at which each node is asked for its connects in progress.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
+/// Interval at which all waiting clients are scanned for those that have left.
+const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A client that waits to be closed.
 pub trait Closable {
     fn is_closed(&self) -> bool;
 }
 
-/// Yields each client when its close is due, in the given order. A client that has left by itself is yielded without a wait.
+/// Yields each client when its close is due, in the given order. A client that has left by itself is yielded early.
 /// `deadline` returns the time by which all must be yielded, if there is one by now.
 pub fn paced<'a, C: Closable + 'a>(
     sessions: &'a Sessions,
@@ -33,49 +35,48 @@ pub fn paced<'a, C: Closable + 'a>(
     window: Duration,
     deadline: impl Fn() -> Option<Instant> + 'a,
 ) -> impl Stream<Item = C> + 'a {
-    let pacer = Pacer::new(sessions, Pace::new(clients.len(), window));
-    stream::unfold((clients.into_iter(), pacer, deadline), async |(mut clients, mut pacer, deadline)| {
-        let client = clients.next()?;
-        while pacer.due == 0 && !client.is_closed() {
-            pacer.step(clients.len() + 1, deadline()).await;
+    let batches = stream::unfold((Pacer::new(sessions, clients, window), deadline), async |(mut pacer, deadline)| {
+        if pacer.waiting.is_empty() {
+            return None;
         }
-        if !client.is_closed() {
-            pacer.due -= 1;
-        }
-        Some((client, (clients, pacer, deadline)))
-    })
+        pacer.wait_for_step().await;
+        Some((pacer.step(deadline()), (pacer, deadline)))
+    });
+    batches.flat_map(stream::iter)
 }
 
-struct Pacer<'a> {
+struct Pacer<'a, C> {
     pace: Pace,
+    /// The clients that are not yielded yet. The next one is last.
+    waiting: Vec<C>,
     began: Instant,
+    next_scan: Instant,
     steps: Interval,
     /// Each node is polled separately, so that a silent one delays no report of another.
     reports: SelectAll<BoxStream<'a, (NodeId, usize)>>,
-    /// Number of closes that are due.
-    due: usize,
     has_logged_backlog: bool,
     has_logged_deadline: bool,
 }
 
-impl<'a> Pacer<'a> {
-    fn new(sessions: &'a Sessions, pace: Pace) -> Self {
+impl<'a, C: Closable> Pacer<'a, C> {
+    fn new(sessions: &'a Sessions, clients: Vec<C>, window: Duration) -> Self {
         let mut steps = interval(STEP_INTERVAL);
         steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let nodes = sessions.store.read(|state| state.nodes());
         Self {
-            pace,
+            pace: Pace::new(clients.len(), window),
+            waiting: clients.into_iter().rev().collect(),
             began: Instant::now(),
+            next_scan: Instant::now(),
             steps,
             reports: nodes.iter().map(|node| poll_connects(sessions, node.id)).collect(),
-            due: 0,
             has_logged_backlog: false,
             has_logged_deadline: false,
         }
     }
 
-    /// Records reports until the next step, and takes it.
-    async fn step(&mut self, remaining: usize, deadline: Option<Instant>) {
+    /// Records reports until the next step is due.
+    async fn wait_for_step(&mut self) {
         loop {
             tokio::select! {
                 biased;
@@ -83,10 +84,22 @@ impl<'a> Pacer<'a> {
                 _ = self.steps.tick() => break,
             }
         }
-        let time_left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-        let Closes { count, limit } = self.pace.step(self.began.elapsed(), remaining, time_left);
-        self.due = count;
+    }
+
+    /// Takes the clients that have left, and those whose close is due.
+    fn step(&mut self, deadline: Option<Instant>) -> Vec<C> {
+        let now = Instant::now();
+        let mut taken = Vec::new();
+        if now >= self.next_scan {
+            self.next_scan = now + SCAN_INTERVAL;
+            taken.extend(self.waiting.extract_if(.., |client| client.is_closed()));
+        }
+        let remaining = self.waiting.len();
+        let time_left = deadline.map(|deadline| deadline.saturating_duration_since(now));
+        let Closes { count, limit } = self.pace.step(now - self.began, remaining, time_left);
         self.log_once(limit, remaining);
+        taken.extend(self.waiting.drain(remaining - count..).rev());
+        taken
     }
 
     fn log_once(&mut self, limit: Limit, remaining: usize) {
