@@ -226,6 +226,9 @@ test("import of an export", withSource(async ({ source, step, another }) => {
   });
 }));
 
+/// The first format level at which a cluster imports exports.
+const IMPORT_LEVEL = 18;
+
 // The first release has no backups.
 for (const release of releases.filter((name) => name !== "d40209d")) {
   test(`a cluster of ${release} is exported, and refuses to import`, { skip: skipWithoutRelease(release) }, withSource(async ({ cluster, source, another }) => {
@@ -240,6 +243,7 @@ for (const release of releases.filter((name) => name !== "d40209d")) {
     await importInto(target, text);
     const [moved] = await connect(target, "ada");
     assert.deepEqual(await moved.ok("history", "lobby"), await ada.ok("history", "lobby"));
-    assert.match(await importInto(source, text, { code: 3 }), /too old/);
+    const { level } = await cluster.admin(source, "/v1/cluster");
+    assert.match(await importInto(source, text, { code: 3 }), level >= IMPORT_LEVEL ? /another history/ : /too old/);
   }, { settings: {}, start: false }));
 }
