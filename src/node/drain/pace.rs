@@ -13,7 +13,7 @@
 //! slow start: the rate doubles each second ─▶ a backlog: no closes, and the rate falls ─▶ the rate rises slowly ─▶ a backlog …
 //! ```
 //!
-//! The window caps the rate. A deadline overrides the backlog once the remaining clients need more than that highest rate.
+//! The window caps the rate. A deadline overrides the backlog early enough that the last clients do not leave in a burst.
 //!
 //! This module does no I/O and reads no clock. The scripts in `tests/pace` are its specification.
 
@@ -39,6 +39,8 @@ const RATE_MIN: f64 = 5.0;
 const SLOW_START_GROWTH: f64 = 2.0;
 const STEADY_GROWTH: f64 = 1.15;
 const PAUSE_DECAY: f64 = 0.25;
+/// The rate that a deadline may force, as a multiple of the even rate that would meet it. This leaves a third of the time for pauses.
+const FORCED_RATE_FACTOR: f64 = 1.5;
 /// Time for which a report counts. It outlasts the silence of an overloaded node.
 const REPORT_TTL: Duration = Duration::from_secs(2);
 /// Longest time that one step counts for, so that a node that was stalled does not catch up in a burst.
@@ -51,6 +53,8 @@ pub struct Pace {
     rate: f64,
     /// The rate up to which it doubles: half of the one that has last caused a backlog.
     slow_start_threshold: f64,
+    /// The deadline forces the pace once the remaining clients need more than this rate. `None` without a deadline.
+    forced_rate: Option<f64>,
     /// Closes that the rate has allowed, and that are not made yet.
     credit: f64,
     /// The connects in progress at an earlier time of the present pause. `None` outside of a pause.
@@ -92,6 +96,7 @@ impl Pace {
             rate_max,
             rate: INITIAL_RATE,
             slow_start_threshold: f64::INFINITY,
+            forced_rate: None,
             // The first client is not kept waiting.
             credit: 1.0,
             pause: None,
@@ -112,16 +117,17 @@ impl Pace {
         self.last_step = now;
         self.update_pause(now);
         self.update_rate(seconds);
-        let needed_rate = match time_left {
-            None => 0.0,
-            Some(Duration::ZERO) => return Closes { count: remaining, limit: Limit::Deadline },
-            Some(left) => (remaining as f64 - self.credit) / left.as_secs_f64(),
-        };
-        let (rate, limit) = match self.pause {
-            _ if needed_rate > self.rate_max => (needed_rate, Limit::Deadline),
-            Some(_) => (0.0, Limit::Backlog),
-            None => (self.rate, Limit::Rate),
-        };
+        let (mut rate, mut limit) = if self.pause.is_some() { (0.0, Limit::Backlog) } else { (self.rate, Limit::Rate) };
+        if let Some(time_left) = time_left {
+            if time_left.is_zero() {
+                return Closes { count: remaining, limit: Limit::Deadline };
+            }
+            let needed_rate = (remaining as f64 - self.credit) / time_left.as_secs_f64();
+            let forced_rate = *self.forced_rate.get_or_insert(self.rate_max.min(needed_rate * FORCED_RATE_FACTOR));
+            if needed_rate > forced_rate.max(rate) {
+                (rate, limit) = (needed_rate, Limit::Deadline);
+            }
+        }
         self.credit += rate * seconds;
         let count = (self.credit as usize).min(remaining);
         self.credit = self.credit.fract();
