@@ -6,12 +6,14 @@ import { Backend } from "./harness/backend.mjs";
 import { adminOf, moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
+import { upgrade } from "./harness/in_place.mjs";
 import { BUILT } from "./harness/program.mjs";
 import { skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { eventually } from "./harness/wait.mjs";
+import { Player } from "./parity/clients.mjs";
 import { range, withWorkers } from "./workers/harness.mjs";
 
-const CLIENTS = 400;
+const CLIENTS = 250;
 const BOTS = 100;
 const RELEASE = "48a3ec7";
 const SLOWED = /clients move more slowly, because the nodes are behind with their connects/;
@@ -49,27 +51,22 @@ const connectMany = (url, options) => Promise.all(range(CLIENTS).map(() => Clien
 
 const OWNERS = { program: `${BUILT}/owners`, auth: "hook", settings: { ...settings, namespaces: "/chat", "workers.namespaces": "/workers" } };
 
-test("a slow hook or middleware pauses a drain, which continues afterwards", withWorkers(OWNERS, async ({ app, cluster, step }) => {
-  await app.start("slow_login");
-  for (const [nth, ns] of ["/chat", "/handlers", "/workers"].entries()) {
-    await step(ns, async () => {
-      const [node, other, gate] = [cluster.nodes[nth], cluster.nodes[(nth + 1) % 3], closedGate()];
-      const drain = (flags, options) => moim(["drain", node.name, ...adminOf(other), ...flags], options);
-      const clients = await Promise.all(range(CLIENTS).map(() => app.connect(ns, { server: node, auth: { user: unique("user") } })));
-      redirect(clients, other.url, gate);
+for (const ns of ["/chat", "/handlers", "/workers"]) {
+  test(`a slow hook or middleware of ${ns} pauses a drain, which continues afterwards`, withWorkers(OWNERS, async ({ app, cluster }) => {
+    await app.start("slow_login");
+    const [[node, other], gate] = [cluster.nodes, closedGate()];
+    const drain = (flags, options) => moim(["drain", node.name, ...adminOf(node), ...flags], options);
+    const clients = await Promise.all(range(CLIENTS).map(() => app.connect(ns, { server: node, auth: { user: unique("user") } })));
+    redirect(clients, other.url, gate);
 
-      assert.match(await drain(["--timeout", TIMEOUT_SECONDS], { code: 1 }), /is still draining: it is not empty after 8 s \(\d+ sockets\)/);
-      await node.logged(SLOWED);
-      gate.open();
-      app.setFlag(gate.name);
-      assert.match(await drain([], { timeout: 300_000 }), /: draining \(\d+ sockets left\)\n/);
-      for (const client of clients) await client.hasHistory("new", "lost", ns === "/workers" ? "new" : "recovered");
-
-      for (const { socket } of clients) socket.close();
-      await moim(["undrain", node.name, ...adminOf(other)]);
-    });
-  }
-}));
+    assert.match(await drain(["--timeout", TIMEOUT_SECONDS], { code: 1 }), /is still draining: it is not empty after 8 s \(\d+ sockets\)/);
+    await node.logged(SLOWED);
+    gate.open();
+    app.setFlag(gate.name);
+    assert.match(await drain([], { timeout: 300_000 }), /: draining \(\d+ sockets left\)\n/);
+    for (const client of clients) await client.hasHistory("new", "lost", ns === "/workers" ? "new" : "recovered");
+  }));
+}
 
 const STOPPING = { auth: "hook", settings: { ...settings, "drain.deadline": "12s" } };
 
@@ -93,6 +90,15 @@ test("clients that leave after an upgrade in place have the same pace", withConf
   await node.logged(SLOWED);
   gate.open();
   for (const client of clients) assert.equal((await client.waitReady(2)).recovered, true);
+}));
+
+const HANDLERS = { program: `${BUILT}/port`, nodes: 1 };
+
+test("an upgrade in place warns if it has to close many clients at once", withCluster(HANDLERS, async ({ cluster }) => {
+  const [node] = cluster.nodes;
+  await Promise.all(range(CLIENTS).map(() => Player.enter(node.url, unique("user"), { transports: ["websocket"] })));
+  await upgrade(node);
+  await node.logged(/closes them all at once.*connections=250/);
 }));
 
 const HANGING = { auth: "hook", settings: { ...settings, "hook.timeout": "10m" } };

@@ -50,6 +50,8 @@ pub const UPGRADE_START_TIMEOUT: Duration =
 /// Timeout for the other nodes to report whether they can keep proxied WebSockets.
 const UPGRADE_PEER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 const UPGRADE_PAUSE_POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// Number of connections that an upgrade may close at once without a warning.
+const UNPACED_CLOSES_MAX: usize = 200;
 
 /// Waits until an operator requests an upgrade and every client is paused for it. Refuses each request if there is no
 /// program to replace this process.
@@ -206,6 +208,14 @@ impl<'a> NodePausedForUpgrade<'a> {
         }
         let proxied_count = || if self.keeps_all_kinds { proxy.tls_websocket_count() } else { proxy.websocket_count() };
         self.closed_count = closing.len() + proxied_count();
+        // These closes cannot be paced: the node stays ready, so their clients would return to it before it is replaced.
+        if self.closed_count > UNPACED_CLOSES_MAX {
+            tracing::warn!(
+                connections = self.closed_count,
+                "an upgrade in place cannot keep these connections, and closes them all at once. The usual causes are TLS that ends \
+                 at moim, and Rust handlers. A rolling restart moves such clients gradually"
+            );
+        }
         let proxied = async {
             match self.keeps_all_kinds {
                 true => proxy.drain_non_inheritable().await,
