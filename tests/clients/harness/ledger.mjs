@@ -31,7 +31,8 @@ export class Ledger {
     const receiver = this.receivers.get(name);
     if (!receiver?.since.has(room)) return;
     if (!receiver.client.messages(room).some(({ id }) => id === ack.id)) {
-      this.wrong.push(`${name}: ack of ${ack.id} came before the message itself`);
+      const recovered = receiver.client.readies.slice(1).map((ready) => ready.recovered);
+      this.wrong.push(`${name}: ack of ${ack.id} came before the message itself; its reconnects recovered: [${recovered}]`);
     }
   }
 
