@@ -42,6 +42,13 @@ test("haproxy.cfg", withCluster({ start: false }, async ({ cluster, step, cleanu
     assert.equal(await status, 200);
   });
 
+  await step("so does the upgrade of a polling client", async () => {
+    const status = send("/socket.io/?EIO=4&transport=websocket&sid=1");
+    (await received()).respond(503);
+    (await received()).respond(200);
+    assert.equal(await status, 200);
+  });
+
   await step("posts and polls are not retried", async () => {
     for (const [path, method] of [["/", "POST"], [`${HANDSHAKE}&sid=1`, "GET"]]) {
       const status = send(path, method);

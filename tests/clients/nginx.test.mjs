@@ -34,6 +34,23 @@ test("nginx refuses no WebSocket during a rolling restart", { skip: missing }, w
   }
 }));
 
+test("a drain moves a client that upgrades from polling only once", { skip: missing }, withCluster({}, async ({ cluster, cleanup }) => {
+  const nginx = await Nginx.start(cluster);
+  cleanup(() => nginx.close());
+  const [node] = cluster.nodes;
+  const connect = () => Client.ready(node.url, { user: unique("user"), transports: ["polling", "websocket"] });
+  const clients = await Promise.all(Array.from({ length: CLIENTS }, connect));
+  const upgraded = () => eventually("all have a WebSocket", () => clients.every(({ manager }) => manager.engine.transport.name === "websocket"));
+  await upgraded();
+  for (const { manager } of clients) manager.uri = nginx.url;
+
+  await moim(["drain", node.name, ...adminOf(node)]);
+  for (const client of clients) await client.waitReady(2);
+  await upgraded();
+  const { relayed } = (await cluster.admin(node, "/v1/cluster")).nodes.find(({ name }) => name === node.name);
+  assert.deepEqual({ relayed, moves: clients.flatMap(({ outages }) => outages).length }, { relayed: 0, moves: CLIENTS });
+}));
+
 const WARNING = /the balancer keeps sending clients to this draining node/g;
 const withStickySessions = (site) => site.replace("least_conn;", "ip_hash;").replace(/^ *proxy_(set_header X-Moim|next_upstream).*/gm, "");
 

@@ -11,7 +11,7 @@ use super::balancer_probes::BalancerProbes;
 use crate::client::{
     address::TrustedProxies,
     library_quirks::needs_http_rejection,
-    request::{RejectedHandshakeMarker, is_websocket_handshake, opens_session},
+    request::{ProxiedMarker, RejectedHandshakeMarker, is_engineio_path, is_websocket_handshake, opens_session},
 };
 
 /// A check of the node. Its error is the reason in one word.
@@ -21,7 +21,7 @@ pub type HealthCheckFn = Arc<dyn Fn() -> Result<(), &'static str> + Send + Sync>
 #[derive(Clone)]
 pub struct AdmissionGate {
     /// Succeeds if a new Engine.IO session may be opened. Fails while the node is starting or has no quorum. A session
-    /// that exists already may always be upgraded.
+    /// that exists already may still be upgraded, except through a draining node whose balancer retries.
     pub admit: HealthCheckFn,
     /// `GET /readyz`: succeeds if a balancer should send clients.
     pub ready: HealthCheckFn,
@@ -62,6 +62,9 @@ impl AdmissionGate {
                 return Some(health_response((self.ready)(), "ready"));
             }
             _ if opens_session(request.uri()) => {}
+            // A draining node has the fewest connections. It would get the upgrades of the clients that it has just moved, and would
+            // have to move them again.
+            _ if is_retryable_upgrade(request) && (self.ready)() == Err(DRAINING) => {}
             _ => return None,
         }
         let reason = (self.admit)().err()?;
@@ -76,6 +79,14 @@ impl AdmissionGate {
 /// Header of a balancer that retries a request on the next node after status 503. Such a balancer needs no health
 /// checks.
 const BALANCER_RETRY_HEADER: &str = "x-moim-passes-on";
+
+/// True for an Engine.IO WebSocket that comes directly from a balancer that retries.
+fn is_retryable_upgrade<B>(request: &Request<B>) -> bool {
+    is_engineio_path(request.uri())
+        && is_websocket_handshake(request.headers())
+        && request.headers().contains_key(BALANCER_RETRY_HEADER)
+        && request.extensions().get::<ProxiedMarker>().is_none()
+}
 
 /// Rejects a client whose session cannot be opened now. A WebSocket handshake is only marked here, and `engineio`
 /// responds to it, unless its balancer or its library needs status 503 in order to retry.
