@@ -1,6 +1,6 @@
 //! Registers the middleware and the connect handler in socketioxide's namespaces.
 
-use std::{collections::BTreeSet, convert::Infallible, sync::Arc};
+use std::{collections::BTreeSet, convert::Infallible, pin::pin, sync::Arc};
 
 use moim_raft::command::Namespace;
 use serde_json::value::RawValue;
@@ -53,10 +53,10 @@ pub fn register_namespace(
     let transports = sessions.transports.clone();
     let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
         let (owner, pattern) = (admitting.clone(), shared_pattern.clone());
-        let in_progress = transports.begin_connect();
+        let transports = transports.clone();
         async move {
-            let _in_progress = in_progress;
-            run_connect_middleware(&owner, socket, auth.0.ok(), pattern.as_deref()).await
+            let connect = pin!(run_connect_middleware(&owner, socket, auth.0.ok(), pattern.as_deref()));
+            transports.track_connect(connect).await
         }
     };
     let attach = move |SocketExtractor(socket)| attaching.clone().attach_socket(socket);

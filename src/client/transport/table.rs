@@ -8,12 +8,13 @@ use std::{
     collections::HashMap,
     net::{IpAddr, SocketAddr},
     sync::{Arc, Weak},
+    time::Duration,
 };
 
 use parking_lot::{Mutex, MutexGuard};
 use socketioxide::socket::Sid;
 use tokio::time::timeout;
-use tokio_util::task::{TaskTracker, task_tracker::TaskTrackerToken};
+use tokio_util::task::TaskTracker;
 
 use super::{CloseSessionFn, PollingIds, Transport, connection::GRACEFUL_CLOSE_TIMEOUT};
 use crate::{
@@ -27,6 +28,9 @@ use crate::{
 const PENDING_POLLING_SESSIONS_MAX: usize = 10_000;
 /// Largest number of handshakes that begin while the runtime runs each of its waiting tasks once.
 const HANDSHAKES_PER_ROUND_MAX: usize = 8;
+/// Longest time for which a connect counts as in progress. Bots that a middleware never responds to would otherwise pile up, and
+/// look like a growing backlog.
+const CONNECT_COUNT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Transport with which a client begins.
 #[derive(Clone, Copy)]
@@ -122,14 +126,17 @@ impl Transports {
     /// clients of a crashed node all began at once, each ack and each probe would wait for seconds behind them. A permit is held
     /// only for one round of the runtime, so a slow client or backend delays nobody here.
     pub(in crate::client) async fn wait_for_handshake_slot(&self, client: IpAddr) {
-        let _waiting = self.begin_connect();
+        let _waiting = self.connects.token();
         let _permit = self.handshake_quota.0.acquire(client).await;
         tokio::task::yield_now().await;
     }
 
-    /// Counts a connect as in progress until the token is dropped.
-    pub(crate) fn begin_connect(&self) -> TaskTrackerToken {
-        self.connects.token()
+    /// Runs a connect, and counts it as in progress meanwhile.
+    pub(crate) async fn track_connect<T>(&self, mut connect: impl Future<Output = T> + Unpin) -> T {
+        if let Ok(outcome) = timeout(CONNECT_COUNT_TIMEOUT, self.connects.track_future(&mut connect)).await {
+            return outcome;
+        }
+        connect.await
     }
 
     /// The signal by which a draining node paces itself.

@@ -1,3 +1,6 @@
+use std::{task::Poll, time::Duration};
+
+use futures_util::FutureExt;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
@@ -84,4 +87,20 @@ async fn a_crowd_of_handshakes_lets_other_tasks_run_and_counts_as_connects() {
     assert!(waiting > CROWD * 3 / 4, "only {waiting} still wait");
     handshakes.join_all().await;
     assert_eq!(transports.connects_in_progress(), 0);
+}
+
+#[tokio::test]
+async fn a_connect_that_hangs_stops_counting_and_can_still_finish() {
+    let transports = table::Transports::default();
+    let (admit, admitted) = tokio::sync::oneshot::channel();
+    let mut connect = std::pin::pin!(transports.track_connect(admitted));
+    assert!(connect.as_mut().now_or_never().is_none());
+    assert_eq!(transports.connects_in_progress(), 1);
+    let uncounted = std::future::poll_fn(|context| {
+        assert!(connect.as_mut().poll(context).is_pending());
+        if transports.connects_in_progress() == 0 { Poll::Ready(()) } else { Poll::Pending }
+    });
+    tokio::time::timeout(Duration::from_secs(60), uncounted).await.unwrap();
+    admit.send(()).unwrap();
+    assert_eq!(connect.await, Ok(()));
 }
