@@ -314,7 +314,7 @@ pub fn is_ok_ack(body: &str) -> bool {
     body.contains("\"ok\":true")
 }
 
-fn is_event_named(body: &str, name: &str) -> bool {
+pub fn is_event_named(body: &str, name: &str) -> bool {
     body.strip_prefix("[\"").and_then(|rest| rest.strip_prefix(name)).is_some_and(|rest| rest.starts_with('"'))
 }
 

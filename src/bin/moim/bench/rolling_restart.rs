@@ -180,14 +180,20 @@ impl RollingRestartBench {
         let acked = acked.values().map(Vec::len).sum::<usize>() as f64;
         let (back, fresh) = (gaps.count() as f64, run.new_sessions.load(Ordering::Relaxed) as f64);
         let mut report = BenchFigures::new("rolling-restart");
-        let away = members.iter().filter(|member| member.disconnected_at.is_some()).count() as f64;
+        // The gap of a client that has not returned lasts until now, and so does its silence.
+        let mut away = 0.0;
+        for gap in members.iter().filter_map(|member| Some(member.disconnected_at?.elapsed())) {
+            away += 1.0;
+            gaps.record(gap);
+            run.silence_ms.fetch_max(gap.as_millis() as u64, Ordering::Relaxed);
+        }
         report.add("sockets", self.sockets as f64);
         report.add("restart_seconds", took.as_secs_f64());
         report.add("disconnects", back + away);
         report.add("silence_max_ms", run.silence_ms.load(Ordering::Relaxed) as f64);
         report.add("gaps", back);
         report.add_percentiles("gap_", gaps);
-        report.add("recovered", if back > 0.0 { 1.0 - fresh / back } else { 1.0 });
+        report.add("recovered", if back + away > 0.0 { (back - fresh) / (back + away) } else { 1.0 });
         report.add("refused_connects", run.refused_connects.load(Ordering::Relaxed) as f64);
         report.add("still_away", away);
         report.add("emitted", emitted);
@@ -219,17 +225,21 @@ mod tests {
         run.acked.lock().extend([(0, vec![1, 2]), (1, vec![3])]);
         run.new_sessions.store(1, Ordering::Relaxed);
         (0..4).for_each(|_| run.gaps.record(TRAFFIC_TIME_AROUND_RESTART));
+        let a_minute_ago = Instant::now() - Duration::from_secs(60);
         let members =
             [(0, vec![1, 2, 2]), (1, vec![1]), (BENCH_MEMBERS_PER_ROOM, vec![3, 4])].map(|(number, received)| {
                 let member = bench.new_client(run.clone(), number);
-                ReconnectingClient { received, disconnected_at: (number == 1).then(Instant::now), ..member }
+                ReconnectingClient { received, disconnected_at: (number == 1).then_some(a_minute_ago), ..member }
             });
         let report: serde_json::Value =
             serde_json::from_str(&bench.collect_figures(&run, &members, Duration::ZERO).to_json()).unwrap();
         let figures = ["acked", "deliveries_due", "lost", "doubled", "gaps", "recovered", "still_away", "disconnects"];
         // Message 2 did not reach the second member of the first room. Message 4 was never acknowledged, so it is due
         // to nobody.
-        assert_eq!(figures.map(|name| report[name].as_f64().unwrap()), [3.0, 5.0, 1.0, 1.0, 4.0, 0.75, 1.0, 5.0]);
+        assert_eq!(figures.map(|name| report[name].as_f64().unwrap()), [3.0, 5.0, 1.0, 1.0, 4.0, 0.6, 1.0, 5.0]);
         assert_eq!(report["unacked"], 1.0);
+        for name in ["gap_max_ms", "silence_max_ms"] {
+            assert!(report[name].as_f64().unwrap() >= 60_000.0, "{name} leaves out the client that is away");
+        }
     }
 }

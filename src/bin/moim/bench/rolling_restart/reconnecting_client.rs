@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::super::{
     BenchClient, BenchConnectTarget,
-    client::{ClientResumeState, ReceivedBenchPacket, event_recovery_offset, is_ok_ack},
+    client::{ClientResumeState, ReceivedBenchPacket, event_recovery_offset, is_event_named, is_ok_ack},
     result_figures::LatencyHistogram,
 };
 
@@ -199,6 +199,10 @@ fn process_elapsed_ms() -> u64 {
 
 /// Returns the number of a message and the time at which it was sent. `None` if the event is not a message of this bench.
 fn parse_bench_message(body: &str) -> Option<(u32, u64)> {
+    // Other events quote the last message of their room.
+    if !is_event_named(body, "message") {
+        return None;
+    }
     let (_, rest) = body.split_once(TIMESTAMP_DELIMITER)?;
     let (message, sent_ms) = rest.split_once(TIMESTAMP_DELIMITER)?.0.split_once(' ')?;
     Some((message.parse().ok()?, sent_ms.parse().ok()?))
@@ -217,5 +221,6 @@ mod tests {
             Some((812, 1503))
         );
         assert_eq!(parse_bench_message("[\"joined\",{\"user\":\"a\"}]"), None);
+        assert_eq!(parse_bench_message(r#"["moim:expired",{"last":{"text":"~812 1503~"}}]"#), None);
     }
 }
