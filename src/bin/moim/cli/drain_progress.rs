@@ -73,7 +73,7 @@ impl DrainProgress {
 }
 
 /// Number of the node's own sockets, and of the WebSockets that it proxies. `None` if it does not respond.
-fn connections(node: &NodeStatus) -> Option<usize> {
+pub fn connections(node: &NodeStatus) -> Option<usize> {
     Some(node.sockets? + node.relayed.unwrap_or(0))
 }
 

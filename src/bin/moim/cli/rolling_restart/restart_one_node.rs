@@ -10,7 +10,7 @@ use super::{
         admin_client::{
             CAUGHT_UP_LAG_ENTRIES_MAX, NodeStatus, STATUS_POLL_INTERVAL, UpgradeClientImpact, node_readiness,
         },
-        drain_progress::DrainProgress,
+        drain_progress::{DrainProgress, connections},
         gate::{GATE_TIMEOUT, Phase, Step, StepMoves, Verdict},
         output::pluralize,
         upgrade::{upgrade_node, warn_if_upgrade_irreversible},
@@ -124,7 +124,7 @@ impl Deploy {
         let node = self.poller.latest().node_by_id(&step.node.id).unwrap_or(&step.node);
         let sockets = node.sockets.unwrap_or(0) as u64;
         let mut progress = DrainProgress::new(node, self.options.drain_timeout, Instant::now());
-        self.say(&format!("{name}: draining ({})", pluralize(sockets, "socket")));
+        self.say(&format!("{name}: draining ({})", pluralize(connections(node).unwrap_or(0) as u64, "socket")));
         (step.began, step.expected, step.is_drained) = (Instant::now(), sockets, true);
         let drained = self.poller.send_node_action(&name, "drain").await;
         step.is_drained = !matches!(drained, Err(CliError::Unsafe(_)));
