@@ -13,6 +13,9 @@
 //! slow start: the rate doubles each second ─▶ a backlog: no closes, and the rate falls ─▶ the rate rises slowly ─▶ a backlog …
 //! ```
 //!
+//! The closes also load this node. If it falls behind itself, its clients do not even reach the others, and no backlog shows. Its steps
+//! are late then, which lowers the rate too.
+//!
 //! The window caps the rate. A deadline overrides the backlog early enough that the last clients do not leave in a burst.
 //!
 //! This module does no I/O and reads no clock. The scripts in `tests/pace` are its specification.
@@ -31,18 +34,22 @@ const BACKLOG_MAX: usize = 24;
 const BASELINE_DEVIATIONS: usize = 5;
 /// Time of a pause after which a backlog that has not changed becomes the baseline.
 const STEADY_BACKLOG_TIME: Duration = Duration::from_secs(5);
-/// Closes a second at the beginning.
+/// Closes a second at the beginning. Late steps keep at least this rate, because a node that is always busy must be drained too.
 const INITIAL_RATE: f64 = 50.0;
 /// Closes a second after a long pause.
 const RATE_MIN: f64 = 5.0;
 /// Factors by which the rate changes in a second.
 const SLOW_START_GROWTH: f64 = 2.0;
 const STEADY_GROWTH: f64 = 1.15;
-const PAUSE_DECAY: f64 = 0.25;
+const DECAY: f64 = 0.25;
 /// The rate that a deadline may force, as a multiple of the even rate that would meet it. This leaves a third of the time for pauses.
 const FORCED_RATE_FACTOR: f64 = 1.5;
 /// Time for which a report counts. It outlasts the silence of an overloaded node.
 const REPORT_TTL: Duration = Duration::from_secs(2);
+/// Interval at which steps are due.
+pub const STEP_INTERVAL: Duration = Duration::from_millis(10);
+/// Time since the previous step after which a step is late.
+const LATE_STEP_TIME: Duration = Duration::from_millis(20);
 /// Longest time that one step counts for, so that a node that was stalled does not catch up in a burst.
 const STEP_MAX: Duration = Duration::from_millis(100);
 
@@ -158,8 +165,9 @@ impl Pace {
     }
 
     fn update_rate(&mut self, seconds: f64) {
-        let factor = if self.pause.is_some() {
-            PAUSE_DECAY
+        let is_late = seconds > LATE_STEP_TIME.as_secs_f64();
+        let factor = if self.pause.is_some() || is_late && self.rate > INITIAL_RATE {
+            DECAY
         } else if self.rate < self.slow_start_threshold {
             SLOW_START_GROWTH
         } else {

@@ -9,14 +9,12 @@ use futures_util::{
 use moim_raft::NodeId;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 
-use super::pace::{Closes, Limit, Pace};
+use super::pace::{Closes, Limit, Pace, STEP_INTERVAL};
 use crate::{
     peer::{self, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
     session::Sessions,
 };
 
-/// Interval at which clients are closed.
-const STEP_INTERVAL: Duration = Duration::from_millis(10);
 /// Interval at which each node is asked for its connects in progress.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
 /// Interval at which all waiting clients are scanned for those that have left.

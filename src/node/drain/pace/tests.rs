@@ -6,6 +6,7 @@
 //! | `peer [capacity=inf] [latency=0] [others=0] [noise=0] [silent]` | the peer finishes so many connects a second, each after `latency` at the earliest. `others` are further connects in progress, and every third second there are `noise` more |
 //! | `deadline SECONDS` | all clients must be closed in this time from now |
 //! | `stall SECONDS` | the draining node takes no step in this time |
+//! | `busy N` | the draining node takes only every Nth step |
 //! | `run SECONDS` | prints the closes of each second, and the end of the drain |
 
 use std::{collections::VecDeque, error::Error};
@@ -15,7 +16,6 @@ use goldenscript::Command;
 use super::*;
 use crate::script_folder;
 
-const STEP: Duration = Duration::from_millis(10);
 const STEPS_PER_REPORT: u32 = 5;
 const STEPS_PER_SECOND: u32 = 100;
 
@@ -36,6 +36,7 @@ struct PaceRunner {
     deadline: Option<Duration>,
     remaining: usize,
     delay: f64,
+    step_stride: u32,
     /// Times at which the closed clients reach the peer, until it has admitted them.
     arrivals: VecDeque<f64>,
     /// Connects that the peer has the capacity to finish.
@@ -47,7 +48,7 @@ impl PaceRunner {
     /// Lets the peer work for one step. Returns its connects in progress.
     fn serve(&mut self) -> usize {
         let now = self.now.as_secs_f64();
-        self.peer_credit = self.peer_credit.min(1.0) + self.peer.capacity * STEP.as_secs_f64();
+        self.peer_credit = self.peer_credit.min(1.0) + self.peer.capacity * STEP_INTERVAL.as_secs_f64();
         while self.peer_credit >= 1.0
             && let Some(arrival) = self.arrivals.pop_front_if(|arrival| *arrival + self.peer.latency <= now)
         {
@@ -69,6 +70,10 @@ impl PaceRunner {
             if step % STEPS_PER_REPORT == 0 && !self.peer.is_silent {
                 pace.record(1, connects, self.now);
             }
+            if step % self.step_stride != 0 {
+                self.now += STEP_INTERVAL;
+                continue;
+            }
             let time_left = self.deadline.map(|deadline| deadline.saturating_sub(self.now));
             let Closes { count, limit } = pace.step(self.now, self.remaining, time_left);
             if let Limit::Deadline = limit {
@@ -76,7 +81,7 @@ impl PaceRunner {
             }
             self.remaining -= count;
             self.arrivals.extend(std::iter::repeat_n(self.now.as_secs_f64() + self.delay, count));
-            self.now += STEP;
+            self.now += STEP_INTERVAL;
         }
         format!("{}{mark}", before - self.remaining)
     }
@@ -93,7 +98,7 @@ impl PaceRunner {
         let took = self.now.as_secs_f64();
         while self.peer.capacity > 0.0 && self.arrivals.front().is_some_and(|arrival| arrival.is_finite()) {
             self.serve();
-            self.now += STEP;
+            self.now += STEP_INTERVAL;
         }
         Ok(format!("{closes}\ndone after {took:.1} s, longest wait at the peer {:.1} s", self.longest_wait))
     }
@@ -109,7 +114,8 @@ impl goldenscript::Runner for PaceRunner {
                 let remaining = word.parse()?;
                 let pace = Some(Pace::new(remaining, Duration::from_secs_f64(number("window", 10.0)?)));
                 let peer = Peer { capacity: f64::INFINITY, ..Peer::default() };
-                *self = Self { pace, peer, remaining, delay: number("delay", 0.55)?, ..Self::default() };
+                let delay = number("delay", 0.55)?;
+                *self = Self { pace, peer, remaining, delay, step_stride: 1, ..Self::default() };
             }
             "peer" => {
                 self.peer = Peer {
@@ -122,6 +128,7 @@ impl goldenscript::Runner for PaceRunner {
             }
             "deadline" => self.deadline = Some(self.now + Duration::from_secs(word.parse()?)),
             "stall" => self.now += Duration::from_secs(word.parse()?),
+            "busy" => self.step_stride = word.parse()?,
             "run" => return self.run_for(word.parse()?),
             _ => return Err(format!("unknown command {command:?}").into()),
         }
