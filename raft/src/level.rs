@@ -206,6 +206,9 @@ features! {
     RECORD_IMPORTS = 18;
     /// A node checks a batch of messages without importing it.
     IMPORT_DRY_RUNS = 18;
+
+    /// A limit of the history falls only after a grace period.
+    HISTORY_GRACE = 19;
 }
 
 /// A range of levels, both ends included.

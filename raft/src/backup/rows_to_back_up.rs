@@ -22,7 +22,12 @@ use crate::{
     level::Level,
     state::{
         MemberEventCounts, Outbox, Predecessor, RoomChanges, RoomData, RoomRecord, Session, Shifts,
-        cluster::totals::TOTALS_ROW, decode_state_value, encode_state_value, user::user_index::USER_INDEX_BACKFILL_ROW,
+        cluster::{
+            limit_schedule::{DECLARED_GRACE_ROW, PENDING_FALL_ROW},
+            totals::TOTALS_ROW,
+        },
+        decode_state_value, encode_state_value,
+        user::user_index::USER_INDEX_BACKFILL_ROW,
     },
 };
 
@@ -79,8 +84,18 @@ const PER_ROOM_TABLES: [Table; 8] = [
     Table::ImportKeys,
 ];
 /// Rows of the table `meta` that are about nodes and their sessions.
-const NODE_META_KEYS: [&str; 8] =
-    ["drain", "expected", "broadcasts", "compaction", "uncompacted", "outbox", USER_INDEX_BACKFILL_ROW, TOTALS_ROW];
+const NODE_META_KEYS: [&str; 10] = [
+    "drain",
+    "expected",
+    "broadcasts",
+    "compaction",
+    "uncompacted",
+    "outbox",
+    USER_INDEX_BACKFILL_ROW,
+    TOTALS_ROW,
+    DECLARED_GRACE_ROW,
+    PENDING_FALL_ROW,
+];
 
 /// Contents of a backup, and the number of sessions that it leaves out. They are stored, so a change needs a new format
 /// of the file.

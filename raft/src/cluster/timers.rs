@@ -129,6 +129,9 @@ impl ClusterTimers {
                 self.proposals.accept();
             }
             refusing = refuse;
+            if !refuse {
+                self.replica.limits_at_start.get_or_init(|| self.replica.read(|state| state.limit_schedule()));
+            }
             if !refuse
                 && declarations.is_empty()
                 && let Some(declaration) = self.replica.read(|state| self.limits.due_declaration(state))
@@ -179,7 +182,8 @@ impl ClusterTimers {
     /// Stores the limits that follow from the voters' settings, because all nodes must apply the same ones.
     fn propose_limits(&mut self) {
         let voters = self.consensus.voters().into_iter().map(|(id, _)| id);
-        if let Some(change) = self.replica.read(|state| self.limits.due_change(state, voters)) {
+        let now = self.clock.batch_stamp();
+        if let Some(change) = self.replica.read(|state| self.limits.due_change(state, voters, now)) {
             self.proposals.push(change, Ticket::fire_and_forget());
         }
     }

@@ -11,6 +11,7 @@ mod export_record;
 mod identifiers;
 mod import;
 mod import_ids;
+mod limit_schedule;
 mod limits;
 mod message_change;
 mod reply;
@@ -30,6 +31,8 @@ pub use self::export_record::{
 };
 #[doc(hidden)]
 pub use self::import_ids::{ImportId, ImportIdBackfill, RoomImportWithIds, SourceId, content_digest};
+#[doc(hidden)]
+pub use self::limit_schedule::{LimitKey, LimitSchedule, LimitSettings, PendingFall};
 pub use self::{
     cluster_event::{CHAT_EVENT_TYPES, ClusterEvent, ClusterEventKind, cluster_event_types},
     effect::{AttachedSession, Effect, UnseatReason},
@@ -284,6 +287,10 @@ pub enum Command {
     BackfillImportIds(Box<ImportIdBackfill>),
     /// Adds records of an export, for an operator. It is idempotent.
     ImportRecords(Box<RecordImport>),
+    /// Stores the grace period that the proposing node was given, in milliseconds. `None` if it no longer has one.
+    DeclareGrace(Option<u64>),
+    /// Replaces the limits, their grace period and the pending fall, with fencing: only if the cluster still has `seen`.
+    ScheduleLimits { seen: Box<LimitSchedule>, next: Box<LimitSchedule> },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -338,6 +345,7 @@ impl Command {
             Self::ColdStarted { .. } => priority(COLD_STARTS, 0),
             Self::SetLimits(_) | Self::SetLevel(_) | Self::SetExpected { .. } => priority(BASE, 0),
             Self::DeclareLimits(_) | Self::ChangeLimits { .. } => priority(DECLARED_LIMITS, 0),
+            Self::DeclareGrace(_) | Self::ScheduleLimits { .. } => priority(HISTORY_GRACE, 0),
             Self::TakeDrain { .. } | Self::EndDrain { .. } => priority(BASE, 0),
             Self::Undrain { .. } => priority(FENCED_UNDRAIN, 0),
             Self::Compact => priority(COMPACTION, 0),

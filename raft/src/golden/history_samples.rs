@@ -1,13 +1,15 @@
 //! Samples of the commands and values from level 10 on that concern the history of rooms.
 
+use std::collections::BTreeMap;
+
 use super::{
     check_golden_body, check_golden_variants,
     storage_samples::{sample_namespace, sample_room, sample_user},
 };
 use crate::{
     command::{
-        Command, ExplicitLimits, ImportId, ImportIdBackfill, ImportedMessage, Limit::*, Limits, Position, RoomImport,
-        RoomImportWithIds, SourceId,
+        Command, ExplicitLimits, ImportId, ImportIdBackfill, ImportedMessage, Limit::*, LimitKey, LimitSchedule,
+        Limits, PendingFall, Position, RoomImport, RoomImportWithIds, SourceId,
     },
     state::ImportRecord,
 };
@@ -27,6 +29,23 @@ fn declared_limits_match_golden_files() {
         [HistorySize, HistoryTtl, HistoryBytes, MidWindow, MidsPerUser, RoomsPerUser, SessionsPerUser, PresenceLimit];
     check_golden_variants("limit", all.into());
     check_golden_body("state_declared_limits", vec![(3_u64, ExplicitLimits::from([(HistorySize, 5000)]))]);
+}
+
+fn sample_pending_fall() -> Option<PendingFall> {
+    Some(PendingFall { values: [(LimitKey::Limit(HistoryTtl), 1), (LimitKey::Grace, 0)].into(), since: SAMPLE_TIME })
+}
+
+pub fn sample_grace_commands() -> [Command; 2] {
+    let seen = LimitSchedule::from_fn(|_| 2);
+    let next = LimitSchedule { pending: sample_pending_fall(), ..seen.clone() };
+    [Command::DeclareGrace(Some(86_400_000)), Command::ScheduleLimits { seen: seen.into(), next: next.into() }]
+}
+
+#[test]
+fn grace_rows_match_golden_files() {
+    check_golden_variants("limit_key", LimitKey::DELAYED.into());
+    check_golden_body("state_pending_fall", vec![None, sample_pending_fall()]);
+    check_golden_body("state_declared_grace", vec![BTreeMap::from([(3_u64, 86_400_000_u64)])]);
 }
 
 fn sample_room_import() -> RoomImport {

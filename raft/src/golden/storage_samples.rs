@@ -151,6 +151,7 @@ fn sample_commands() -> Vec<Command> {
     .chain([super::backend_samples::sample_edit_command()])
     .chain(super::history_samples::sample_import_id_commands())
     .chain([super::export_samples::sample_record_import_command()])
+    .chain(super::history_samples::sample_grace_commands())
     .collect()
 }
 

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 use super::Play;
 use crate::{
     codec::{self, EnvelopeKind},
-    command::{Batch, ClusterEvent, ClusterEventKind, Command, Effect, NodeId, Stamp, User},
+    command::{Batch, ClusterEvent, ClusterEventKind, Command, Effect, LimitSchedule, NodeId, Stamp, User},
     disk::{
         checkpoint::{AppliedPoint, LoadedCheckpoint},
         kv::Kv,
@@ -55,6 +55,7 @@ pub struct Replica {
     refuses_gaps: AtomicBool,
     pub(crate) cost_observer: OnceLock<CostObserver>,
     pub(crate) leader_lookup: OnceLock<LeaderLookup>,
+    pub(crate) limits_at_start: OnceLock<LimitSchedule>,
     pub(crate) events: EventBuffer,
 }
 
@@ -117,6 +118,7 @@ impl Replica {
             playing: false.into(),
             refuses_gaps: false.into(),
             cost_observer: OnceLock::new(),
+            limits_at_start: OnceLock::new(),
             leader_lookup: OnceLock::new(),
             events,
         })

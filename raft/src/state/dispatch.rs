@@ -64,6 +64,8 @@ impl State {
             Command::SetLimits(limits) => self.set_limits(limits),
             Command::DeclareLimits(limits) => self.declare_limits(by, limits),
             Command::ChangeLimits { seen, limits } => self.change_limits(seen, limits),
+            Command::DeclareGrace(grace_ms) => self.declare_grace(by.node, *grace_ms),
+            Command::ScheduleLimits { seen, next } => self.schedule_limits(seen, next),
             Command::TakeDrain { force } => self.acquire_drain_token(by, *force, effects),
             Command::EndDrain { node } => self.release_drain_token(*node, Incarnation::MAX, effects),
             Command::Undrain { node, incarnation } => self.release_drain_token(*node, *incarnation, effects),

@@ -47,7 +47,7 @@ use crate::{
         progress::ProgressMonitor,
         raft_handle::RaftHandle,
     },
-    command::{Command, Incarnation, Limits, NodeId, NodeInfo, Stamp, User},
+    command::{Command, Incarnation, LimitSchedule, Limits, NodeId, NodeInfo, Stamp, User},
     disk::{checkpoint::SledHealth, folder_marker, identity::ClusterId, log::Log, snapshot::Snapshots, space},
     error::{Error, Result},
     level::{self, Level},
@@ -424,6 +424,12 @@ impl Store {
     /// that has lasted for a while.
     pub fn time(&self) -> Stamp {
         self.0.clock.time_of_day()
+    }
+
+    /// The cluster's limits before the settings of this process could change them. `None` until the node has started.
+    #[doc(hidden)]
+    pub fn limits_at_start(&self) -> Option<&LimitSchedule> {
+        self.0.replica.limits_at_start.get()
     }
 
     pub fn status(&self) -> StoreStatus {

@@ -21,7 +21,7 @@ use crate::{
         raft_handle::{self, RaftHandle},
         rollback,
     },
-    command::ExplicitLimits,
+    command::{ExplicitLimits, LimitSettings},
     disk::{checkpoint::SledHealth, identity::data_folder::wait_until_folder_unlocked, log::Log, snapshot::Snapshots},
     error::{Error, Result},
     level::{Level, Levels},
@@ -51,12 +51,22 @@ impl Store {
         explicit: ExplicitLimits,
         listener: TcpListener,
     ) -> BoxFuture<'static, Result<(Self, Feeds)>> {
+        Self::open_with_limit_settings(config, LimitSettings { limits: explicit, grace_ms: None }, listener)
+    }
+
+    /// The same as [`Store::open_with_explicit_limits`], with a grace period for the limits of the history.
+    #[doc(hidden)]
+    pub fn open_with_limit_settings(
+        config: StoreConfig,
+        explicit: LimitSettings,
+        listener: TcpListener,
+    ) -> BoxFuture<'static, Result<(Self, Feeds)>> {
         Self::open_node(config, Some(explicit), listener)
     }
 
     fn open_node(
         config: StoreConfig,
-        explicit: Option<ExplicitLimits>,
+        explicit: Option<LimitSettings>,
         listener: TcpListener,
     ) -> BoxFuture<'static, Result<(Self, Feeds)>> {
         let caller_runtime = Handle::try_current().ok();

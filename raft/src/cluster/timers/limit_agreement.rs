@@ -3,12 +3,23 @@
 //! A lower limit deletes data, so neither an election nor a forgotten setting may cause one. Each voter asks for the value
 //! that it was given, or else for the cluster's, and the highest value applies. So one voter raises a limit, and only all
 //! of them lower it. A voter whose settings are unknown asks for the cluster's values too.
+//!
+//! The voters' settings are usually copies of one file, with the same typo. So a fall of the history's limits also waits
+//! for a grace period. It is measured on the state's clock, which advances only while the cluster runs.
+
+use std::collections::BTreeMap;
 
 use crate::{
-    command::{Command, ExplicitLimits, Limit, Limits, NodeId},
+    command::{
+        Command, ExplicitLimits, Limit, LimitKey, LimitSchedule, LimitSettings, Limits, NodeId, PendingFall, Stamp,
+    },
     level,
     state::State,
 };
+
+/// Number of times that an idle leader stores the state's clock in a grace period. A crash of all nodes loses the time
+/// since the last command.
+const CLOCK_WRITES_PER_GRACE: u64 = 1000;
 
 /// One node's part in the agreement.
 pub(crate) struct LimitAgreement {
@@ -16,7 +27,7 @@ pub(crate) struct LimitAgreement {
     /// Limits with which this node begins a new cluster.
     initial: Limits,
     /// `None` for a store without an agreement, which enforces `initial` whenever it leads.
-    explicit: Option<ExplicitLimits>,
+    explicit: Option<LimitSettings>,
     /// True if this node has stored the first limits, and has not compared them with the settings of all voters yet.
     is_new_cluster: bool,
     /// Number of voters that this node was told to expect.
@@ -24,38 +35,113 @@ pub(crate) struct LimitAgreement {
 }
 
 impl LimitAgreement {
-    pub fn new(node: NodeId, initial: Limits, explicit: Option<ExplicitLimits>, expect: Option<usize>) -> Self {
+    pub fn new(node: NodeId, initial: Limits, explicit: Option<LimitSettings>, expect: Option<usize>) -> Self {
         Self { node, initial, explicit, is_new_cluster: false, expect }
     }
 
-    /// The command that declares this node's limits, if the state lacks them. None is needed where all is at its default.
+    /// The command that declares this node's settings, if the state lacks them. None is needed where all is at its default.
     pub fn due_declaration(&self, state: &State) -> Option<Command> {
-        let explicit = self.explicit.as_ref().filter(|own| !own.is_empty() || *state.limits() != Limits::default())?;
-        let is_due = state.cluster_supports(level::DECLARED_LIMITS) && state.declared_limits(self.node).is_none();
-        is_due.then(|| Command::DeclareLimits(explicit.clone()))
+        let own = self.own_settings(state).filter(|_| state.cluster_supports(level::DECLARED_LIMITS))?;
+        if state.declared_grace().remove(&self.node) != own.grace_ms {
+            return Some(Command::DeclareGrace(own.grace_ms));
+        }
+        let is_default = own == LimitSettings::default() && state.limit_schedule() == LimitSchedule::default();
+        let is_due = !is_default && state.declared_limits(self.node).as_ref() != Some(&own.limits);
+        is_due.then_some(Command::DeclareLimits(own.limits))
     }
 
-    /// The command with which a leader changes the cluster's limits, if they are not the agreed ones.
-    pub fn due_change(&mut self, state: &State, voters: impl Iterator<Item = NodeId>) -> Option<Command> {
-        let current = state.limits();
-        let limits = if self.explicit.is_none() || *current == Limits::UNBOUNDED {
+    /// The values that this node asks for. Earlier versions know no grace period, so beside them a node that has one
+    /// does not agree to a shorter history.
+    fn own_settings(&self, state: &State) -> Option<LimitSettings> {
+        let mut own = self.explicit.clone()?;
+        if state.cluster_supports(level::HISTORY_GRACE) {
+            return Some(own);
+        }
+        let grace_ms = own.grace_ms.take().unwrap_or_default();
+        if grace_ms > 0 && *state.limits() != Limits::UNBOUNDED {
+            for (limit, value) in &mut own.limits {
+                if LimitKey::DELAYED.contains(&LimitKey::Limit(*limit)) {
+                    *value = state.limits().get(*limit).max(*value);
+                }
+            }
+        }
+        Some(own)
+    }
+
+    /// The command with which a leader changes the cluster's limits, if they are not the agreed ones. `now` is the
+    /// state's clock.
+    pub fn due_change(&mut self, state: &State, voters: impl Iterator<Item = NodeId>, now: Stamp) -> Option<Command> {
+        let current = state.limit_schedule();
+        let next = if self.explicit.is_none() || current.limits == Limits::UNBOUNDED {
             self.is_new_cluster = true;
-            self.initial.clone()
+            LimitSchedule { limits: self.initial.clone(), ..LimitSchedule::default() }
         } else {
-            let declared = |id| if id == self.node { self.explicit.clone() } else { state.declared_limits(id) };
+            let declared = |id| if id == self.node { self.own_settings(state) } else { state.declared_settings(id) };
             let mut voters: Vec<_> = voters.map(declared).collect();
             // The first node of a restored or recovered cluster does not decide for those that have yet to join.
             if !state.predecessors().is_empty() && Some(voters.len()) < self.expect {
                 voters.push(None);
             }
-            let limits = agreed_limits(current, &voters, self.is_new_cluster);
-            self.is_new_cluster &= limits != *current || voters.contains(&None);
-            limits
+            let next = next_schedule(&current, &voters, self.is_new_cluster, now);
+            self.is_new_cluster &= next.limits != current.limits || voters.contains(&None);
+            next
         };
-        (limits != *current).then(|| match state.cluster_supports(level::DECLARED_LIMITS) {
-            true => Command::ChangeLimits { seen: current.clone().into(), limits: limits.into() },
-            false => Command::SetLimits(limits),
-        })
+        let is_clock_stale = current.deadline().is_some_and(|deadline| now < deadline)
+            && now.saturating_sub(state.clock()) > current.grace_ms / CLOCK_WRITES_PER_GRACE;
+        if next == current && !is_clock_stale {
+            None
+        } else if state.cluster_supports(level::HISTORY_GRACE) {
+            Some(Command::ScheduleLimits { seen: current.into(), next: next.into() })
+        } else if state.cluster_supports(level::DECLARED_LIMITS) {
+            Some(Command::ChangeLimits { seen: current.limits.into(), limits: next.limits.into() })
+        } else {
+            Some(Command::SetLimits(next.limits))
+        }
+    }
+}
+
+impl LimitSchedule {
+    /// The schedule that a leader derives from the settings of these voters, at this time of the state's clock. `None`
+    /// stands for a voter whose settings are unknown.
+    pub fn with_voters(&self, voters: &[Option<LimitSettings>], now: Stamp) -> Self {
+        next_schedule(self, voters, false, now)
+    }
+}
+
+fn next_schedule(
+    current: &LimitSchedule,
+    voters: &[Option<LimitSettings>],
+    is_new_cluster: bool,
+    now: Stamp,
+) -> LimitSchedule {
+    let agreed = agreed_values(current, voters, is_new_cluster);
+    let mut next = LimitSchedule::from_fn(|key| {
+        if LimitKey::DELAYED.contains(&key) { agreed.get(key).max(current.get(key)) } else { agreed.get(key) }
+    });
+    // A voter is unknown for a moment after each start. It neither cancels a pending fall nor lets one happen.
+    let known: Vec<_> = voters.iter().filter(|voter| voter.is_some()).cloned().collect();
+    let is_complete = known.len() == voters.len();
+    let wanted = agreed_values(current, &known, is_new_cluster);
+    let values: BTreeMap<_, _> = LimitKey::DELAYED
+        .into_iter()
+        .filter(|key| wanted.get(*key) < current.get(*key))
+        .filter_map(|key| Some((key, if is_complete { wanted.get(key) } else { current.pending_value(key)? })))
+        .collect();
+    // Each new value gets a whole grace period.
+    let is_announced = values.iter().all(|(key, value)| current.pending_value(*key) == Some(*value));
+    let since = current.pending.as_ref().filter(|_| is_announced).map_or(now, |pending| pending.since);
+    next.pending = (!values.is_empty()).then_some(PendingFall { values, since });
+    if is_complete && next.deadline().is_some_and(|deadline| deadline <= now) { next.after_fall() } else { next }
+}
+
+/// The values that the voters ask for, as if nothing were delayed.
+fn agreed_values(current: &LimitSchedule, voters: &[Option<LimitSettings>], is_new_cluster: bool) -> LimitSchedule {
+    let limits: Vec<_> = voters.iter().map(|voter| Some(voter.as_ref()?.limits.clone())).collect();
+    let grace = voters.iter().map(|voter| voter.as_ref().and_then(|own| own.grace_ms).unwrap_or(current.grace_ms));
+    LimitSchedule {
+        limits: agreed_limits(&current.limits, &limits, is_new_cluster),
+        grace_ms: grace.max().unwrap_or(current.grace_ms),
+        pending: None,
     }
 }
 
@@ -122,6 +208,78 @@ mod tests {
                 assert_eq!(agreed_limits(&agreed, &voters, false), agreed, "the result is stable");
             }
         }
+    }
+
+    fn voter<const N: usize>(limits: [(Limit, u64); N], grace_ms: Option<u64>) -> Option<LimitSettings> {
+        Some(LimitSettings { limits: limits.into(), grace_ms })
+    }
+
+    fn ttl(value: u64) -> Option<LimitSettings> {
+        voter([(HistoryTtl, value)], None)
+    }
+
+    /// All values are 50, and the age falls to 10 at time 150.
+    fn falling() -> LimitSchedule {
+        LimitSchedule::from_fn(|_| 50).with_voters(&[ttl(10)], 100)
+    }
+
+    #[test]
+    fn each_history_limit_falls_after_the_grace_period_and_others_at_once() {
+        for limit in [HistorySize, HistoryTtl, HistoryBytes] {
+            let voters = [voter([(limit, 10), (RoomsPerUser, 10)], None)];
+            let unlimited = LimitSchedule { grace_ms: 50, ..LimitSchedule::from_fn(|_| u64::MAX - 1) };
+            let waiting = unlimited.with_voters(&voters, 100);
+            assert_eq!(waiting.limits, Limits { rooms_per_user: 10, ..unlimited.limits });
+            assert_eq!(waiting.with_voters(&voters, 149), waiting);
+            let fallen = waiting.with_voters(&voters, 150);
+            assert_eq!((fallen.limits.get(limit), fallen.pending), (10, None));
+        }
+    }
+
+    #[test]
+    fn one_voter_cancels_a_fall() {
+        for voters in [[ttl(10), ttl(50)], [ttl(10), voter([], None)], [None, ttl(50)]] {
+            assert_eq!(falling().with_voters(&voters, 999), LimitSchedule::from_fn(|_| 50), "{voters:?}");
+        }
+    }
+
+    #[test]
+    fn restarting_voter_neither_cancels_nor_applies_a_fall() {
+        assert_eq!(falling().with_voters(&[ttl(5), None], 999), falling());
+    }
+
+    #[test]
+    fn new_lower_value_restarts_the_grace_period_and_a_rise_does_not() {
+        let with_size = |size| voter([(HistoryTtl, 10), (HistorySize, size)], None);
+        for changed in [ttl(5), ttl(20), with_size(10)] {
+            assert_eq!(falling().with_voters(&[changed], 149).deadline(), Some(199));
+        }
+        let risen = falling().with_voters(&[with_size(70)], 149);
+        assert_eq!((risen.limits.history_size, risen.deadline()), (70, Some(150)));
+    }
+
+    #[test]
+    fn longest_grace_period_applies_to_a_fall_in_the_same_deploy() {
+        for (in_force, given, deadline, afterwards) in [
+            (0, [None, None], None, 0),
+            (0, [None, Some(30)], Some(130), 30),
+            (50, [None, None], Some(150), 50),
+            (50, [Some(0), Some(0)], Some(150), 0),
+            (50, [Some(0), Some(u64::MAX)], Some(u64::MAX), u64::MAX),
+        ] {
+            let current = LimitSchedule { grace_ms: in_force, ..LimitSchedule::from_fn(|_| 50) };
+            let next = current.with_voters(&given.map(|grace| voter([(HistoryTtl, 10)], grace)), 100);
+            assert_eq!((next.deadline(), next.after_fall().grace_ms), (deadline, afterwards), "{given:?}");
+        }
+    }
+
+    #[test]
+    fn derived_history_bytes_waits_with_the_size() {
+        let size = |size| [voter([(HistorySize, size)], Some(50))];
+        let large = LimitSchedule::default().with_voters(&size(10_000), 0);
+        let waiting = large.with_voters(&size(2000), 0);
+        assert_eq!([waiting.limits.history_bytes, waiting.after_fall().limits.history_bytes], [40 << 20, 8 << 20]);
+        assert_eq!(waiting.with_voters(&size(10_000), 1), large);
     }
 
     #[test]

@@ -7,6 +7,7 @@
 pub mod clock_shifts;
 mod compaction_requests;
 mod declared_limits;
+pub(crate) mod limit_schedule;
 pub(super) mod node_incarnations;
 pub(super) mod outbox;
 pub(super) mod predecessor_clusters;

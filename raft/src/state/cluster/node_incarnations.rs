@@ -130,6 +130,7 @@ impl State {
         }
         self.release_drain_token(id, Incarnation::MAX, effects)?;
         self.kv.delete(&keys::declared_limits_key(id));
+        self.declare_grace(id, None)?;
         self.declare_webhook(id, None)?;
         // A node that never started has no record yet. It gets one, so that its id stays refused.
         let node = self.node(id).unwrap_or_else(|| Node::never_started(id));

@@ -28,7 +28,7 @@ use crate::{
         rollback::RollbackCheck,
         timers::{ClusterTimers, LimitAgreement},
     },
-    command::{ExplicitLimits, NodeInfo},
+    command::{LimitSettings, NodeInfo},
     disk::snapshot,
     machine::{Play, Replica},
     net::{Peers, RaftConsensus, serve},
@@ -63,7 +63,7 @@ impl StartedRaftParts {
     pub(super) fn spawn_node_tasks(
         self,
         config: StoreConfig,
-        explicit: Option<ExplicitLimits>,
+        explicit: Option<LimitSettings>,
         stored_claim: Option<String>,
         listener: TcpListener,
         tasks: StoreTasks,
@@ -237,7 +237,7 @@ impl StartedRaftParts {
         &self,
         cluster: &ClusterParts,
         config: &StoreConfig,
-        explicit: Option<ExplicitLimits>,
+        explicit: Option<LimitSettings>,
         tasks: &StoreTasks,
     ) -> watch::Receiver<Option<Instant>> {
         let (contact_now, contact) = watch::channel(None);

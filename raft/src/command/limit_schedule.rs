@@ -1,0 +1,87 @@
+//! The cluster's limits together with their grace period, and the falls that wait for its end. Added in level 19.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use super::{ExplicitLimits, Limit, Limits, Stamp};
+
+/// Name of a value on which the voters agree. It is stored, so variants may only be added at the end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum LimitKey {
+    Limit(Limit),
+    Grace,
+}
+
+impl LimitKey {
+    /// The values whose fall waits for the grace period. That includes the period itself, or else one wrong file could
+    /// remove both the protection and the messages.
+    pub const DELAYED: [Self; 4] = [
+        Self::Limit(Limit::HistorySize),
+        Self::Limit(Limit::HistoryTtl),
+        Self::Limit(Limit::HistoryBytes),
+        Self::Grace,
+    ];
+}
+
+/// The values that an operator has given to one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LimitSettings {
+    pub limits: ExplicitLimits,
+    pub grace_ms: Option<u64>,
+}
+
+impl LimitSettings {
+    pub fn get(&self, key: LimitKey) -> Option<u64> {
+        match key {
+            LimitKey::Limit(limit) => self.limits.get(&limit).copied(),
+            LimitKey::Grace => self.grace_ms,
+        }
+    }
+}
+
+/// The values in force, and those that follow after the grace period.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LimitSchedule {
+    pub limits: Limits,
+    pub grace_ms: u64,
+    pub pending: Option<PendingFall>,
+}
+
+/// Lower values on which all voters have agreed. They share one grace period, because one may be derived from another.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingFall {
+    pub values: BTreeMap<LimitKey, u64>,
+    /// The state's clock at the start of the grace period.
+    pub since: Stamp,
+}
+
+impl LimitSchedule {
+    /// Builds a schedule without a pending fall from the value of each key.
+    pub fn from_fn(value: impl Fn(LimitKey) -> u64) -> Self {
+        let limits = Limits::from_fn(|limit| value(LimitKey::Limit(limit)));
+        Self { limits, grace_ms: value(LimitKey::Grace), pending: None }
+    }
+
+    /// The value in force.
+    pub fn get(&self, key: LimitKey) -> u64 {
+        match key {
+            LimitKey::Limit(limit) => self.limits.get(limit),
+            LimitKey::Grace => self.grace_ms,
+        }
+    }
+
+    pub fn pending_value(&self, key: LimitKey) -> Option<u64> {
+        self.pending.as_ref()?.values.get(&key).copied()
+    }
+
+    /// The state's clock at which the pending fall is due.
+    pub fn deadline(&self) -> Option<Stamp> {
+        Some(self.pending.as_ref()?.since.saturating_add(self.grace_ms))
+    }
+
+    /// The schedule after its pending fall.
+    pub fn after_fall(&self) -> Self {
+        Self::from_fn(|key| self.pending_value(key).unwrap_or(self.get(key)))
+    }
+}

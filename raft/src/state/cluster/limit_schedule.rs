@@ -1,0 +1,62 @@
+//! The grace period of the history's limits, and the fall that waits for its end. Added in level 19.
+
+use std::collections::BTreeMap;
+
+use crate::{
+    command::{LimitSchedule, LimitSettings, NodeId, Refusal, Reply},
+    keys,
+    state::State,
+};
+
+const GRACE_ROW: &str = "grace";
+/// A backup leaves this row out, so that a restored cluster gets a whole grace period.
+pub(crate) const PENDING_FALL_ROW: &str = "pending_fall";
+pub(crate) const DECLARED_GRACE_ROW: &str = "declared_grace";
+
+impl State {
+    #[doc(hidden)]
+    pub fn limit_schedule(&self) -> LimitSchedule {
+        LimitSchedule {
+            limits: self.limits.clone(),
+            grace_ms: self.get_row(&keys::meta_row_key(GRACE_ROW)).unwrap_or_default(),
+            pending: self.get_row(&keys::meta_row_key(PENDING_FALL_ROW)).flatten(),
+        }
+    }
+
+    /// The settings that a node has declared since its last start. It declares its grace period before its limits.
+    #[doc(hidden)]
+    pub fn declared_settings(&self, node: NodeId) -> Option<LimitSettings> {
+        Some(LimitSettings { limits: self.declared_limits(node)?, grace_ms: self.declared_grace().remove(&node) })
+    }
+
+    pub(crate) fn declared_grace(&self) -> BTreeMap<NodeId, u64> {
+        self.get_row(&keys::meta_row_key(DECLARED_GRACE_ROW)).unwrap_or_default()
+    }
+
+    pub(in crate::state) fn declare_grace(&mut self, node: NodeId, grace_ms: Option<u64>) -> Result<Reply, Refusal> {
+        let mut declared = self.declared_grace();
+        let before = match grace_ms {
+            Some(grace_ms) => declared.insert(node, grace_ms),
+            None => declared.remove(&node),
+        };
+        // The removal of a node must not create the row below its level.
+        if before != grace_ms {
+            self.put_row(keys::meta_row_key(DECLARED_GRACE_ROW), &declared);
+        }
+        Ok(Reply::Done)
+    }
+
+    /// Replaces the schedule, unless the proposer has decided on an outdated state.
+    pub(in crate::state) fn schedule_limits(
+        &mut self,
+        seen: &LimitSchedule,
+        next: &LimitSchedule,
+    ) -> Result<Reply, Refusal> {
+        if self.limit_schedule() != *seen {
+            return Ok(Reply::Done);
+        }
+        self.put_row(keys::meta_row_key(GRACE_ROW), &next.grace_ms);
+        self.put_row(keys::meta_row_key(PENDING_FALL_ROW), &next.pending);
+        self.set_limits(&next.limits)
+    }
+}
