@@ -18,7 +18,7 @@ use super::{
     monitoring::{client_count_history, dashboard_page_and_cors, deploy_summary, status},
     nodes::{cluster_membership, node_actions},
     rooms::{direct_messages, import, message_edit, messages, push_queries, record_import, room_data, room_queries},
-    storage::{backup, compaction, snapshot, state_dump},
+    storage::{backup, compaction, retention, snapshot, state_dump},
     users::{room_and_user_deletion, session_queries, user_actions, user_queries},
 };
 use crate::auth::operators::Role::{self, Backend, Metrics, Monitor, Operate, Read, Worker};
@@ -102,6 +102,8 @@ pub static ROUTES: &[Route] = &[
         || post_route_with_schemas(backup::record_backup)),
     mutating_route(Backend, POST, "/v1/emit", &[], "Sends an event that is not kept.",
         || post_route_with_schemas(emit::emit_event).with_body_limit(emit::EMIT_BODY_BYTES_MAX)).needs(Requirement::Service),
+    mutating_route(Operate, POST, "/v1/retention/apply", &[], "Applies lower history limits now, without waiting for `history.grace`.",
+        || post_route_with_schemas(retention::apply_pending_fall)),
     mutating_route(Operate, POST, "/v1/snapshot", &[], "Writes a snapshot of the state on this node.",
         || post_route_with_schemas(snapshot::take_snapshot)).needs(Requirement::State),
     mutating_route(Operate, POST, "/v1/compact", &[], "Removes deleted data from the files of all nodes.", || post_route_with_schemas(compaction::compact)),

@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use moim_raft::command::{ExplicitLimits, Limit, Limits};
+use moim_raft::command::{ExplicitLimits, Limit, LimitKey, LimitSchedule, LimitSettings, Limits};
 
-use super::{Config, value};
+use super::{Config, FullConfig, value};
 
 const CLUSTER_LIMITS: [(&str, Limit); 8] = [
     ("history.size", Limit::HistorySize),
@@ -17,12 +17,20 @@ const CLUSTER_LIMITS: [(&str, Limit); 8] = [
     ("limits.sessions-per-user", Limit::SessionsPerUser),
     ("presence.limit", Limit::PresenceLimit),
 ];
+const GRACE_SETTING: &str = "history.grace";
+
+/// Each value on which the voters agree, with the name of its setting.
+pub(crate) fn limit_keys() -> impl Iterator<Item = (&'static str, LimitKey)> {
+    let limits = CLUSTER_LIMITS.into_iter().map(|(name, limit)| (name, LimitKey::Limit(limit)));
+    limits.chain([(GRACE_SETTING, LimitKey::Grace)])
+}
 
 /// The cluster's limits and the `origins` that a node was given with their default value. A [`Config`] cannot tell them from
 /// those that are not set.
 #[derive(Clone, Debug, Default)]
 pub struct ExplicitDefaults {
     limits: Vec<Limit>,
+    has_grace: bool,
     pub(crate) has_origins: bool,
 }
 
@@ -30,7 +38,11 @@ impl ExplicitDefaults {
     /// The settings that have their default value in `config`, and whose name `is_given` accepts.
     pub(crate) fn of(config: &Config, is_given: impl Fn(&str) -> bool) -> Self {
         let given = CLUSTER_LIMITS.into_iter().filter(|(name, limit)| is_given(name) && config.has_default(*limit));
-        Self { limits: given.map(|(_, limit)| limit).collect(), has_origins: is_given("origins") }
+        Self {
+            limits: given.map(|(_, limit)| limit).collect(),
+            has_grace: is_given(GRACE_SETTING),
+            has_origins: is_given("origins"),
+        }
     }
 }
 
@@ -55,26 +67,11 @@ impl Config {
         CLUSTER_LIMITS.into_iter().filter(is_given).map(|(_, limit)| (limit, self.limit(limit))).collect()
     }
 
-    /// Describes each setting that differs from the cluster's.
-    pub(crate) fn limit_differences(&self, defaults: &ExplicitDefaults, cluster: &Limits) -> Vec<String> {
-        let explicit = self.explicit_limits(defaults);
-        let unset = Limits { history_bytes: Limits::history_bytes_for(cluster.history_size), ..Limits::default() };
-        let difference = |(name, limit)| {
-            let (here, there) = (explicit.get(&limit).copied(), cluster.get(limit));
-            (here.unwrap_or(unset.get(limit)) != there).then(|| {
-                let here = here.map_or("not set".to_owned(), |here| show_limit(limit, here));
-                format!("{name} is {here} here and {} there", show_limit(limit, there))
-            })
-        };
-        CLUSTER_LIMITS.into_iter().filter_map(difference).collect()
-    }
-
     fn has_default(&self, limit: Limit) -> bool {
         self.limit(limit) == Limits::default().get(limit)
     }
 
     fn limit(&self, limit: Limit) -> u64 {
-        let millis = |time: Duration| time.as_millis().try_into().unwrap_or(u64::MAX);
         match limit {
             Limit::HistorySize => self.history.size as u64,
             Limit::HistoryTtl => millis(self.history.ttl),
@@ -85,6 +82,49 @@ impl Config {
             Limit::SessionsPerUser => self.limits.sessions_per_user as u64,
             Limit::PresenceLimit => self.presence.limit as u64,
         }
+    }
+}
+
+impl FullConfig {
+    /// The limits and the grace period that this node was given.
+    pub(crate) fn limit_settings(&self, defaults: &ExplicitDefaults) -> LimitSettings {
+        let has_grace = defaults.has_grace || !self.history_grace.is_zero();
+        LimitSettings {
+            limits: self.explicit_limits(defaults),
+            grace_ms: has_grace.then(|| millis(self.history_grace)),
+        }
+    }
+
+    /// Describes each setting that differs from the cluster's, unless the cluster's value is about to fall.
+    pub(crate) fn limit_differences(&self, defaults: &ExplicitDefaults, cluster: &LimitSchedule) -> Vec<String> {
+        let explicit = self.limit_settings(defaults);
+        let unset = unset_values(cluster);
+        let difference = |(name, key)| {
+            let (here, there) = (explicit.get(key), cluster.get(key));
+            (here.unwrap_or(unset.get(key)) != there && cluster.pending_value(key).is_none()).then(|| {
+                let here = here.map_or("not set".to_owned(), |here| show_value(key, here));
+                format!("{name} is {here} here and {} there", show_value(key, there))
+            })
+        };
+        limit_keys().filter_map(difference).collect()
+    }
+}
+
+/// The values that an operator expects of settings that are not set: the defaults, and the derived `history.bytes`.
+pub(super) fn unset_values(cluster: &LimitSchedule) -> LimitSchedule {
+    let history_bytes = Limits::history_bytes_for(cluster.limits.history_size);
+    LimitSchedule { limits: Limits { history_bytes, ..Limits::default() }, ..LimitSchedule::default() }
+}
+
+fn millis(time: Duration) -> u64 {
+    time.as_millis().try_into().unwrap_or(u64::MAX)
+}
+
+/// The same as [`show_limit`], also for the grace period.
+pub(super) fn show_value(key: LimitKey, number: u64) -> String {
+    match key {
+        LimitKey::Limit(limit) => show_limit(limit, number),
+        LimitKey::Grace => value::duration::show(&Duration::from_millis(number)),
     }
 }
 
@@ -131,10 +171,12 @@ mod tests {
     #[test]
     fn every_setting_that_bounds_the_state_is_compared() {
         let (own, defaults) = from_variables(&[("history.size", "5000"), ("history.ttl", "7d")]);
-        assert_eq!(own.limit_differences(&defaults, &own.initial_limits(&defaults)), [""; 0]);
+        let own = FullConfig::from(own);
+        let schedule = |limits, grace_ms| LimitSchedule { limits, grace_ms, pending: None };
+        assert_eq!(own.limit_differences(&defaults, &schedule(own.initial_limits(&defaults), 0)), [""; 0]);
         let there = Limits { history_ttl_ms: 60_000, history_bytes: 1 << 20, ..Limits::from_fn(|_| 10) };
-        let found = own.limit_differences(&defaults, &there);
-        assert_eq!(found.len(), CLUSTER_LIMITS.len(), "{found:?}");
+        let found = own.limit_differences(&defaults, &schedule(there, 10));
+        assert_eq!(found.len(), limit_keys().count(), "{found:?}");
         assert_eq!(
             found[..3],
             [

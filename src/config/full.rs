@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     ops::{Deref, DerefMut},
     path::Path,
+    time::Duration,
 };
 
 use super::{
@@ -25,6 +26,8 @@ pub struct FullConfig {
     pub base: Config,
     /// Path at which clients connect, without a trailing slash. So it is empty for `/`, like `io.path()` of Socket.IO.
     pub path: String,
+    /// The `history.grace` setting: the time for which the cluster delays a lower limit of the history.
+    pub history_grace: Duration,
     pub backend: Backend,
     pub webhook: Webhook,
     pub workers: Workers,

@@ -208,6 +208,9 @@ keys! { in_config {
     "history.size" = "1000", history.size as count "N", Stay: "Messages kept of each room";
     "history.ttl" = "7d", history.ttl as duration "TIME", Stay: "Time for which a room's messages are kept";
     "history.bytes" = "4MiB", history.bytes as bytes "SIZE", Stay: "Bytes of messages kept of each room; if not set, the default for each 1000 of history.size";
+} only_in_full_config {
+    "history.grace" = "0s", history_grace as duration "TIME", Stay: "Delay before a lower history limit takes effect, so that you can correct a mistake; 1d is recommended";
+} in_config {
     "replay.limit" = "10000", replay.limit as count "N", Stay: "Entries that a recovering client is sent at most";
     "replay.bytes" = "8MiB", replay.bytes as bytes "SIZE", Stay: "Bytes that a recovering client is sent at most";
     "mid.window" = "10m", mid.window as duration "TIME", Stay: "Time for which a retried message is recognised";
@@ -320,6 +323,7 @@ pub(super) fn default_config() -> FullConfig {
     let mut config = FullConfig {
         base,
         path: String::new(),
+        history_grace: zero,
         backend: Default::default(),
         webhook: Default::default(),
         workers: Default::default(),

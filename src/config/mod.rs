@@ -13,6 +13,9 @@ pub(crate) mod cluster_limits;
 pub mod comparison;
 mod full;
 pub mod keys;
+pub(crate) mod limit_falls;
+#[doc(hidden)]
+pub mod limit_forecast;
 #[doc(hidden)]
 pub mod open_connections;
 mod source;

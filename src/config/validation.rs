@@ -62,6 +62,12 @@ impl Config {
                 time(&self.session.ttl)
             ));
         }
+        if self.limits.bytes < ORDINARY_MESSAGE_BYTES {
+            found.push(format!(
+                "limits.bytes ({}) lets a client send less than one ordinary message a second: check its unit",
+                bytes(&self.limits.bytes)
+            ));
+        }
         for (name, limit) in
             [("limits.packet", self.limits.packet_bytes()), ("limits.history-per-user", self.limits.history_per_user)]
         {

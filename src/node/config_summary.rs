@@ -1,6 +1,7 @@
 //! Describes the effect of the settings on privacy, for `moim config check`: who can read what, and how long messages stay.
 
 use crate::{
+    auth::Authenticator,
     auth::rights::USER_PATTERN_PREFIX,
     config::{Ability, Auth, ExplicitDefaults, FullConfig, value},
 };
@@ -97,6 +98,13 @@ fn describe_abilities(config: &FullConfig, auth: Auth) -> String {
     }
     let clients = clients_without(config, auth, &config.jwt.rooms_claim, "rooms");
     format!("Abilities: {abilities} (can); {clients} can send direct messages to {}.", users.join(", "))
+}
+
+/// Warnings about settings and key files that are allowed, but rarely intended.
+pub fn config_warnings(config: &FullConfig, defaults: &ExplicitDefaults) -> Vec<String> {
+    let mut warnings = config.warnings_with(defaults);
+    warnings.extend(Authenticator::open(config).iter().flat_map(Authenticator::key_file_warnings));
+    warnings
 }
 
 fn describe_history(config: &FullConfig, defaults: &ExplicitDefaults) -> String {

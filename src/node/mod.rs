@@ -5,6 +5,7 @@
 //! | `loaded_settings`, `ports` | opened first: the files that the settings name, and the ports |
 //! | `wiring` | creates the parts of a node from its settings |
 //! | `settings_check` | checks that this node has the same settings as the cluster |
+//! | `retention` | reports and logs a fall of the history's limits |
 //! | `config_summary` | says who can read what with these settings, for `moim config check` |
 //! | `service_monitor` | collects the node's problems and refusals, and withdraws a node that admits nobody |
 //! | `compaction` | requests a compaction after a deletion |
@@ -25,6 +26,7 @@ mod last_backup;
 pub(crate) mod loaded_settings;
 mod name_resolution;
 pub(crate) mod ports;
+pub(crate) mod retention;
 mod service_monitor;
 pub(crate) mod settings_check;
 pub mod upgrade;
@@ -36,7 +38,10 @@ use std::{sync::Arc, time::Instant};
 use moim_raft::Store;
 use tokio::sync::Semaphore;
 
-pub use self::{config_summary::config_summary, loaded_settings::check_config_and_files};
+pub use self::{
+    config_summary::{config_summary, config_warnings},
+    loaded_settings::check_config_and_files,
+};
 use self::{
     drain::Drainer, last_backup::LastBackup, service_monitor::ServiceMonitor, settings_check::AccessSettingsChecker,
     upgrade::InPlaceUpgradeState, webhook::Webhook,

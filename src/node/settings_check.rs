@@ -16,9 +16,18 @@ const DEBOUNCE_CHECKS: u64 = 4;
 
 /// A warning if this node's limits differ from the cluster's.
 pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> Option<String> {
-    let cluster = Some(store.read(|state| state.limits().clone())).filter(|limits| *limits != Limits::UNBOUNDED)?;
+    let mut cluster = store.read(|state| state.limit_schedule());
+    if cluster.limits == Limits::UNBOUNDED {
+        return None;
+    }
+    let awaits_upgrade = !store.cluster_supports(level::HISTORY_GRACE) && !config.history_grace.is_zero();
+    if awaits_upgrade {
+        // The cluster cannot store a grace period yet, so there is nothing to compare.
+        cluster.grace_ms = config.limit_settings(explicit_defaults).grace_ms.unwrap_or_default();
+    }
     let differences = config.limit_differences(explicit_defaults, &cluster).join(", ");
     let rule = match store.cluster_supports(level::DECLARED_LIMITS) {
+        true if awaits_upgrade => "With history.grace, no history limit falls until all nodes run this version",
         true => "A limit falls only when every voter has a lower value",
         false => "A node of an earlier version sets its own values when it leads",
     };

@@ -13,11 +13,12 @@ use std::{
 
 use moim_raft::{
     Observation, StoreStatus,
+    command::LimitKey,
     state::{AppliedCommand, State},
 };
 use prometheus::{
-    Gauge, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
-    core::Collector,
+    Gauge, GaugeVec, Histogram, HistogramOpts, HistogramVec, IntCounter, IntCounterVec, IntGauge, Opts, Registry,
+    TextEncoder, core::Collector,
 };
 
 use self::gauges::Gauges;
@@ -32,6 +33,7 @@ use super::{
 };
 use crate::{
     auth::hook::HookOutcome,
+    config::cluster_limits::limit_keys,
     limits::{limit_hits::LimitHits, outcomes::OutcomeCounters},
 };
 
@@ -83,6 +85,7 @@ pub struct Metrics {
     recent_messages: parking_lot::Mutex<RecentMessages>,
     rooms: Gauge,
     users: Gauge,
+    limit_falls: GaugeVec,
     delivered: IntCounter,
     elections: DeltaCounter,
     snapshots: DeltaCounter,
@@ -233,6 +236,13 @@ impl Default for Metrics {
                 "moim_users",
                 "Users of the whole cluster that have a session or a room; NaN until they are counted.",
             )),
+            limit_falls: factory.register(GaugeVec::new(
+                Opts::new(
+                    "moim_history_limit_fall_timestamp_seconds",
+                    "Time at which a lower value of this setting takes effect; 0 if none is waiting.",
+                ),
+                &["setting"],
+            )),
             delivered: factory.counter(
                 "moim_messages_delivered_total",
                 "Messages that this node has delivered, once for each socket. Replayed ones are counted apart.",
@@ -323,6 +333,15 @@ impl Metrics {
     pub(crate) fn record_totals(&self, state: &State) {
         for (gauge, total) in [(&self.rooms, state.room_total()), (&self.users, state.user_total())] {
             gauge.set(total.map_or(f64::NAN, |total| total as f64));
+        }
+    }
+
+    pub(crate) fn record_pending_fall(&self, state: &State) {
+        let schedule = state.limit_schedule();
+        for (name, key) in limit_keys().filter(|(_, key)| LimitKey::DELAYED.contains(key)) {
+            let deadline = schedule.pending_value(key).and(schedule.deadline());
+            let seconds = deadline.map_or(0, |deadline| state.time_of_day_at(deadline) / 1000);
+            self.limit_falls.with_label_values(&[name]).set(seconds as f64);
         }
     }
 

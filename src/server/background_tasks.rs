@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     admin,
     chat::delivery::player,
-    node::{Node, settings_check::ClusterLimitsChecker},
+    node::{Node, retention::RetentionLogger, settings_check::ClusterLimitsChecker},
     observe::status_log::ClusterStatusLogger,
     peer::{self, PeerNotice},
     session::namespace_registration::{register_namespace, register_unserved_fallback},
@@ -133,11 +133,13 @@ impl Node {
         let mut ticker = Ticker::new(MAINTENANCE_INTERVAL);
         let (mut has_released, mut limits_check, mut status_log) =
             (false, ClusterLimitsChecker::default(), ClusterStatusLogger::default());
+        let mut retention_log = RetentionLogger::default();
         let mut level = 0;
         let mut unchecked_seats = Vec::new();
         loop {
             ticker.tick().await;
             limits_check.log_differences(self);
+            retention_log.log_changes(&self.store);
             self.check_service();
             status_log.log_changes(&self.health, &self.store);
             self.access_check.broadcast(&self.config, &self.chat.auth, &self.sessions.hub);

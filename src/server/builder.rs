@@ -141,7 +141,7 @@ impl Builder {
         let mut open = || -> Result<_, Error> {
             config.check_for_app()?;
             let loaded = LoadedSettings::new(&config, &handlers)?;
-            upgrade.print_capabilities_if_asked(&config)?;
+            upgrade.print_capabilities_if_asked(&config, &defaults)?;
             let client = (config.client.port() == 0).then(|| open_port("client", config.client)).transpose()?;
             Ok((loaded, client, open_port("admin", config.admin)?, open_port("peer", config.peer)?))
         };

@@ -6,7 +6,7 @@
 
 use std::net::TcpListener;
 
-use moim_raft::{Error, Feeds, Result, Store, StoreConfig, command::ExplicitLimits};
+use moim_raft::{Error, Feeds, Result, Store, StoreConfig, command::LimitSettings};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -26,7 +26,7 @@ impl StoreRuntime {
     /// The errors of [`Store::open`]. `Unavailable` if the system gives no further threads.
     pub async fn open_store(
         config: StoreConfig,
-        limits: ExplicitLimits,
+        limits: LimitSettings,
         listener: TcpListener,
     ) -> Result<(Self, Store, Feeds)> {
         let built =
@@ -38,7 +38,7 @@ impl StoreRuntime {
             ports::into_tokio_listener(listener)?
         };
         let opened =
-            AbortOnDropHandle::new(handle.spawn(Store::open_with_explicit_limits(config, limits, listener))).await;
+            AbortOnDropHandle::new(handle.spawn(Store::open_with_limit_settings(config, limits, listener))).await;
         let (store, feeds) = opened.map_err(Error::fatal)??;
         Ok((runtime, store, feeds))
     }

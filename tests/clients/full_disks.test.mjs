@@ -85,6 +85,17 @@ test("three full disks are emptied without a larger disk", withSmallDisks(3, asy
   });
 }));
 
+test("a lower limit that waits for history.grace is applied on full disks", withSmallDisks(3, async ({ cluster }) => {
+  await fill(cluster, "first");
+  await Promise.all(cluster.nodes.map((node) => node.kill9()));
+  for (const node of cluster.nodes) Object.assign(node, { env: { MOIM_HISTORY_SIZE: "3", MOIM_HISTORY_GRACE: "1d" } }).start();
+  const [node] = cluster.nodes;
+  await node.logged(/history.size falls from 100000 to 3/);
+  assert.match(await moim(["retention", "apply", ...adminOf(node)]), /history.size has fallen from 100000 to 3/);
+  await eventually("the rooms are trimmed", async () => (await cluster.list(node, "/v1/rooms", "rooms")).every(({ entries }) => entries <= 3));
+  await servesAgain(cluster);
+}));
+
 /// Posts 7 MiB, and waits until the node has a reserve for them.
 async function postBurst(node) {
   for (let n = 0; n < 120; n++) assert.equal((await post(node, `room-${n % ROOMS}`)).status, 200);

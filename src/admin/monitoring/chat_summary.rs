@@ -1,11 +1,13 @@
 //! The figures of the whole chat in the cluster's status. They have no names or texts, so the role `monitor` may see them.
 
 use moim_raft::{
-    command::{Limits, Stamp},
+    command::{Limit, LimitSettings, Limits, Stamp},
     state::State,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use crate::node::retention::PendingFallStatus;
 
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Chat")]
@@ -16,6 +18,9 @@ pub struct ChatSummary {
     users: Option<u64>,
     /// The limits that are in force for the history of each room. `null` before the cluster has any.
     retention: Option<Retention>,
+    /// Left out unless a lower limit waits for the end of `history.grace`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pending_fall: Option<PendingFallStatus>,
     /// `null` if no node has a webhook.
     webhook: Option<WebhookSummary>,
 }
@@ -39,6 +44,17 @@ struct WebhookSummary {
 }
 
 impl ChatSummary {
+    /// The limits of the history that are in force.
+    pub fn history_limits(&self) -> Option<LimitSettings> {
+        let Retention { messages, bytes, ttl_ms } = *self.retention.as_ref()?;
+        let limits = [(Limit::HistorySize, messages), (Limit::HistoryBytes, bytes), (Limit::HistoryTtl, ttl_ms)];
+        Some(LimitSettings { limits: limits.into(), grace_ms: None })
+    }
+
+    pub fn pending_fall_warning(&self) -> Option<&str> {
+        Some(&self.pending_fall.as_ref()?.warning)
+    }
+
     pub(super) fn of(state: &State, now: Stamp) -> Self {
         let (limits, outbox) = (state.limits(), state.outbox());
         let retention =
@@ -50,6 +66,7 @@ impl ChatSummary {
             rooms: state.room_total(),
             users: state.user_total(),
             retention: (*limits != Limits::UNBOUNDED).then_some(retention),
+            pending_fall: PendingFallStatus::of(state, now),
             webhook: (!outbox.subscriptions.is_empty()).then_some(webhook),
         }
     }

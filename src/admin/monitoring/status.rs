@@ -221,7 +221,10 @@ pub async fn list_reconnect_gaps(
 /// `GET /metrics`
 pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     let measures = node.disk_usage.read(&node.store, &node.config.data).await.gauges;
-    node.store.read(|state| node.sessions.metrics.record_totals(state));
+    node.store.read(|state| {
+        node.sessions.metrics.record_totals(state);
+        node.sessions.metrics.record_pending_fall(state);
+    });
     let mut text = node.sessions.metrics.encode_text(&GaugeValues {
         status: node.store.status(),
         stall: node.store.progress().stall,

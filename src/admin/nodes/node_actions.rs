@@ -16,7 +16,7 @@ use crate::{
         },
         peers::peer_requests,
     },
-    node::{Node, upgrade::NodePlan},
+    node::{Node, upgrade::FullNodePlan},
     observe::health,
     peer::{PeerRequest, PeerResponse},
 };
@@ -97,7 +97,7 @@ impl BodyWithExample for PreflightRequest {
 #[schemars(rename = "Checked")]
 pub struct PreflightResponse {
     /// `null` if the node's version cannot tell.
-    plan: Option<NodePlan>,
+    plan: Option<FullNodePlan>,
 }
 
 /// Response when a node's process is about to be replaced.

@@ -20,7 +20,10 @@ use super::{
     },
     successor_record::read_predecessor_settings,
 };
-use crate::{config::FullConfig, node::Node};
+use crate::{
+    config::{ExplicitDefaults, FullConfig},
+    node::Node,
+};
 
 /// Environment variable with the id of the process that is upgraded, and the flags. Its name differs in form from those
 /// of settings. The id keeps other processes that inherit the variable from acting on it.
@@ -65,11 +68,11 @@ impl AppUpgradeState {
 
     /// Prints this program's capabilities and exits, if the process was started only for the check. Call it after the
     /// settings are validated.
-    pub fn print_capabilities_if_asked(&self, config: &FullConfig) -> io::Result<()> {
+    pub fn print_capabilities_if_asked(&self, config: &FullConfig, defaults: &ExplicitDefaults) -> io::Result<()> {
         if self.is_check {
             let (mut config, mut out) = (config.clone(), io::stdout().lock());
             config.fill_derived_defaults().map_err(io::Error::other)?;
-            writeln!(out, "\n{}", serde_json::to_string(&ProgramCapabilities::from_config(&config))?)?;
+            writeln!(out, "\n{}", serde_json::to_string(&ProgramCapabilities::from_settings(&config, defaults))?)?;
             process::exit(0);
         }
         Ok(())

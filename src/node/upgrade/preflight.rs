@@ -3,7 +3,10 @@
 
 use std::{collections::BTreeMap, net::SocketAddr};
 
-use moim_raft::level::{self, Level};
+use moim_raft::{
+    command::LimitSettings,
+    level::{self, Level},
+};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,10 +17,12 @@ use super::{
 };
 use crate::{
     config::{
+        ExplicitDefaults, FullConfig,
         comparison::{SettingChange, setting_changes},
+        limit_forecast::{LimitPlan, NamedLimits},
         open_connections::needed_connections,
     },
-    node::{Node, service_monitor::program_fingerprint},
+    node::{Node, retention::PendingFallStatus, service_monitor::program_fingerprint},
 };
 
 /// The changes that a restart or an upgrade in place would bring to one node.
@@ -38,12 +43,47 @@ pub struct NodePlan {
     pub needs_restart: Option<String>,
 }
 
+/// The changes that a restart or an upgrade in place would bring to one node, and to the cluster's limits.
+// New fields go here, because a new field of `NodePlan` would break the programs that name all of its fields.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(default)]
+#[schemars(!default, rename = "Plan")]
+#[non_exhaustive]
+pub struct FullNodePlan {
+    #[serde(flatten)]
+    pub base: NodePlan,
+    /// The warnings of `moim config check` about the next settings.
+    pub warnings: Vec<String>,
+    /// `null` if the next settings are not known.
+    pub limits: Option<LimitPlan>,
+}
+
+impl From<NodePlan> for FullNodePlan {
+    fn from(base: NodePlan) -> Self {
+        Self { base, ..Self::default() }
+    }
+}
+
+impl FullNodePlan {
+    /// Compares the plan with the limits in force, if its node has not done so because it runs an earlier version.
+    pub fn compare_with(&mut self, in_force: &LimitSettings) {
+        if self.limits.is_none() && self.base.unknown.is_none() {
+            self.set_limits(LimitPlan::from_changes(in_force, &self.base.changes));
+        }
+    }
+
+    fn set_limits(&mut self, limits: LimitPlan) {
+        limits.correct_changes(&mut self.base.changes);
+        self.limits = Some(limits);
+    }
+}
+
 /// Runs the preflight, and returns the plan. `in_place` is true for an upgrade in place.
 ///
 /// # Errors
 /// If the program on the disk could not run this node.
-pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<NodePlan, UpgradeRefused> {
-    let unknown = |why: &str| Ok(NodePlan { unknown: Some(why.to_owned()), ..NodePlan::default() });
+pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, UpgradeRefused> {
+    let unknown = |why: &str| Ok(NodePlan { unknown: Some(why.to_owned()), ..NodePlan::default() }.into());
     let program = match &node.upgrade.program {
         None => return Ok(restart_only_plan(NOT_REPLACEABLE.to_owned())),
         // An application may do anything before it builds its server.
@@ -61,11 +101,11 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<NodePlan, Upgrad
         next => next?,
     };
     let needs_restart = program.check_can_take_over(&next).err().map(|refused| refused.to_string());
-    let ProgramCapabilities { version, build, levels, settings, .. } = next;
+    let ProgramCapabilities { version, build, levels, settings, limits, warnings, .. } = next;
     let all = settings.as_ref().filter(|settings| !settings.written.is_empty());
     let [websockets, polling] = node.sessions.transports.counts().open.map(|count| count as usize);
     let connections = needed_connections(websockets + node.proxy.websocket_count(), polling);
-    Ok(NodePlan {
+    let base = NodePlan {
         version: match version {
             Some(version) => Some(version),
             None => program.read_version().await,
@@ -79,6 +119,26 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<NodePlan, Upgrad
             (None, None) => Vec::new(),
         },
         needs_restart,
+    };
+    let mut plan = FullNodePlan { base, warnings, limits: None };
+    if let Some(all) = all {
+        let of_earlier_version =
+            || NamedLimits::of(&FullConfig::read_known(&all.written).limit_settings(&ExplicitDefaults::default()));
+        plan.set_limits(plan_limits(node, limits.unwrap_or_else(of_earlier_version)));
+    }
+    Ok(plan)
+}
+
+fn plan_limits(Node { store, .. }: &Node, next: NamedLimits) -> LimitPlan {
+    let voters = store.status().voters;
+    let now = store.time();
+    store.read(|state| {
+        let schedule = state.limit_schedule();
+        let waited_ms =
+            PendingFallStatus::of(state, now).map_or(0, |fall| schedule.grace_ms.saturating_sub(fall.in_ms));
+        let declared =
+            voters.iter().map(|id| (id.to_string(), state.declared_settings(*id).as_ref().map(NamedLimits::of)));
+        LimitPlan::new(&schedule, waited_ms, declared.collect(), next)
     })
 }
 
@@ -98,8 +158,8 @@ pub(super) async fn run_preflight(
     Ok(next)
 }
 
-fn restart_only_plan(why: String) -> NodePlan {
-    NodePlan { unknown: Some(why.clone()), needs_restart: Some(why), ..NodePlan::default() }
+fn restart_only_plan(why: String) -> FullNodePlan {
+    NodePlan { unknown: Some(why.clone()), needs_restart: Some(why), ..NodePlan::default() }.into()
 }
 
 fn addresses_by_setting(settings: &SuccessorSettings) -> BTreeMap<String, String> {

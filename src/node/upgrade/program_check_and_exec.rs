@@ -28,8 +28,8 @@ use super::{
     successor_settings::SuccessorSettings,
 };
 use crate::{
-    config::FullConfig,
-    node::{Node, service_monitor::program_fingerprint},
+    config::{ExplicitDefaults, FullConfig, limit_forecast::NamedLimits},
+    node::{Node, config_warnings, service_monitor::program_fingerprint},
 };
 
 /// Flag that passes the predecessor's record to a program.
@@ -66,11 +66,21 @@ pub struct ProgramCapabilities {
     /// Settings with which the program would run. Earlier versions do not report them.
     #[serde(default)]
     pub(super) settings: Option<SuccessorSettings>,
+    /// The cluster's limits that these settings contain. Earlier versions report neither them nor the warnings.
+    #[serde(default)]
+    pub(super) limits: Option<NamedLimits>,
+    #[serde(default)]
+    pub(super) warnings: Vec<String>,
 }
 
 impl ProgramCapabilities {
     /// The capabilities of this program, with the settings that it was started with.
     pub fn from_config(config: &FullConfig) -> Self {
+        Self::from_settings(config, &ExplicitDefaults::default())
+    }
+
+    /// The same as [`Self::from_config`], for a program that was given these defaults.
+    pub fn from_settings(config: &FullConfig, defaults: &ExplicitDefaults) -> Self {
         let settings = Some(SuccessorSettings::from_config(config));
         Self {
             record: successor_record::UPGRADE_RECORD_VERSION,
@@ -79,6 +89,8 @@ impl ProgramCapabilities {
             version: Some(crate::VERSION.to_owned()),
             build: Some(program_fingerprint().to_owned()),
             settings,
+            limits: Some(NamedLimits::of(&config.limit_settings(defaults))),
+            warnings: config_warnings(config, defaults),
         }
     }
 
@@ -291,6 +303,8 @@ mod tests {
             version: None,
             build: None,
             settings: None,
+            limits: None,
+            warnings: Vec::new(),
         };
         let (record, format) = (successor_record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION);
         assert!(capabilities(record, format, 3).check_level(Some(3)).is_ok());

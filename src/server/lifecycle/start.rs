@@ -57,7 +57,7 @@ impl NodeLauncher {
 
         let peer_certificates = tls.peer.as_ref().map(PeerTls::certificates).unwrap_or_default();
         let config_of_store = store_config(&config, &defaults, secret, peer_certificates);
-        let opening = StoreRuntime::open_store(config_of_store, config.explicit_limits(&defaults), ports.peer);
+        let opening = StoreRuntime::open_store(config_of_store, config.limit_settings(&defaults), ports.peer);
         let (store_runtime, store, Feeds { plays, bus, tunnels }) =
             systemd::extend_systemd_timeout_while(opening).await?;
         // The store is open by now, so a node that was refused has logged only the reason.

@@ -34,6 +34,8 @@ function problemsOf(cluster) {
   }
   const found = [...groups.values()].map(({ className, names, one, many, text, common }) =>
     [names.length === 1 ? `${names[0]}${one}${text}.` : `${NAMES.format(names)}${many}${common}.`, className]);
+  const fall = cluster.chat?.pending_fall?.warning;
+  if (fall) found.unshift([`${fall[0].toUpperCase()}${fall.slice(1)}.`, "bad"]);
   if (cluster.diverged) {
     const wrong = cluster.diverged.wrong.join(", ") || "it is not known which";
     found.unshift([`The nodes have different states at index ${cluster.diverged.index}. Wrong: ${wrong}.`, "bad"]);

@@ -12,7 +12,7 @@ use std::{fmt, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, StatusCode};
-use moim::node::upgrade::{NodePlan, UPGRADE_START_TIMEOUT};
+use moim::node::upgrade::{FullNodePlan, UPGRADE_START_TIMEOUT};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
@@ -204,16 +204,29 @@ impl AdminClient {
     }
 
     /// Runs the preflight of a node. Returns its plan, or `None` if its version has none.
-    pub async fn request_plan(&self, name: &str, in_place: bool) -> Result<Option<NodePlan>, CliError> {
+    pub async fn request_plan(
+        &self,
+        cluster: &ClusterStatus,
+        name: &str,
+        in_place: bool,
+    ) -> Result<Option<FullNodePlan>, CliError> {
         #[derive(serde::Deserialize)]
         struct PreflightResponse {
-            plan: Option<NodePlan>,
+            plan: Option<FullNodePlan>,
         }
         let (path, body) = (format!("/v1/nodes/{name}/check"), serde_json::json!({ "in_place": in_place }));
         match self.send_change_request::<PreflightResponse>(Method::POST, &path, Some(&body)).await {
             // `Usage` is the 404 of an earlier version, which cannot check its settings.
             Err(CliError::Usage(_)) => Ok(None),
-            response => Ok(response?.plan),
+            response => {
+                let mut plan = response?.plan;
+                if let (Some(plan), Some(in_force)) =
+                    (&mut plan, cluster.chat.as_ref().and_then(|chat| chat.history_limits()))
+                {
+                    plan.compare_with(&in_force);
+                }
+                Ok(plan)
+            }
         }
     }
 

@@ -2,13 +2,10 @@
 //! from.
 
 use clap::{Args, Subcommand};
-use moim::{
-    auth::Authenticator,
-    config::{
-        Origin,
-        comparison::without_pasted_secret,
-        keys::{FULL_KEYS, FullKey},
-    },
+use moim::config::{
+    Origin,
+    comparison::without_pasted_secret,
+    keys::{FULL_KEYS, FullKey},
 };
 
 use super::{CliError, print_error, print_stdout, print_wrapped, setting_flags::SettingsArgs};
@@ -37,8 +34,7 @@ impl ConfigCommand {
                 let warn = |warning: &str| print_wrapped(&format!("warning: {warning}\n"));
                 let unread = settings.unread_file_warning();
                 let (config, defaults) = settings.node_config()?;
-                let mut warnings = config.warnings_with(&defaults);
-                warnings.extend(Authenticator::open(&config).iter().flat_map(Authenticator::key_file_warnings));
+                let warnings = moim::node::config_warnings(&config, &defaults);
                 warnings.iter().map(String::as_str).chain(unread.as_deref()).for_each(warn);
                 print_wrapped(match unread {
                     Some(_) => "The configuration is valid without that file.\n",

@@ -49,8 +49,9 @@ pub struct ServeCommand {
 impl ServeCommand {
     pub async fn run(mut self) -> Result<(), CliError> {
         if self.take_over_check {
-            let (config, _) = self.settings.node_config()?;
-            print_stdout(&serde_json::to_string(&ProgramCapabilities::from_config(&config)).map_err(CliError::failed)?);
+            let (config, defaults) = self.settings.node_config()?;
+            let capabilities = ProgramCapabilities::from_settings(&config, &defaults);
+            print_stdout(&serde_json::to_string(&capabilities).map_err(CliError::failed)?);
             return Ok(());
         }
         let legacy = self.take_over.map(InheritedState::open).transpose().map_err(CliError::failed)?;

@@ -170,6 +170,9 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
         text += &format!("ALARM: the nodes have different states at index {}, wrong: {wrong}\n", found.index);
         text += &format!("  {}\n", hashes.join("\n  "));
     }
+    if let Some(warning) = cluster.chat.as_ref().and_then(|chat| chat.pending_fall_warning()) {
+        text += &format!("warning: {warning}\n");
+    }
     if let Some(backup) = &cluster.last_backup {
         text += &format!("last backup {} ago\n", format_duration(backup.ago / 1000));
     }

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use clap::Args;
-use moim::config::{comparison::SettingChange, open_connections::OpenConnections};
+use moim::config::{comparison::SettingChange, limit_forecast::forecast_limits, open_connections::OpenConnections};
 use moim_raft::level::{KNOWN, Level};
 use tokio::time::sleep;
 
@@ -50,11 +50,16 @@ impl UpgradeCommand {
         // A node of an earlier version may not know the levels of the others.
         poller.prefer_newer_version().await;
         // The upgrade itself reports a failed preflight.
-        let plan = poller.client().request_plan(&node.name, true).await.ok().flatten().unwrap_or_default();
-        if let Some(notice) = reconnect_notice(&plan.changes) {
+        let plan =
+            poller.client().request_plan(poller.latest(), &node.name, true).await.ok().flatten().unwrap_or_default();
+        if let Some(notice) = reconnect_notice(&plan.base.changes) {
             print_progress(&sanitize_for_terminal(format!("{}: {notice}", node.name)));
         }
-        warn_if_upgrade_irreversible(poller.latest(), &node.id, plan.max_level, print_error).await;
+        let forecast = forecast_limits(&plan.limits.iter().map(|limits| (node.id.as_str(), limits)).collect());
+        for warning in plan.warnings.iter().chain(&forecast) {
+            print_error(&sanitize_for_terminal(format!("warning: {warning}")));
+        }
+        warn_if_upgrade_irreversible(poller.latest(), &node.id, plan.base.max_level, print_error).await;
         print_stdout(&format!("{}\n", upgrade_and_describe(poller, &node).await?));
         Ok(())
     }

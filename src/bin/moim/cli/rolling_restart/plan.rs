@@ -3,8 +3,12 @@
 use std::{collections::BTreeMap, fmt};
 
 use moim::{
-    config::{FullConfig, comparison::SettingChange, keys, open_connections::OpenConnections},
-    node::upgrade::NodePlan,
+    config::{
+        comparison::SettingChange,
+        limit_forecast::{LimitPlan, forecast_limits, is_cluster_limit},
+        open_connections::OpenConnections,
+    },
+    node::upgrade::{FullNodePlan, NodePlan},
 };
 use moim_raft::level::{KNOWN, Level};
 use serde::Serialize;
@@ -24,7 +28,7 @@ const NO_PLAN_TEXT: &str = "a node of an earlier version cannot tell what change
 pub struct DeployPlan {
     in_place: bool,
     nodes: Vec<PlannedNode>,
-    /// Sentences about steps that cannot be undone, and about nodes that stay behind.
+    /// Sentences about steps that cannot be undone, doubtful settings, and nodes that stay behind.
     warnings: Vec<String>,
 }
 
@@ -36,6 +40,10 @@ struct PlannedNode {
     /// The version that runs now.
     version: Option<String>,
     next: NodePlan,
+    #[serde(skip)]
+    warnings: Vec<String>,
+    #[serde(skip)]
+    limits: Option<LimitPlan>,
 }
 
 impl DeployPlan {
@@ -46,15 +54,17 @@ impl DeployPlan {
     pub async fn request(poller: &ClusterPoller, methods: &RestartMethods) -> Result<Self, CliError> {
         let (cluster, mut plans) = (poller.latest(), Vec::new());
         for NodeStatus { name, .. } in &cluster.nodes {
-            let plan = match poller.client().request_plan(name, methods.in_place).await {
+            let plan = match poller.client().request_plan(cluster, name, methods.in_place).await {
                 Err(CliError::Unsafe(why)) => {
                     return Err(CliError::Unsafe(format!("{name}: {why}. No node was restarted")));
                 }
                 plan => plan?,
             };
-            let unknown = || NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() };
+            let unknown = || NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() }.into();
             let plan = plan.unwrap_or_else(unknown);
-            if let Some(why) = plan.needs_restart.as_ref().filter(|_| methods.in_place && methods.command.is_none()) {
+            if let Some(why) =
+                plan.base.needs_restart.as_ref().filter(|_| methods.in_place && methods.command.is_none())
+            {
                 return Err(CliError::NeedsRestart(format!("{name}: {why}")));
             }
             plans.push(plan);
@@ -63,22 +73,25 @@ impl DeployPlan {
     }
 
     /// `plans` are in the order of the cluster's nodes.
-    fn new(cluster: &ClusterStatus, plans: Vec<NodePlan>, in_place: bool) -> Self {
-        let planned = |(node, next): (&NodeStatus, NodePlan)| PlannedNode {
+    fn new(cluster: &ClusterStatus, plans: Vec<FullNodePlan>, in_place: bool) -> Self {
+        let planned = |(node, next): (&NodeStatus, FullNodePlan)| PlannedNode {
             id: node.id.clone(),
             node: node.name.clone(),
             version: node.version.clone(),
-            next,
+            next: next.base,
+            warnings: next.warnings,
+            limits: next.limits,
         };
         let nodes: Vec<_> = cluster.nodes.iter().zip(plans).map(planned).collect();
         let warnings = [
             level_warning(cluster, &nodes),
-            retention_warning(&nodes),
             mixed_versions_warning(&nodes),
             blind_gate_warning(cluster),
             admin_tls_warning(&nodes),
         ];
-        Self { in_place, warnings: warnings.into_iter().flatten().collect(), nodes }
+        let limits = nodes.iter().filter_map(|node| Some((node.id.as_str(), node.limits.as_ref()?))).collect();
+        let warnings = warnings.into_iter().flatten().chain(config_warnings(&nodes)).chain(forecast_limits(&limits));
+        Self { in_place, warnings: warnings.collect(), nodes }
     }
 
     /// The highest format level of a node's next program, if that is known.
@@ -113,23 +126,15 @@ fn level_warning(cluster: &ClusterStatus, nodes: &[PlannedNode]) -> Option<Strin
     })
 }
 
-/// Warns if every node gets a lower limit of the history, with which the cluster deletes messages.
-fn retention_warning(nodes: &[PlannedNode]) -> Option<String> {
-    let limits = |change: &SettingChange, value: &Option<String>| {
-        let history =
-            FullConfig::read_back(&BTreeMap::from([(change.setting.clone(), value.clone()?)])).ok()?.base.history;
-        Some((history.size, history.ttl, history.bytes))
-    };
-    let is_lower = |change: &&SettingChange| {
-        change.setting.starts_with("history.") && limits(change, &change.to) < limits(change, &change.from)
-    };
-    let lowered: Option<Vec<_>> = nodes.iter().map(|node| node.next.changes.iter().find(is_lower)).collect();
-    let SettingChange { setting, to, .. } = *lowered?.first()?;
-    // A plan has the default both for a line that says so and for a line that was removed.
-    let is_default = keys::find_full(setting).is_ok_and(|key| to.as_deref() == Some(key.default));
-    let removed =
-        if is_default { ". If the setting was only removed, the cluster keeps its present value" } else { "" };
-    Some(format!("a lower {setting} cannot be undone: the cluster deletes the messages beyond it{removed}"))
+/// The warnings of `moim config check`, each with the nodes that have it.
+fn config_warnings(nodes: &[PlannedNode]) -> Vec<String> {
+    let mut names_by_warning = BTreeMap::<_, Vec<_>>::new();
+    for node in nodes {
+        for warning in &node.warnings {
+            names_by_warning.entry(warning).or_default().push(node.node.as_str());
+        }
+    }
+    names_by_warning.into_iter().map(|(warning, names)| format!("{}: {warning}", names.join(", "))).collect()
 }
 
 fn mixed_versions_warning(nodes: &[PlannedNode]) -> Option<String> {
@@ -200,6 +205,7 @@ fn describe_change(SettingChange { setting, from, to, .. }: &SettingChange) -> S
     };
     let note = match () {
         () if concerns_balancer => " (the balancer must know this)",
+        () if from == to && is_cluster_limit(setting) => " (the cluster keeps its value)",
         () if from == to => " (the hidden part changes)",
         () => "",
     };
@@ -213,7 +219,7 @@ mod tests {
     use super::*;
 
     fn plan_text(level: Level, plans: Value) -> String {
-        let plans: Vec<NodePlan> = serde_json::from_value(plans).expect("plans");
+        let plans: Vec<FullNodePlan> = serde_json::from_value(plans).expect("plans");
         let nodes: Vec<_> = ["a", "b", "c"][..plans.len()]
             .iter()
             .map(|name| json!({ "name": name, "version": "1", "service": {} }))
@@ -249,12 +255,5 @@ mod tests {
         );
         assert!(plan_text(3, json!([{}])).contains("warning: if the new program is"));
         assert!(!plan_text(KNOWN.max, json!([{}])).contains("warning"));
-        let ttl = |to| {
-            plan_text(3, json!([{ "max_level": 3, "changes": [{ "setting": "history.ttl", "from": "7d", "to": to }] }]))
-        };
-        assert!(ttl("36h").contains("a lower history.ttl cannot be undone") && !ttl("30d").contains("warning"));
-        let size =
-            json!([{ "max_level": 3, "changes": [{ "setting": "history.size", "from": "5000", "to": "1000" }] }]);
-        assert!(plan_text(3, size).contains("only removed") && !ttl("36h").contains("only removed"));
     }
 }

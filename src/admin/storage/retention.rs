@@ -1,0 +1,66 @@
+//! `/v1/retention/apply`: ends the grace period of lower history limits.
+
+use std::{sync::Arc, time::Duration};
+
+use axum::extract::State;
+use moim_raft::{
+    Store,
+    command::{Command, LimitSchedule},
+};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    admin::common::{
+        mutation_helpers::{MutationResponse, change_refused_error, propose_and_await_play},
+        request_response::AdminFailure,
+    },
+    config::limit_falls::LimitFalls,
+    node::Node,
+};
+
+/// Timeout for the leader to act on the settings of a node that has just started.
+const AGREEMENT_TIMEOUT: Duration = Duration::from_secs(3);
+const AGREEMENT_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Serialize, JsonSchema)]
+pub struct AppliedFall {
+    /// The limits that have fallen. Empty if none was waiting.
+    limits: LimitFalls,
+}
+
+/// `POST /v1/retention/apply`
+pub async fn apply_pending_fall(State(node): State<Arc<Node>>) -> Result<MutationResponse<AppliedFall>, AdminFailure> {
+    let unsettled = || change_refused_error("the settings of a voter are changing; see \"moim status\", and try again");
+    let seen = wait_for_agreement(&node.store).await.ok_or_else(unsettled)?;
+    let limits = LimitFalls::pending(&seen).unwrap_or_default();
+    let next = seen.after_fall();
+    // Even without a fall, the command proves that this node's state was current.
+    propose_and_await_play(&node, Command::ScheduleLimits { seen: seen.into(), next: next.clone().into() }).await?;
+    if node.store.read(|state| state.limit_schedule()) != next {
+        return Err(unsettled());
+    }
+    let detail = limits.list("falls");
+    Ok(MutationResponse::new(AppliedFall { limits }).with_audit_detail(detail))
+}
+
+/// Returns the schedule once it reflects the settings of all voters. Otherwise a request right after a reload could
+/// miss the new value, or apply the typo that the reload has corrected.
+async fn wait_for_agreement(store: &Store) -> Option<LimitSchedule> {
+    let deadline = Instant::now() + AGREEMENT_TIMEOUT;
+    loop {
+        let ids = store.status().voters;
+        let (schedule, voters): (_, Vec<_>) =
+            store.read(|state| (state.limit_schedule(), ids.iter().map(|id| state.declared_settings(*id)).collect()));
+        // A voter without settings declares nothing, unless the cluster has a grace period.
+        let is_complete = schedule.grace_ms == 0 || !voters.contains(&None);
+        if is_complete && schedule.with_voters(&voters, 0) == schedule {
+            return Some(schedule);
+        }
+        if Instant::now() >= deadline {
+            return schedule.pending.is_none().then_some(schedule);
+        }
+        sleep(AGREEMENT_POLL_INTERVAL).await;
+    }
+}

@@ -1,0 +1,87 @@
+//! Describes a fall of the history's limits, in the same words for plans, the status and the log.
+
+use moim_raft::command::{LimitKey, LimitSchedule};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use super::cluster_limits::{limit_keys, show_value};
+
+/// A `history` setting whose value in the cluster falls.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LimitFall {
+    setting: String,
+    from: String,
+    to: String,
+    /// False for the grace period itself.
+    #[serde(skip)]
+    deletes_messages: bool,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LimitFalls(Vec<LimitFall>);
+
+impl LimitFalls {
+    /// The values in force that are lower in `after`. `None` if there are none.
+    pub fn between(before: &LimitSchedule, after: &LimitSchedule) -> Option<Self> {
+        let lower =
+            limit_keys().filter(|(_, key)| LimitKey::DELAYED.contains(key) && after.get(*key) < before.get(*key));
+        let fall = |(name, key): (&str, _)| LimitFall {
+            setting: name.to_owned(),
+            from: show_value(key, before.get(key)),
+            to: show_value(key, after.get(key)),
+            deletes_messages: key != LimitKey::Grace,
+        };
+        let falls: Vec<_> = lower.map(fall).collect();
+        (!falls.is_empty()).then_some(Self(falls))
+    }
+
+    pub fn pending(schedule: &LimitSchedule) -> Option<Self> {
+        Self::between(schedule, &schedule.after_fall())
+    }
+
+    /// The pending falls of `before` that `after` has neither applied nor scheduled.
+    pub fn cancelled(before: &LimitSchedule, after: &LimitSchedule) -> Option<Self> {
+        let mut cancelled = before.clone();
+        cancelled.pending.as_mut()?.values.retain(|key, _| after.after_fall().get(*key) >= before.get(*key));
+        Self::pending(&cancelled)
+    }
+
+    /// Lists the falls with a verb, as in "history.ttl falls from 7d to 1d".
+    pub fn list(&self, verb: &str) -> String {
+        let describe =
+            |LimitFall { setting, from, to, .. }: &LimitFall| format!("{setting} {verb} from {from} to {to}");
+        let mut clauses: Vec<_> = self.0.iter().map(describe).collect();
+        if let [_, .., last] = &mut clauses[..] {
+            last.insert_str(0, "and ");
+        }
+        clauses.join(", ")
+    }
+
+    /// Says what falls at the time `when`, and whether that deletes messages.
+    pub fn warning(&self, when: &str) -> String {
+        let effect = match self.0.iter().filter(|fall| fall.deletes_messages).count() {
+            0 => "",
+            1 => ". Messages beyond that limit are then deleted, which cannot be undone",
+            _ => ". Messages beyond these limits are then deleted, which cannot be undone",
+        };
+        format!("{when}, {}{effect}", self.list("falls"))
+    }
+
+    /// The warning during the grace period, with the operator's choices.
+    pub fn pending_warning(&self, remaining_ms: u64) -> String {
+        format!(
+            "{}. To cancel this, set the former value again. To skip the wait, run \"moim retention apply\"",
+            self.warning(&format!("in {}", show_remaining(remaining_ms)))
+        )
+    }
+}
+
+/// Writes a time in at most two units, rounded down.
+fn show_remaining(ms: u64) -> String {
+    match ms / 1000 {
+        seconds @ 0..120 => format!("{seconds}s"),
+        seconds @ 120..3600 => format!("{}m", seconds / 60),
+        seconds @ 3600..172_800 => format!("{}h {}m", seconds / 3600, seconds % 3600 / 60),
+        seconds => format!("{}d {}h", seconds / 86_400, seconds % 86_400 / 3600),
+    }
+}

@@ -1,0 +1,60 @@
+//! Reports and logs a fall of the history's limits.
+
+use moim_raft::{
+    Store,
+    command::{LimitSchedule, Limits, Stamp},
+    state::State,
+};
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
+
+use crate::config::limit_falls::LimitFalls;
+
+/// Lower limits that wait for the end of `history.grace`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "PendingFall")]
+pub struct PendingFallStatus {
+    limits: LimitFalls,
+    /// Time of the fall, in milliseconds since the Unix epoch.
+    at: Stamp,
+    /// Milliseconds until then, for a reader whose clock differs.
+    pub in_ms: u64,
+    /// The same in words, with the operator's choices.
+    pub warning: String,
+}
+
+impl PendingFallStatus {
+    /// `now` is the time of day.
+    pub fn of(state: &State, now: Stamp) -> Option<Self> {
+        let schedule = state.limit_schedule();
+        let limits = LimitFalls::pending(&schedule)?;
+        let at = state.time_of_day_at(schedule.deadline()?);
+        let in_ms = at.saturating_sub(now);
+        Some(Self { warning: limits.pending_warning(in_ms), limits, at, in_ms })
+    }
+}
+
+/// Logs when a fall is scheduled, cancelled and applied.
+#[derive(Default)]
+pub struct RetentionLogger {
+    logged: Option<LimitSchedule>,
+}
+
+impl RetentionLogger {
+    /// Called periodically.
+    pub fn log_changes(&mut self, store: &Store) {
+        let Some(before) = self.logged.as_ref().or(store.limits_at_start()) else { return };
+        let now = store.time();
+        let (after, pending) = store.read(|state| (state.limit_schedule(), PendingFallStatus::of(state, now)));
+        if let Some(falls) = LimitFalls::cancelled(before, &after) {
+            tracing::info!("{}", falls.list("no longer falls"));
+        }
+        if let Some(falls) = LimitFalls::between(before, &after).filter(|_| before.limits != Limits::UNBOUNDED) {
+            tracing::warn!("{}. Any messages beyond the limits are deleted now", falls.list("has fallen"));
+        }
+        if let Some(pending) = pending.filter(|_| self.logged.as_ref() != Some(&after)) {
+            tracing::warn!("{}", pending.warning);
+        }
+        self.logged = Some(after);
+    }
+}
