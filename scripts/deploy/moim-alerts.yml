@@ -78,6 +78,12 @@ groups:
         annotations:
           summary: Clients of moim come back too late to get everything that they missed
           description: They begin a new session and read the history. Higher history.size and replay.limit avoid that.
+      - alert: MoimHistoryLimitFalls
+        expr: max by (job, setting) (moim_history_limit_fall_timestamp_seconds) > 0
+        labels: { severity: critical }
+        annotations:
+          summary: moim lowers {{ $labels.setting }} at {{ $value | humanizeTimestamp }}
+          description: Messages beyond a lower limit are then deleted. "moim status" shows the values. To cancel this, set the former value again.
       # The next two alerts ignore an outage of up to two minutes, because "for" is that much longer than the window of their rate.
       # Their part after "or" is for a chat with so few requests that this window is often empty. It needs failures in both
       # halves of 30 minutes, and no success. A short outage is in both halves only for as long as it lasted.

@@ -51,6 +51,7 @@ const CASES = {
   MoimDiskSlow: { fires: [latencies("moim_sync_seconds_bucket", 90)], quiet: [latencies("moim_sync_seconds_bucket", 99.5)] },
   MoimMessagesSlow: { fires: [latencies("moim_commit_seconds_bucket", 90)], quiet: [latencies("moim_commit_seconds_bucket", 99.5)] },
   MoimSessionsLost: onSeries("moim_replays_refused_total cause=trimmed", rising(10), risesOnce(1000)),
+  MoimHistoryLimitFalls: onSeries("moim_history_limit_fall_timestamp_seconds setting=history.ttl", always(86400), always(0)),
   MoimBackendFails: onRequests("moim_hook_seconds_count"),
   MoimChecksFail: onRequests("moim_backend_seconds_count kind=check"),
   MoimWebhookBehind: { fires: [backlog(400, 1), backlog(1, 60)], quiet: [backlog(200, 40)] },
