@@ -95,7 +95,15 @@ impl DeployPlan {
     }
 
     /// The highest format level of a node's next program, if that is known.
-    pub fn next_level(&self, id: &str) -> Option<Level> {
+    pub fn next_level(&self, id: &str, cluster: &ClusterStatus) -> Option<Level> {
+        // A restart may bring a program that no preflight has seen, such as a new image. Then the plan proves nothing.
+        let is_newer_than_planned = |PlannedNode { id, next, .. }: &PlannedNode| {
+            let now = cluster.node_by_id(id).and_then(|node| node.max_level);
+            !next.is_other_build && next.max_level.is_some() && now > next.max_level
+        };
+        if self.nodes.iter().any(is_newer_than_planned) {
+            return None;
+        }
         self.nodes.iter().find(|node| node.id == id)?.next.max_level
     }
 

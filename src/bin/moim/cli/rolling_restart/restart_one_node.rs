@@ -73,7 +73,8 @@ impl Deploy {
     /// Restarts one node, in place if that is wanted and possible.
     pub(super) async fn run_step(&mut self, step: &mut CurrentStep, plan: &DeployPlan) -> Result<(), CliError> {
         let id = step.node.id.clone();
-        warn_if_upgrade_irreversible(self.poller.latest(), &id, plan.next_level(&id), self.options.progress).await;
+        let cluster = self.poller.latest();
+        warn_if_upgrade_irreversible(cluster, &id, plan.next_level(&id, cluster), self.options.progress).await;
         let upgraded = match self.options.methods.in_place {
             true => self.try_upgrade(step).await?,
             false => None,
