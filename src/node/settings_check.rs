@@ -21,10 +21,8 @@ pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> O
         return None;
     }
     let awaits_upgrade = !store.cluster_supports(level::HISTORY_GRACE) && !config.history_grace.is_zero();
-    if awaits_upgrade {
-        // The cluster cannot store a grace period yet, so there is nothing to compare.
-        cluster.grace_ms = config.limit_settings(explicit_defaults).grace_ms.unwrap_or_default();
-    }
+    // A longer grace period is not reported, because a new or mixed cluster cannot store it yet.
+    cluster.grace_ms = cluster.grace_ms.max(config.limit_settings(explicit_defaults).grace_ms.unwrap_or_default());
     let differences = config.limit_differences(explicit_defaults, &cluster).join(", ");
     let rule = match store.cluster_supports(level::DECLARED_LIMITS) {
         true if awaits_upgrade => "With history.grace, no history limit falls until all nodes run this version",

@@ -154,6 +154,8 @@ test("the grace period outlives the cluster's processes", withCluster({ nodes: 1
   const { reload, chat, entries, pendingFall } = await startWithHistory(cluster, { ...GUIDE, "history.size": 100 });
   const [node] = cluster.nodes;
   assert.equal((await chat()).retention.messages, 100, "the first limits of a cluster apply at once");
+  const inForce = async () => JSON.parse((await http(node.admin, "/v1/nodes/node1/check", { method: "POST" })).text).plan.limits.in_force;
+  await eventually("the cluster has stored the grace period", async () => (await inForce())["history.grace"] === DAY);
   // This file lacks the grace period.
   await reload(TYPO);
   await pendingFall();
