@@ -62,6 +62,8 @@ pub struct AuthHookClient {
     outage: Mutex<AuthHookOutage>,
     /// Failures of every kind, for the node's status. `outage` has only those that justify a cached response.
     pub(crate) failures: FailureStreak,
+    /// The last request and its client's address, while the backend has never given a valid response.
+    failed_request: Mutex<Option<(Value, IpAddr)>>,
     /// Throttles log lines about failed requests.
     log_throttle: LogThrottle,
 }
@@ -178,6 +180,7 @@ impl AuthHookClient {
             info_field: config.user_info.clone(),
             outage: Mutex::default(),
             failures: FailureStreak::default(),
+            failed_request: Mutex::default(),
             log_throttle: LogThrottle::new(HOOK_FAILURE_LOG_INTERVAL),
         })
     }
@@ -260,7 +263,16 @@ impl AuthHookClient {
             Err(why) => Err(AuthHookFailure::Unreachable(why.to_string())),
         };
         self.record_result(&result, address, is_connect);
+        *self.failed_request.lock() = (!self.failures.has_responded()).then_some((body, address));
         result
+    }
+
+    /// Repeats the last request to a backend that has never worked. Only `failures` gets the result.
+    pub(crate) async fn retry_failed_request(&self, now: Duration) {
+        let failed = self.failed_request.lock().clone();
+        if let Some((body, address)) = failed {
+            _ = self.authenticate(body, address, now).await;
+        }
     }
 
     fn parse_response(

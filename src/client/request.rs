@@ -73,6 +73,11 @@ pub(in crate::client) fn opens_session(uri: &Uri) -> bool {
     is_engineio_path(uri) && query_param(uri, "sid").is_none()
 }
 
+/// True if a request would open an Engine.IO session, but has a path that this node does not serve.
+pub(in crate::client) fn is_handshake_at_other_path(uri: &Uri) -> bool {
+    !is_engineio_path(uri) && query_param(uri, "EIO").is_some() && query_param(uri, "sid").is_none()
+}
+
 /// True if a request is a poll of an open session.
 pub(in crate::client) fn is_poll(method: &Method, uri: &Uri) -> bool {
     let has_session = || is_engineio_path(uri) && query_param(uri, "sid").is_some();

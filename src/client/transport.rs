@@ -12,6 +12,7 @@
 //! * The transport is cut when a client disconnects from a poll for which socketioxide gave packets, because these
 //!   packets are lost.
 
+mod arrivals;
 pub mod connection;
 mod polling_pause;
 mod polling_state;
@@ -76,6 +77,8 @@ struct TransportInner {
     packet_max: usize,
     /// Length of the packet that has exceeded `packet_max`, or zero.
     oversized_bytes: AtomicU64,
+    /// True once the client has sent a packet, to this process or to its predecessor.
+    has_arrived: AtomicBool,
     /// Counts what the client sends, and limits its rate.
     rate_limiter: ClientRateLimiter,
     editor: OutboundEditor,
@@ -160,6 +163,7 @@ impl Transport {
             id,
             packet_max,
             oversized_bytes: AtomicU64::new(0),
+            has_arrived: AtomicBool::new(false),
             rate_limiter: ClientRateLimiter::new(rates),
             editor: OutboundEditor::default(),
             queue: SendQueueSize::default(),
@@ -228,16 +232,20 @@ impl Transport {
 
     /// Records that the client has sent a packet of `bytes` bytes, which is more than allowed. It is logged when the transport ends.
     pub(super) fn record_oversized(&self, bytes: u64) {
+        self.record_arrival();
         self.0.oversized_bytes.store(bytes, Relaxed);
     }
 
     /// Length of the packet that ended the transport, if one did.
-    pub(super) fn oversized_packet_bytes(&self) -> Option<u64> {
+    pub(crate) fn oversized_packet_bytes(&self) -> Option<u64> {
         Some(self.0.oversized_bytes.load(Relaxed)).filter(|bytes| *bytes > 0)
     }
 
     /// Counts packets and bytes that were read. Returns the delay before the next read, if the client sends too fast.
     pub(super) fn count_received(&self, packets: usize, bytes: usize) -> Option<Duration> {
+        if packets > 0 {
+            self.record_arrival();
+        }
         self.0.rate_limiter.record_read(packets, bytes, Instant::now())
     }
 

@@ -7,7 +7,7 @@
 //! | `settings_check` | checks that this node has the same settings as the cluster |
 //! | `retention` | reports and logs a fall of the history's limits |
 //! | `config_summary` | says who can read what with these settings, for `moim config check` |
-//! | `service_monitor` | collects the node's problems and refusals, and withdraws a node that admits nobody |
+//! | `service_monitor` | collects the node's problems and refusals, and withdraws a node that cannot serve clients |
 //! | `compaction` | requests a compaction after a deletion |
 //! | `event_maintenance` | backfills the recent events from other nodes, and erases deleted texts from them |
 //! | `last_backup` | keeps the time of the cluster's last backup |

@@ -1,4 +1,4 @@
-//! Collects a node's [`ServiceStatus`], and acts on it: the node withdraws if it admits nobody.
+//! Collects a node's [`ServiceStatus`], and acts on it: the node withdraws if it cannot serve clients.
 
 use std::{
     sync::OnceLock,
@@ -11,13 +11,17 @@ use super::Node;
 use crate::{
     auth::AuthMode,
     config::comparison,
+    limits::outcomes::{ClientCause, cause},
     observe::{
         metrics::PortCertificateExpiry,
         service::{
             Certainty, ServiceProblem, ServiceStatus, problem_kind,
+            restrictions::Restrictions,
+            verdict::{Judge, OwnNode},
             withdrawal::{OtherNode, withdrawal_reason},
         },
     },
+    workers::status::WorkerPhase,
 };
 
 /// Time after the hook's last failure for which the node counts as admitting nobody. A withdrawn node gets no clients, so it
@@ -27,16 +31,27 @@ const HOOK_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Time for which a node that was full keeps that problem.
 const FULL_MEMORY: Duration = Duration::from_secs(5);
 
+/// Interval at which a node retries a new hook that has never worked. It is short enough to keep the node withdrawn.
+const NEW_HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(3);
+
+/// Time after which a client without a reply counts as not admitted.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same while no worker is ready. These clients no longer count once one is.
+const NO_WORKER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
 pub struct ServiceMonitor {
-    /// The other nodes that have responded last.
+    /// The other nodes that have responded last. Lock it before `judge`.
     others: Mutex<Vec<OtherNode>>,
+    judge: Mutex<Judge>,
+    verdict: Mutex<Option<ServiceProblem>>,
     settings_fingerprint: OnceLock<String>,
+    restrictions: OnceLock<Restrictions>,
 }
 
 impl ServiceMonitor {
-    pub fn set_other_nodes(&self, others: Vec<OtherNode>) {
-        *self.others.lock() = others;
+    pub fn verdict(&self) -> Option<ServiceProblem> {
+        self.verdict.lock().clone()
     }
 }
 
@@ -60,13 +75,73 @@ impl Node {
         }
     }
 
+    pub(crate) fn restrictions(&self) -> &Restrictions {
+        self.service.restrictions.get_or_init(|| Restrictions::of(&self.config))
+    }
+
+    /// Records the other nodes that have responded. `are_all` is true if no member is missing.
+    pub(crate) fn set_other_nodes(&self, others: Vec<OtherNode>, are_all: bool) {
+        let own = self.service_status();
+        self.service.judge.lock().observe(&own, &others, are_all);
+        *self.service.others.lock() = others;
+    }
+
     /// Compares this node with the others, and updates its readiness. Call it periodically.
     pub(crate) fn check_service(&self) {
-        let (own, others) = (self.service_status(), self.service.others.lock());
+        let others = self.service.others.lock();
+        self.update_verdict(&others);
+        let own = self.service_status();
         self.health.set_withdrawal(withdrawal_reason(&own, &others));
         let has_old_node = others.iter().any(|other| other.is_older && other.may_decide_otherwise(&own));
         self.chat.refused_sessions.set_old_node_may_admit(has_old_node);
         self.chat.refused_sessions.forget_old_refusals();
+    }
+
+    fn update_verdict(&self, others: &[OtherNode]) {
+        let outcomes = &self.sessions.metrics.outcomes;
+        let workers = self.workers.status();
+        let lacks_worker = workers.is_some_and(|it| it.connected.iter().all(|it| it.phase != WorkerPhase::Ready));
+        self.count_clients_without_reply(lacks_worker);
+        let own = OwnNode {
+            service: &self.service_status(),
+            restrictions: self.restrictions(),
+            recent: outcomes.recent_tally(Instant::now()),
+            since_start: outcomes.totals(),
+            lacks_worker,
+            uptime: self.started_at.elapsed(),
+        };
+        let verdict = self.service.judge.lock().verdict(&own, others);
+        *self.service.verdict.lock() = verdict;
+    }
+
+    fn count_clients_without_reply(&self, lacks_worker: bool) {
+        let (timeout, cause) =
+            if lacks_worker { (NO_WORKER_REPLY_TIMEOUT, cause::NO_WORKER) } else { (REPLY_TIMEOUT, cause::NO_REPLY) };
+        let count = self.sessions.transports.take_unsettled_arrivals(timeout);
+        // A drain or a lost quorum cuts clients on any node.
+        if count > 0 && self.health.not_ready_causes().is_empty() {
+            self.sessions.metrics.outcomes.count_unserved_clients(cause, count as u64);
+        }
+    }
+
+    /// Retries a hook that the old nodes do not use, so that the node stays withdrawn until it responds. Returns once it has.
+    pub(crate) async fn retry_new_hook(&self) {
+        let AuthMode::Hook(hook) = &self.chat.auth.mode else { return };
+        while !hook.failures.has_responded() {
+            tokio::time::sleep(NEW_HOOK_RETRY_INTERVAL).await;
+            if self.has_new_hook() {
+                hook.retry_failed_request(self.chat.cluster_time()).await;
+            }
+        }
+    }
+
+    fn has_new_hook(&self) -> bool {
+        let own = self.service_status();
+        let others = self.service.others.lock();
+        let old = self.service.judge.lock().old_nodes(&own, &others);
+        let differs =
+            |old: &OtherNode| self.restrictions().is_stricter_than(&old.restrictions, ClientCause::Hook.as_str());
+        old.into_iter().any(|old| differs(old) == Some(true))
     }
 
     pub(crate) fn service_problems(&self) -> Vec<ServiceProblem> {
@@ -78,7 +153,12 @@ impl Node {
         ];
         let others = others.into_iter().filter_map(|(kind, why)| Some(ServiceProblem::new(kind, why?)));
         let certificates = self.certificates.iter().filter_map(certificate_problem);
-        self.authentication_problem().into_iter().chain(certificates).chain(others).collect()
+        self.authentication_problem()
+            .into_iter()
+            .chain(certificates)
+            .chain(others)
+            .chain(self.service.verdict())
+            .collect()
     }
 
     pub(crate) fn authentication_problem(&self) -> Option<ServiceProblem> {

@@ -1,14 +1,19 @@
 //! Whether a node serves its clients: its problems, and what it has accepted and refused recently.
 //!
 //! Readiness (`health`) is about the node's store. A node with a healthy store may still refuse every client, because a setting
-//! is wrong or a dependency fails. The node reports that here. The other nodes and the gate of a deploy compare these reports.
+//! is wrong or a dependency fails. The node reports that here. A node with new settings or a new program also compares itself
+//! with the old nodes.
 //!
 //! | file | purpose |
 //! | --- | --- |
-//! | `new_refusals` | decides whether nodes refuse what nodes with other settings accept |
-//! | `withdrawal` | decides whether a node that admits nobody leaves new clients to the others |
+//! | `restrictions` | decides whether a node's settings are stricter than another's |
+//! | `new_refusals` | compares the shares of clients and messages that nodes accept |
+//! | `verdict` | decides whether a changed node fails that comparison, and for how long |
+//! | `withdrawal` | decides whether a node with a problem leaves new clients to the others |
 
 pub mod new_refusals;
+pub(crate) mod restrictions;
+pub(crate) mod verdict;
 pub(crate) mod withdrawal;
 
 use schemars::JsonSchema;
@@ -34,7 +39,7 @@ pub struct ServiceStatus {
     /// Fingerprint of the program.
     pub program: String,
     pub problems: Vec<ServiceProblem>,
-    /// True if the only reason why the node is not ready is that it admits nobody, while another node can.
+    /// True if the only reason why the node is not ready is a problem for which it leaves new clients to the others.
     pub withdrawn: bool,
     #[serde(flatten)]
     pub recent: NodeOutcomes,
@@ -50,11 +55,11 @@ pub struct ServiceStatus {
 #[serde(default)]
 #[schemars(!default, rename = "Problem")]
 pub struct ServiceProblem {
-    /// `keys`, `client_certificate`, `admin_certificate`, `peer_certificate`, `hook`, `backend`, `webhook` or `full`.
+    /// `keys`, `client_certificate`, `admin_certificate`, `peer_certificate`, `hook`, `backend`, `webhook`, `full`, `refusals` or `link`.
     pub kind: String,
     /// A sentence for people.
     pub why: String,
-    /// True if the node can admit no new client.
+    /// True if new clients should go to another node.
     pub admits_nobody: bool,
     /// Only the node itself knows this.
     #[serde(skip)]
@@ -83,6 +88,11 @@ pub mod problem_kind {
     pub const BACKEND: &str = "backend";
     pub const WEBHOOK: &str = "webhook";
     pub const FULL: &str = "full";
+    /// The node's verdict that it refuses what the old nodes accept.
+    pub const REFUSALS: &str = "refusals";
+    /// A voter cannot reach another voter that is running.
+    pub const LINK: &str = "link";
+    /// The kinds that a node detects without the reports of other nodes.
     pub const ALL: [&str; 8] =
         [KEYS, CLIENT_CERTIFICATE, ADMIN_CERTIFICATE, PEER_CERTIFICATE, HOOK, BACKEND, WEBHOOK, FULL];
 }

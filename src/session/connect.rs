@@ -145,6 +145,8 @@ pub(super) async fn run_connect_middleware(
     }
     if let Err(ConnectRefusal::Cut) = result {
         connect.transport.cut();
+    } else {
+        connect.transport.settle_arrival();
     }
     result
 }

@@ -89,6 +89,7 @@ pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
             let ns = &socket.ns().to_owned();
             let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };
             sessions.metrics.outcomes.count_refused_client(ClientCause::Namespace);
+            transport.settle_arrival();
             let refusal = match sessions.throttle_unserved_connect(transport.client_address().ip()).await {
                 Err(cut) => cut,
                 Ok(_permit) => match sessions.hub.is_served_elsewhere(ns).await {

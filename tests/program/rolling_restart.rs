@@ -307,6 +307,6 @@ async fn sigint_between_two_node_restarts_is_not_lost() {
 async fn rolling_restart_refuses_a_cluster_without_a_spare_voter() {
     let run = run_rolling_restart(|mock| mock.learner = Some("c")).await;
     assert_eq!(run.code, Some(3));
-    assert!(run.stderr.contains("of 2 voters none can be spared"), "{}", run.stderr);
+    assert!(run.stderr.contains("only 2 voters") && run.stderr.contains("moim node promote c"), "{}", run.stderr);
     assert!(run.drained.is_empty());
 }

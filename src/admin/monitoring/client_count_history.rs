@@ -32,9 +32,9 @@ pub async fn record_cluster_timeline(node: &Arc<Node>) {
         tick.tick().await;
         let status = node.store.status();
         let reports = node_reports::fetch_node_reports(node, status.peers.iter().map(|(id, _)| *id)).await;
-        let (others, uptime) =
-            (reports.iter().filter(|(id, _)| **id != status.node), node.started_at.elapsed().as_secs());
-        node.service.set_other_nodes(others.map(|(_, about)| about.as_other_node(uptime)).collect());
+        let others = status.peers.iter().filter(|(id, _)| *id != status.node);
+        let others = others.filter_map(|(id, peer)| Some(reports.get(id)?.as_other_node(&peer.name, node)));
+        node.set_other_nodes(others.collect(), reports.len() == status.peers.len());
         let leader = health::recently_seen_leader(&status);
         let seen = status
             .peers

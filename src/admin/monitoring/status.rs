@@ -30,7 +30,12 @@ use crate::{
     },
     auth::operators::Role,
     node::Node,
-    observe::{health, metrics::GaugeValues, session_attach_history::SessionAttachRecord},
+    observe::{
+        health,
+        metrics::GaugeValues,
+        service::{ServiceProblem, problem_kind},
+        session_attach_history::SessionAttachRecord,
+    },
 };
 
 /// Number of starts within [`CRASH_LOOP_WINDOW_MS`] that causes a warning. Two upgrades have fewer.
@@ -62,6 +67,7 @@ pub async fn cluster_status(
         let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
         for node in &mut cluster.nodes {
             add_stall(node, &read.node.store);
+            add_broken_links(node, &status, &reports);
             add_starts(node, &read.node.store, now);
             warn_of_crash_loops(node, &starts);
         }
@@ -76,6 +82,19 @@ fn add_stall(node: &mut NodeStatus, store: &Store) {
     node.warnings.get_or_insert_with(|| vec![stall.to_string()]);
     node.stall =
         Some(StallStatus { cause: stall.cause.as_str().into(), ms: stall.age.as_millis() as u64, peers: stall.peers });
+}
+
+/// Gives a voter a problem for each running voter that it cannot reach. Two followers need their link only when the leader stops.
+fn add_broken_links(node: &mut NodeStatus, status: &StoreStatus, reports: &BTreeMap<NodeId, NodeStatusReport>) {
+    let Some(report) = node.id.parse().ok().and_then(|id| reports.get(&id)).filter(|_| node.is_voter()) else { return };
+    let is_ready = |id| reports.get(id).is_some_and(|other| other.ready);
+    for (_, Peer { name, addr }) in
+        status.peers.iter().filter(|(id, _)| report.unreachable.contains(id) && is_ready(id))
+    {
+        let why = format!("it cannot reach {name} at {addr}: check DNS and the firewall between them");
+        node.warnings.get_or_insert_default().push(why.clone());
+        node.service.get_or_insert_default().problems.push(ServiceProblem::new(problem_kind::LINK, why));
+    }
 }
 
 fn add_starts(node: &mut NodeStatus, store: &Store, now: u64) {

@@ -1,6 +1,6 @@
 //! The report in which a node describes itself, and the collection of these reports from other nodes.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed, time::Instant};
 
 use futures_util::future::join_all;
 use moim_raft::{
@@ -12,13 +12,14 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::{
+    limits::outcomes::Tally,
     node::{Node, settings_check::limits_warning, upgrade::UpgradeClientImpact},
     observe::{
         health::Cause,
         metrics::PortCertificateExpiry,
         process_usage::process_usage,
         recent_messages::MessageTraffic,
-        service::{ServiceStatus, withdrawal::OtherNode},
+        service::{ServiceStatus, restrictions::Restrictions, withdrawal::OtherNode},
     },
     peer::{self, JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
     workers::status::WorkersStatus,
@@ -68,6 +69,14 @@ pub struct NodeStatusReport {
     pub service: Option<ServiceStatus>,
     #[serde(default)]
     pub last_backup: Option<Stamp>,
+    /// `None` from a node whose version does not report it, as are `restrictions`.
+    #[serde(default)]
+    recent: Option<Tally>,
+    #[serde(default)]
+    restrictions: Option<Restrictions>,
+    /// The voters that did not respond to this node's last probe.
+    #[serde(default)]
+    pub unreachable: Vec<NodeId>,
 }
 
 /// Numbers that show whether a node is in trouble.
@@ -114,9 +123,16 @@ impl NodeStatusReport {
         self.ready && !self.service.as_ref().is_some_and(|service| service.withdrawn)
     }
 
-    /// This report as a node with the uptime `own_uptime` compares itself with it.
-    pub fn as_other_node(&self, own_uptime: u64) -> OtherNode {
-        OtherNode { is_ready: self.ready, is_older: self.uptime > own_uptime, service: self.service.clone() }
+    /// This report of the node `name`, as the node `own` compares itself with it.
+    pub fn as_other_node(&self, name: &str, own: &Node) -> OtherNode {
+        let estimate = || Some(Tally::estimate(&self.service.as_ref()?.recent));
+        OtherNode {
+            is_ready: self.ready,
+            is_older: self.uptime > own.started_at.elapsed().as_secs(),
+            service: self.service.clone(),
+            recent: self.recent.clone().or_else(estimate).unwrap_or_default(),
+            restrictions: self.restrictions.clone().unwrap_or_else(|| Restrictions(own.access_check.settings_of(name))),
+        }
     }
 
     async fn of(node: &Node) -> Self {
@@ -147,6 +163,13 @@ impl NodeStatusReport {
             workers: node.workers.status(),
             service: Some(service),
             last_backup: node.last_backup.get(),
+            recent: Some(node.sessions.metrics.outcomes.recent_tally(Instant::now())),
+            restrictions: Some(node.restrictions().clone()),
+            unreachable: status
+                .voters
+                .into_iter()
+                .filter(|id| *id != status.node && !node.store.responds(*id))
+                .collect(),
         }
     }
 }
@@ -168,6 +191,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .chain(node.webhook.warning())
         .chain(node.chat.hooks.iter().filter_map(|hooks| Some(hooks.failures.last_failure()?.why)))
         .chain(node.authentication_problem().map(|problem| problem.why))
+        .chain(node.service.verdict().filter(|_| node.health.withdrawal().is_none()).map(|problem| problem.why))
         .chain(node.chat.auth.key_file_warnings())
         .chain(node.credentials.warnings())
         .chain(node.chat.user_pattern_room_warnings())

@@ -35,10 +35,13 @@ impl Chat {
     ) -> Result<IdentifiedClient, ConnectRefusal> {
         let connect = ConnectRequest::read(socket.ns(), auth.as_deref(), socket.req_parts())?;
         let pid = connect.pid().map(|pid| pid_hash(&pid));
-        let client = self.authenticate(socket, connect).await.map_err(|denial| self.count_denial(denial, pid))?;
+        let client =
+            self.authenticate(socket, connect).await.map_err(|denial| self.count_denial(socket, denial, pid))?;
         // Only authenticated clients count against the rate limit, so nobody else can delay them.
         self.sessions.throttle_connect(pid).await?;
-        self.run_admission_checks(socket, client, auth).await.map_err(|refusal| self.count_denial(refusal.into(), pid))
+        self.run_admission_checks(socket, client, auth)
+            .await
+            .map_err(|refusal| self.count_denial(socket, refusal.into(), pid))
     }
 
     async fn authenticate(&self, socket: &SocketRef, connect: ConnectRequest<'_>) -> Result<IdentifiedClient, Denial> {

@@ -2,7 +2,7 @@
 //!
 //! A session proves that a node has admitted its client. If a restarted node refuses that client, the new settings may be wrong,
 //! and a permanent refusal would lock the client out although the old nodes still serve. So its transport is cut instead, and it
-//! retries. The deploy's gate sees the count meanwhile.
+//! retries. The node's verdict sees the count meanwhile.
 
 use std::{
     collections::BTreeMap,
@@ -17,6 +17,7 @@ use crate::{
     chat::Chat,
     limits::outcomes::{CauseClass, ClientCause, RECENT_WINDOW},
     session::connect_error::ConnectRefusal,
+    socketio::{SocketRef, service},
 };
 
 /// Longest delay of a refusal. A client that reaches no other node in this time must learn that it is refused.
@@ -76,9 +77,17 @@ impl RefusedSessions {
 
 impl Chat {
     /// Counts a denial, and returns the refusal that the client gets. `pid` is the hash of the one that it has sent.
-    pub(super) fn count_denial(&self, Denial { cause, refusal }: Denial, pid: Option<PidHash>) -> ConnectRefusal {
+    pub(super) fn count_denial(
+        &self,
+        socket: &SocketRef,
+        Denial { cause, refusal }: Denial,
+        pid: Option<PidHash>,
+    ) -> ConnectRefusal {
         let Some(cause) = cause else { return refusal };
         self.metrics.outcomes.count_refused_client(cause);
+        if let Some(transport) = service::transport_of_socket(socket) {
+            transport.settle_arrival();
+        }
         let Some(pid) = pid.filter(|pid| self.store.read(|state| state.session_of_pid(pid).is_some())) else {
             return refusal;
         };

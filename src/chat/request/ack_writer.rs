@@ -46,6 +46,9 @@ impl AckWriter {
 
     /// Acks an event as soon as all earlier ones have been acked.
     pub fn write_ack(&self, slot: AckOrderSlot, event: &str, ack: AckHandle, body: Result<Box<RawValue>, ChatRefusal>) {
+        if body.is_ok() {
+            self.outcomes.tally_event(event, &self.seat.user, Ok(()));
+        }
         let body = body.unwrap_or_else(|refused| self.report_refusal(event, &ack, &refused));
         self.seat.ack_command(slot, ack, body);
     }
@@ -71,7 +74,9 @@ impl AckWriter {
         refused: &ChatRefusal<impl AsRef<str>>,
     ) -> Box<RawValue> {
         let is_of_backend = refused.message == BACKEND_UNAVAILABLE.message;
-        self.outcomes.count_refused_event(if is_of_backend { BACKEND_EVENT_CAUSE } else { refused.code.as_ref() });
+        let code = if is_of_backend { BACKEND_EVENT_CAUSE } else { refused.code.as_ref() };
+        self.outcomes.count_refused_event(code);
+        self.outcomes.tally_event(event, &self.seat.user, Err(code));
         // The refusal of a `moim:error` event is not reported: a client that sends back every event would cause an
         // endless loop.
         if !ack.is_requested() && event != server_events::ERROR_EVENT && self.may_send_error() {

@@ -299,6 +299,9 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
         if reason == DisconnectReason::HeartbeatTimeout {
             chat.metrics.outcomes.count_refused_client(ClientCause::PingTimeout);
         }
+        if self.transport.oversized_packet_bytes().is_some() {
+            chat.metrics.outcomes.tally_event("message", &seat.user, Err("too_large"));
+        }
         self.queue_app_handler(&socket, reason);
         let transport = self.transport.clone();
         self.chat.tasks.spawn(async move {

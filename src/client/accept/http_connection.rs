@@ -32,13 +32,13 @@ use crate::{
         pending_work_tracker::JobTracker,
         protocol_mismatch_warnings::BALANCER_LOG_THROTTLE,
         proxy::tunnel,
-        request::{ProxiedMarker, is_poll, opens_session},
+        request::{ProxiedMarker, is_handshake_at_other_path, is_poll, opens_session},
         transport::connection::Connection,
     },
     limits::{
         address_quota::ip_to_quota_network,
         log_throttle::LogThrottle,
-        outcomes::{ClientCause, OutcomeCounters},
+        outcomes::{ClientCause, OutcomeCounters, cause},
     },
     packet::SOCKET_IO_PATH,
 };
@@ -98,6 +98,9 @@ where
     let app_request = Mutex::new(None);
     let handler = hyper::service::service_fn(move |mut request: Request<Incoming>| {
         path.map_request(&mut request);
+        if is_handshake_at_other_path(request.uri()) {
+            outcomes.count_unserved_clients(cause::PATH, 1);
+        }
         let setup_token = shared_token.lock().take().filter(|_| !is_poll(request.method(), request.uri()));
         idle.mark_busy();
         request.extensions_mut().insert(conn.clone());

@@ -5,10 +5,10 @@
 //! sessions.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeMap, HashMap},
     net::{IpAddr, SocketAddr},
     sync::{Arc, Weak},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use parking_lot::{Mutex, MutexGuard};
@@ -92,7 +92,9 @@ impl Default for PendingSessionQuota {
 pub(super) struct TransportTables {
     last_id: u64,
     opened: [u64; 2],
-    all: HashMap<u64, Transport>,
+    pub all: HashMap<u64, Transport>,
+    /// Time of the first packet of each client that is neither admitted nor refused yet.
+    pub arrivals: BTreeMap<u64, Instant>,
     /// Sessions that began with long-polling, by the secret id that later requests name. The value begins with
     /// socketioxide's internal id.
     by_secret: HashMap<Sid, (Sid, Transport)>,
@@ -216,7 +218,7 @@ impl Transports {
         self.upgrades.wait().await;
     }
 
-    fn lock(&self) -> MutexGuard<'_, TransportTables> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, TransportTables> {
         lock_transport_tables(&self.tables)
     }
 }

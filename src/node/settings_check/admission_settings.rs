@@ -44,6 +44,7 @@ const DIFFERENCES_TTL: Duration = SETTINGS_BROADCAST_INTERVAL.saturating_mul(3);
 
 /// Result of the comparison with the last broadcast of another node.
 struct PeerDifferences {
+    settings: Vec<(String, String)>,
     found: Vec<String>,
     /// True if the broadcast before had the same differences. Keys are rotated on one node after the other, so a difference
     /// that is seen once gets no warning.
@@ -86,6 +87,11 @@ impl AccessSettingsChecker {
         self.differences.lock().values().map(|peer| !peer.found.is_empty()).max()
     }
 
+    /// The settings that the node with this name has broadcast last.
+    pub(crate) fn settings_of(&self, node: &str) -> BTreeMap<String, String> {
+        self.differences.lock().get(node).iter().flat_map(|peer| peer.settings.clone()).collect()
+    }
+
     /// A warning for each node whose settings differ from this one's.
     pub fn warnings(&self) -> Vec<String> {
         self.differences.lock().iter().filter_map(|(node, peer)| peer.warning(node)).collect()
@@ -110,7 +116,12 @@ impl AccessSettingsChecker {
         let mut differences = self.differences.lock();
         let before = differences.get(&node).filter(|before| before.found == found);
         let was_logged = before.is_some_and(|before| before.is_repeated);
-        let peer = PeerDifferences { found, is_repeated: before.is_some(), received_at: Instant::now() };
+        let peer = PeerDifferences {
+            settings: theirs.to_vec(),
+            found,
+            is_repeated: before.is_some(),
+            received_at: Instant::now(),
+        };
         if !was_logged && let Some(warning) = peer.warning(&node) {
             tracing::warn!("{warning}");
         }

@@ -173,7 +173,8 @@ impl<'a> NodePausedForUpgrade<'a> {
         // the clients.
         ensure_ready_for_upgrade(node)?;
         let any = |is: fn(&ClientKeptInUpgrade) -> bool| paused.clients.iter().any(is);
-        if any(|client| client.is_late) && !any(|client| client.is_paused) {
+        // A client that waits for a worker or a hook is late on any machine, and this upgrade may be the remedy.
+        if any(|client| client.is_late && !client.transport().is_connecting()) && !any(|client| client.is_paused) {
             return Err(upgrade_too_slow_error());
         }
         Ok(paused)

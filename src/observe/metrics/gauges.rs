@@ -179,7 +179,7 @@ impl Gauges {
             let end = expiry.expires_at().and_then(|end| end.duration_since(UNIX_EPOCH).ok()).unwrap_or_default();
             set(&self.certificates.with_label_values(&[*port]), end.as_secs());
         }
-        for kind in problem_kind::ALL {
+        for kind in problem_kind::ALL.into_iter().chain([problem_kind::REFUSALS]) {
             set(&self.problems.with_label_values(&[kind]), problems.iter().any(|problem| problem.kind == kind).into());
         }
         // The reset removes the series of peers whose link works again.

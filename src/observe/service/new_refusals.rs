@@ -1,33 +1,30 @@
-//! Decides whether restarted nodes refuse what the old ones accept.
+//! Compares the share of its arrivals that a changed node accepts with the share of the old nodes. Below half of it, the node fails.
 //!
-//! Every cluster refuses some clients, so each cause is compared with its share on the old nodes. The number of refusals that is
-//! proof depends on who can cause them, and on what the deploy changes: see `Subject::proof_count`.
-//!
-//! Nodes with the same rules and program decide alike, so a difference between them is due to their clients.
+//! Every arrival that is not accepted counts, whatever the cause, unless the old nodes would have refused it too: see `Blame`.
 
-use std::{collections::BTreeSet, fmt};
+use std::fmt;
 
 use super::ServiceStatus;
-use crate::limits::outcomes::{CauseClass, ClientCause, NodeOutcomes, Outcomes, TRANSIENT_EVENT_CAUSE};
+use crate::limits::outcomes::{CauseClass, ClientCause, Outcomes, TRANSIENT_EVENT_CAUSE, Tally, cause};
 
-/// Smallest share of refusals that counts: one in this many.
-const NOTABLE_SHARE_DIVISOR: u64 = 100;
-/// A share below one in this many needs [`SMALL_SHARE_PROOF_MIN`] refusals, because one client may cause a few.
-const SMALL_SHARE_DIVISOR: u64 = 10;
-const SMALL_SHARE_PROOF_MIN: u64 = 10;
-/// Factor by which the share of refusals must exceed that of the old nodes.
-const SHARE_FACTOR_MIN: u64 = 4;
-/// Factor by which the number of refusals must exceed that of all old nodes. The share alone misleads, because a restarted node
-/// has no clients yet, and a balancer may send it all of a stranger's attempts.
+/// Factor by which the refusals for a cause must outnumber those of all old nodes. The share alone misleads, because a restarted
+/// node has no clients yet, and a balancer may send it all of a stranger's attempts.
 const COUNT_FACTOR_MIN: u64 = 2;
 
-/// A cause for which restarted nodes refuse a larger share than the old ones.
+/// Causes for which every node refuses an event.
+const COMMON_EVENT_CAUSES: [&str; 7] =
+    [TRANSIENT_EVENT_CAUSE, "bad_request", "blocked", "mid_reused", "not_found", "not_member", "room_name"];
+
+/// The finding that changed nodes accept a much smaller share than the old ones.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewRefusal {
     pub subject: Subject,
+    /// The most frequent cause.
     pub cause: String,
+    noun: &'static str,
     new: Share,
     old: Share,
+    blame: Blame,
     pub evidence: Evidence,
 }
 
@@ -48,97 +45,137 @@ pub enum Subject {
     Events,
 }
 
-/// Refusals for one cause, beside what was accepted.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Share {
     refused: u64,
     accepted: u64,
 }
 
-/// The differences between the restarted nodes and the old ones.
-#[derive(Clone, Copy)]
-struct Change {
-    rules: bool,
+/// Who is to blame for a refusal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Blame {
+    /// The old nodes would have refused it too.
+    Client,
+    Unknown,
+    /// The old nodes accept it.
+    Deploy,
+}
+
+/// The differences between a node and the old ones.
+pub(super) struct Change<'a> {
+    /// `None` while the old nodes have a version that reports no rules, and have not broadcast their settings.
+    rules: Option<bool>,
     credentials: bool,
-    /// False if all old nodes have a version that reports nothing.
-    has_old_counts: bool,
+    /// Whether the node has a reason of its own to refuse for a cause. `None` if that is not known.
+    is_stricter: &'a dyn Fn(&str) -> Option<bool>,
 }
 
-impl Subject {
-    fn outcomes(self, of: &NodeOutcomes) -> &Outcomes {
-        match self {
-            Self::Sessions => &of.sessions,
-            Self::Clients => &of.clients,
-            Self::Events => &of.events,
+impl<'a> Change<'a> {
+    /// `old` has the reports of the old nodes whose version gives one.
+    pub fn new(own: &ServiceStatus, old: &[&ServiceStatus], is_stricter: &'a dyn Fn(&str) -> Option<bool>) -> Self {
+        let differs = |field: fn(&ServiceStatus) -> &str| {
+            old.iter().map(|old| field(old) != field(own)).max().or(own.differs_from_peers)
+        };
+        Self { rules: differs(|it| &it.rules), credentials: differs(|it| &it.credentials) != Some(false), is_stricter }
+    }
+
+    fn blame(&self, subject: Subject, cause: &str) -> Blame {
+        let class = ClientCause::from_label(cause).map(ClientCause::class);
+        let is_stricter = match class {
+            // A failure of the keys or the hook is a problem of the node, which ends when they respond again.
+            Some(CauseClass::Unrelated | CauseClass::NoResponse) => return Blame::Client,
+            _ if COMMON_EVENT_CAUSES.contains(&cause) => return Blame::Client,
+            Some(CauseClass::BadToken) if !self.credentials => Some(false),
+            _ => (self.is_stricter)(cause),
+        };
+        match (subject, is_stricter) {
+            (_, Some(true)) => Blame::Deploy,
+            // A session proves that a node has admitted its client. But its user may have logged out since.
+            (Subject::Sessions, None) if class != Some(CauseClass::Application) => Blame::Deploy,
+            (Subject::Sessions, _) => Blame::Unknown,
+            (_, Some(false)) => Blame::Client,
+            (Subject::Clients, None) if self.rules == Some(false) && cause != cause::NO_REPLY => Blame::Client,
+            (_, None) => Blame::Unknown,
         }
     }
 
-    /// Number of refusals that are proof. `None` if no number is.
-    fn proof_count(self, cause: &str, new: Share, change: Change) -> Option<u64> {
-        // Without the counts of the old nodes, only a node that accepts nothing is suspect.
-        let has_new_rules = change.rules && (change.has_old_counts || new.accepted == 0);
-        match (self, class_of(cause)) {
-            (Self::Events, _) => (has_new_rules && cause != TRANSIENT_EVENT_CAUSE).then_some(3),
-            (_, CauseClass::Unrelated) => None,
-            (Self::Sessions, CauseClass::SignedToken) => Some(1),
-            // Logins end while their tabs are open, so most of the sessions must be refused.
-            (Self::Sessions, CauseClass::Application) => Some((new.accepted * 3).max(5)),
-            (Self::Sessions, _) => Some(2),
-            // Another application may get its tokens from the same login service.
-            (Self::Clients, CauseClass::SignedToken) => (change.has_old_counts || has_new_rules).then_some(2),
-            (Self::Clients, CauseClass::BadToken) => (has_new_rules && change.credentials).then_some(3),
-            (Self::Clients, _) => has_new_rules.then_some(3),
+    /// Compares two tallies by the refusals with at least this blame. The proven findings come first.
+    pub fn compare(&self, new: &Tally, old: &Tally, blame: Blame) -> Vec<NewRefusal> {
+        let compare = |subject, noun, blame, of: fn(&Tally) -> &Outcomes| {
+            let counts = |(cause, count): &(&String, &u64)| {
+                self.blame(subject, cause) >= blame && **count > COUNT_FACTOR_MIN * of(old).refused_for(cause)
+            };
+            let causes: Vec<_> = of(new).refused.iter().filter(counts).map(|(cause, _)| cause.as_str()).collect();
+            let cause = *causes.iter().max_by_key(|cause| of(new).refused_for(cause))?;
+            let new = Share::of(of(new), &causes);
+            let old = Share::of(of(old), &causes);
+            let evidence = self.evidence(subject, cause, new);
+            new.is_below_half_of(old).then(|| NewRefusal {
+                subject,
+                cause: cause.to_owned(),
+                noun,
+                new,
+                old,
+                blame,
+                evidence,
+            })
+        };
+        let found = [
+            compare(Subject::Sessions, "returning clients", blame, |it| &it.node.sessions),
+            compare(Subject::Clients, "clients", blame, |it| &it.node.clients),
+            compare(Subject::Events, "messages", blame, |it| &it.messages),
+            // Users try rooms that are closed to them, and may do nothing else.
+            compare(Subject::Events, "joins", Blame::Deploy, |it| &it.joins),
+        ];
+        let mut found: Vec<_> = found.into_iter().flatten().collect();
+        found.sort_by_key(|refusal| refusal.evidence);
+        found
+    }
+
+    fn evidence(&self, subject: Subject, cause: &str, share: Share) -> Evidence {
+        let refusals_min = match (subject, ClientCause::from_label(cause).map(ClientCause::class)) {
+            (Subject::Sessions, Some(CauseClass::SignedToken)) => 1,
+            // Logins end while their tabs are open.
+            (Subject::Sessions, Some(CauseClass::Application)) => (share.accepted * 3).max(5),
+            (Subject::Sessions, _) | (_, Some(CauseClass::SignedToken)) => 2,
+            _ => 3,
+        };
+        if subject != Subject::Sessions && self.rules.is_none() {
+            Evidence::RulesUnknown
+        } else if share.refused < refusals_min {
+            Evidence::TooFew
+        } else {
+            Evidence::Proven
         }
     }
-}
-
-/// The class of a client's cause. One that only a later version knows gets the class that proves least.
-fn class_of(cause: &str) -> CauseClass {
-    ClientCause::from_label(cause).map_or(CauseClass::Application, ClientCause::class)
 }
 
 impl Share {
-    fn of(nodes: &[&ServiceStatus], subject: Subject, cause: &str) -> Self {
-        let all = || nodes.iter().map(|node| subject.outcomes(&node.recent));
-        Self { refused: all().map(|it| it.refused_for(cause)).sum(), accepted: all().map(|it| it.accepted).sum() }
+    fn of(outcomes: &Outcomes, causes: &[&str]) -> Self {
+        Self { refused: causes.iter().map(|cause| outcomes.refused_for(cause)).sum(), accepted: outcomes.accepted }
     }
 
     fn total(self) -> u64 {
         self.refused + self.accepted
     }
 
-    fn is_proof(self, count_min: u64, old: Self) -> bool {
-        let is_small = self.refused * SMALL_SHARE_DIVISOR < self.total();
-        self.refused >= count_min.max(if is_small { SMALL_SHARE_PROOF_MIN } else { 0 })
-            && self.refused > COUNT_FACTOR_MIN * old.refused
-    }
-
-    fn is_far_above(self, old: Self) -> bool {
-        self.refused * NOTABLE_SHARE_DIVISOR >= self.total()
-            && self.refused * old.total() >= SHARE_FACTOR_MIN * old.refused * self.total()
+    /// `old` is credited with one more acceptance, so that idle nodes count as accepting everything.
+    fn is_below_half_of(self, old: Self) -> bool {
+        2 * self.accepted * (old.total() + 1) < (old.accepted + 1) * self.total()
     }
 }
 
 impl NewRefusal {
     /// True if a stranger's bad tokens or events can have caused these refusals.
     pub fn may_be_of_stranger(&self) -> bool {
-        match (self.subject, class_of(&self.cause)) {
-            (Subject::Sessions, _) | (Subject::Clients, CauseClass::Connection) => false,
-            (Subject::Clients, CauseClass::SignedToken) => self.old.accepted == 0,
-            _ => true,
-        }
+        self.blame != Blame::Deploy && self.subject != Subject::Sessions
     }
 }
 
 impl fmt::Display for NewRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { subject, cause, new, old, .. } = self;
-        let subject = match subject {
-            Subject::Sessions => "returning clients",
-            Subject::Clients => "clients",
-            Subject::Events => "events",
-        };
-        write!(f, "{} of {} {subject} were refused (cause: {cause})", new.refused, new.total())?;
+        let Self { noun, cause, new, old, .. } = self;
+        write!(f, "{} of {} {noun} were refused (cause: {cause})", new.refused, new.total())?;
         match old.total() {
             0 => Ok(()),
             total => write!(f, ", but {} of {total} on the old nodes", old.refused),
@@ -146,39 +183,14 @@ impl fmt::Display for NewRefusal {
     }
 }
 
-/// Finds the causes for which the nodes `new` refuse more than the nodes `old`, the proven ones first. All of `new` have the same
-/// rules and program. An old node is `None` if its version reports nothing.
+/// Compares the nodes `new` with the nodes `old` from outside, without their settings. All of `new` have the same rules and
+/// program. An old node is `None` if its version reports nothing.
 pub fn find_new_refusals(new: &[&ServiceStatus], old: &[Option<&ServiceStatus>]) -> Vec<NewRefusal> {
     let Some(first) = new.first() else { return Vec::new() };
     let reporting: Vec<_> = old.iter().flatten().copied().filter(|old| !old.is_same_deploy(first)).collect();
     if reporting.is_empty() && !old.contains(&None) {
         return Vec::new();
     }
-    let has_old_counts = !reporting.is_empty();
-    let differs = |field: fn(&ServiceStatus) -> &str| match has_old_counts {
-        true => Some(reporting.iter().any(|old| field(old) != field(first))),
-        false => new.iter().filter_map(|node| node.differs_from_peers).max(),
-    };
-    let (rules, credentials) = (differs(|it| &it.rules), differs(|it| &it.credentials));
-    let change = |if_unknown| Change {
-        rules: rules.unwrap_or(if_unknown),
-        credentials: credentials.unwrap_or(if_unknown),
-        has_old_counts,
-    };
-    let judge = |subject: Subject, cause: &String| {
-        let (new, old) = (Share::of(new, subject, cause), Share::of(&reporting, subject, cause));
-        let evidence = match subject.proof_count(cause, new, change(false)) {
-            Some(proof) if new.is_proof(proof, old) => Evidence::Proven,
-            Some(_) => Evidence::TooFew,
-            None => subject.proof_count(cause, new, change(true)).map(|_| Evidence::RulesUnknown)?,
-        };
-        new.is_far_above(old).then(|| NewRefusal { subject, cause: cause.clone(), new, old, evidence })
-    };
-    let mut found = Vec::new();
-    for subject in [Subject::Sessions, Subject::Clients, Subject::Events] {
-        let causes: BTreeSet<_> = new.iter().flat_map(|node| subject.outcomes(&node.recent).refused.keys()).collect();
-        found.extend(causes.into_iter().filter_map(|cause| judge(subject, cause)));
-    }
-    found.sort_by_key(|refusal| refusal.evidence);
-    found
+    let sum = |nodes: &[&ServiceStatus]| nodes.iter().map(|node| Tally::estimate(&node.recent)).sum();
+    Change::new(first, &reporting, &|_| None).compare(&sum(new), &sum(&reporting), Blame::Unknown)
 }

@@ -1,23 +1,22 @@
-//! Decides whether a node withdraws: it admits nobody, so it tells balancers to send new clients to the other nodes.
+//! Decides whether a node withdraws: it cannot serve clients, so it tells balancers to send new clients to the other nodes.
 //!
 //! Invariants:
 //! - A node withdraws only while another ready node can admit clients. A cluster never withdraws as a whole.
-//! - A stranger's forged tokens or bad events make no node withdraw, unless they make a new hook fail before it has ever worked.
 //! - A withdrawn node keeps its clients and its vote, and still admits whom it can.
 
-use super::{
-    Certainty, ServiceProblem, ServiceStatus, WITHDRAWAL_TEXT,
-    new_refusals::{Evidence, find_new_refusals},
-};
+use super::{Certainty, ServiceProblem, ServiceStatus, WITHDRAWAL_TEXT, problem_kind, restrictions::Restrictions};
+use crate::limits::outcomes::Tally;
 
 /// Another node, as it has last described itself.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct OtherNode {
     pub is_ready: bool,
     /// True if its process began before this one.
     pub is_older: bool,
     /// `None` if its version reports nothing.
     pub service: Option<ServiceStatus>,
+    pub recent: Tally,
+    pub restrictions: Restrictions,
 }
 
 impl OtherNode {
@@ -40,22 +39,13 @@ pub fn withdrawal_reason(own: &ServiceStatus, others: &[OtherNode]) -> Option<St
         Certainty::IfRulesDiffer => able.iter().any(may_have_other_rules),
         Certainty::Uncertain => false,
     };
-    let why = match own.problems.iter().filter(|problem| problem.admits_nobody).find(is_reason) {
-        Some(problem) => problem.why.clone(),
-        None => refusal_of_everybody(own, &able)?,
-    };
-    Some(format!("{WITHDRAWAL_TEXT}, while another one can: {why}"))
-}
-
-/// Describes the refusals of a node that has admitted nobody since its start, if older nodes accept such clients.
-fn refusal_of_everybody(own: &ServiceStatus, able: &[&OtherNode]) -> Option<String> {
-    if own.last_admission_ms.is_some() {
-        return None;
+    let ServiceProblem { kind, why, .. } = own.problems.iter().filter(|it| it.admits_nobody).find(is_reason)?;
+    if kind != problem_kind::REFUSALS {
+        return Some(format!("{WITHDRAWAL_TEXT}, while another one can: {why}"));
     }
-    let old: Vec<_> = able.iter().filter(|other| other.is_older).map(|other| other.service.as_ref()).collect();
-    let mut refusals = find_new_refusals(&[own], &old).into_iter();
-    let found = refusals.find(|it| it.evidence == Evidence::Proven && !it.may_be_of_stranger())?;
-    Some(format!("{found}. Compare its settings with those of the others"))
+    let has_served = own.last_admission_ms.is_some() || own.recent.events.refused_count() > 0;
+    let summary = if has_served { "this node refuses what the old nodes accept" } else { WITHDRAWAL_TEXT };
+    Some(format!("{summary}: {why}. Compare its settings with those of the other nodes"))
 }
 
 #[cfg(test)]
@@ -69,7 +59,8 @@ mod tests {
     }
 
     fn older(report: Value) -> OtherNode {
-        OtherNode { is_ready: true, is_older: true, service: serde_json::from_value(report).expect("a report") }
+        let service = serde_json::from_value(report).expect("a report");
+        OtherNode { is_ready: true, is_older: true, service, ..OtherNode::default() }
     }
 
     #[test]
@@ -93,20 +84,5 @@ mod tests {
         assert!(withdraws(Certainty::IfRulesDiffer, json!({ "rules": "old" })));
         assert!(withdraws(Certainty::IfRulesDiffer, Value::Null), "the rules of a released version are not known");
         assert!(!withdraws(Certainty::Uncertain, json!({ "rules": "old" })));
-    }
-
-    #[test]
-    fn bad_tokens_and_events_of_a_stranger_make_no_node_withdraw() {
-        let old = [older(json!({ "rules": "old", "clients": { "accepted": 9 } }))];
-        let withdraws = |own: &Value, others: &[OtherNode]| withdrawal_reason(&service(own.clone()), others).is_some();
-        let signed = json!({ "clients": { "refused": { "issuer": 2 } } });
-        assert!(withdraws(&signed, &old));
-        assert!(!withdraws(&signed, &[older(json!({ "clients": { "accepted": 9 } }))]), "the rules are the same");
-        assert!(!withdraws(&signed, &[older(Value::Null)]), "the old node may refuse them too");
-        assert!(withdraws(&json!({ "sessions": { "refused": { "signature": 2 } } }), &[older(Value::Null)]));
-        assert!(withdraws(&json!({ "clients": { "refused": { "origin": 3 } } }), &old));
-        assert!(!withdraws(&json!({ "credentials": "new", "clients": { "refused": { "signature": 999 } } }), &old));
-        assert!(!withdraws(&json!({ "events": { "refused": { "bad_request": 999 } } }), &old));
-        assert!(!withdraws(&json!({ "last_admission_ms": 5, "sessions": { "refused": { "issuer": 9 } } }), &old));
     }
 }

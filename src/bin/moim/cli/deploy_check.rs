@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use moim::observe::service::problem_kind;
 use moim_raft::user_file;
 use tokio::time::sleep;
 
@@ -12,8 +13,12 @@ use super::{
     CliError,
     admin_client::{ClusterPoller, ClusterStatus, STATUS_POLL_INTERVAL},
     gate::{GATE_TIMEOUT, Gate, Phase, Step, StepMoves, Verdict},
-    rolling_restart::ClientMoves,
+    pluralize,
+    rolling_restart::{ClientMoves, can_spare_voter},
 };
+
+/// Time in which all nodes have probed one that has started.
+const LINK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Reads a status that `moim status --json` has written.
 pub fn read_saved_status(file: &Path) -> Result<ClusterStatus, CliError> {
@@ -35,15 +40,43 @@ pub async fn check_all_nodes(
         return Err(CliError::Usage("--since has the status of another cluster".to_owned()));
     }
     poller.prefer_newer_version().await;
+    wait_for_links(&mut poller).await?;
     let mut gate = Gate::new(before.clone(), allows_refusals);
     let judge = |now: &ClusterStatus, at| {
         gate.assume_planned_restarts(now);
         let moves = before.as_ref().map(|before| moves_since(before, now)).unwrap_or_default();
         gate.judge(now, Step { moves, ..Step::of_cluster(Phase::End) }, at)
     };
-    let Some(why) = wait_for_gate(&mut poller, GATE_TIMEOUT, judge).await? else { return Ok(()) };
+    let Some(why) = wait_for_gate(&mut poller, GATE_TIMEOUT, judge).await? else {
+        return missing_votes(poller.latest()).map_or(Ok(()), |why| Err(CliError::failed(why)));
+    };
     let lacks = if poller.latest().nodes.iter().all(|node| node.ready == Some(true)) { "well" } else { "ready" };
     Err(CliError::failed(format!("not every node is {lacks} ({why})")))
+}
+
+/// Waits briefly while a link is broken. A node that has just started is ready before every other node has probed it.
+async fn wait_for_links(poller: &mut ClusterPoller) -> Result<(), CliError> {
+    let judge = |now: &ClusterStatus, _| {
+        let mut problems = now.nodes.iter().flat_map(|node| &node.service).flat_map(|service| &service.problems);
+        problems.find(|it| it.kind == problem_kind::LINK).map_or(Verdict::Continue, |it| Verdict::Wait(it.why.clone()))
+    };
+    wait_for_gate(poller, LINK_TIMEOUT, judge).await.map(drop)
+}
+
+/// Describes a cluster that has enough nodes to spare one, but too few voters.
+pub fn missing_votes(cluster: &ClusterStatus) -> Option<String> {
+    let (voters, learners): (Vec<_>, Vec<_>) = cluster.nodes.iter().partition(|node| node.is_voter());
+    if can_spare_voter(voters.len()) || !can_spare_voter(cluster.nodes.len()) {
+        return None;
+    }
+    let needed = learners.iter().zip(voters.len()..).take_while(|(_, voters)| !can_spare_voter(*voters));
+    let commands: Vec<_> = needed.map(|(node, _)| format!("\"moim node promote {}\"", node.name)).collect();
+    Some(format!(
+        "the cluster has {} nodes but only {}, so stopping a voter ends all writes: run {}",
+        cluster.nodes.len(),
+        pluralize(voters.len() as u64, "voter"),
+        commands.join(" and ")
+    ))
 }
 
 /// Polls the cluster until the gate decides, or until the timeout. Returns its objections, or `None` if it has none.

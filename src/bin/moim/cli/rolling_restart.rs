@@ -34,7 +34,7 @@ use self::{
 use super::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus},
-    deploy_check::wait_for_gate,
+    deploy_check::{missing_votes, wait_for_gate},
     gate::{Gate, Phase, Step},
     print_error, print_progress, print_stdout,
     stop_signal::catch_stop_signal,
@@ -291,6 +291,9 @@ fn check_spare_voter(cluster: &ClusterStatus) -> Result<(), CliError> {
     let voters = cluster.nodes.iter().filter(|node| node.is_voter()).count();
     if can_spare_voter(voters) {
         return Ok(());
+    }
+    if let Some(why) = missing_votes(cluster) {
+        return Err(CliError::Unsafe(why));
     }
     Err(CliError::Unsafe(format!(
         "of {voters} voters none can be spared, not even for a moment; upgrade them with --in-place, or restart them by hand: \

@@ -7,7 +7,7 @@ use moim::{
     observe::service::{
         ServiceStatus,
         new_refusals::{Evidence, find_new_refusals},
-        problem_kind,
+        problem_kind::{self, REFUSALS},
     },
     workers::status::WorkerPhase,
 };
@@ -15,7 +15,7 @@ use moim::{
 use super::{Objection, ObjectionKind, Phase, Step, StepMoves, history::History, node_objections::problems_of};
 use crate::cli::admin_client::{ClusterStatus, NodeStatus};
 
-/// Time for which a deploy waits for more evidence after a refusal that may be chance.
+/// Time for which a deploy waits for the verdict of a node that has begun to refuse.
 const SUSPICION_GRACE: Duration = Duration::from_secs(5);
 /// Time in which a node is ready again after the problem has ended for which it has withdrawn.
 const WITHDRAWAL_GRACE: Duration = Duration::from_secs(2);
@@ -33,12 +33,12 @@ const RETURN_SAMPLE_MIN: u64 = 20;
 const RETURN_SAMPLE_AFTER_CHANGE_MIN: u64 = 5;
 
 pub fn find(history: &History, now: &ClusterStatus, step: Step) -> Vec<Objection> {
-    // Without a history, each node is compared with those that began before it.
     let judged: Vec<_> =
         now.nodes.iter().filter(|node| history.before.is_none() || history.is_restarted(node)).collect();
-    let mut found: Vec<_> = judged.iter().flat_map(|node| new_refusals(history, now, &judged, node)).collect();
-    if found.iter().all(|objection| objection.kind == ObjectionKind::Doubt) {
-        found.extend(judged.iter().filter_map(|node| withdrawn(node)));
+    let mut found: Vec<_> =
+        judged.iter().filter_map(|node| verdict(history, node).or_else(|| withdrawn(node))).collect();
+    if found.is_empty() {
+        found.extend(refusals_without_verdict(history, now, &judged, step));
     }
     found.extend(judged.iter().filter_map(|node| unreached(history, now, node)));
     found.extend(judged.iter().filter_map(|node| lost_workers(history, node)));
@@ -57,36 +57,41 @@ fn doubt(key: String, why: String, grace: Duration) -> Objection {
     Objection { key, why, grace, kind: ObjectionKind::Doubt }
 }
 
-/// Compares the restarted nodes that are like `node` with the old ones. Only the first of them gives an objection.
-fn new_refusals(
+/// Objects to a node's own verdict. That of its former process still holds if the restart has changed nothing.
+fn verdict(history: &History, node: &NodeStatus) -> Option<Objection> {
+    let own = node.service.as_ref()?;
+    let former = history.at_beginning(node).and_then(|former| former.service.as_ref());
+    let repeated = former.filter(|former| former.is_same_deploy(own) && node.workers.is_none());
+    let found = [own].into_iter().chain(repeated).flat_map(|it| &it.problems).find(|it| it.kind == REFUSALS)?;
+    Some(refusal(format!("{}/verdict", node.id), format!("on {}, {}", node.name, found.why), worker_grace(node)))
+}
+
+fn worker_grace(node: &NodeStatus) -> Duration {
+    if node.workers.is_some() { RECONNECT_GRACE } else { Duration::ZERO }
+}
+
+/// Waits for the verdict of nodes that have begun to refuse. After the last restart none can come, because no old node is left.
+fn refusals_without_verdict(
     history: &History,
     now: &ClusterStatus,
-    judged: &[&NodeStatus],
-    node: &NodeStatus,
+    restarted: &[&NodeStatus],
+    step: Step,
 ) -> Option<Objection> {
-    let own = node.service.as_ref()?;
-    let is_alike = |other: &&NodeStatus| other.service.as_ref().is_some_and(|service| service.is_same_deploy(own));
-    let nodes: Vec<_> = judged.iter().copied().filter(is_alike).collect();
-    let old: Vec<_> = match history.before {
-        Some(_) => history.old_processes().collect(),
-        None => now.nodes.iter().filter(|other| other.uptime > node.uptime).collect(),
-    };
-    // The refusals of an earlier run of this deploy still count if a restart has changed nothing.
-    let repeated = old.iter().copied().filter(|old| history.is_restarted(old)).filter(is_alike);
-    let new: Vec<_> = nodes.iter().copied().chain(repeated).filter_map(|node| node.service.as_ref()).collect();
-    let old: Vec<_> = old.iter().map(|other| other.service.as_ref()).collect();
-    let found = find_new_refusals(&new, &old).into_iter().next().filter(|_| nodes[0].id == node.id)?;
-    let names: Vec<_> = nodes.iter().map(|node| node.name.as_str()).collect();
-    let key = format!("{:?}/{}/{:?}", found.subject, found.cause, found.evidence);
-    let why = format!("on {}, {found}", names.join(", "));
+    let new: Vec<_> = restarted.iter().filter_map(|node| node.service.as_ref()).collect();
+    let old: Vec<_> = history.old_processes().map(|node| node.service.as_ref()).collect();
+    let found = find_new_refusals(&new, &old).into_iter().next()?;
+    let are_users = !found.may_be_of_stranger() || step.moves.returned * 2 < step.moves.moved;
+    let is_final = restarted.len() == now.nodes.len() && (are_users || now.nodes.len() == 1);
+    let key = format!("{}/{:?}", found.cause, found.evidence);
+    let why = format!("on the restarted nodes, {found}");
     Some(match found.evidence {
-        Evidence::Proven => refusal(key, why, Duration::ZERO),
+        Evidence::Proven if is_final => refusal(key, why, worker_grace(restarted[0])),
         Evidence::RulesUnknown => doubt(key, why, SETTINGS_BROADCAST_GRACE),
-        Evidence::TooFew => doubt(key, why, SUSPICION_GRACE),
+        _ => doubt(key, why, SUSPICION_GRACE),
     })
 }
 
-/// Objects to a node that has withdrawn because of its refusals.
+/// Objects to a node that has withdrawn, if an earlier version reports no verdict for it.
 fn withdrawn(node: &NodeStatus) -> Option<Objection> {
     let why = node.withdrawal_reason()?;
     (node.is_operational() && problems_of(node).is_empty())

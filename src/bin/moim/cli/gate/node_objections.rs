@@ -46,7 +46,7 @@ pub fn find_for_node(history: &History, now: &ClusterStatus, id: &str, step: Ste
     let Some(node) = now.node_by_id(id) else { return Vec::new() };
     let new_problems = problems_of(node).into_iter().filter(|problem| is_new(history, now, node, problem));
     let problems = new_problems.map(|ServiceProblem { kind, why, .. }| {
-        let is_retried = [problem_kind::KEYS, problem_kind::WEBHOOK].contains(&kind.as_str());
+        let is_retried = [problem_kind::KEYS, problem_kind::WEBHOOK, problem_kind::LINK].contains(&kind.as_str());
         let grace = if is_retried { RETRIED_PROBLEM_GRACE } else { PROBLEM_GRACE };
         fault(node, &kind, format!("{}: {why}", node.name), grace)
     });
@@ -113,6 +113,10 @@ fn has_problem(node: &NodeStatus, kind: &str) -> bool {
 /// True unless the problem was there before the deploy.
 fn is_new(history: &History, now: &ClusterStatus, node: &NodeStatus, problem: &ServiceProblem) -> bool {
     let kind = problem.kind.as_str();
+    // A broken link may end the quorum however old it is. Refusals are an objection about clients.
+    if [problem_kind::LINK, problem_kind::REFUSALS].contains(&kind) {
+        return kind == problem_kind::LINK;
+    }
     // A webhook loses nothing while it fails, and its warning is also that of mixed versions.
     if kind == problem_kind::WEBHOOK && (history.before.is_none() || node.service.is_none()) {
         return false;
