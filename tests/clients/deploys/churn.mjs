@@ -21,6 +21,7 @@ export function refusedClients({ key, foreignKey }) {
     signature: { auth: { token: foreignKey.sign("stranger") } },
     expired: { auth: { token: key.sign("stranger", acceptedFor(-3600)) } },
     origin: { extraHeaders: { origin: "https://other.example" }, reconnection: false },
+    path: { path: "/other", reconnection: false },
   };
 }
 
@@ -34,6 +35,16 @@ function closeTab(client) {
   client.close();
 }
 
+/// Settings with which a sleeping phone misses a ping during a deploy.
+export const SHORT_PINGS = { "ping.interval": "1s", "ping.timeout": "4s" };
+
+/// Stops reading from the connection, and leaves it open.
+function fallAsleep({ manager }) {
+  manager.reconnection(false);
+  manager.engine.transport.off("packet");
+  clearTimeout(manager.engine._pingTimeoutTimer);
+}
+
 export function addChurn(traffic) {
   const { services } = traffic;
   // Tabs, of which those on a draining node close just when they are told to move.
@@ -44,8 +55,14 @@ export function addChurn(traffic) {
   traffic.arrivals({ intervalMs: 1100, stayMs: 8000, options: shortToken });
   // Bots that never reconnect.
   traffic.arrivals({ intervalMs: 1300, stayMs: 10_000, options: () => ({ reconnection: false }) });
+  // Phones that are locked.
+  traffic.arrivals({ intervalMs: 500, stayMs: 8000, onReady: fallAsleep });
+  // Users who insist on a room that is closed to them.
+  const narrowToken = () => ({ auth: { token: services.key.sign(unique("user"), { rooms: ["lobby"] }) } });
+  const joinClosedRoom = ({ socket }) => [1, 2, 3].forEach(() => socket.emit("join", "staff"));
+  traffic.arrivals({ intervalMs: 600, stayMs: 1000, options: narrowToken, onReady: joinClosedRoom });
   // A stranger with bad tokens, and with an account from which it sends bad events.
-  const badClient = (nth) => [...Object.values(refusedClients(services)), { auth: { token: "garbage" } }, { auth: {} }][nth % 6];
+  const badClient = (nth) => [...Object.values(refusedClients(services)), { auth: { token: "garbage" } }, { auth: {} }][nth % 7];
   traffic.arrivals({ intervalMs: 300, stayMs: 1000, options: badClient });
   traffic.arrivals({ intervalMs: 900, stayMs: 1000, onReady: sendBadEvents });
 }

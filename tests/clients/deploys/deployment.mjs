@@ -157,7 +157,7 @@ export function withDeployment({ clients = true, ...options }, body) {
     await deployment.start(options);
     const balancer = await Haproxy.start(cluster, { mode: "offered" });
     cleanup(() => balancer.close());
-    const traffic = new Traffic(balancer.url, services);
+    const traffic = new Traffic(balancer.url, services, deployment.nodes[0].settings.path);
     try {
       if (clients) await traffic.start(cluster.nodes);
       await body({ ...given, deployment, services, traffic });

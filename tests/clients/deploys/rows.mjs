@@ -76,6 +76,19 @@ export const ROWS = {
     settings: () => ({ "limits.text": "1KiB" }),
     cause: /limits\.text|too.large/,
   },
+  "a mistyped path": {
+    fixture: { settings: () => ({ path: "/api/ws" }) },
+    settings: () => ({ path: "/api/wss" }),
+    cause: /cause: path/,
+  },
+  "namespaces of workers without a worker": {
+    settings: () => ({ "workers.namespaces": ["*"] }),
+    cause: /no_worker/,
+  },
+  "rights.rooms that exclude the clients' rooms": {
+    settings: () => ({ "rights.rooms": ["lobby"] }),
+    cause: /forbidden/,
+  },
   "a client port that the balancer does not know": {
     settings: async () => ({ client: address(await freePort()) }),
     cause: /balancer|client (address|port)/,

@@ -25,15 +25,15 @@ export class Traffic {
   visitorsServed = 0;
   #timers = new Set();
 
-  constructor(url, services) {
-    Object.assign(this, { url, services });
+  constructor(url, services, path) {
+    Object.assign(this, { url, services, path });
   }
 
   /// A client of a new user on the application's page. It gets new credentials for each connection.
   connect({ url = this.url, ...options } = {}) {
     const user = unique("user");
     const auth = (send) => send(this.services.credentials(user));
-    return new Client(url, { user, auth, extraHeaders: { origin: ORIGIN }, ...options });
+    return new Client(url, { user, auth, path: this.path, extraHeaders: { origin: ORIGIN }, ...options });
   }
 
   /// Connects the same number of residents to each of `nodes`. Then visitors begin to arrive.

@@ -3,17 +3,17 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { testBadDeploy } from "../deploys/bad_deploy.mjs";
-import { addChurn } from "../deploys/churn.mjs";
+import { SHORT_PINGS, addChurn, refusedClients } from "../deploys/churn.mjs";
 import { EXIT } from "../deploys/command.mjs";
 import { IN_PLACE, METHODS, RESTART, address, withDeployment } from "../deploys/deployment.mjs";
 import { healthyDeploy } from "../deploys/healthy_deploy.mjs";
 import { ROWS } from "../deploys/rows.mjs";
 import { metric, readiness, reportsProblem, serviceOf } from "../deploys/service_report.mjs";
-import { ISSUER, ORIGIN, deadUrl } from "../deploys/services.mjs";
+import { ISSUER, ORIGIN, SigningKey, deadUrl } from "../deploys/services.mjs";
 import { BIN } from "../harness/cluster.mjs";
 import { freePort } from "../harness/ports.mjs";
 import { skipWithoutRelease } from "../harness/releases.mjs";
-import { eventually } from "../harness/wait.mjs";
+import { PATIENCE, eventually } from "../harness/wait.mjs";
 
 const ROLLS = Number(process.env.MOIM_TEST_ROLLS ?? 100);
 /// The last release whose nodes report nothing about their service.
@@ -34,10 +34,11 @@ const HARMLESS_CHANGES = [
   (roll) => ({ "limits.connections": 20_000 + roll }),
 ];
 
-test(`${ROLLS} healthy rolls under churn never stop`, withDeployment({}, async (given) => {
+test(`${ROLLS} healthy rolls under churn never stop`, withDeployment({ settings: () => SHORT_PINGS }, async (given) => {
   const { deployment, traffic, t } = given;
   addChurn(traffic);
   await traffic.visited(15);
+  await serviceOf(deployment, deployment.nodes[0], ({ clients, events }) => clients.refused.ping_timeout && events.refused.forbidden);
   for (let roll = 0; roll < ROLLS; roll++) {
     const method = METHODS[roll % METHODS.length];
     const changes = HARMLESS_CHANGES[roll % HARMLESS_CHANGES.length](roll);
@@ -75,10 +76,11 @@ for (const method of METHODS) {
     assert.equal((await deployment.untouchedSince(before)).length, 0);
   }));
 
-  test(`churn that begins with a deploy ${method} does not stop it`, withDeployment({}, async (given) => {
+  test(`churn that begins with a deploy ${method} does not stop it`, withDeployment({ settings: () => SHORT_PINGS }, async (given) => {
     // The old nodes have refused nobody so far, and the balancer prefers the restarted node, which has the fewest connections.
     const { deployment, traffic } = given;
     const before = await deployment.rows();
+    await deployment.configure({ "limits.rooms-per-user": 2000 });
     const deployed = healthyDeploy(given, method);
     const isAnyNodeBack = async () => (await deployment.untouchedSince(before)).length < before.size;
     await Promise.all([deployed, eventually("the first node is back", isAnyNodeBack).then(() => addChurn(traffic))]);
@@ -172,24 +174,53 @@ for (const [kind, { auth, cause }] of Object.entries(ADMISSION_PROBLEMS)) {
   }));
 }
 
-test("a withdrawn node returns when its hook responds again", withDeployment({ auth: "hook" }, async ({ deployment, services }) => {
+/// Waits until a node has refused no client for a minute, and checks that it is withdrawn all that time.
+async function staysWithdrawn(deployment, node) {
+  await readiness(deployment, node, 503, /cannot_admit/);
+  const isSettled = async () => {
+    const { service } = await deployment.row(node);
+    return (!service.withdrawn || Object.keys(service.clients.refused).length === 0) && service;
+  };
+  assert.ok((await eventually("the refusals are no longer recent", isSettled, { within: 2 * PATIENCE, every: 500 })).withdrawn);
+}
+
+for (const name of ["a wrong jwt.issuer", "a mistyped path"]) {
+  test(`a withdrawal lasts: ${name}`, withDeployment(ROWS[name].fixture ?? {}, async ({ deployment }) => {
+    const [node] = deployment.nodes;
+    node.configure(ROWS[name].settings());
+    await deployment.restartByHand(node);
+    await staysWithdrawn(deployment, node);
+  }));
+}
+
+test("a node stays withdrawn until its new hook responds", withDeployment({ auth: "hook" }, async ({ deployment, services, traffic }) => {
   const [node] = deployment.nodes;
   const { answer } = services.hook;
   services.hook.answer = (request) => (request.path.endsWith("/failing") ? { status: 500, body: "down" } : answer(request));
   node.configure({ "hook.url": `${services.hook.url}/failing` });
   await deployment.restartByHand(node);
-  await readiness(deployment, node, 503, /cannot_admit/);
   await serviceOf(deployment, node, ({ clients }) => clients.refused.hook > 0);
+  await staysWithdrawn(deployment, node);
+  traffic.stop();
   services.hook.answer = answer;
   await readiness(deployment, node, 200);
   await deployment.healthy();
 }));
 
-test("a node reports the problems that leave it ready", withDeployment({}, async ({ deployment, traffic, step }) => {
+test("a stranger who never stops cannot keep a node with a new key withdrawn", withDeployment({ clients: false }, async ({ deployment, services, traffic }) => {
+  const [node, old] = deployment.nodes;
+  await eventually("the nodes are old enough", async () => (await deployment.row(old)).uptime >= 2);
+  node.configure({ "jwt.keys": [services.key.file, new SigningKey(deployment.folder, "next").file] });
+  await deployment.restartByHand(node);
+  traffic.arrivals({ intervalMs: 200, stayMs: 1000, options: () => ({ url: node.url, ...refusedClients(services).signature }) });
+  await readiness(deployment, node, 503, /cannot_admit/);
+  await eventually("the node is ready again", async () => (await deployment.row(node)).ready, { within: 2 * PATIENCE, every: 500 });
+}));
+
+test("a node reports the problems that leave it ready", withDeployment({}, async ({ deployment, services, traffic, step }) => {
   const [first, second, last] = deployment.nodes;
   await step("backend", async () => {
-    first.configure({ "backend.url": await deadUrl() });
-    await deployment.restartByHand(first);
+    services.backend.close();
     await reportsProblem(deployment, first, "backend");
     await readiness(deployment, first, 200);
     assert.match((await deployment.run(["status", "--check-all"]).exits(EXIT.stopped)).stderr, /node1.*backend/s);
