@@ -41,6 +41,8 @@ use crate::{
 /// Number of starts within [`CRASH_LOOP_WINDOW_MS`] that causes a warning. Two upgrades have fewer.
 const CRASH_LOOP_STARTS_MIN: usize = 4;
 const CRASH_LOOP_WINDOW_MS: u64 = 10 * 60 * 1000;
+/// Uptime from which a broken link causes a warning. The first probes after a start may still be under way before.
+const LINK_WARNING_UPTIME_SECONDS: u64 = 5;
 /// Number of starts that are listed for each node.
 const LISTED_STARTS_MAX: usize = 10;
 
@@ -87,12 +89,12 @@ fn add_stall(node: &mut NodeStatus, store: &Store) {
 /// Gives a voter a problem for each running voter that it cannot reach. Two followers need their link only when the leader stops.
 fn add_broken_links(node: &mut NodeStatus, status: &StoreStatus, reports: &BTreeMap<NodeId, NodeStatusReport>) {
     let Some(report) = node.id.parse().ok().and_then(|id| reports.get(&id)).filter(|_| node.is_voter()) else { return };
-    let is_ready = |id| reports.get(id).is_some_and(|other| other.ready);
-    for (_, Peer { name, addr }) in
-        status.peers.iter().filter(|(id, _)| report.unreachable.contains(id) && is_ready(id))
-    {
+    for (id, Peer { name, addr }) in status.peers.iter().filter(|(id, _)| report.unreachable.contains(id)) {
+        let Some(other) = reports.get(id).filter(|other| other.ready) else { continue };
         let why = format!("it cannot reach {name} at {addr}: check DNS and the firewall between them");
-        node.warnings.get_or_insert_default().push(why.clone());
+        if report.uptime.min(other.uptime) >= LINK_WARNING_UPTIME_SECONDS {
+            node.warnings.get_or_insert_default().push(why.clone());
+        }
         node.service.get_or_insert_default().problems.push(ServiceProblem::new(problem_kind::LINK, why));
     }
 }
