@@ -40,6 +40,8 @@ USER 10001:10001
 VOLUME /var/lib/moim
 # The marker of the data folder lies beside it, so the folder is one level down.
 ENV MOIM_DATA=/var/lib/moim/node
+# Exports, imports and piped backups need temporary files, and with a read-only root only the volume is writable.
+ENV TMPDIR=/var/lib/moim
 EXPOSE 3000 3200
 # This checks /livez, not /readyz: a node that waits for the others is healthy, and some orchestrators replace one that is not.
 HEALTHCHECK --start-period=5m CMD ["moim", "probe"]

@@ -6,18 +6,17 @@
 #     moim token secret > jwt.secret
 #     moim token admin --role operate --name admin > admin.token
 #     moim token admin --role metrics --name prometheus > prometheus.token
-#     moim token admin --role monitor --name rollout > monitor.token
-#     tail -q -n 1 admin.token prometheus.token monitor.token > operators
+#     tail -q -n 1 admin.token prometheus.token > operators
 #   )
 #   kubectl create secret generic moim --from-file=cluster.secret --from-file=jwt.secret --from-file=operators
+#   kubectl apply -f rollout-policy-kubernetes.yaml
 #   kubectl apply -f kubernetes.yaml
 #
 # A token without the claim "rooms" can read every room, and old messages are deleted, unless you add settings for that:
 # see src/docs/operate/containers.md.
 #
-# A rollout replaces moim-2, moim-1 and moim-0 in turn, and waits only for the pods that it has already replaced. If moim-0 is not
-# ready, it still deletes moim-2, which ends the quorum. So ask "moim status --check-all" between the pods:
-# src/docs/operate/restart.md has the commands.
+# To deploy a new image or setting, change it here and apply this file again. Without rollout-policy-kubernetes.yaml, a rollout
+# ends the quorum if another pod is down.
 
 apiVersion: v1
 kind: Service
@@ -29,7 +28,7 @@ spec:
   ports:
     - { name: http, port: 80, targetPort: clients }
 ---
-# Names of the nodes, for each other.
+# Stable names of the nodes, for --join, workers and backups.
 apiVersion: v1
 kind: Service
 metadata:
@@ -62,9 +61,10 @@ metadata:
 spec:
   replicas: 3
   serviceName: moim-peers
-  # All nodes start at once, because the first one is not ready without a second. The top of this file says what that means
-  # for a rollout.
+  # All nodes start at once, because the first one is not ready without a second.
   podManagementPolicy: Parallel
+  # Clients try each new pod for this long before the next one is replaced. A pod that fails them turns unready, and stops the rollout.
+  minReadySeconds: 30
   selector:
     matchLabels: { app.kubernetes.io/name: moim }
   template:
@@ -97,13 +97,15 @@ spec:
             # For your own Socket.IO program, see workers-kubernetes.yaml.
             - --auth=jwt
             - --jwt-keys=/etc/moim/jwt.secret
-            # A cluster with IPv6 alone needs [::] in place of each 0.0.0.0, and --client=[::]:3000.
+            # Pods with an IPv6 address need [::] in place of each 0.0.0.0, [$(POD_IP)] in place of $(POD_IP), and --client=[::]:3000.
             - --peer=0.0.0.0:3200
-            - --advertise-peer=$(POD_NAME).moim-peers:3200
+            # With a name here, DNS caches would send the other nodes to a replaced pod's old address.
+            - --advertise-peer=$(POD_IP):3200
             - --join=moim-0.moim-peers:3200,moim-1.moim-peers:3200,moim-2.moim-peers:3200
             - --expect=3
             - --cluster-secret-file=/etc/moim/cluster.secret
             - --admin=0.0.0.0:3100
+            # This one is a name, so that a TLS certificate can match it.
             - --advertise-admin=$(POD_NAME).moim-peers:3100
             - --admin-tokens-file=/etc/moim/operators
             # This is enough to move 15,000 clients without haste.
@@ -111,6 +113,8 @@ spec:
           env:
             - name: POD_NAME
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
+            - name: POD_IP
+              valueFrom: { fieldRef: { fieldPath: status.podIP } }
           ports:
             - { name: clients, containerPort: 3000 }
             - { name: admin, containerPort: 3100 }

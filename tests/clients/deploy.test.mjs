@@ -24,7 +24,7 @@ function makeSecrets(folder) {
   mkdirSync(join(folder, "bin"));
   symlinkSync(BIN, join(folder, "bin", "moim"));
   const commands = [...read("kubernetes.yaml").matchAll(/^# {5}((?:umask|moim|tail) .*)$/gm)].map(([, command]) => command);
-  assert.equal(commands.length, 7);
+  assert.equal(commands.length, 6);
   const env = { PATH: `${join(folder, "bin")}:${process.env.PATH}` };
   execFileSync("sh", ["-ec", commands.join("\n")], { cwd: folder, env, timeout: 300_000 });
 }
@@ -37,6 +37,7 @@ async function startPods(cluster, set) {
     const own = args.map((arg) => {
       let text = arg.replaceAll("$(POD_NAME)", `moim-${nth}`).replace("/var/lib/moim/node", node.data);
       text = text.replace("/etc/moim", cluster.folder).replace("0.0.0.0:3200", `127.0.0.1:${node.peer}`).replace("0.0.0.0:3100", `127.0.0.1:${node.admin}`);
+      text = text.replace("$(POD_IP):3200", `127.0.0.1:${node.peer}`);
       cluster.nodes.forEach(({ peer, admin }, other) => {
         text = text.replace(`moim-${other}.moim-peers:3200`, `127.0.0.1:${peer}`).replace(`moim-${other}.moim-peers:3100`, `127.0.0.1:${admin}`);
       });
