@@ -10,7 +10,8 @@
 #   clients   76   stock clients during random faults for 10 minutes; all features together under overlapping faults for
 #                  6 minutes; every bad deploy, and a hundred healthy ones; a client in Rust
 #                  (which needs libssl-dev and pkg-config), a project outside the checkout, the Debian package, also in a real systemd
-#                  (as root); kubernetes.yaml in a real API server (fetched with micromamba, if there is one)
+#                  (as root)
+#   kubernetes 15  rollouts, scaling and a restore on a real control plane (as root; fetched with micromamba)
 #   hosts     25   each fault of a disk, link or machine on hosts in network namespaces, and random pairs of them (as root)
 #   soak      62   an hour of steady load, in whose second half memory, disk and open files must be level
 #   aged      20   upgrades from each release in MOIM_TEST_RELEASES and rollbacks, with a million messages
@@ -44,11 +45,15 @@ store() {
 }
 
 clients() {
-  # Debian has no package of Kubernetes' API server.
-  install_from_conda kubernetes kube-apiserver kubernetes-server=1.34 kubernetes-client=1.34 etcd
-  export PATH="$TOOLS/kubernetes/bin:$PATH"
   cargo build --locked --bins --examples && install_npm_packages &&
     MOIM_TEST_SECONDS=${MOIM_TEST_SECONDS:-600} npm run nightly --prefix tests/clients
+}
+
+# Debian has no package of Kubernetes' control plane.
+kubernetes() {
+  install_from_conda kubernetes kube-apiserver kubernetes-server=1.34 kubernetes-client=1.34 etcd &&
+    cargo build --release --locked && install_npm_packages &&
+    PATH=$TOOLS/kubernetes/bin:$PATH MOIM_BIN=$PWD/target/release/moim npm run nightly:kubernetes --prefix tests/clients
 }
 
 hosts() {
@@ -107,7 +112,7 @@ systems() {
     RUSTC=$TOOLS/rust/bin/rustc scripts/check-systems.sh
 }
 
-ALL_PARTS=(store clients hosts soak aged crowd peer fuzz api release packaging systems)
+ALL_PARTS=(store clients kubernetes hosts soak aged crowd peer fuzz api release packaging systems)
 parts=("$@")
 [ $# -gt 0 ] || parts=("${ALL_PARTS[@]}")
 for part in "${parts[@]}"; do

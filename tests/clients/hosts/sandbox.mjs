@@ -34,17 +34,17 @@ export function skipWithoutHosts(balancer = "haproxy") {
 
 /// Runs `trial.mjs`, or the module that the option `trial` names, with these options. Returns its report.
 /// The logs are kept after a failure, or with `keepLogs`.
-export async function runInSandbox({ keepLogs = false, ...options }) {
+export async function runInSandbox({ keepLogs = false, timeout = TRIAL_TIMEOUT, ...options }) {
   const folder = mkdtempSync(join(tmpdir(), "moim-test-hosts-"));
   const [logFile, reportFile] = ["trial.log", "report.json"].map((name) => join(folder, name));
   const child = spawnGuarded("unshare", [...UNSHARE, process.execPath, MAIN, reportFile, JSON.stringify({ folder, ...options })], { env, logFile });
-  const timer = setTimeout(() => child.kill("SIGKILL"), TRIAL_TIMEOUT);
+  const timer = setTimeout(() => child.kill("SIGKILL"), timeout);
   const { code, signal } = await child.exit;
   clearTimeout(timer);
   const report = existsSync(reportFile)
     ? JSON.parse(readFileSync(reportFile, "utf8"))
     : { failures: [`the trial ended with ${code ?? signal}: ${readFileSync(logFile, "utf8").slice(-2000)}`], waits: {}, signals: [] };
-  if (keepLogs || report.failures.length > 0) console.error(`${options.page ?? options.faults?.join(" + ") ?? options.trial}: logs kept in ${folder}`);
+  if (keepLogs || report.failures.length > 0) console.error(`${options.page ?? options.scenario ?? options.faults?.join(" + ") ?? options.trial}: logs kept in ${folder}`);
   else rmSync(folder, { recursive: true });
   return report;
 }

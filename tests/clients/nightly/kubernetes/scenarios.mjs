@@ -1,0 +1,298 @@
+// What operators do with the shipped files, and what must happen. Each scenario starts with an empty Kubernetes cluster.
+import assert from "node:assert/strict";
+import { fileURLToPath } from "node:url";
+import { run } from "../../hosts/command.mjs";
+import { connect, everyoneIsServed, finishChat, startChat, startVisitors } from "./clients.mjs";
+import { addArgument, editManifest, moim, post, printedCommands, readFile, setImageTag, shell, writeManifest } from "./operator.mjs";
+import { allAvailable, allReady, assertPolicyHoldsRollout, evict, oneIsUnavailable, until } from "./stateful_set.mjs";
+
+/// The release over which the manifest must apply.
+export const RELEASE = "48a3ec7";
+
+const [INSTALL] = printedCommands("containers.md", "Kubernetes");
+const [DEPLOY] = printedCommands("containers.md", "Deploy a change");
+const [UNDO, DELETE_FIRST_POD] = printedCommands("containers.md", "If a rollout is stuck");
+const APPLY = "kubectl apply -f kubernetes.yaml";
+const RESTART = "kubectl rollout restart statefulset/moim";
+/// So many readiness probes outlast the minute over which a node counts refusals, and minReadySeconds after it.
+const LASTING_FAILURES = 50;
+
+const clusterIsHealthy = () => until("moim status --check-all passes", async () => (await moim("status --check-all")) === "");
+
+async function install() {
+  await shell(INSTALL);
+  await allAvailable();
+}
+
+async function installAndChat() {
+  await install();
+  return startChat();
+}
+
+/// Runs `action`, and checks that it never has two of the three voters down or terminating.
+async function keepingQuorum(kubelet, action) {
+  const isUp = (pod) => pod?.container.isRunning && !pod.isTerminating;
+  let fewest = 3;
+  const monitor = setInterval(() => {
+    fewest = Math.min(fewest, ["moim-0", "moim-1", "moim-2"].filter((name) => isUp(kubelet.pod(name))).length);
+  }, 100);
+  await action();
+  clearInterval(monitor);
+  assert.ok(fewest >= 2, "two voters were down at once");
+}
+
+/// Runs commands that must replace every pod, one at a time.
+async function rollOut(kubelet, commands) {
+  const old = kubelet.pods;
+  await keepingQuorum(kubelet, () => shell(commands).then(allReady));
+  assert.ok(old.every((pod) => pod.isTerminating), "every pod is replaced");
+}
+
+/// Kills the container of moim-0, and keeps it from starting again in that pod.
+async function breakFirstPod(kubelet) {
+  const broken = kubelet.pod("moim-0");
+  kubelet.mayStart = (pod) => pod !== broken;
+  broken.container.kill("SIGKILL");
+  await oneIsUnavailable();
+}
+
+async function restart(kubelet) {
+  const chat = await installAndChat();
+  await rollOut(kubelet, RESTART);
+  await clusterIsHealthy();
+  return finishChat(chat);
+}
+
+function restartWithIpv6(kubelet) {
+  editManifest(/0\.0\.0\.0/g, "[::]");
+  editManifest(/\$\(POD_IP\)/g, "[$&]");
+  addArgument("--client=[::]:3000");
+  return restart(kubelet);
+}
+
+async function changeSetting(kubelet) {
+  const chat = await installAndChat();
+  const editors = () => chat.members.filter(({ client }) => client.last.can?.includes("edit")).length;
+  startVisitors();
+  addArgument("--can=edit");
+  await rollOut(kubelet, DEPLOY);
+  await everyoneIsServed(chat);
+  assert.equal(editors(), chat.members.length);
+  await rollOut(kubelet, UNDO);
+  await everyoneIsServed(chat);
+  assert.equal(editors(), 0);
+  return finishChat(chat);
+}
+
+async function upgradeWhilePodIsDown(kubelet) {
+  const current = readFile("kubernetes.yaml");
+  const cwd = fileURLToPath(new URL(".", import.meta.url));
+  writeManifest(await run("git", ["show", `${RELEASE}:scripts/deploy/kubernetes.yaml`], { cwd }));
+  setImageTag(RELEASE);
+  const chat = await installAndChat();
+  await breakFirstPod(kubelet);
+  writeManifest(current);
+  await keepingQuorum(kubelet, async () => {
+    await shell(APPLY);
+    await assertPolicyHoldsRollout();
+    await everyoneIsServed(chat);
+    kubelet.mayStart = () => true;
+    await allReady();
+  });
+  await clusterIsHealthy();
+  return finishChat(chat);
+}
+
+async function repairStuckRollout(kubelet) {
+  const chat = await installAndChat();
+  await breakFirstPod(kubelet);
+  setImageTag("repaired");
+  await shell(APPLY);
+  await assertPolicyHoldsRollout();
+  await rollOut(kubelet, DELETE_FIRST_POD);
+  return finishChat(chat);
+}
+
+async function holdLastPodBack(kubelet) {
+  const chat = await installAndChat();
+  const old = kubelet.pod("moim-0");
+  setImageTag("next");
+  editManifest("  replicas: 3", "$&\n  updateStrategy: { rollingUpdate: { partition: 1 } }");
+  await shell(DEPLOY);
+  await shell("kubectl wait statefulset/moim --for=jsonpath={.status.availableReplicas}=3 --timeout=5m");
+  await everyoneIsServed(chat);
+  assert.equal(old.isTerminating, false);
+  editManifest("partition: 1", "partition: 0");
+  await shell(DEPLOY);
+  assert.equal(old.isTerminating, true);
+  return finishChat(chat);
+}
+
+/// The worst order: only the leader's machine learns the new address of moim-2, and the leader is deleted next.
+async function restartWithStaleDns(kubelet) {
+  const chat = await installAndChat();
+  const leader = kubelet.pod("moim-1");
+  await post(leader, "/v1/cluster/leader", { node: leader.name });
+  kubelet.dnsCaches[0].isFrozen = true;
+  kubelet.dnsCaches[2].isFrozen = true;
+  kubelet.mayStart = ({ name }) => name !== "moim-1";
+  await shell(RESTART);
+  await until("the leader has stopped", () => leader.exits > 0);
+  kubelet.dnsCaches[1].isFrozen = true;
+  const [room] = chat.ledger.rooms();
+  for (const name of ["moim-0", "moim-2"]) await post(kubelet.pod(name), `/v1/rooms/${room}/messages`, { text: "hello" });
+  await everyoneIsServed(chat);
+  kubelet.mayStart = () => true;
+  await allReady();
+  return finishChat(chat);
+}
+
+/// Applies the edited manifest, which must stop after at most `limit` pods. Returns the number of replaced pods.
+async function applyBadChange(kubelet, limit) {
+  const old = kubelet.pods;
+  const replaced = () => old.filter((pod) => pod.isTerminating).length;
+  const hasFailedForGood = (pod) => pod.failedProbes >= LASTING_FAILURES || pod.exits >= 4;
+  await shell(APPLY);
+  await until("the rollout stops or goes too far", () => replaced() > limit || kubelet.pods.some(hasFailedForGood));
+  assert.ok(replaced() <= limit, `the change has reached ${replaced()} pods`);
+  await assert.rejects(evict("moim-0"), /disruption budget/);
+  return replaced();
+}
+
+/// Without visitors, the first pod gets clients only from the drain of the second.
+function badDeploy(edit, { hasVisitors }) {
+  return async (kubelet) => {
+    const chat = await installAndChat();
+    if (hasVisitors) startVisitors();
+    edit();
+    const replaced = await applyBadChange(kubelet, hasVisitors ? 1 : 2);
+    await everyoneIsServed(chat);
+    await keepingQuorum(kubelet, () => shell(UNDO).then(allReady));
+    return { replaced, ...(await finishChat(chat)) };
+  };
+}
+
+const wrongIssuer = () => addArgument("--jwt-issuer=logni");
+const wrongPath = () => addArgument("--path=/socket.oi");
+const lowLimit = () => addArgument("--limits-text=8");
+const unknownFlag = () => addArgument("--jwt-isuer=login");
+const missingWorker = () => editManifest(/--auth=jwt\s+- --jwt-keys=.*/, "--workers-namespaces=*");
+
+async function correctWithFeatureGate(kubelet) {
+  const chat = await installAndChat();
+  const good = readFile("kubernetes.yaml");
+  unknownFlag();
+  await applyBadChange(kubelet, 1);
+  writeManifest(good);
+  await shell(APPLY);
+  await keepingQuorum(kubelet, () => shell("kubectl delete pod moim-2").then(allReady));
+  return finishChat(chat);
+}
+
+async function lockOutOnPurpose(kubelet) {
+  await install();
+  startVisitors();
+  wrongIssuer();
+  await applyBadChange(kubelet, 1);
+  for (const name of ["moim-1", "moim-0"]) {
+    await shell(`kubectl delete pod ${name}`);
+    await until(`${name} is up`, async () => {
+      const row = new RegExp(`^${name} .* yes .* ${kubelet.pod(name).address}:`, "m");
+      return row.test(await moim("node list", "moim-2"));
+    });
+  }
+  await allAvailable();
+}
+
+async function scale(kubelet) {
+  const chat = await installAndChat();
+  for (const replicas of [5, 3]) await shell(`kubectl scale statefulset/moim --replicas=${replicas}`).then(allReady);
+  await rollOut(kubelet, RESTART);
+  await assert.rejects(moim("status --check-all"), /moim-3/);
+  for (const name of ["moim-3", "moim-4"]) await moim(`node remove ${name}`);
+  await clusterIsHealthy();
+  return finishChat(chat);
+}
+
+async function losePods(kubelet) {
+  const chat = await installAndChat();
+  const evicted = kubelet.pod("moim-1");
+  await evict("moim-1");
+  await assert.rejects(evict("moim-2"), /disruption budget/);
+  await until("the evicted pod is gone", () => !kubelet.pods.includes(evicted));
+  await oneIsUnavailable();
+  await allReady();
+
+  // Nothing protects the quorum from this command, but the cluster must recover.
+  await shell("kubectl delete pod moim-1 moim-2").then(allReady);
+  await everyoneIsServed(chat);
+
+  for (const { container } of kubelet.pods) container.kill("SIGKILL");
+  await shell("kubectl delete pods --all").then(allReady);
+  await clusterIsHealthy();
+  return finishChat(chat);
+}
+
+async function uninstall(kubelet) {
+  await shell(INSTALL);
+  for (const command of ["scale statefulset/moim --replicas=0", "delete statefulset/moim", "delete namespace chat"]) {
+    await shell(APPLY).then(allReady);
+    const exits = kubelet.pods.map(({ container }) => container.process.exit);
+    await shell(`kubectl ${command}`);
+    await until(`no pod is left after ${command}`, () => kubelet.pods.length === 0);
+    for (const { code } of await Promise.all(exits)) assert.equal(code, 0, "the node stops within its grace period");
+  }
+}
+
+async function restore() {
+  const [schedule, copy] = printedCommands("backup.md", "In Kubernetes");
+  const room = "lobby";
+  await install();
+  const client = await connect();
+  await client.ok("join", room);
+  await client.ok("message", { room, text: "kept" });
+  await shell(schedule);
+  await shell("kubectl wait --for=condition=Complete job/first-backup --timeout=5m");
+  await client.ok("message", { room, text: "too late" });
+  await shell(copy);
+
+  for (const step of printedCommands("backup.md", "Restore in Kubernetes")) await shell(step);
+  await until("three nodes vote", async () => (await moim("node list")).includes("3 voters; 1 of them may fail"));
+  await clusterIsHealthy();
+  await client.ok("message", { room, text: "after it" });
+  assert.deepEqual((await client.ok("history", { room })).messages.map(({ text }) => text), ["kept", "after it"]);
+  // An export needs a temporary file, although the root is read-only.
+  assert.match(await moim("export -", "moim-2"), /"kept"/);
+}
+
+async function validate() {
+  const check = "kubectl apply --dry-run=server --validate=strict --warnings-as-errors -f";
+  await shell(`for file in *kubernetes.yaml; do ${check} "$file"; done`);
+  editManifest("runAsNonRoot: true", "runAsNonRoot: false");
+  await assert.rejects(shell(`${check} kubernetes.yaml`), /would violate PodSecurity/);
+}
+
+/// `run` gets the kubelet, and may return figures for the report. The longest scenarios come first.
+export const SCENARIOS = {
+  "a changed setting reaches every pod, and can be undone": { run: changeSetting },
+  "a wrong issuer stops at two pods of a quiet cluster": { run: badDeploy(wrongIssuer, { hasVisitors: false }) },
+  "a mistyped path stops at two pods of a quiet cluster": { run: badDeploy(wrongPath, { hasVisitors: false }) },
+  "a wrong issuer stops at one pod": { run: badDeploy(wrongIssuer, { hasVisitors: true }) },
+  "a mistyped path stops at one pod": { run: badDeploy(wrongPath, { hasVisitors: true }) },
+  "a missing worker stops at one pod": { run: badDeploy(missingWorker, { hasVisitors: true }) },
+  "a limit that refuses messages stops at one pod": { run: badDeploy(lowLimit, { hasVisitors: true }) },
+  "deleting the old pods finishes an intended lockout": { run: lockOutOnPurpose },
+  "a pod that cannot start stops the rollout": { run: badDeploy(unknownFlag, { hasVisitors: true }) },
+  "the upgrade from the released manifest waits while a pod is down": { run: upgradeWhilePodIsDown, needsRelease: true },
+  "deleting the broken pod frees a stuck rollout": { run: repairStuckRollout },
+  "deleting the bad pod frees a correction under MaxUnavailableStatefulSet": { run: correctWithFeatureGate, featureGates: "MaxUnavailableStatefulSet=true" },
+  "a partition holds the last pod back": { run: holdLastPodBack },
+  "a rollout works after scaling to five pods and back": { run: scale },
+  "a restart loses nothing": { run: restart },
+  "a restart works with IPv6": { run: restartWithIpv6, family: "IPv6" },
+  "a restart works with a stale DNS cache on each machine": { run: restartWithStaleDns },
+  "a second eviction is refused, and the cluster recovers from losing two or all pods": { run: losePods },
+  "scaling to zero, or deleting the StatefulSet or its namespace, stops all pods": { run: uninstall },
+  "a backup is restored as the manual says": { run: restore },
+  "the API server accepts every manifest as restricted": { run: validate },
+};
