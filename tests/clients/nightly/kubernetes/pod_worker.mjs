@@ -11,6 +11,7 @@ export class PodWorker {
   isReady = false;
   isTerminating = false;
   exits = 0;
+  timesReady = 0;
   /// Number of readiness probes that have failed in a row.
   failedProbes = 0;
   #phase = "Pending";
@@ -113,6 +114,7 @@ export class PodWorker {
     const summary = `${this.#phase} and ${this.isReady ? "ready" : "not ready"}`;
     if (summary === this.#reported) return;
     this.#reported = summary;
+    if (this.isReady) this.timesReady += 1;
     this.#log(`is ${summary}`);
     const conditions = [{ type: "Ready", status: this.isReady ? "True" : "False", lastTransitionTime: new Date().toISOString() }];
     const status = { phase: this.#phase, podIP: this.address, podIPs: [{ ip: this.address }], conditions };

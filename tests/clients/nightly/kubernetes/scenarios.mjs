@@ -152,8 +152,10 @@ async function applyBadChange(kubelet, limit) {
   const old = kubelet.pods;
   const replaced = () => old.filter((pod) => pod.isTerminating).length;
   const hasFailedForGood = (pod) => pod.failedProbes >= LASTING_FAILURES || pod.exits >= 4;
+  const hasReturned = (pod) => !old.includes(pod) && pod.timesReady > 1;
   await shell(APPLY);
-  await until("the rollout stops or goes too far", () => replaced() > limit || kubelet.pods.some(hasFailedForGood));
+  await until("the rollout stops or goes too far", () => replaced() > limit || kubelet.pods.some((pod) => hasFailedForGood(pod) || hasReturned(pod)));
+  assert.ok(!kubelet.pods.some(hasReturned), "a withdrawn pod has turned ready again");
   assert.ok(replaced() <= limit, `the change has reached ${replaced()} pods`);
   await assert.rejects(evict("moim-0"), /disruption budget/);
   return replaced();
