@@ -11,7 +11,7 @@
 #                  6 minutes; every bad deploy, and a hundred healthy ones; a client in Rust
 #                  (which needs libssl-dev and pkg-config), a project outside the checkout, the Debian package, also in a real systemd
 #                  (as root)
-#   kubernetes 15  rollouts, scaling and a restore on a real control plane (as root; fetched with micromamba)
+#   kubernetes 20  rollouts, scaling and a restore on a real control plane (as root; fetched with micromamba)
 #   hosts     25   each fault of a disk, link or machine on hosts in network namespaces, and random pairs of them (as root)
 #   soak      62   an hour of steady load, in whose second half memory, disk and open files must be level
 #   aged      20   upgrades from each release in MOIM_TEST_RELEASES and rollbacks, with a million messages

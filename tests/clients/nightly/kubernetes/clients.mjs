@@ -19,7 +19,9 @@ function auth(user) {
 export const connect = () => Client.ready(SERVICE_URL, { auth: auth(unique("user")) });
 
 /// Connects 24 clients through the Service, which chat until `finishChat`.
-export const startChat = () => Load.start({ urls: [SERVICE_URL], clients: 24, rooms: 8, rate: 6, auth, options: RECONNECTION });
+export function startChat(options) {
+  return Load.start({ urls: [SERVICE_URL], clients: 24, rooms: 8, rate: 6, auth, options: { ...RECONNECTION, ...options } });
+}
 
 /// Waits until each client has the ack of a message that it sends from now on.
 export async function everyoneIsServed({ members, ledger }) {
@@ -41,9 +43,9 @@ export async function finishChat(chat) {
 }
 
 /// Lets a new user connect each second, send one message and leave, until the sandbox ends.
-export function startVisitors() {
+export function startVisitors(options) {
   setInterval(() => {
-    const client = new Client(SERVICE_URL, { auth: auth(unique("visitor")), reconnection: false });
+    const client = new Client(SERVICE_URL, { auth: auth(unique("visitor")), reconnection: false, ...options });
     const send = () => client.socket.emit("message", { room: "lobby", text: "a line from a visitor" }, () => client.close());
     client.socket.once("ready", () => client.socket.emit("join", "lobby", send));
   }, 1000);

@@ -13,8 +13,8 @@ import { RELEASE, SCENARIOS } from "./scenarios.mjs";
 const PROGRAMS = ["etcd", "kube-apiserver", "kube-controller-manager", "kubectl", "unshare", "nsenter", "ip", "git"];
 const skip = process.getuid() === 0 ? skipWithout(...PROGRAMS) : "needs root";
 
-// The manifest's times are not shortened, so a scenario mostly waits, and several fit on two cores.
-describe("Kubernetes", { skip, concurrency: 7 }, () => {
+// The manifest's times are not shortened, so a scenario mostly waits, and several fit on two cores with a release build.
+describe("Kubernetes", { skip, concurrency: 5 }, () => {
   const folder = mkdtempSync(join(tmpdir(), "moim-test-images-"));
   after(() => rmSync(folder, { recursive: true }));
 

@@ -164,8 +164,12 @@ async function applyBadChange(kubelet, limit) {
 /// Without visitors, the first pod gets clients only from the drain of the second.
 function badDeploy(edit, { hasVisitors }) {
   return async (kubelet) => {
-    const chat = await installAndChat();
-    if (hasVisitors) startVisitors();
+    // A node always serves the default path too, so a typo only matters with another one.
+    const path = "/chat";
+    addArgument(`--path=${path}`);
+    await install();
+    const chat = await startChat({ path });
+    if (hasVisitors) startVisitors({ path });
     edit();
     const replaced = await applyBadChange(kubelet, hasVisitors ? 1 : 2);
     await everyoneIsServed(chat);
@@ -175,7 +179,7 @@ function badDeploy(edit, { hasVisitors }) {
 }
 
 const wrongIssuer = () => addArgument("--jwt-issuer=logni");
-const wrongPath = () => addArgument("--path=/socket.oi");
+const wrongPath = () => editManifest("--path=/chat", "--path=/caht");
 const lowLimit = () => addArgument("--limits-text=8");
 const unknownFlag = () => addArgument("--jwt-isuer=login");
 const missingWorker = () => editManifest(/--auth=jwt\s+- --jwt-keys=.*/, "--workers-namespaces=*");

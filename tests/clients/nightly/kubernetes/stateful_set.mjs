@@ -3,8 +3,8 @@ import assert from "node:assert/strict";
 import { eventually } from "../../harness/wait.mjs";
 import { CORE, NAMESPACE, api, list } from "./control_plane.mjs";
 
-/// Waits for something that may take a whole rollout, and the controller's backoff after refused deletions.
-export const until = (what, probe) => eventually(what, probe, { within: 900_000, every: 500 });
+/// Waits for something that may take a whole rollout, and the controller's backoff of up to 1,000 s after refused deletions.
+export const until = (what, probe) => eventually(what, probe, { within: 1_300_000, every: 500 });
 
 /// Waits until all pods have the current template, and are counted in this field of the status.
 function allPodsAre(field) {
