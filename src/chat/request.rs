@@ -145,6 +145,9 @@ impl EventWorker {
                 }
                 Err(_) => Err(STORE_UNAVAILABLE),
             };
+            if result.is_ok() {
+                acks.count_accepted(&event);
+            }
             acks.write_ack(slot, &event, ack, result);
         });
         self.chat.store.propose(command, ticket);

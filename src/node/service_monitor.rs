@@ -5,6 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use moim_raft::NodeId;
 use parking_lot::Mutex;
 
 use super::Node;
@@ -79,8 +80,17 @@ impl Node {
         self.service.restrictions.get_or_init(|| Restrictions::of(&self.config))
     }
 
-    /// Records the other nodes that have responded. `are_all` is true if no member is missing.
-    pub(crate) fn set_other_nodes(&self, others: Vec<OtherNode>, are_all: bool) {
+    /// Records the reports of all other members. `None` stands for one that has not responded.
+    pub(crate) fn update_other_nodes(&self, reports: impl Iterator<Item = (NodeId, Option<OtherNode>)>) {
+        let before = self.service.others.lock().clone();
+        // One late response of the last old node must not end a withdrawal, so its report holds until it is declared down.
+        let last_report = |id| {
+            let is_live = self.store.read(|state| state.node(id).is_some_and(|node| node.live));
+            before.iter().find(|other| other.id == id && is_live)?.after_missed_report()
+        };
+        let members: Vec<_> = reports.map(|(id, report)| report.or_else(|| last_report(id))).collect();
+        let are_all = members.iter().all(Option::is_some);
+        let others: Vec<_> = members.into_iter().flatten().collect();
         let own = self.service_status();
         self.service.judge.lock().observe(&own, &others, are_all);
         *self.service.others.lock() = others;
@@ -108,6 +118,7 @@ impl Node {
             recent: outcomes.recent_tally(Instant::now()),
             since_start: outcomes.totals(),
             lacks_worker,
+            has_reached_backend: self.chat.hooks.as_ref().is_some_and(|hooks| hooks.failures.has_responded()),
             uptime: self.started_at.elapsed(),
         };
         let verdict = self.service.judge.lock().verdict(&own, others);

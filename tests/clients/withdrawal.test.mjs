@@ -2,10 +2,14 @@
 // `nightly/deploys.test.mjs` shows that a withdrawal outlasts the counts of the last minute.
 import test from "node:test";
 import assert from "node:assert/strict";
+import { writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { deadUrl } from "./deploys/services.mjs";
 import { adminOf, moim } from "./harness/cli.mjs";
 import { Client, closeAll } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { http } from "./harness/http.mjs";
+import { newSecret } from "./harness/tokens.mjs";
 import { eventually } from "./harness/wait.mjs";
 import { withWorkers } from "./workers/harness.mjs";
 
@@ -37,6 +41,18 @@ test("a changed node withdraws if it refuses what the old nodes accept", withClu
     await withdraws(node);
     assert.match(await checkAll(old[0], 1), /on node1, 3 of 3 messages were refused \(cause: too_large\)/);
     assert.match((await http(node.admin, "/metrics")).text, /^moim_problem\{kind="refusals"\} 1$/m);
+  });
+
+  await step("messages that a new backend should check", async () => {
+    const secretFile = join(cluster.folder, "backend.secret");
+    writeFileSync(secretFile, newSecret());
+    await change(cluster, node, { MOIM_BACKEND_URL: await deadUrl(), MOIM_BACKEND_CHECK: "message", MOIM_BACKEND_SECRET_FILE: secretFile });
+    for (const client of await connectUsers()) {
+      await client.ok("join", "lobby");
+      await client.request("message", { room: "lobby", text: "hello" });
+    }
+    await withdraws(node);
+    assert.match(await checkAll(old[0], 1), /3 of 3 messages were refused \(cause: backend\)/);
   });
 
   await step("joins", async () => {

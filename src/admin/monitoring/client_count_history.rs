@@ -33,8 +33,9 @@ pub async fn record_cluster_timeline(node: &Arc<Node>) {
         let status = node.store.status();
         let reports = node_reports::fetch_node_reports(node, status.peers.iter().map(|(id, _)| *id)).await;
         let others = status.peers.iter().filter(|(id, _)| *id != status.node);
-        let others = others.filter_map(|(id, peer)| Some(reports.get(id)?.as_other_node(&peer.name, node)));
-        node.set_other_nodes(others.collect(), reports.len() == status.peers.len());
+        node.update_other_nodes(
+            others.map(|(id, peer)| (*id, reports.get(id).map(|it| it.as_other_node(*id, &peer.name, node)))),
+        );
         let leader = health::recently_seen_leader(&status);
         let seen = status
             .peers

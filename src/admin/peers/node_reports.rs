@@ -124,9 +124,11 @@ impl NodeStatusReport {
     }
 
     /// This report of the node `name`, as the node `own` compares itself with it.
-    pub fn as_other_node(&self, name: &str, own: &Node) -> OtherNode {
+    pub fn as_other_node(&self, id: NodeId, name: &str, own: &Node) -> OtherNode {
         let estimate = || Some(Tally::estimate(&self.service.as_ref()?.recent));
         OtherNode {
+            id,
+            missed_reports: 0,
             is_ready: self.ready,
             is_older: self.uptime > own.started_at.elapsed().as_secs(),
             service: self.service.clone(),

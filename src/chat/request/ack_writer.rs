@@ -44,11 +44,13 @@ impl AckWriter {
         Self { seat, outcomes, errors: Mutex::new(ErrorEventCounter { since: Instant::now(), count: 0 }) }
     }
 
+    /// Counts an event whose command the log has accepted.
+    pub fn count_accepted(&self, event: &str) {
+        self.outcomes.tally_event(event, &self.seat.user, Ok(()));
+    }
+
     /// Acks an event as soon as all earlier ones have been acked.
     pub fn write_ack(&self, slot: AckOrderSlot, event: &str, ack: AckHandle, body: Result<Box<RawValue>, ChatRefusal>) {
-        if body.is_ok() {
-            self.outcomes.tally_event(event, &self.seat.user, Ok(()));
-        }
         let body = body.unwrap_or_else(|refused| self.report_refusal(event, &ack, &refused));
         self.seat.ack_command(slot, ack, body);
     }

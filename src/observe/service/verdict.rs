@@ -19,7 +19,7 @@ use super::{
     restrictions::Restrictions,
     withdrawal::OtherNode,
 };
-use crate::limits::outcomes::{RECENT_WINDOW, Tally, cause};
+use crate::limits::outcomes::{BACKEND_EVENT_CAUSE, RECENT_WINDOW, Tally, cause};
 
 /// What a node knows about itself.
 pub struct OwnNode<'a> {
@@ -29,6 +29,8 @@ pub struct OwnNode<'a> {
     pub since_start: Tally,
     /// True if the node has namespaces of workers, and no worker is ready.
     pub lacks_worker: bool,
+    /// True if `backend.url` has given this process a valid response.
+    pub has_reached_backend: bool,
     pub uptime: Duration,
 }
 
@@ -65,6 +67,7 @@ impl Judge {
             return None;
         }
         let is_stricter = |cause: &str| match cause {
+            BACKEND_EVENT_CAUSE if own.has_reached_backend => Some(false),
             cause::NO_WORKER => Some(own.lacks_worker),
             _ => old.iter().filter_map(|old| own.restrictions.is_stricter_than(&old.restrictions, cause)).max(),
         };

@@ -4,12 +4,19 @@
 //! - A node withdraws only while another ready node can admit clients. A cluster never withdraws as a whole.
 //! - A withdrawn node keeps its clients and its vote, and still admits whom it can.
 
+use moim_raft::NodeId;
+
 use super::{Certainty, ServiceProblem, ServiceStatus, WITHDRAWAL_TEXT, problem_kind, restrictions::Restrictions};
 use crate::limits::outcomes::Tally;
+
+/// Number of consecutive requests without a response for which the last report of a node still holds.
+const MISSED_REPORTS_MAX: u32 = 3;
 
 /// Another node, as it has last described itself.
 #[derive(Clone, Debug, Default)]
 pub struct OtherNode {
+    pub id: NodeId,
+    pub missed_reports: u32,
     pub is_ready: bool,
     /// True if its process began before this one.
     pub is_older: bool,
@@ -20,6 +27,12 @@ pub struct OtherNode {
 }
 
 impl OtherNode {
+    /// `None` if the report is too old by now.
+    pub fn after_missed_report(&self) -> Option<Self> {
+        (self.missed_reports < MISSED_REPORTS_MAX)
+            .then(|| Self { missed_reports: self.missed_reports + 1, ..self.clone() })
+    }
+
     fn can_admit(&self) -> bool {
         self.is_ready && self.service.as_ref().is_none_or(ServiceStatus::can_admit)
     }

@@ -7,7 +7,7 @@ use moim::{
     observe::service::{
         ServiceStatus,
         new_refusals::{Evidence, find_new_refusals},
-        problem_kind::{self, REFUSALS},
+        problem_kind,
     },
     workers::status::WorkerPhase,
 };
@@ -35,10 +35,9 @@ const RETURN_SAMPLE_AFTER_CHANGE_MIN: u64 = 5;
 pub fn find(history: &History, now: &ClusterStatus, step: Step) -> Vec<Objection> {
     let judged: Vec<_> =
         now.nodes.iter().filter(|node| history.before.is_none() || history.is_restarted(node)).collect();
-    let mut found: Vec<_> =
-        judged.iter().filter_map(|node| verdict(history, node).or_else(|| withdrawn(node))).collect();
+    let mut found: Vec<_> = judged.iter().filter_map(|node| verdict(history, node)).collect();
     if found.is_empty() {
-        found.extend(refusals_without_verdict(history, now, &judged, step));
+        found.extend(refusals_without_verdict(history, &judged, step));
     }
     found.extend(judged.iter().filter_map(|node| unreached(history, now, node)));
     found.extend(judged.iter().filter_map(|node| lost_workers(history, node)));
@@ -59,11 +58,16 @@ fn doubt(key: String, why: String, grace: Duration) -> Objection {
 
 /// Objects to a node's own verdict. That of its former process still holds if the restart has changed nothing.
 fn verdict(history: &History, node: &NodeStatus) -> Option<Objection> {
-    let own = node.service.as_ref()?;
-    let former = history.at_beginning(node).and_then(|former| former.service.as_ref());
-    let repeated = former.filter(|former| former.is_same_deploy(own) && node.workers.is_none());
-    let found = [own].into_iter().chain(repeated).flat_map(|it| &it.problems).find(|it| it.kind == REFUSALS)?;
-    Some(refusal(format!("{}/verdict", node.id), format!("on {}, {}", node.name, found.why), worker_grace(node)))
+    let deploy = |node: &NodeStatus| node.service.clone().unwrap_or_default();
+    let former = history.at_beginning(node).filter(|it| deploy(it).is_same_deploy(&deploy(node)));
+    let repeated = former.filter(|former| former.workers.is_none());
+    let problems: Vec<_> = [node].into_iter().chain(repeated).flat_map(problems_of).collect();
+    let (why, grace) = match problems.iter().find(|problem| problem.kind == problem_kind::REFUSALS) {
+        Some(verdict) => (&verdict.why, worker_grace(node)),
+        // An earlier version reports only that it has withdrawn.
+        None => (node.withdrawal_reason().filter(|_| problems.is_empty())?, WITHDRAWAL_GRACE),
+    };
+    Some(refusal(format!("{}/verdict", node.id), format!("on {}, {why}", node.name), grace))
 }
 
 fn worker_grace(node: &NodeStatus) -> Duration {
@@ -71,17 +75,12 @@ fn worker_grace(node: &NodeStatus) -> Duration {
 }
 
 /// Waits for the verdict of nodes that have begun to refuse. After the last restart none can come, because no old node is left.
-fn refusals_without_verdict(
-    history: &History,
-    now: &ClusterStatus,
-    restarted: &[&NodeStatus],
-    step: Step,
-) -> Option<Objection> {
+fn refusals_without_verdict(history: &History, restarted: &[&NodeStatus], step: Step) -> Option<Objection> {
     let new: Vec<_> = restarted.iter().filter_map(|node| node.service.as_ref()).collect();
     let old: Vec<_> = history.old_processes().map(|node| node.service.as_ref()).collect();
     let found = find_new_refusals(&new, &old).into_iter().next()?;
     let are_users = !found.may_be_of_stranger() || step.moves.returned * 2 < step.moves.moved;
-    let is_final = restarted.len() == now.nodes.len() && (are_users || now.nodes.len() == 1);
+    let is_final = restarted.len() == old.len() && (are_users || old.len() == 1);
     let key = format!("{}/{:?}", found.cause, found.evidence);
     let why = format!("on the restarted nodes, {found}");
     Some(match found.evidence {
@@ -89,13 +88,6 @@ fn refusals_without_verdict(
         Evidence::RulesUnknown => doubt(key, why, SETTINGS_BROADCAST_GRACE),
         _ => doubt(key, why, SUSPICION_GRACE),
     })
-}
-
-/// Objects to a node that has withdrawn, if an earlier version reports no verdict for it.
-fn withdrawn(node: &NodeStatus) -> Option<Objection> {
-    let why = node.withdrawal_reason()?;
-    (node.is_operational() && problems_of(node).is_empty())
-        .then(|| refusal(format!("{}/withdrawn", node.id), format!("{}: {why}", node.name), WITHDRAWAL_GRACE))
 }
 
 /// Objects to a restarted node that nobody has reached on its client port, while the others are reached.
