@@ -22,7 +22,6 @@ use crate::{
             withdrawal::{OtherNode, withdrawal_reason},
         },
     },
-    workers::status::WorkerPhase,
 };
 
 /// Time after the hook's last failure for which the node counts as admitting nobody. A withdrawn node gets no clients, so it
@@ -109,8 +108,8 @@ impl Node {
 
     fn update_verdict(&self, others: &[OtherNode]) {
         let outcomes = &self.sessions.metrics.outcomes;
-        let workers = self.workers.status();
-        let lacks_worker = workers.is_some_and(|it| it.connected.iter().all(|it| it.phase != WorkerPhase::Ready));
+        let lacks_worker = self.workers.status().is_some_and(|workers| !workers.has_ready_worker());
+        let drain = self.store.read(|state| state.drain_token());
         self.count_clients_without_reply(lacks_worker);
         let own = OwnNode {
             service: &self.service_status(),
@@ -119,6 +118,7 @@ impl Node {
             since_start: outcomes.totals(),
             lacks_worker,
             has_reached_backend: self.chat.hooks.as_ref().is_some_and(|hooks| hooks.failures.has_responded()),
+            is_other_node_draining: drain.is_some_and(|token| token.node != self.store.node()),
             uptime: self.started_at.elapsed(),
         };
         let verdict = self.service.judge.lock().verdict(&own, others);

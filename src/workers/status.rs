@@ -19,6 +19,13 @@ pub struct WorkersStatus {
     pub stops: Vec<WorkerStop>,
 }
 
+impl WorkersStatus {
+    #[doc(hidden)]
+    pub fn has_ready_worker(&self) -> bool {
+        self.connected.iter().any(|worker| worker.phase == WorkerPhase::Ready)
+    }
+}
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WorkerStatus {
     pub id: u64,

@@ -9,7 +9,6 @@ import { adminOf, moim } from "./harness/cli.mjs";
 import { Client, closeAll } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { http } from "./harness/http.mjs";
-import { newSecret } from "./harness/tokens.mjs";
 import { eventually } from "./harness/wait.mjs";
 import { withWorkers } from "./workers/harness.mjs";
 
@@ -45,7 +44,7 @@ test("a changed node withdraws if it refuses what the old nodes accept", withClu
 
   await step("messages that a new backend should check", async () => {
     const secretFile = join(cluster.folder, "backend.secret");
-    writeFileSync(secretFile, newSecret());
+    writeFileSync(secretFile, await moim(["token", "secret"]));
     await change(cluster, node, { MOIM_BACKEND_URL: await deadUrl(), MOIM_BACKEND_CHECK: "message", MOIM_BACKEND_SECRET_FILE: secretFile });
     for (const client of await connectUsers()) {
       await client.ok("join", "lobby");

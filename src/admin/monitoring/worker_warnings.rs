@@ -1,5 +1,4 @@
-//! Warnings about workers, from the reports of all nodes. None affects readiness: a node must keep its clients while it
-//! has no worker.
+//! Warnings about workers, from the reports of all nodes.
 
 use std::collections::BTreeMap;
 
@@ -21,8 +20,7 @@ pub fn add_worker_warnings(nodes: &mut [NodeStatus]) {
 }
 
 fn no_worker_warning(workers: &WorkersStatus) -> Option<String> {
-    let has_worker = workers.connected.iter().any(|worker| worker.phase == WorkerPhase::Ready);
-    (workers.waiting_clients > 0 && !has_worker).then(|| {
+    (workers.waiting_clients > 0 && !workers.has_ready_worker()).then(|| {
         "clients wait, because no worker is ready. Start your program, or check its log, MOIM_NODES and MOIM_TOKEN"
             .to_owned()
     })

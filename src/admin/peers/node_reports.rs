@@ -132,6 +132,7 @@ impl NodeStatusReport {
             is_ready: self.ready,
             is_older: self.uptime > own.started_at.elapsed().as_secs(),
             service: self.service.clone(),
+            has_worker: self.workers.as_ref().is_some_and(WorkersStatus::has_ready_worker),
             recent: self.recent.clone().or_else(estimate).unwrap_or_default(),
             restrictions: self.restrictions.clone().unwrap_or_else(|| Restrictions(own.access_check.settings_of(name))),
         }

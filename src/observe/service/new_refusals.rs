@@ -166,6 +166,10 @@ impl Share {
 }
 
 impl NewRefusal {
+    pub(super) fn only_old_nodes_accept(&self) -> bool {
+        self.new.accepted == 0 && self.old.accepted > 0
+    }
+
     /// True if a stranger's bad tokens or events can have caused these refusals.
     pub fn may_be_of_stranger(&self) -> bool {
         self.blame != Blame::Deploy && self.subject != Subject::Sessions

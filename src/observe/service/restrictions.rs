@@ -57,6 +57,10 @@ impl Restrictions {
         let (_, names) = SETTINGS_BY_CAUSE.iter().find(|(known, _)| *known == cause)?;
         let compare = |name: &&str| Some(is_stricter(name, self.0.get(*name)?, other.0.get(*name)?));
         let is_main_stricter = compare(names.first()?)?;
+        // A first list of origins is meant to refuse strangers.
+        if is_main_stricter && cause == "origin" && other.0.get("origins")? == "*" {
+            return None;
+        }
         Some(is_main_stricter || names.iter().any(|name| compare(name) == Some(true)))
     }
 }

@@ -3,7 +3,8 @@
 //! Invariants:
 //! - Refusals for which the deploy is to blame count since the node's start. A withdrawn node gets no new clients, so time alone
 //!   must not end its verdict.
-//! - Refusals that strangers can cause count for a minute, and withdraw the node only once in a deploy.
+//! - Refusals that strangers can cause withdraw the node for a minute. It takes a sign of real users to prolong that: the
+//!   refusals began in another node's drain, or the node still accepts nothing while the old nodes are busy.
 //!
 //! The scripts in `tests/verdict` are the specification.
 
@@ -14,12 +15,15 @@ use std::{collections::BTreeSet, time::Duration};
 
 use super::{
     ServiceProblem, ServiceStatus,
-    new_refusals::{Blame, Change, Evidence},
+    new_refusals::{Blame, Change, Evidence, NewRefusal},
     problem_kind,
     restrictions::Restrictions,
     withdrawal::OtherNode,
 };
-use crate::limits::outcomes::{BACKEND_EVENT_CAUSE, RECENT_WINDOW, Tally, cause};
+use crate::limits::outcomes::{BACKEND_EVENT_CAUSE, Outcomes, RECENT_WINDOW, Tally, cause};
+
+/// Time for which a suspected node is ready between two withdrawals, so that users can clear it. A rollout waits for longer.
+const TRIAL_PERIOD: Duration = Duration::from_secs(10);
 
 /// What a node knows about itself.
 pub struct OwnNode<'a> {
@@ -31,6 +35,7 @@ pub struct OwnNode<'a> {
     pub lacks_worker: bool,
     /// True if `backend.url` has given this process a valid response.
     pub has_reached_backend: bool,
+    pub is_other_node_draining: bool,
     pub uptime: Duration,
 }
 
@@ -39,8 +44,14 @@ pub struct OwnNode<'a> {
 pub struct Judge {
     /// The rules and programs of the nodes that began before this one. A node that restarts unchanged is still an old node.
     old_deploys: BTreeSet<Option<(String, String)>>,
-    /// Uptime at the first verdict that strangers may have caused.
-    suspected_at: Option<Duration>,
+    suspicion: Option<Suspicion>,
+}
+
+/// A verdict that strangers may have caused.
+struct Suspicion {
+    /// Uptime at which its last withdrawal began.
+    since: Duration,
+    began_in_drain: bool,
 }
 
 impl Judge {
@@ -62,7 +73,11 @@ impl Judge {
 
     /// Returns the node's problem if it fails the comparison.
     pub fn verdict(&mut self, own: &OwnNode, others: &[OtherNode]) -> Option<ServiceProblem> {
-        let old = self.old_nodes(own.service, others);
+        let mut old = self.old_nodes(own.service, others);
+        // The settings by which workers reach a node differ on each one, so they are not among its rules.
+        if old.is_empty() && own.lacks_worker {
+            old.extend(others.iter().filter(|other| other.has_worker));
+        }
         if old.is_empty() {
             return None;
         }
@@ -78,15 +93,31 @@ impl Judge {
             change.compare(tally, &old_tally, blame).into_iter().find(|found| found.evidence == Evidence::Proven)
         };
 
-        let certain = find(&own.since_start, Blame::Deploy).or_else(|| find(&own.recent, Blame::Deploy));
-        let is_certain = certain.is_some();
-        let found = certain.or_else(|| find(&own.recent, Blame::Unknown))?;
-        let withdraws = is_certain || own.uptime < *self.suspected_at.get_or_insert(own.uptime) + RECENT_WINDOW;
-        Some(ServiceProblem {
-            admits_nobody: withdraws,
-            ..ServiceProblem::new(problem_kind::REFUSALS, found.to_string())
-        })
+        // Stricter rights may not be what has closed a room, so only recent joins count.
+        let since_start = Tally { joins: Outcomes::default(), ..own.since_start.clone() };
+        let has_refused_moved_clients =
+            own.since_start.node.clients.accepted == 0 && self.suspicion.as_ref().is_some_and(|it| it.began_in_drain);
+        let lasting = find(&since_start, if has_refused_moved_clients { Blame::Unknown } else { Blame::Deploy });
+        if let Some(found) = lasting.or_else(|| find(&own.recent, Blame::Deploy)) {
+            return Some(ServiceProblem { admits_nobody: true, ..problem_of(&found) });
+        }
+
+        let is_tried = |suspicion: &mut Suspicion| own.uptime >= suspicion.since + RECENT_WINDOW + TRIAL_PERIOD;
+        let Some(found) = find(&own.recent, Blame::Unknown) else {
+            self.suspicion.take_if(is_tried);
+            return None;
+        };
+        let suspicion =
+            self.suspicion.get_or_insert(Suspicion { since: own.uptime, began_in_drain: own.is_other_node_draining });
+        if is_tried(suspicion) && found.only_old_nodes_accept() {
+            suspicion.since = own.uptime;
+        }
+        Some(ServiceProblem { admits_nobody: own.uptime < suspicion.since + RECENT_WINDOW, ..problem_of(&found) })
     }
+}
+
+fn problem_of(found: &NewRefusal) -> ServiceProblem {
+    ServiceProblem::new(problem_kind::REFUSALS, found.to_string())
 }
 
 fn deploy_of(node: &OtherNode) -> Option<(String, String)> {

@@ -22,6 +22,7 @@ pub struct OtherNode {
     pub is_older: bool,
     /// `None` if its version reports nothing.
     pub service: Option<ServiceStatus>,
+    pub has_worker: bool,
     pub recent: Tally,
     pub restrictions: Restrictions,
 }

@@ -3,7 +3,7 @@
 //! | command | effect |
 //! | --- | --- |
 //! | `deploy [SETTING=OLD>NEW…]` | starts the nodes; the rules of `new` differ if a setting is given |
-//! | `set NODE PATH=VALUE…` | sets fields of a node's report, and `ready`, `older`, `down`, `released` or a flag of `OwnNode`; `old` names `a` and `b` |
+//! | `set NODE PATH=VALUE…` | sets fields of a node's report, and `ready`, `older`, `down`, `released` or a flag of `OwnNode` or `OtherNode`; `old` names `a` and `b` |
 //! | `minute` | lets a minute pass, so that no outcome is recent |
 //! | `ask` | prints the readiness and the verdict of `new` |
 
@@ -68,6 +68,7 @@ impl VerdictRunner {
             service: (report["released"] != true).then(|| parse(report)),
             recent: parse(report),
             restrictions: self.old_restrictions.clone(),
+            has_worker: report["has_worker"] == true,
             ..OtherNode::default()
         };
         let responding = [&self.reports["a"], &self.reports["b"]].into_iter().filter(|report| report["down"] != true);
@@ -82,6 +83,7 @@ impl VerdictRunner {
             since_start: self.past_minutes.iter().cloned().chain([parse(report)]).sum(),
             lacks_worker: report["lacks_worker"] == true,
             has_reached_backend: report["has_reached_backend"] == true,
+            is_other_node_draining: report["is_other_node_draining"] == true,
             uptime: RECENT_WINDOW * self.past_minutes.len() as u32,
         };
         let Some(verdict) = self.judge.verdict(&own, &others) else { return "ready".to_owned() };

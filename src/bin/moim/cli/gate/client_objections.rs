@@ -9,7 +9,7 @@ use moim::{
         new_refusals::{Evidence, find_new_refusals},
         problem_kind,
     },
-    workers::status::WorkerPhase,
+    workers::status::WorkersStatus,
 };
 
 use super::{Objection, ObjectionKind, Phase, Step, StepMoves, history::History, node_objections::problems_of};
@@ -114,12 +114,11 @@ fn has_admitted_within(service: &ServiceStatus, time: Duration) -> bool {
 }
 
 fn lost_workers(history: &History, node: &NodeStatus) -> Option<Objection> {
-    let has_worker = |node: &NodeStatus| {
-        node.workers.iter().flat_map(|workers| &workers.connected).any(|worker| worker.phase == WorkerPhase::Ready)
-    };
+    let has_worker = |node: &NodeStatus| node.workers.as_ref().is_some_and(WorkersStatus::has_ready_worker);
+    let has_waiting_clients = node.workers.as_ref().is_some_and(|workers| workers.waiting_clients > 0);
     let why =
         format!("no worker has returned to {}: check workers.namespaces, its admin address and their token", node.name);
-    (has_worker(history.at_beginning(node)?) && node.service.is_some() && !has_worker(node))
+    (history.at_beginning(node).map_or(has_waiting_clients, has_worker) && node.service.is_some() && !has_worker(node))
         .then(|| refusal(format!("{}/workers", node.id), why, RECONNECT_GRACE))
 }
 
@@ -168,12 +167,13 @@ fn missing_returns(history: &History, now: &ClusterStatus, step: Step) -> Option
         true => RETURN_SAMPLE_AFTER_CHANGE_MIN,
         false => RETURN_SAMPLE_MIN,
     };
-    if step.phase == Phase::Draining || returned > 0 || moved < sample_min {
+    // Before the stop, a client may have returned to the draining node itself.
+    if step.phase == Phase::Draining || returned > 0 && step.phase != Phase::BeforeStop || moved < sample_min {
         return None;
     }
     // Clients without a balancer retry at their own node, and expired ones come back to be refused.
     let accounts_for_them = |node: &NodeStatus| {
-        let Some(service) = &node.service else { return false };
+        let Some(service) = &node.service else { return returned > 0 };
         let came_back = match step.node == Some(&node.id) {
             true => service.recent.clients.refused_for(ClientCause::NotReady.as_str()),
             false => service.recent.sessions.refused_for(ClientCause::Expired.as_str()),
