@@ -4,7 +4,10 @@
 use std::{
     collections::{BTreeMap, VecDeque},
     iter::Sum,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -96,7 +99,6 @@ pub(crate) mod cause {
     pub const NO_WORKER: &str = "no_worker";
     /// It got no reply for any other reason.
     pub const NO_REPLY: &str = "no_reply";
-    pub const ALL: [&str; 3] = [PATH, NO_WORKER, NO_REPLY];
 }
 
 /// Causes that say the same about a node's settings.
@@ -240,6 +242,8 @@ pub struct OutcomeCounters(Arc<OutcomeCountersInner>);
 struct OutcomeCountersInner {
     admitted: IntCounter,
     refused_clients: IntCounterVec,
+    /// True once a client has waited for a worker. The metrics of a node without workers do not mention them.
+    has_lacked_worker: AtomicBool,
     received_events: IntCounter,
     refused_events: IntCounterVec,
     sessions: Mutex<Outcomes>,
@@ -266,6 +270,7 @@ impl Default for OutcomeCountersInner {
                 "Events that clients have sent to the chat or to handlers. Refused ones are included.",
             ),
             refused_events: by_cause("moim_events_refused_total", "Events of clients that were refused, by cause."),
+            has_lacked_worker: AtomicBool::new(false),
             sessions: Mutex::default(),
             messages: Mutex::default(),
             joins: Mutex::default(),
@@ -289,6 +294,7 @@ impl OutcomeCounters {
     /// Counts clients under one of the labels in [`cause`].
     pub(crate) fn count_unserved_clients(&self, cause: &str, count: u64) {
         self.0.refused_clients.with_label_values(&[cause]).inc_by(count);
+        self.0.has_lacked_worker.fetch_or(cause == cause::NO_WORKER, Relaxed);
     }
 
     pub fn count_refused_session(&self, cause: ClientCause) {
@@ -350,7 +356,9 @@ impl OutcomeCounters {
             let all = causes.map(|cause| (cause, counter.with_label_values(&[cause]).get()));
             all.filter(|(_, count)| *count > 0).map(|(cause, count)| (cause.to_owned(), count)).collect()
         };
-        let mut client_causes = ClientCause::ALL.iter().map(|cause| cause.as_str()).chain(cause::ALL);
+        let no_worker = self.0.has_lacked_worker.load(Relaxed).then_some(cause::NO_WORKER);
+        let unserved = [cause::PATH, cause::NO_REPLY].into_iter().chain(no_worker);
+        let mut client_causes = ClientCause::ALL.iter().map(|cause| cause.as_str()).chain(unserved);
         let clients = counts(&self.0.refused_clients, &mut client_causes);
         let events = counts(&self.0.refused_events, &mut EVENT_CAUSES.into_iter());
         let node = NodeOutcomes {
