@@ -93,11 +93,11 @@ impl ClientCause {
 
 /// Causes for which a client is not admitted, although no check has refused it.
 pub(crate) mod cause {
-    /// Its handshake came at a path that this node does not serve.
+    /// The client's handshake came at a path that this node does not serve.
     pub const PATH: &str = "path";
-    /// It has waited while no worker was ready.
+    /// The client has waited while no worker was ready.
     pub const NO_WORKER: &str = "no_worker";
-    /// It got no reply for any other reason.
+    /// The client got no reply for any other reason.
     pub const NO_REPLY: &str = "no_reply";
 }
 

@@ -51,7 +51,7 @@ struct Share {
     accepted: u64,
 }
 
-/// Who is to blame for a refusal.
+/// The party that is responsible for a refusal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Blame {
     /// The old nodes would have refused it too.

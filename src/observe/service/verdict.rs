@@ -25,7 +25,7 @@ use crate::limits::outcomes::{BACKEND_EVENT_CAUSE, Outcomes, RECENT_WINDOW, Tall
 /// Time for which a suspected node is ready between two withdrawals, so that users can clear it. A rollout waits for longer.
 const TRIAL_PERIOD: Duration = Duration::from_secs(10);
 
-/// What a node knows about itself.
+/// The judging node's own settings, outcomes and state.
 pub struct OwnNode<'a> {
     pub service: &'a ServiceStatus,
     pub restrictions: &'a Restrictions,
