@@ -194,6 +194,13 @@ test("Retry-After", withBackend(LONE_NODE, async ({ cluster: { nodes: [node] }, 
     await isDelivered(backend, id);
   });
 
+  await step("is not needed for status 429 to keep the size of a batch", async () => {
+    const sizes = [];
+    const ids = await postBacklog(node, backend, Array(8).fill("good"), ({ events }) => (sizes.push(events.length) > 3 ? ALLOW : [429, ""]));
+    await isDelivered(backend, ids.at(-1));
+    assert.deepEqual(sizes, [8, 8, 8, 8]);
+  });
+
   await step("ends with a skip", async () => {
     const [seconds, began] = [60, Date.now()];
     const [id] = await postBacklog(node, backend, ["refused"], refusingWith(retryAfter(500, seconds)));

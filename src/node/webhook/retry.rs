@@ -16,11 +16,9 @@ const EVENT_FAILURES_MIN: u32 = 3;
 /// The part of a failure that may be due to the batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum FailureKind {
-    /// No connection could be made, so the backend has not seen the batch.
-    NotSent,
     /// A timeout, or a status that says that the batch is too large.
     TooLarge,
-    /// A status about the rate or a downtime, for which no single event is to blame.
+    /// No connection, or a status about the rate or a downtime. A smaller batch would only mean more requests.
     Unrelated,
     Other,
 }
@@ -67,12 +65,11 @@ impl RetryPolicy {
 
     /// Records the failure of a batch with this number of events, of which `last` is the last. Returns the backoff.
     pub fn record_failure(&mut self, kind: FailureKind, events: usize, last: EventId) -> Duration {
-        if kind != FailureKind::NotSent {
+        if kind != FailureKind::Unrelated {
             let is_repeated = std::mem::replace(&mut self.has_failed, true);
             let earlier = self.failures_of(last);
             self.has_failed_alone |= events == 1;
-            self.single_event =
-                (events == 1 && kind != FailureKind::Unrelated).then_some((last, earlier.saturating_add(1)));
+            self.single_event = (events == 1).then_some((last, earlier.saturating_add(1)));
             if events > 1 && (is_repeated || kind == FailureKind::TooLarge) {
                 // A smaller batch is another request, so its backoff begins anew.
                 (self.events_max, self.delay) = (events / 2, RETRY_DELAY_MIN);
@@ -126,7 +123,7 @@ mod tests {
     #[test]
     fn any_repeated_failure_halves_a_batch_that_the_backend_has_seen() {
         let mut policy = RetryPolicy::default();
-        let steps = fail(&mut policy, &[NotSent, NotSent, Other, Other, Other]);
+        let steps = fail(&mut policy, &[Unrelated, Unrelated, Other, Other, Other]);
         assert_eq!(steps, [(500, 250), (500, 500), (500, 1000), (250, 250), (125, 250)]);
         policy.record_delivery();
         assert_eq!(fail(&mut policy, &[TooLarge]), [(66, 250)]);
@@ -138,13 +135,13 @@ mod tests {
         assert_eq!(fail(&mut policy, &[Other; 11]).last(), Some(&(1, 500)));
         assert_eq!(policy.repeated_failures_of(EVENT), None);
         // An event may crash the backend, which then refuses connections for a while.
-        assert_eq!(fail(&mut policy, &[NotSent, Other, Other, Other, Other]).last(), Some(&(1, 10_000)));
+        assert_eq!(fail(&mut policy, &[Unrelated, Other, Other, Other, Other]).last(), Some(&(1, 10_000)));
         assert_eq!([EVENT, EventId::default()].map(|id| policy.repeated_failures_of(id)), [Some(6), None]);
-        fail(&mut policy, &[NotSent]);
+        fail(&mut policy, &[Unrelated]);
         assert_eq!(policy.repeated_failures_of(EVENT), Some(6));
         policy.record_delivery();
         assert_eq!((policy.repeated_failures_of(EVENT), policy.events_max()), (None, 500));
-        assert_eq!(fail(&mut policy, &[Unrelated; 20]).last(), Some(&(1, 10_000)));
+        assert_eq!(fail(&mut policy, &[Unrelated; 20]).last(), Some(&(500, 10_000)));
         assert_eq!(policy.repeated_failures_of(EVENT), None);
     }
 

@@ -160,7 +160,7 @@ impl WebhookSender {
                     _ => (describe_status(response.status()), FailureKind::Other),
                 },
                 Err(why @ RequestFailure::Timeout(_)) => (why.to_string(), FailureKind::TooLarge),
-                Err(why @ RequestFailure::Connect(_)) => (why.to_string(), FailureKind::NotSent),
+                Err(why @ RequestFailure::Connect(_)) => (why.to_string(), FailureKind::Unrelated),
                 Err(why) => (why.to_string(), FailureKind::Other),
             };
             let backoff = retry.record_failure(kind, batch.len, batch.last);
