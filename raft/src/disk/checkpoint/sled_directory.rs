@@ -1,7 +1,7 @@
 //! One open directory: an instance of sled and its journal.
 
 use std::{
-    io, iter,
+    fs, io, iter,
     ops::Bound,
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     path::{Path, PathBuf},
@@ -186,7 +186,14 @@ fn open_sled_files(path: &Path) -> io::Result<SledDb> {
         .cache_capacity_bytes(SLED_CACHE_BYTES)
         .flush_every_ms(Some(SLED_FLUSH_INTERVAL_MS))
         .zstd_compression_level(ZSTD_LEVEL);
-    run_without_exec(|| disk::retry_while_locked(SLED_LOCK_TIMEOUT, || config.open().map(Box::new))).map(|db| *db)
+    let cookie = path.join("durability_cookie");
+    let is_new = !cookie.exists();
+    let db = run_without_exec(|| disk::retry_while_locked(SLED_LOCK_TIMEOUT, || config.open().map(Box::new)))?;
+    if is_new {
+        // sled never syncs this file, and does not open if a power cut has left it empty.
+        fs::File::open(cookie)?.sync_all()?;
+    }
+    Ok(*db)
 }
 
 /// Opens sled and its journal. `Refused` when they are damaged.
