@@ -214,7 +214,7 @@ fn change_command_prints_the_admin_address_unless_given_by_flag() {
 }
 
 /// A backup of the first format, which every later version can restore.
-const GOLDEN_BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/raft/tests/golden/backup-1");
+pub const GOLDEN_BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/raft/tests/golden/backup-1");
 
 /// Root restores, and the node runs as another user.
 #[test]

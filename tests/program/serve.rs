@@ -14,10 +14,13 @@ use std::{
     sync::mpsc::{Receiver, channel},
 };
 
-use crate::harness::{
-    TEST_WAIT_TIMEOUT,
-    binary::{becomes_true_within, moim_command, run_for_exit_code_and_stderr},
-    ports,
+use crate::{
+    cli::GOLDEN_BACKUP,
+    harness::{
+        TEST_WAIT_TIMEOUT,
+        binary::{becomes_true_within, moim_command, run_for_exit_code_and_stderr},
+        ports,
+    },
 };
 
 /// A supervisor restarts the node after this exit code, until the transient error is gone.
@@ -54,10 +57,7 @@ fn serve_exits_3_on_a_data_folder_that_it_must_not_use() {
     for (file, why) in [("identity", "cannot be used"), ("letter", "it holds letter")] {
         let data = tempfile::tempdir().expect("a folder");
         std::fs::write(data.path().join(file), "dear").expect("written");
-        let mut command =
-            moim_command(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
-        command.args(["--peer", "127.0.0.1:0", "--data"]).arg(data.path());
-        let (code, error) = run_for_exit_code_and_stderr(command);
+        let (code, error) = run_for_exit_code_and_stderr(serve_command(data.path()));
         assert!(code == Some(3) && error.contains(why) && error.lines().count() == 1, "{code:?} {error}");
     }
 }
@@ -215,6 +215,78 @@ fn writable_volume_of_another_user_is_accepted() {
     node.kill().expect("it runs");
     node.wait().expect("it ends");
     assert_eq!(data.metadata().expect("it is there").permissions().mode() & 0o7777, 0o2775);
+}
+
+fn serve_command(data: &Path) -> Command {
+    let mut command = moim_command(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
+    command.args(["--peer", "127.0.0.1:0", "--data"]).arg(data);
+    command
+}
+
+fn run_until_ready(command: Command) {
+    let node = NodeProcessWithLog::spawn_from_command(command);
+    node.wait_for_log("ready for clients");
+    node.stop();
+}
+
+fn restore(data: &Path) {
+    let mut command = moim_command(&["restore", GOLDEN_BACKUP, "--data"]);
+    command.arg(data);
+    let (code, error) = run_for_exit_code_and_stderr(command);
+    assert_eq!(code, Some(0), "{error}");
+}
+
+#[test]
+fn restore_can_follow_a_start_on_a_lost_directory() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let data = parent.path().join("node");
+    run_until_ready(serve_command(&data));
+    std::fs::remove_dir_all(&data).expect("removed");
+
+    let (code, error) = run_for_exit_code_and_stderr(serve_command(&data));
+    assert!(code == Some(3) && error.contains("moim restore"), "{code:?} {error}");
+    assert!(!data.exists(), "a refused start writes nothing");
+
+    let waiting = NodeProcessWithLog::start(&data, "127.0.0.1:0", &["--join", &ports::reserve_address().to_string()]);
+    waiting.wait_for_log("moim starts");
+    waiting.stop();
+    restore(&data);
+    run_until_ready(serve_command(&data));
+}
+
+#[test]
+fn root_does_not_take_over_the_node_of_another_user() {
+    let parent = tempfile::tempdir().expect("a directory");
+    if !is_running_as_root(parent.path()) {
+        return;
+    }
+    std::fs::set_permissions(parent.path(), Permissions::from_mode(0o777)).expect("root may");
+    let data = parent.path().join("node");
+    run_until_ready(serve_as_nobody(parent.path(), &data));
+    let (code, error) = run_for_exit_code_and_stderr(serve_command(&data));
+    assert!(code == Some(3) && error.contains("belongs to user nobody"), "{code:?} {error}");
+    run_until_ready(serve_as_nobody(parent.path(), &data));
+}
+
+#[test]
+fn node_that_always_runs_as_root_starts_in_the_directory_of_another_user() {
+    let parent = tempfile::tempdir().expect("a directory");
+    if !is_running_as_root(parent.path()) {
+        return;
+    }
+    let data = parent.path().join("node");
+    let [refused, repaired] = [(); 2].map(|()| serve_as_nobody(parent.path(), &data));
+    chown(parent.path(), Some(NOBODY_UID), Some(NOBODY_UID)).expect("root may");
+    // The restored files belong to the other user.
+    restore(&data);
+    run_until_ready(serve_command(&data));
+    run_until_ready(serve_command(&data));
+
+    let (code, error) = run_for_exit_code_and_stderr(refused);
+    assert_eq!(code, Some(3), "{error}");
+    let (_, remedy) = error.split_once("run as root: ").expect("a remedy");
+    assert!(Command::new("sh").args(["-c", remedy]).status().expect("sh runs").success());
+    run_until_ready(repaired);
 }
 
 #[test]

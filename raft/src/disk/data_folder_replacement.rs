@@ -22,7 +22,6 @@ use super::{
     identity::{self, ClusterBinding, StoredIdentity, data_folder::DataFolder},
 };
 use crate::{
-    codec::{self, EnvelopeKind},
     disk,
     error::{Error, Result},
 };
@@ -78,12 +77,12 @@ pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Res
     if !ready.exists() {
         return Ok(());
     }
-    if let Some(successor) = read_identity(&ready.join(identity::IDENTITY_FILE))? {
+    if let Some(successor) = StoredIdentity::read_from(&ready)? {
         let ClusterBinding::Settled { cluster, .. } = &successor.belongs else {
             return Err(Error::refused(format!("{} is of no cluster: delete it", ready.display())));
         };
         // The marker is changed first: if it were not, a copy of the old folder could start again.
-        marker.fence_old_nodes(read_identity(&old).ok().flatten().map(|old| old.node), cluster)?;
+        marker.fence_old_nodes(StoredIdentity::read_from(dir).ok().flatten().map(|old| old.node), cluster)?;
         // Versions that know nothing of a successor refuse a folder without an identity.
         ignore_not_found(fs::remove_file(&old)).map_err(|e| disk::fatal_io_error("remove", &old, &e))?;
         disk::sync_parent_dir(&old)?;
@@ -97,14 +96,6 @@ pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Res
     }
     remove_dir_if_exists(&ready)?;
     disk::sync_parent_dir(&ready)
-}
-
-fn read_identity(path: &Path) -> Result<Option<StoredIdentity>> {
-    match fs::read(path) {
-        Ok(bytes) => codec::decode(EnvelopeKind::Identity, &bytes).map(Some),
-        Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(e) => Err(disk::fatal_io_error("read", path, &e)),
-    }
 }
 
 fn rename_or_fatal_error(from: &Path, to: &Path) -> Result<()> {

@@ -10,6 +10,7 @@
 //!   recognised too, and refused.
 
 pub(crate) mod data_folder;
+pub(crate) mod owner;
 #[cfg(test)]
 mod tests;
 
@@ -170,22 +171,12 @@ impl Identity {
 
     /// Refuses to form a new cluster if the folder was lost. It may still join one.
     pub fn check_may_form_cluster(&self) -> Result<()> {
-        self.lost().map_or(Ok(()), |why| {
-            Err(Error::refused(format!(
-                "{why}, or join that cluster as a new node (--join), or delete the marker file to really start anew"
-            )))
-        })
+        refuse_if_lost(self.lost())
     }
 
     /// Reason to believe that the folder was lost, and what to do; `None` if it was not.
     pub fn lost(&self) -> Option<String> {
-        let cluster = self.lost.as_ref()?;
-        Some(format!(
-            "the data folder {} is empty, but {} says that it belonged to cluster {cluster}. Use the folder that was there \
-             (is its disk mounted?)",
-            self.folder.path.display(),
-            self.folder.marker.path().display(),
-        ))
+        self.lost.as_ref().map(|cluster| describe_lost_folder(self.dir(), cluster))
     }
 
     /// Increments the node's incarnation and returns it. The new number is synced to the identity file first, and then
@@ -257,7 +248,36 @@ impl Identity {
     }
 }
 
+/// [`Identity::check_may_form_cluster`] for an empty or missing folder, without writing to it.
+pub(crate) fn check_empty_folder_may_form_cluster(dir: &Path) -> Result<()> {
+    refuse_if_lost(FolderMarker::open(dir)?.cluster().map(|cluster| describe_lost_folder(dir, &cluster)))
+}
+
+fn describe_lost_folder(dir: &Path, cluster: &str) -> String {
+    format!(
+        "the data directory {} is empty, but {} says that it belonged to cluster {cluster}. Use the original directory \
+         (is its disk mounted?)",
+        dir.display(),
+        folder_marker::path(dir).display(),
+    )
+}
+
+fn refuse_if_lost(lost: Option<String>) -> Result<()> {
+    let Some(why) = lost else { return Ok(()) };
+    Err(Error::refused(format!(
+        "{why}, or join that cluster as a new node (--join), or restore a backup (\"moim restore\"), or delete the marker \
+         file to start a new cluster"
+    )))
+}
+
 impl StoredIdentity {
+    /// Reads the identity file of a folder, if it has one.
+    pub fn read_from(dir: &Path) -> Result<Option<Self>> {
+        let path = dir.join(IDENTITY_FILE);
+        let found = disk::read_if_exists(&path).map_err(|e| disk::fatal_io_error("read", &path, &e))?;
+        found.map(|bytes| codec::decode(EnvelopeKind::Identity, &bytes)).transpose()
+    }
+
     /// Writes and syncs the identity file of a folder.
     pub fn write_to(&self, dir: &Path) -> Result<()> {
         disk::write_atomically(&dir.join(IDENTITY_FILE), &codec::encode_with_envelope(EnvelopeKind::Identity, self)?)

@@ -22,7 +22,16 @@ use crate::{
         rollback,
     },
     command::{ExplicitLimits, LimitSettings},
-    disk::{checkpoint::SledHealth, identity::data_folder::wait_until_folder_unlocked, log::Log, snapshot::Snapshots},
+    disk::{
+        checkpoint::SledHealth,
+        identity::{
+            check_empty_folder_may_form_cluster,
+            data_folder::{is_unused, wait_until_folder_unlocked},
+            owner::check_owner,
+        },
+        log::Log,
+        snapshot::Snapshots,
+    },
     error::{Error, Result},
     level::{Level, Levels},
     machine::{FEED_ENTRIES, Play, Replica, StateMachine},
@@ -71,6 +80,7 @@ impl Store {
     ) -> BoxFuture<'static, Result<(Self, Feeds)>> {
         let caller_runtime = Handle::try_current().ok();
         async move {
+            check_before_writing(&config)?;
             wait_until_folder_unlocked(&config.data).await?;
             let (proposals, tasks) = (Arc::new(Proposals::default()), StoreTasks::default());
             let files = NodeFiles::open(&config.data, config.disk, &proposals.observer).await?;
@@ -88,6 +98,15 @@ impl Store {
         }
         .boxed()
     }
+}
+
+/// Refuses a start that cannot succeed, while the data folder is still untouched.
+fn check_before_writing(config: &StoreConfig) -> Result<()> {
+    if config.join.is_empty() && is_unused(&config.data) {
+        check_empty_folder_may_form_cluster(&config.data)?;
+        config.secret.check_strength()?;
+    }
+    check_owner(&config.data)
 }
 
 /// Raft on a node's files.

@@ -399,7 +399,7 @@ async fn nodes_that_lost_their_data_folders_form_no_cluster_but_may_join_one() {
     let mut nodes = Vec::new();
     for setup in &setups {
         let forming = FormingNode::start(setup, &join, 3).await;
-        forming.wait_for_status(&format!("belonged to cluster {cluster}. Use the folder that was there")).await;
+        forming.wait_for_status(&format!("belonged to cluster {cluster}. Use the original directory")).await;
         nodes.push(forming);
     }
     assert!(nodes.iter().all(|forming| forming.cluster_binding() == ClusterBinding::Nowhere));

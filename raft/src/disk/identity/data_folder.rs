@@ -11,7 +11,7 @@ use std::{
 
 use tokio::task::spawn_blocking;
 
-use super::{IDENTITY_FILE, data_folder_error};
+use super::{ClusterBinding, IDENTITY_FILE, StoredIdentity, data_folder_error};
 use crate::{
     disk::{
         self,
@@ -112,17 +112,27 @@ fn folder_in_use_message(dir: &Path) -> String {
     format!("another process is using the data folder {}; each node needs its own folder", dir.display())
 }
 
-/// Checks that a new node may be made in a folder, and writes nothing.
+/// True if the folder is missing, or nothing was ever stored in it.
+pub(crate) fn is_unused(path: &Path) -> bool {
+    let is_ignored = |name: &String| name == DATA_FOLDER_LOCK_FILE || name == LOST_AND_FOUND;
+    list_file_names(path).is_ok_and(|names| names.iter().all(is_ignored))
+}
+
+/// Checks that a new node may be made in a folder, and writes nothing. A node that has only waited for a cluster holds no
+/// data, so its folder counts as empty.
 ///
 /// # Errors
 /// `Refused` when it is not empty.
 pub(crate) fn check_folder_empty(path: &Path) -> Result<()> {
     const EMPTY_FOLDER_IGNORED_NAMES: [&str; 3] = [DATA_FOLDER_LOCK_FILE, LOST_AND_FOUND, SUCCESSOR_STAGING_DIR];
     let names = list_file_names(path)?;
-    let Some(found) = names.iter().find(|name| !EMPTY_FOLDER_IGNORED_NAMES.contains(&name.as_str())) else {
+    let has_only_waited = StoredIdentity::read_from(path)
+        .is_ok_and(|found| found.is_some_and(|identity| identity.belongs == ClusterBinding::Nowhere));
+    let is_ignored = |name: &str| EMPTY_FOLDER_IGNORED_NAMES.contains(&name) || has_only_waited && is_own_name(name);
+    let Some(found) = names.iter().find(|name| !is_ignored(name)) else {
         return folder_marker::check_folder_marker_writable(path);
     };
-    let what = match names.iter().any(|name| name == IDENTITY_FILE) {
+    let what = match !has_only_waited && names.iter().any(|name| name == IDENTITY_FILE) {
         true => "the data of a node".to_owned(),
         false => found.clone(),
     };
@@ -165,13 +175,10 @@ fn list_file_names(path: &Path) -> Result<Vec<String>> {
 /// its identity file, because its log needs the old id.
 fn refuse_foreign_folder(dir: &Path) -> Result<()> {
     let names = list_file_names(dir)?;
-    let is_ours = |name: &&String| {
-        name.starts_with(IDENTITY_FILE) || name.starts_with('.') || DATA_FOLDER_ALLOWED_NAMES.contains(&name.as_str())
-    };
     if names.iter().any(|name| name == IDENTITY_FILE || name == SUCCESSOR_READY_DIR) {
         return Ok(());
     }
-    if let Some(other) = names.iter().find(|name| !is_ours(name)) {
+    if let Some(other) = names.iter().find(|name| !is_own_name(name)) {
         return Err(Error::refused(format!(
             "{} is no data folder: it holds {other}. Name one that is empty or is not there yet",
             dir.display()
@@ -180,6 +187,10 @@ fn refuse_foreign_folder(dir: &Path) -> Result<()> {
     // An empty subfolder may be a mount point.
     let left = DATA_SUBFOLDERS.iter().map(|name| dir.join(name)).find(|path| folder_has_files(path));
     left.map_or(Ok(()), |left| Err(missing_identity_error(dir, &left)))
+}
+
+fn is_own_name(name: &str) -> bool {
+    name.starts_with(IDENTITY_FILE) || name.starts_with('.') || DATA_FOLDER_ALLOWED_NAMES.contains(&name)
 }
 
 fn folder_has_files(dir: &Path) -> bool {

@@ -1,0 +1,78 @@
+//! Checks that a node starts as the user who owns its files.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::unix::fs::MetadataExt,
+    path::Path,
+};
+
+use rustix::process::geteuid;
+
+use super::{IDENTITY_FILE, StoredIdentity};
+use crate::{
+    disk::folder_marker,
+    error::{Error, Result},
+};
+
+/// # Errors
+/// `Refused` if this user cannot read the node's files, or is root and would leave files that the node's user cannot read.
+pub(crate) fn check_owner(dir: &Path) -> Result<()> {
+    let marker = folder_marker::path(dir);
+    let identity = dir.join(IDENTITY_FILE);
+    let chown = |uid| format!("chown -R {} {} {}", user_name(uid), dir.display(), marker.display());
+    let own = geteuid().as_raw();
+    let other_owner = |path: &Path| Some(path.metadata().ok()?.uid()).filter(|uid| *uid != own);
+
+    for path in [dir, &marker, &identity] {
+        if let Some(owner) = other_owner(path)
+            && File::open(path).is_err_and(|e| e.kind() == io::ErrorKind::PermissionDenied)
+        {
+            return Err(Error::refused(format!(
+                "cannot read {}, which belongs to user {}. Start the node as that user, or run as root: {}",
+                path.display(),
+                user_name(owner),
+                chown(own)
+            )));
+        }
+    }
+    if !geteuid().is_root() {
+        return Ok(());
+    }
+    // Each start rewrites the identity. Before the first one, nothing tells whether the node will always run as root.
+    let has_run = StoredIdentity::read_from(dir).is_ok_and(|found| found.is_some_and(|it| it.incarnation > 0));
+    if !has_run {
+        if let Some(owner) = dir.ancestors().take(2).find_map(other_owner) {
+            let name = user_name(owner);
+            tracing::warn!("this node runs as root. To start it as user {name} later, first run: {}", chown(owner));
+        }
+    } else if let Some(owner) = other_owner(&identity)
+        && owner_of_new_files(dir).is_ok_and(|uid| uid != owner)
+    {
+        return Err(Error::refused(format!(
+            "the node in {} belongs to user {}, who could not read the files that root writes. Start it as that user, or, to \
+             always run it as root: {}",
+            dir.display(),
+            user_name(owner),
+            chown(own)
+        )));
+    }
+    Ok(())
+}
+
+/// Some network and shared file systems give every file the same owner, whoever creates it.
+fn owner_of_new_files(dir: &Path) -> io::Result<u32> {
+    let probe = dir.join(format!(".owner-{}", std::process::id()));
+    let file = File::create_new(&probe)?;
+    let metadata = file.metadata();
+    fs::remove_file(probe)?;
+    Ok(metadata?.uid())
+}
+
+/// The name of a local user, or else the number.
+fn user_name(uid: u32) -> String {
+    let uid = uid.to_string();
+    let users = fs::read_to_string("/etc/passwd").unwrap_or_default();
+    let line = users.lines().find(|line| line.split(':').nth(2) == Some(&uid));
+    line.and_then(|line| line.split(':').next()).map_or(uid, str::to_owned)
+}
