@@ -34,7 +34,7 @@ export class Command {
 
   /// Waits until the command has begun the step of its `nth` node, and returns that node's name.
   async step(nth) {
-    const name = () => [...this.stdout.matchAll(/^(\S+): (?:draining \(|upgrading in place)/gm)][nth - 1]?.[1];
+    const name = () => [...this.stdout.matchAll(/^(\S+): (?:draining \((?!.* left)|upgrading in place)/gm)][nth - 1]?.[1];
     await eventually(`step ${nth} of the deploy`, () => name() || !this.child.running, { every: 5 });
     assert.ok(name(), `the command ended before step ${nth}\n${this.transcript}`);
     return name();
