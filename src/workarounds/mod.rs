@@ -1,6 +1,6 @@
 //! Workarounds for socketioxide: all code that exists because socketioxide does not behave as moim needs.
 //!
-//! socketioxide is pinned to one version, because several workarounds depend on its exact bytes. After an update, check
+//! socketioxide and engineioxide are pinned, because several workarounds depend on their exact bytes. After an update, check
 //! this table against its changelog. A workaround can be removed once socketioxide has the change in the last column.
 //!
 //! | module | socketioxide | moim | upstream change that would end this |

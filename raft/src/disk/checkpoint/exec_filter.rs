@@ -5,7 +5,7 @@
 //! `PATH` would affect all threads of an application.
 //!
 //! sled does not need `sync`: it syncs a leaf before its metadata names it, and writes and syncs all metadata again when
-//! it opens.
+//! it opens. The exception is its cookie, which `open_sled_files` syncs.
 
 use std::{io, panic::resume_unwind, thread};
 
