@@ -145,7 +145,8 @@ export interface Requests<Text = string, Fields = unknown> {
     { details: true; limit?: number; before?: Id; names?: Name[]; session?: boolean },
     { rooms: RoomDetails<Text>[]; next?: Id; user?: string; can?: Ability[]; joinTimes?: (Time | null)[] },
   ];
-  users: [Name | { room: Name; limit?: number; after?: Name; names?: Name[]; nodes?: boolean }, { users: Member[]; next?: string }];
+  /** `online` counts the online members of the whole room. Older nodes omit it. */
+  users: [Name | { room: Name; limit?: number; after?: Name; names?: Name[]; nodes?: boolean }, { users: Member[]; online?: number; next?: string }];
   block: [{ user: Name; remove?: boolean }, { user: string }];
   blocks: [Record<string, never>, { users: string[] }];
   typing: [Name | { room: Name }, unknown];

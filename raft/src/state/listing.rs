@@ -224,7 +224,7 @@ impl State {
     }
 
     /// Sums `count_row` over the next `limit` rows whose keys have one name after the prefix.
-    fn sum_over_row_page(
+    pub(super) fn sum_over_row_page(
         &self,
         prefix: &[u8],
         after: Option<&str>,

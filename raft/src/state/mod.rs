@@ -103,6 +103,7 @@ pub use session::{
     ended_session_records::EndedSession,
     stored_broadcasts::{AudienceRecord, BroadcastTotals, StoredBroadcast},
 };
+use user::online_counts::OnlineCounts;
 use user::user_index;
 pub use user::{moderation::Ban, profile::Profile, user_events::UserEventLog};
 
@@ -145,6 +146,7 @@ pub struct State {
     never_left_cache: NeverLeftCache,
     oldest_cache: OldestEntryCache,
     activity_cache: ActivityCache,
+    online_counts: OnlineCounts,
     /// Buffer in which values are encoded, because their length is not known in advance.
     scratch: Vec<u8>,
 }
@@ -167,6 +169,7 @@ impl Default for State {
             never_left_cache: NeverLeftCache::default(),
             oldest_cache: OldestEntryCache::default(),
             activity_cache: ActivityCache::default(),
+            online_counts: OnlineCounts::default(),
             scratch: Vec::new(),
         }
     }

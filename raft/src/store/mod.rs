@@ -47,7 +47,7 @@ use crate::{
         progress::ProgressMonitor,
         raft_handle::RaftHandle,
     },
-    command::{Command, Incarnation, LimitSchedule, Limits, NodeId, NodeInfo, Stamp, User},
+    command::{Command, Incarnation, LimitSchedule, Limits, Namespace, NodeId, NodeInfo, Room, Stamp, User},
     disk::{checkpoint::SledHealth, folder_marker, identity::ClusterId, log::Log, snapshot::Snapshots, space},
     error::{Error, Result},
     level::{self, Level},
@@ -292,6 +292,14 @@ impl Store {
                 Ok(index) => return index,
                 Err(_) => _ = timeout(READ_INDEX_RETRY_DELAY, leaders.wait_for(|now| *now != tried)).await,
             }
+        }
+    }
+
+    /// Makes [`State::count_online_members`] quick for a large room, without holding the state for long.
+    #[doc(hidden)]
+    pub async fn prepare_online_count(&self, ns: &Namespace, room: &Room) {
+        while !self.read(|state| state.advance_online_count(ns, room)) {
+            tokio::task::yield_now().await;
         }
     }
 

@@ -99,6 +99,8 @@ struct RoomRow {
 struct RoomSummary {
     room: Room,
     members: u64,
+    /// Number of members who are online.
+    online: usize,
     /// Number of entries in its history.
     entries: u64,
     /// The users of a direct conversation. Left out for any other room.
@@ -110,10 +112,16 @@ struct RoomSummary {
 }
 
 impl RoomSummary {
-    fn of(state: &State, ns: &Namespace, room: Room, record: &RoomRecord) -> Self {
-        let direct = state.conversation(ns, &room).map(|conversation| conversation.users);
-        let data = room_data_json(state, ns, &room);
-        Self { members: record.members, entries: state.count_entries(ns, &room, record), direct, data, room }
+    async fn of(store: &Store, ns: &Namespace, room: Room, record: &RoomRecord) -> Self {
+        store.prepare_online_count(ns, &room).await;
+        store.read(|state| Self {
+            members: record.members,
+            online: state.count_online_members(ns, &room),
+            entries: state.count_entries(ns, &room, record),
+            direct: state.conversation(ns, &room).map(|conversation| conversation.users),
+            data: room_data_json(state, ns, &room),
+            room,
+        })
     }
 }
 
@@ -155,7 +163,7 @@ impl RoomRow {
             count_in_batches(store, |state, after| state.count_silenced_sids(ns, &room, after, STATE_SCAN_BATCH_ROWS));
         // Sessions may come and go between these counts, so the subtraction must not underflow.
         let sids = (sids + entered.await).saturating_sub(silent.await);
-        Self { summary: store.read(|state| RoomSummary::of(state, ns, room, record)), sids }
+        Self { summary: RoomSummary::of(store, ns, room, record).await, sids }
     }
 }
 
@@ -256,6 +264,6 @@ pub async fn get_room(
     sids.extend(sessions.into_iter().flatten());
     sids.sort_by(|a, b| a.sid.cmp(&b.sid));
     sids.dedup_by(|a, b| a.sid == b.sid);
-    let summary = store.read(|state| RoomSummary::of(state, &ns, room.clone(), record));
+    let summary = RoomSummary::of(store, &ns, room.clone(), record).await;
     Ok(found.map(|_| RoomDetailsResponse { summary, ns, users, sids, next }))
 }

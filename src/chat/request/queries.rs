@@ -56,7 +56,7 @@ impl EventWorker {
         let mut query = Query { worker: self, payload, barrier: None, paused: None };
         let result = match kind {
             QueryKind::Rooms => query.rooms().await,
-            QueryKind::Users => query.users(),
+            QueryKind::Users => query.users().await,
             QueryKind::Blocks => query.blocks(),
             QueryKind::History => query.history().await,
             QueryKind::DirectHistory => query.direct_history().await,

@@ -127,6 +127,7 @@ impl State {
         }
         spans.spans.push(MembershipSpan { joined, left: None });
         self.put_new_row(keys::room_member_key(ns, room, user), &spans);
+        self.count_membership_change(ns, user, room, 1);
         effects.push(Effect::Member { ns: ns.clone(), user: user.clone(), room: room.clone(), joined: true });
         Ok(true)
     }
@@ -159,6 +160,7 @@ impl State {
             rooms.remove(room.as_str());
             self.put_set_or_delete_empty(keys::joined_rooms_key(ns, user), &rooms);
         }
+        self.count_membership_change(ns, user, room, -1);
         self.kv.delete(&keys::read_mark_key(ns, user, room));
         self.delete_unused_user_rows(ns, user);
     }
@@ -305,6 +307,7 @@ impl State {
         for table in [Table::History, Table::MemberEvents, Table::Deletions] {
             self.oldest_cache.invalidate(&keys::room_entries_key_prefix(table, ns, room));
         }
+        self.online_counts.forget(ns, room);
         self.delete_trimmed_authors(ns, room);
         self.delete_import_rows(ns, room);
         self.delete_conversation(ns, room);

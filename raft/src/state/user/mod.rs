@@ -6,6 +6,7 @@
 mod blocks;
 mod canonical_names;
 pub(super) mod moderation;
+pub(super) mod online_counts;
 mod presence;
 mod presence_changes;
 pub(super) mod profile;

@@ -122,6 +122,7 @@ impl State {
         seen: Option<Stamp>,
         effects: &mut Vec<Effect>,
     ) {
+        self.count_presence_change(ns, user, if online { 1 } else { -1 });
         let rooms = self.rooms_notified_of_presence(ns, user);
         if !rooms.is_empty() {
             self.record_presence_change(ns, user, effects);

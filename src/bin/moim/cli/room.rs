@@ -61,6 +61,8 @@ struct ListedRoom {
 struct RoomDetails {
     room: String,
     members: u64,
+    /// Older nodes omit it.
+    online: Option<u64>,
     direct: Option<Vec<String>>,
     data: Option<Box<RawValue>>,
     users: Vec<Member>,
@@ -121,13 +123,16 @@ async fn show_room(name: &str, messages: u8, page: PageArgs) -> Result<(), CliEr
         return print_json(&admin, &details_path).await;
     }
     let missing = || CliError::failed(format!("the namespace {} has no such room; see \"moim room list\"", page.ns));
-    let RoomDetails { room, members, direct, data, users, next } =
+    let RoomDetails { room, members, online, direct, data, users, next } =
         admin.get_json_if_found(&details_path).await?.ok_or_else(missing)?;
     print_stdout(&format!(
         "{} has {}.\n",
         sanitize_for_terminal(room_label(room, direct)),
         pluralize(members, "member")
     ));
+    if let Some(online) = online {
+        print_stdout(&format!("Online: {online}\n"));
+    }
     if let Some(data) = data {
         print_stdout(&format!("Data: {}\n", sanitize_for_terminal(excerpt(&data))));
     }

@@ -15,6 +15,8 @@ use crate::chat::{request::EventWorker, wire::server_events};
 #[derive(Serialize)]
 struct UsersPage {
     users: Vec<Member>,
+    /// Number of online members in the whole room.
+    online: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<User>,
 }
@@ -40,11 +42,12 @@ pub struct UserView {
 }
 
 impl Query<'_> {
-    pub(super) fn users(&mut self) -> QueryResult {
+    pub(super) async fn users(&mut self) -> QueryResult {
         let (worker, payload, ns) = (self.worker, self.payload, &self.worker.seat.ns);
         let (after, limit, wants_nodes) =
             (payload.user_field("after")?, payload.page_size()?, payload.is_field_true("nodes"));
         let named = payload.user_names()?;
+        worker.chat.store.prepare_online_count(ns, &payload.room()?).await;
         let page = self.read_room(|state, room| {
             let canonical =
                 |names: Vec<User>| names.into_iter().map(|name| state.canonical_user_in(ns, name)).collect();
@@ -60,7 +63,11 @@ impl Query<'_> {
             names.truncate(limit);
             let next = names.last().filter(|_| more).cloned();
             let member = |user: User| Member { view: worker.view_user(state, room, &user, wants_nodes), user };
-            Ok(UsersPage { users: names.into_iter().map(member).collect(), next })
+            Ok(UsersPage {
+                users: names.into_iter().map(member).collect(),
+                online: worker.count_online(state, room),
+                next,
+            })
         })?;
         Ok(server_events::ok_ack(&page))
     }
@@ -73,6 +80,14 @@ impl Query<'_> {
 }
 
 impl EventWorker {
+    /// The number of online members, without those who are hidden from this client. Only a conversation has any.
+    fn count_online(&self, state: &State, room: &Room) -> usize {
+        let ns = &self.seat.ns;
+        let Some(conversation) = state.conversation(ns, room) else { return state.count_online_members(ns, room) };
+        let members = state.members(ns, room, None, conversation.users.len());
+        members.iter().filter(|user| self.view_user(state, room, user, false).online).count()
+    }
+
     /// A user's presence and profile, as this client sees them in a room. A hidden user looks like one that has never connected.
     pub(super) fn view_user(&self, state: &State, room: &Room, user: &User, wants_nodes: bool) -> UserView {
         let ns = &self.seat.ns;

@@ -1,0 +1,154 @@
+//! The number of a room's members who are online.
+//!
+//! A small room is counted at each request. A large room is counted once, in batches, and each later change of presence or
+//! membership adjusts the result. These counts are local to a node and are never stored.
+//!
+//! Invariant: a count is the number of online members among the users that it covers.
+
+use std::{cell::RefCell, collections::HashMap};
+
+use crate::{
+    command::{Namespace, Room, User},
+    keys::{self, Table},
+    state::State,
+};
+
+/// Number of users that one batch reads. A room with fewer members is small.
+const BATCH_USERS: usize = if cfg!(test) { 3 } else { 100 };
+
+/// The counts of the large rooms that somebody has asked for.
+#[derive(Debug, Default)]
+pub struct OnlineCounts(RefCell<HashMap<Namespace, HashMap<String, OnlineCount>>>);
+
+#[derive(Debug)]
+struct OnlineCount {
+    online: usize,
+    /// The last user that is covered. `None` once all are.
+    cursor: Option<String>,
+}
+
+impl OnlineCount {
+    fn adjust(&mut self, user: &User, change: isize) {
+        if self.cursor.as_deref().is_none_or(|cursor| user.as_str() <= cursor) {
+            self.online = self.online.saturating_add_signed(change);
+        }
+    }
+}
+
+impl OnlineCounts {
+    pub fn forget(&self, ns: &Namespace, room: &Room) {
+        if let Some(rooms) = self.0.borrow_mut().get_mut(ns) {
+            rooms.remove(room.as_str());
+        }
+    }
+}
+
+impl State {
+    /// The number of a room's online members. Call [`Store::prepare_online_count`](crate::Store::prepare_online_count) first.
+    #[doc(hidden)]
+    pub fn count_online_members(&self, ns: &Namespace, room: &Room) -> usize {
+        while !self.advance_online_count(ns, room) {}
+        let known = self.online_counts.0.borrow().get(ns).and_then(|rooms| Some(rooms.get(room.as_str())?.online));
+        known.unwrap_or_else(|| self.count_batch_of_members(ns, room, None).online)
+    }
+
+    /// Counts one more batch of a large room. Returns true if none is left.
+    pub(crate) fn advance_online_count(&self, ns: &Namespace, room: &Room) -> bool {
+        if self.room(ns, room).is_none_or(|record| record.members < BATCH_USERS as u64) {
+            self.online_counts.forget(ns, room);
+            return true;
+        }
+        let mut counts = self.online_counts.0.borrow_mut();
+        let rooms = counts.entry(ns.clone()).or_default();
+        let count = rooms.entry(room.as_str().to_owned()).or_insert_with(|| self.count_batch(ns, room, None));
+        if let Some(cursor) = &count.cursor {
+            let batch = self.count_batch(ns, room, Some(cursor));
+            *count = OnlineCount { online: count.online + batch.online, ..batch };
+        }
+        count.cursor.is_none()
+    }
+
+    /// Reads the members and the online users, and takes the batch that reaches further. The shorter list thus bounds the work.
+    fn count_batch(&self, ns: &Namespace, room: &Room, after: Option<&str>) -> OnlineCount {
+        let members = self.count_batch_of_members(ns, room, after);
+        let prefix = keys::namespace_key_prefix(Table::Presence, ns);
+        let online = self.count_matching_users(&prefix, after, |user| self.is_member(ns, user, room));
+        std::cmp::max_by_key(members, online, |batch| (batch.cursor.is_none(), batch.cursor.clone()))
+    }
+
+    fn count_batch_of_members(&self, ns: &Namespace, room: &Room, after: Option<&str>) -> OnlineCount {
+        self.count_matching_users(&keys::room_members_key_prefix(ns, room), after, |user| self.is_online(ns, user))
+    }
+
+    fn count_matching_users(&self, prefix: &[u8], after: Option<&str>, matches: impl Fn(&User) -> bool) -> OnlineCount {
+        let count_row = |name: &str, _: &[u8]| usize::from(User::new(name).is_some_and(|user| matches(&user)));
+        let (online, cursor) = self.sum_over_row_page(prefix, after, BATCH_USERS, count_row);
+        OnlineCount { online, cursor }
+    }
+
+    /// Records that a user has come online (1) or gone offline (-1).
+    pub(super) fn count_presence_change(&self, ns: &Namespace, user: &User, change: isize) {
+        if let Some(counts) = self.online_counts.0.borrow_mut().get_mut(ns) {
+            for room in self.joined_rooms(ns, user).names() {
+                if let Some(count) = counts.get_mut(room) {
+                    count.adjust(user, change);
+                }
+            }
+        }
+    }
+
+    /// Records that a membership has begun (1) or ended (-1).
+    pub(in crate::state) fn count_membership_change(&self, ns: &Namespace, user: &User, room: &Room, change: isize) {
+        if let Some(count) =
+            self.online_counts.0.borrow_mut().get_mut(ns).and_then(|counts| counts.get_mut(room.as_str()))
+            && self.is_online(ns, user)
+        {
+            count.adjust(user, change);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        command::{Batch, Command, NodeInfo, SessionEpoch, Sid},
+        seeded_rng::FaultRng,
+    };
+
+    #[test]
+    fn count_is_exact_whatever_changes_between_its_batches() {
+        let ns = Namespace::new("/").expect("a name");
+        let room = Room::new("lobby").expect("a name");
+        let mut rng = FaultRng::new(1);
+        let mut state = State::default();
+        let mut incomplete = 0;
+        for sequence in 1..5000 {
+            let n = rng.below(60) as u8;
+            let sid = Sid::from_random([n; 16]);
+            let by = SessionEpoch { sid: sid.clone(), generation: 1 };
+            let user = User::new(format!("user{}", n % 40)).expect("a name");
+            let command = match rng.below(500) {
+                _ if sequence == 1 => Command::Started(NodeInfo::default()),
+                0 => Command::DeleteRoom { ns: ns.clone(), room: room.clone() },
+                1..10 => Command::DeleteUser { user },
+                10..70 => Command::Leave { by, room: room.clone() },
+                70..160 => Command::Close(by),
+                160..300 => Command::Open { sid, ns: ns.clone(), user, guest: false, pid: [n; 32] },
+                _ => Command::Join { by, room: room.clone() },
+            };
+            state.apply(&Batch { node: 1, incarnation: 1, sequence, stamp: 1000, commands: vec![command] });
+            if rng.below(40) == 0 {
+                state.online_counts.forget(&ns, &room);
+            }
+            let expected =
+                state.members(&ns, &room, None, 100).iter().filter(|user| state.is_online(&ns, user)).count();
+            if state.advance_online_count(&ns, &room) {
+                assert_eq!(state.count_online_members(&ns, &room), expected, "command {sequence}");
+            } else {
+                incomplete += 1;
+            }
+        }
+        assert!((100..2500).contains(&incomplete), "{incomplete} counts needed another batch");
+    }
+}
