@@ -8,3 +8,4 @@ mod loopback_guard;
 mod query_key_check;
 mod requirement_check;
 mod router;
+mod unknown_route;

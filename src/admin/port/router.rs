@@ -9,7 +9,7 @@ use axum::{
 };
 use http::StatusCode;
 
-use super::{access_control, dot_name_rewrite, query_key_check, requirement_check::enforce_requirement};
+use super::{access_control, dot_name_rewrite, query_key_check, requirement_check::enforce_requirement, unknown_route};
 use crate::{
     admin::{common::request_response::AdminFailure, routes::ROUTES},
     node::Node,
@@ -20,7 +20,7 @@ pub(super) fn admin_router(node: Arc<Node>) -> Router {
     let routes = routes
         .route_layer(from_fn_with_state(node.clone(), enforce_requirement))
         .route_layer(from_fn(query_key_check::refuse_unknown_query_keys))
-        .fallback(async || AdminFailure::not_found("there is no such route; GET /openapi.json describes all"))
+        .fallback(unknown_route::respond_to_unknown_route)
         .method_not_allowed_fallback(async |path: MatchedPath| {
             let methods = ROUTES.iter().filter(|route| route.path == path.as_str()).map(|route| route.method.as_str());
             let message = format!("this route accepts {}", methods.collect::<Vec<_>>().join(" or "));

@@ -200,7 +200,7 @@ fn client_port_service(node: &Node, app: Option<Router>) -> (ClientPortService, 
         None if !node.config.has_chat() || node.workers.serves("/") => {
             web::client_port_routes_for_workers(&node.config.path)
         }
-        None => web::client_port_routes(),
+        None => web::client_port_routes().fallback(web::not_found),
     };
     let (transports, hub) = (node.sessions.transports.clone(), node.sessions.hub.clone());
     let (service, io) = service::build_client_port_service(&settings, transports, node.proxy.clone(), pages, hub);

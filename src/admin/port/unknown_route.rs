@@ -1,0 +1,79 @@
+//! The response to a URL that no route matches.
+
+use http::Uri;
+use strsim::normalized_levenshtein;
+
+use crate::admin::{common::request_response::AdminFailure, routes::ROUTES};
+
+/// Words that people try, and the path segments that they mean.
+const SYNONYMS: [(&str, &str); 11] = [
+    ("status", "cluster"),
+    ("info", "cluster"),
+    ("raft", "cluster"),
+    ("health", "readyz"),
+    ("healthz", "readyz"),
+    ("sessions", "sids"),
+    ("sockets", "sids"),
+    ("clients", "sids"),
+    ("channels", "rooms"),
+    ("history", "messages"),
+    ("docs", "openapi.json"),
+];
+/// Similarity, from 0 to 1, above which a segment counts as a misspelling of another.
+const SIMILARITY_MIN: f64 = 0.5;
+
+pub(super) async fn respond_to_unknown_route(uri: Uri) -> AdminFailure {
+    let hint = nearest_route(uri.path()).map_or_else(|| ".".to_owned(), |route| format!("; did you mean {route}?"));
+    AdminFailure::not_found(format!(
+        "there is no such route{hint} The main routes are /v1/cluster, /v1/rooms, /v1/users, /v1/sids and /v1/state, and \
+         /openapi.json describes them all"
+    ))
+}
+
+/// The route whose segments are most like the first ones of `path`.
+fn nearest_route(path: &str) -> Option<&'static str> {
+    let path = path.to_lowercase();
+    let score = |route| {
+        let mut typed = segments(&path);
+        segments(route).map(|segment| similarity(typed.next()?, segment)).sum::<Option<f64>>()
+    };
+    let scored = ROUTES.iter().filter_map(|route| Some((score(route.path).filter(|score| *score > 0.0)?, route.path)));
+    scored.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, route)| route)
+}
+
+fn segments(path: &str) -> impl Iterator<Item = &str> {
+    let all = path.split('/').filter(|segment| !segment.is_empty());
+    all.skip_while(|segment| ["admin", "api", "v1", "v2"].contains(segment))
+}
+
+fn similarity(typed: &str, segment: &str) -> Option<f64> {
+    if segment.starts_with('{') || SYNONYMS.contains(&(typed, segment)) {
+        return Some(1.0);
+    }
+    // The length is checked first, because a path can be long.
+    let similarity = (typed.len() <= 2 * segment.len()).then(|| normalized_levenshtein(typed, segment));
+    similarity.filter(|similarity| *similarity > SIMILARITY_MIN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn guessed_urls_lead_to_the_intended_route() {
+        for (guess, route) in [
+            ("/status", Some("/v1/cluster")),
+            ("/rooms", Some("/v1/rooms")),
+            ("/api/v1/Rooms/", Some("/v1/rooms")),
+            ("/v1/room/lobby", Some("/v1/rooms/{room}")),
+            ("/v1/rooms/lobby/members", Some("/v1/rooms/{room}")),
+            ("/v1/rooms/lobby/history", Some("/v1/rooms/{room}/messages")),
+            ("/v1/sessions/abc", Some("/v1/sids/{sid}")),
+            ("/v1/metrics", Some("/metrics")),
+            ("/v1", None),
+            ("/favicon.ico", None),
+        ] {
+            assert_eq!(nearest_route(guess), route, "{guess}");
+        }
+    }
+}
