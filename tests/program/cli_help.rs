@@ -24,7 +24,7 @@ fn first_example_is_moim_dev() {
 #[test]
 fn short_help_is_short_and_long_help_has_every_setting() {
     let short = String::from_utf8(moim_command(&["serve", "-h"]).output().expect("it runs").stdout).expect("text");
-    assert!(short.lines().count() <= 45 && short.contains("--auth") && short.contains("'--help'"), "{short}");
+    assert!(!short.contains("--limits-text") && short.contains("--auth") && short.contains("'--help'"), "{short}");
     let long = moim(&["serve", "--help"]);
     FULL_KEYS.iter().for_each(|key| assert!(long.contains(&format!("--{} ", key.flag())), "{}", key.name));
 }

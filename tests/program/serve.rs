@@ -237,6 +237,21 @@ fn restore(data: &Path) {
 }
 
 #[test]
+fn join_with_an_admin_or_client_port_names_the_mistake() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let [admin, client] = [(); 2].map(|()| ports::reserve_address().to_string());
+    let mut command = moim_command(&["serve", "--auth", "open", "--client", &client, "--admin", &admin]);
+    command.args(["--peer", "127.0.0.1:0", "--data"]).arg(parent.path().join("first"));
+    let first = NodeProcessWithLog::spawn_from_command(command);
+    first.wait_for_log("ready for clients");
+    for address in [admin, client] {
+        let joining = NodeProcessWithLog::start(&parent.path().join("second"), "127.0.0.1:0", &["--join", &address]);
+        let line = joining.wait_for_log("admin or client port");
+        assert!(line.contains(&address) && !line.contains("--expect"), "{line}");
+    }
+}
+
+#[test]
 fn restore_can_follow_a_start_on_a_lost_directory() {
     let parent = tempfile::tempdir().expect("a directory");
     let data = parent.path().join("node");

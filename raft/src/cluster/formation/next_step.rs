@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{
     disk::identity::{ClusterId, FoundingMembers},
-    net::ProbeResponse,
+    net::{ProbeResponse, protocol::preamble::NOT_A_PEER_PORT},
     raft::NodeId,
 };
 
@@ -58,6 +58,9 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
     let expect = me.expect as usize;
     if me.expect == EXPECTED_NODES_JOIN_ONLY {
         let waiting = formation_wait_message("a cluster to join", seen);
+        if waiting.contains(NOT_A_PEER_PORT) {
+            return FormationStep::Wait(waiting);
+        }
         return FormationStep::Wait(format!(
             "{waiting}. To form a new one, start all nodes with the same --expect N, where N is the number of nodes"
         ));

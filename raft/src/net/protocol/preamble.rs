@@ -13,6 +13,8 @@ const PREAMBLE_MAGIC: [u8; 8] = *b"moimpeer";
 /// Protocol versions that this program speaks, both included.
 pub const PEER_PROTOCOL_VERSIONS: (u16, u16) = (1, 1);
 
+pub(crate) const NOT_A_PEER_PORT: &str = "this is not a moim peer but an HTTP server, such as a node's admin or client port. Use the node's peer port (3200 by default)";
+
 /// The first bytes of the other side's handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::net) enum PeerPreamble {
@@ -32,7 +34,13 @@ impl PeerPreamble {
 
     pub async fn read(stream: &mut PeerStream) -> Result<Self> {
         let mut bytes = [0; 12];
-        stream.read_exact(&mut bytes).await.map_err(Error::unavailable)?;
+        let (start, rest) = bytes.split_at_mut(2);
+        stream.read_exact(start).await.map_err(Error::unavailable)?;
+        // The start of an HTTP response or of a TLS alert, which is shorter than a preamble.
+        if start == b"HT" || start == b"\x15\x03" {
+            return Err(Error::refused(NOT_A_PEER_PORT));
+        }
+        stream.read_exact(rest).await.map_err(Error::unavailable)?;
         Ok(Self::parse(bytes))
     }
 

@@ -28,7 +28,14 @@ the first of these wins. --help lists all settings. SIGTERM moves the clients aw
 Examples:
   moim serve --auth open
   moim serve --auth open --name a --join a:3200,b:3200,c:3200 --expect 3 \\
-             --peer 10.0.0.1:3200 --cluster-secret-file secret")]
+             --peer 10.0.0.1:3200 --cluster-secret-file secret
+
+Three nodes on one machine:
+  for n in 1 2 3; do
+    moim serve --auth open --name n$n --data data$n --client 127.0.0.1:300$n \\
+      --admin 127.0.0.1:310$n --peer 127.0.0.1:320$n --expect 3 \\
+      --join 127.0.0.1:3201,127.0.0.1:3202,127.0.0.1:3203 &
+  done")]
 pub struct ServeCommand {
     #[command(flatten)]
     settings: SettingsArgs,
