@@ -160,6 +160,12 @@ impl Settings {
         self.environment(variables.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))))
     }
 
+    /// The source that has given a setting so far, if any.
+    #[doc(hidden)]
+    pub fn origin(&self, name: &str) -> Option<&Origin> {
+        self.origins.get(name)
+    }
+
     /// The cluster's limits to which a source gives their default value.
     pub fn explicit_defaults(&self) -> ExplicitDefaults {
         ExplicitDefaults::of(&self.config, |name| self.origins.contains_key(name))

@@ -13,10 +13,10 @@ export const freeDevPort = () => freePort([0, 1, 2, 3, 101, 102, 103, 201, 202, 
 
 /// Starts a cluster that ends with the test `t`. `command` is the program, after any program that wraps it.
 /// Commands that get the returned `env` find this cluster.
-export async function startDevCluster(t, [program, ...args] = [BIN]) {
+export async function startDevCluster(t, [program, ...args] = [BIN], { flags = [], variables } = {}) {
   const [folder, port] = [mkdtempSync(join(tmpdir(), "moim-test-dev-")), await freeDevPort()];
   const [env, logFile] = [{ PATH: process.env.PATH, TMPDIR: folder }, join(folder, "log")];
-  const dev = spawnGuarded(program, [...args, "dev", `--port=${port}`], { env, logFile });
+  const dev = spawnGuarded(program, [...args, "dev", `--port=${port}`, ...flags], { env: { ...env, ...variables }, logFile });
   t.after(async () => {
     closeAll();
     dev.kill("SIGTERM");

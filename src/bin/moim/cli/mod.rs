@@ -10,6 +10,7 @@ mod compact;
 mod completions;
 mod config;
 mod deploy_check;
+mod dev_settings;
 mod drain;
 mod drain_progress;
 mod events;
@@ -42,8 +43,10 @@ mod webhook;
 mod worker;
 
 pub use admin_client::{AdminClient, AdminConnectionArgs};
+pub use dev_settings::DevMode;
 pub use output::{pad_right, pluralize, print_progress, print_stdout, shell_quote};
 pub use rolling_restart::{RestartMethods, can_spare_voter, restart_all_nodes};
+pub use setting_flags::SettingsArgs;
 pub use status::worker_stops::ClientCounts;
 pub use stop_signal::catch_stop_signal;
 pub use upgrade::upgrade_at_address;

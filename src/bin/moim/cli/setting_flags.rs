@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
 use moim::config::{
     ExplicitDefaults, FullConfig, LogFormat, Problem, Settings,
-    keys::{FULL_KEYS, FullKey},
+    keys::{self, FULL_KEYS, FullKey},
     value::log_format,
 };
 
-use super::CliError;
+use super::{CliError, DevMode};
 
 /// The settings file of the Debian package and of the systemd unit.
 pub const INSTALLED_SETTINGS_FILE: &str = "/etc/moim/moim.toml";
@@ -22,9 +22,17 @@ const SHORT_HELP_SETTINGS: [&str; 11] =
 pub struct SettingsArgs {
     file: Option<PathBuf>,
     flags: Vec<(&'static FullKey, String)>,
+    dev: Option<DevMode>,
 }
 
 impl SettingsArgs {
+    /// The settings that all nodes of `moim dev` share.
+    pub fn for_dev(file: Option<PathBuf>, mode: DevMode) -> Self {
+        // Like each node's own flag, this overrides a `MOIM_ADMIN` that is meant for commands.
+        let admin = keys::find_full("admin").into_iter().map(|key| (key, key.default.to_owned()));
+        Self { file: file.or_else(file_from_environment), flags: admin.collect(), dev: Some(mode) }
+    }
+
     /// The settings file, if there is one.
     pub fn file(&self) -> Option<&Path> {
         self.file.as_deref()
@@ -33,7 +41,11 @@ impl SettingsArgs {
     /// Merges the file, the environment and the flags. Later ones override earlier ones.
     pub fn merge_sources(self) -> Result<Settings, Problem> {
         let settings = self.file.map_or_else(|| Ok(Settings::default()), |file| Settings::default().open(&file))?;
-        settings.environment_of(std::env::vars_os())?.full_flags(self.flags)
+        let mut settings = settings.environment_of(std::env::vars_os())?;
+        if let Some(mode) = self.dev {
+            settings = mode.complete(settings)?;
+        }
+        settings.full_flags(self.flags)
     }
 
     /// Warning about a settings file in the working directory or of the package, if no file is named. Its user probably expects
@@ -70,6 +82,11 @@ impl SettingsArgs {
     }
 }
 
+/// An empty variable counts as not set, like those of all settings.
+fn file_from_environment() -> Option<PathBuf> {
+    std::env::var_os("MOIM_CONFIG").filter(|name| !name.is_empty()).map(PathBuf::from)
+}
+
 fn settings_problem_to_error(problem: Problem, is_file_missing: bool) -> CliError {
     if is_file_missing { CliError::FileMissing(problem.to_string()) } else { problem.into() }
 }
@@ -82,7 +99,8 @@ impl Args for SettingsArgs {
             .value_name("FILE")
             .value_parser(clap::value_parser!(PathBuf))
             .help("TOML file; flags and MOIM_… variables win over it");
-        FULL_KEYS.iter().fold(command.arg(file), |command, key| command.arg(clap_arg_for_setting(key)))
+        let dev = Arg::new("dev").long("dev").value_parser(clap::value_parser!(DevMode)).hide(true);
+        FULL_KEYS.iter().fold(command.args([file, dev]), |command, key| command.arg(clap_arg_for_setting(key)))
     }
 
     fn augment_args_for_update(command: Command) -> Command {
@@ -117,9 +135,8 @@ impl FromArgMatches for SettingsArgs {
             .filter(|key| matches.value_source(key.name) == Some(ValueSource::CommandLine))
             .filter_map(|key| Some((key, matches.get_one::<String>(key.name)?.clone())))
             .collect();
-        // An empty variable counts as not set, like those of all settings.
-        let named = || std::env::var_os("MOIM_CONFIG").filter(|name| !name.is_empty()).map(PathBuf::from);
-        Ok(Self { file: matches.get_one::<PathBuf>("config").cloned().or_else(named), flags: given })
+        let file = matches.get_one::<PathBuf>("config").cloned().or_else(file_from_environment);
+        Ok(Self { file, flags: given, dev: matches.get_one("dev").copied() })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

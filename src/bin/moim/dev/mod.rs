@@ -1,9 +1,10 @@
 //! `moim dev`: starts a whole cluster on this machine, to try things out.
 //!
 //! The nodes are real processes of this same binary, so that one can be killed. The small [`balancer`] is in front of
-//! them. Everything ends with this process, however it ends, and no data is kept.
+//! them. Everything ends with this process, however it ends. Only `--data` keeps the data.
 
 mod balancer;
+mod data_directory;
 mod keyboard;
 mod node;
 mod page_buttons;
@@ -11,6 +12,7 @@ mod registry;
 mod worker;
 
 use std::{
+    ffi::OsString,
     io, iter,
     path::{Path, PathBuf},
     time::{Duration, Instant},
@@ -20,9 +22,11 @@ use clap::Args;
 use http::{Method, StatusCode};
 use moim::{
     client::ClientPath,
-    config::value::{duration, url_path},
+    config::{
+        FullConfig,
+        value::{duration, url_path},
+    },
     node::upgrade::{program_check_and_exec::UpgradableProgram, successor_record::check_system_support},
-    packet::SOCKET_IO_PATH,
     web::is_browser_blocked_port,
 };
 use tempfile::TempDir;
@@ -41,29 +45,41 @@ use self::{
 };
 use crate::{
     cli::{
-        AdminClient, AdminConnectionArgs, CliError, RestartMethods, can_spare_voter, pluralize, print_stdout,
-        restart_all_nodes, shell_quote, upgrade_at_address,
+        AdminClient, AdminConnectionArgs, CliError, DevMode, RestartMethods, SettingsArgs, can_spare_voter, pluralize,
+        print_stdout, restart_all_nodes, shell_quote, upgrade_at_address,
     },
     http_request::fetch_http_response,
 };
 
 /// Largest number of nodes with which the three ranges of ports do not overlap.
 const NODES_MAX: u16 = 9;
+const NODES_DEFAULT: u16 = 3;
 const DEV_CLUSTER_READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
 #[command(after_help = "\
+Unless a file or a variable says otherwise, the nodes trust every client (auth = \"open\"), allow everything (can = \"all\") \
+and drain quickly.
+
 Examples:
   moim dev                          three nodes; open http://127.0.0.1:3000
+  moim dev --data .moim --config moim.toml
+                                    keep the data, and use your settings
   moim dev --worker server.js       your Socket.IO program, deployed as you save
   moim dev --worker . --deploy-every 5s
                                     see what deploys do to its clients
   moim dev --nodes 5 --port 4000    clients at 4001…, admin at 4101…, peers at 4201…
   MOIM_HISTORY_TTL=30d moim dev     the nodes take settings from MOIM_ variables")]
 pub struct DevClusterCommand {
-    /// Number of nodes
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX as i64))]
-    nodes: u16,
+    /// Keep the cluster's data in this directory [default: a temporary one, deleted on exit]
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// TOML file with settings for all nodes; MOIM_… variables override it
+    #[arg(long, short, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Number of nodes [default: 3, or as many as --data holds]
+    #[arg(long, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX as i64))]
+    nodes: Option<u16>,
     /// The balancer's port; node N has this + N, its admin listener 100 more, its peer listener 200 more
     #[arg(long, default_value_t = 3000, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     port: u16,
@@ -74,27 +90,33 @@ pub struct DevClusterCommand {
     #[command(flatten)]
     deploy: DeployOptions,
     /// Path at which clients connect, if your program gives Socket.IO the option path
-    #[arg(long, value_name = "URL_PATH", env = "MOIM_PATH", default_value = SOCKET_IO_PATH, value_parser = url_path::parse)]
-    path: String,
+    #[arg(long, value_name = "URL_PATH", value_parser = url_path::parse)]
+    path: Option<String>,
 }
 
 impl DevClusterCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let mut stop = StopSignals::new()?;
-        let dashboards = (1..=self.nodes).map(|n| self.port + 100 + n);
+        let config = self.check_settings()?;
+        let size = match &self.data {
+            Some(data) => data_directory::cluster_size(data, self.nodes)?,
+            None => self.nodes.unwrap_or(NODES_DEFAULT),
+        };
+        let dashboards = (1..=size).map(|n| self.port + 100 + n);
         for port in iter::once(self.port).chain(dashboards).filter(|port| is_browser_blocked_port(*port)) {
             print_stdout(&format!(
                 "Browsers refuse port {port}, so its page does not open there. Choose another --port.\n"
             ));
         }
         let listener = bind_loopback_port(self.port).await?;
-        for port in (1..=self.nodes).flat_map(|n| [n, 100 + n, 200 + n]).map(|offset| self.port + offset) {
+        for port in (1..=size).flat_map(|n| [n, 100 + n, 200 + n]).map(|offset| self.port + offset) {
             bind_loopback_port(port).await?;
         }
+        let _lock = self.data.as_deref().map(|data| data_directory::lock(data, size)).transpose()?;
         let folder = tempfile::Builder::new().prefix(registry::DEV_FOLDER_PREFIX).tempdir();
         let folder = folder.map_err(|error| CliError::failed(format!("no temporary folder: {error}; see TMPDIR")))?;
         let program = program_path().map_err(|error| CliError::failed(format!("this program is gone: {error}")))?;
-        let nodes = self.plan_nodes(folder.path(), &program);
+        let nodes = self.plan_nodes(size, folder.path(), &program);
         let _registration = registry::register(folder.path(), &admin_addresses(&nodes))
             .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", folder.path().display())))?;
         let mut worker = match &self.worker {
@@ -113,8 +135,8 @@ impl DevClusterCommand {
         let backends = nodes.iter().map(|node| ([127, 0, 0, 1], node.client_port).into()).collect();
         let balancer = CancellationToken::new();
         let buttons = page_buttons::dev_node_control_routes(nodes.clone(), self.port);
-        let pages =
-            worker.as_ref().map(|worker| ProgramRoute { state: worker.state(), except: ClientPath::new(&self.path) });
+        let path = self.path.as_ref().unwrap_or(&config.path);
+        let pages = worker.as_ref().map(|worker| ProgramRoute { state: worker.state(), except: ClientPath::new(path) });
         let balancer_task = tokio::spawn(balancer::run_balancer(listener, backends, pages, buttons, balancer.clone()));
 
         let outcome = tokio::select! {
@@ -124,10 +146,7 @@ impl DevClusterCommand {
         if let Some(worker) = &worker {
             worker.print_totals();
         }
-        print_stdout(&format!(
-            "Stopping {}. Press Ctrl-C again to stop at once.\n",
-            pluralize(self.nodes.into(), "node")
-        ));
+        print_stdout(&format!("Stopping {}. Press Ctrl-C again to stop at once.\n", pluralize(size.into(), "node")));
         shutdown.cancel();
         if let Some(worker) = worker {
             tasks.spawn(worker.stop());
@@ -143,20 +162,57 @@ impl DevClusterCommand {
         outcome
     }
 
-    fn plan_nodes(&self, folder: &Path, program: &Path) -> Vec<DevNode> {
+    fn mode(&self) -> DevMode {
+        if self.worker.is_some() { DevMode::Workers } else { DevMode::Chat }
+    }
+
+    /// Reads the settings as a node will, so that a mistake is reported before anything starts.
+    fn check_settings(&self) -> Result<FullConfig, CliError> {
+        let settings = SettingsArgs::for_dev(self.config.clone(), self.mode());
+        let unread = settings.unread_file_warning().filter(|_| Path::new("moim.toml").is_file());
+        let (config, _) = settings.node_config()?;
+        if let Some(warning) = unread {
+            print_stdout(&format!("Note: {warning}.\n"));
+        }
+        if std::env::var_os("MOIM_ADMIN").is_some_and(|value| !value.is_empty()) {
+            print_stdout("Note: MOIM_ADMIN does not apply to these nodes, whose ports follow from --port.\n");
+        }
+        Ok(config)
+    }
+
+    fn plan_nodes(&self, size: u16, folder: &Path, program: &Path) -> Vec<DevNode> {
+        let mut shared_flags = vec![OsString::from(self.mode().flag())];
+        if let Some(file) = &self.config {
+            shared_flags.extend(["--config".into(), file.into()]);
+        }
+        if let Some(path) = &self.path {
+            shared_flags.extend(["--path".into(), url_path::show(path).into()]);
+        }
         let node = |n: u16| DevNode {
-            name: format!("node{n}"),
+            name: node_name(n),
             client_port: self.port + n,
             admin_port: self.port + 100 + n,
             peer_port: self.port + 200 + n,
             program: program.to_path_buf(),
             folder: folder.to_path_buf(),
-            peer_ports: (1..=self.nodes).map(|n| self.port + 200 + n).collect(),
-            has_workers: self.worker.is_some(),
-            path: self.path.clone(),
+            peer_ports: (1..=size).map(|n| self.port + 200 + n).collect(),
+            data: self.data.as_deref().unwrap_or(folder).join(node_name(n)),
+            shared_flags: shared_flags.clone(),
             stop: DevNodeStopTriggers::default(),
         };
-        (1..=self.nodes).map(node).collect()
+        (1..=size).map(node).collect()
+    }
+}
+
+fn node_name(n: u16) -> String {
+    format!("node{n}")
+}
+
+/// Says whether the data outlives this process.
+fn describe_data(nodes: &[DevNode]) -> String {
+    match nodes.first().and_then(|node| node.data.parent().filter(|parent| *parent != node.folder)) {
+        Some(kept) => format!("Data: kept in {}", kept.display()),
+        None => "Data: deleted on exit; --data DIR keeps it".to_owned(),
     }
 }
 
@@ -331,6 +387,7 @@ async fn dev_cluster_instructions(
     };
     let last = nodes.last().map_or("node1", |node| &node.name);
     let other_buttons = if can_upgrade { ", kill it, or upgrade it in place" } else { " or kill it" };
+    let data = describe_data(nodes);
     // Scripts wait for "nodes are ready", so these words are the same for one node.
     format!(
         "\
@@ -342,14 +399,15 @@ Each tab has buttons that restart its node{other_buttons}.
 {rolling}  kill -9 $(cat {folder}/{last}.pid)
 
 Dashboard and admin HTTP: http://127.0.0.1:{dashboard}
-Logs: {folder}/*.log (removed with all data at the end). Ctrl-C stops everything.
+{data}
+Logs: {folder}/*.log (deleted on exit). Ctrl-C stops everything.
 ",
         nodes.len(),
         took.as_secs_f64()
     )
 }
 
-/// Deletes the data, unless the cluster never became ready: then the user needs its logs.
+/// Deletes the temporary folder, unless the cluster never became ready: then the user needs its logs.
 fn remove_dev_data_folder(folder: TempDir, keep: bool) {
     if keep {
         let _ = folder.keep();

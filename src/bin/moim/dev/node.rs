@@ -4,7 +4,7 @@
 //! the system closes it when this process dies in whatever way: no node is ever left behind.
 
 use std::{
-    env,
+    ffi::OsString,
     fs::File,
     io,
     path::{Path, PathBuf},
@@ -13,10 +13,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moim::{
-    Ability,
-    config::value::{abilities, url_path},
-};
 use tokio::{
     process::{Child, Command},
     sync::Notify,
@@ -26,10 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cli::print_stdout;
 
-/// Settings for quick drains: the balancer checks five times a second, and nobody wants to wait after Ctrl-C.
-const QUICK_DRAIN_FLAGS: [&str; 4] =
-    ["--drain-delay=200ms", "--drain-window=2s", "--drain-deadline=6s", "--parent-stdin"];
-/// Timeout for a node to stop: its drain deadline and a little more.
+/// Timeout for a node to stop: the default drain deadline of `moim dev` and a little more.
 const DEV_NODE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 /// Delay after a crash, so that a node that always crashes does not become a busy loop. A clean exit has none.
 const CRASH_RESTART_DELAY: Duration = Duration::from_secs(2);
@@ -45,14 +38,13 @@ pub struct DevNode {
     pub peer_port: u16,
     /// Path of this program. It leads to a new one after a build.
     pub program: PathBuf,
-    /// The cluster's folder. The node's own folder is in it.
+    /// The temporary folder for logs and pid files.
     pub folder: PathBuf,
+    pub data: PathBuf,
     /// Peer ports of all nodes.
     pub peer_ports: Vec<u16>,
-    /// True if workers serve all namespaces, instead of the chat.
-    pub has_workers: bool,
-    /// The setting `path`.
-    pub path: String,
+    /// The flags that all nodes get.
+    pub shared_flags: Vec<OsString>,
     pub stop: DevNodeStopTriggers,
 }
 
@@ -120,7 +112,7 @@ impl DevNode {
             .arg("serve")
             .args(["--name", &self.name])
             .arg("--data")
-            .arg(self.folder.join(&self.name))
+            .arg(&self.data)
             .args([
                 "--client",
                 &local(self.client_port),
@@ -130,11 +122,8 @@ impl DevNode {
                 &local(self.peer_port),
             ])
             .args(["--join", &join.join(","), "--expect", &self.peer_ports.len().to_string()])
-            .arg(if self.has_workers { "--workers-namespaces=*" } else { "--auth=open" })
-            .args(["--path", &url_path::show(&self.path)])
-            .args(QUICK_DRAIN_FLAGS)
-            .env_remove("MOIM_CONFIG")
-            .env("MOIM_CAN", env::var_os("MOIM_CAN").unwrap_or_else(|| abilities::show(&Ability::ALL).into()))
+            .args(&self.shared_flags)
+            .arg("--parent-stdin")
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)
