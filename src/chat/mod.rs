@@ -82,7 +82,7 @@ use crate::{
     auth::Authenticator,
     backend::event_hooks::EventHooks,
     client::Transports,
-    config::Ability,
+    config::{Ability, TextType},
     observe::metrics::Metrics,
     session::{
         Sessions,
@@ -116,6 +116,7 @@ pub struct ChatState {
     /// The application's backend, if it checks or handles events.
     pub(crate) hooks: Option<EventHooks>,
     pub settings: ChatSettings,
+    pub(crate) text_type: TextType,
     pub(crate) refused_sessions: connect::refused_sessions::RefusedSessions,
     pub(crate) user_pattern_warnings: delivery::user_patterns::UserPatternWarnings,
 

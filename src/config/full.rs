@@ -8,7 +8,7 @@ use std::{
 };
 
 use super::{
-    Backend, Config, Problem, Webhook, Workers,
+    Backend, Config, Problem, TextType, Webhook, Workers,
     keys::{self, FULL_KEYS, KEYS},
 };
 
@@ -26,6 +26,7 @@ pub struct FullConfig {
     pub base: Config,
     /// Path at which clients connect, without a trailing slash. So it is empty for `/`, like `io.path()` of Socket.IO.
     pub path: String,
+    pub text_type: TextType,
     /// The `history.grace` setting: the time for which the cluster delays a lower limit of the history.
     pub history_grace: Duration,
     pub backend: Backend,

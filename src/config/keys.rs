@@ -7,7 +7,7 @@ use strsim::levenshtein;
 
 use super::{
     Config, Disk, Drain, FullConfig, History, Hook, Jwt, Limits, Log, LogFormat, Mid, Node, PeerTlsFiles, Ping,
-    Presence, Problem, Replay, Rights, Session, TlsFiles, open_connections::OpenConnections, value,
+    Presence, Problem, Replay, Rights, Session, TextType, TlsFiles, open_connections::OpenConnections, value,
 };
 
 /// One setting: `name` under its section in a file, `--section-name` as a flag, `MOIM_SECTION_NAME` as a variable.
@@ -55,7 +55,9 @@ impl<C> Key<C> {
 }
 
 /// Names that other programs have for settings, and the names here. They are too different to count as typos.
-const SETTING_NAME_SYNONYMS: [(&str, &str); 9] = [
+const SETTING_NAME_SYNONYMS: [(&str, &str); 11] = [
+    ("id", "name"),
+    ("node-id", "name"),
     ("log", "log.filter"),
     ("log.level", "log.filter"),
     ("loglevel", "log.filter"),
@@ -172,6 +174,9 @@ keys! { in_config {
     "relay" = "", relay as list "EVENT,…", Recheck: "Events that are relayed to a room unchanged and are not stored";
     "can" = "react,read", can as abilities "ABILITY,…", Reconnect: "Further things that clients may do: some of edit, delete, react, read, direct and receipts, or all, or none";
     "user-info" = "", user_info as claim_or_none "NAME", Reconnect: "Claim of a token, or field of your backend's response, that other members may see; they then also see when the user was last online";
+} only_in_full_config {
+    "text-type" = "any", text_type as text_type "any|string", Stay: "Type of text that clients may send in messages and edits: any JSON value, or only a string";
+} in_config {
     "tls.cert" = "", tls.cert as path_or_none "FILE", Reconnect: "Certificate of the client port in PEM, with those that signed it; reloaded when it changes";
     "tls.key" = "", tls.key as path_or_none "FILE", Reconnect: "Private key of tls.cert";
     "admin-tls.cert" = "", admin_tls.cert as path_or_none "FILE", Stay: "Certificate of the admin port";
@@ -323,6 +328,7 @@ pub(super) fn default_config() -> FullConfig {
     let mut config = FullConfig {
         base,
         path: String::new(),
+        text_type: TextType::Any,
         history_grace: zero,
         backend: Default::default(),
         webhook: Default::default(),

@@ -317,6 +317,15 @@ pub enum LogFormat {
     Json,
 }
 
+/// The type of `text` that clients may send in messages and edits.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum TextType {
+    /// Any JSON value.
+    Any,
+    String,
+}
+
 /// Certificate and key of a port: both, or neither.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TlsFiles {

@@ -24,6 +24,7 @@ fn non_default_value(key: &FullKey) -> &'static str {
         "log.filter" => "warn,moim=debug",
         "webhook.backlog" => "1GiB",
         "log.format" => "json",
+        "text-type" => "string",
         _ => match key.kind {
             "TIME" => "9s",
             "SIZE" => "72KiB",

@@ -472,3 +472,23 @@ pub mod log_format {
         .into()
     }
 }
+
+pub(crate) mod text_type {
+    use crate::config::TextType;
+
+    pub fn parse(text: &str) -> Result<TextType, String> {
+        match text {
+            "any" => Ok(TextType::Any),
+            "string" => Ok(TextType::String),
+            other => Err(format!("\"{other}\" is not a text type; choose any or string")),
+        }
+    }
+
+    pub fn show(value: &TextType) -> String {
+        match value {
+            TextType::Any => "any",
+            TextType::String => "string",
+        }
+        .into()
+    }
+}

@@ -150,7 +150,7 @@ fn new_sessions(config: &FullConfig, store: &Store, handlers: &Handlers, namespa
 }
 
 fn new_chat(
-    config: &Config,
+    config: &FullConfig,
     sessions: &Arc<Sessions>,
     handlers: &Handlers,
     auth: Authenticator,
@@ -184,6 +184,7 @@ fn new_chat(
         team: handlers.app_handlers().clone(),
         hooks,
         settings,
+        text_type: config.text_type,
         refused_sessions: Default::default(),
         user_pattern_warnings: Default::default(),
         store: store.clone(),

@@ -54,6 +54,13 @@ test("a changed node withdraws if it refuses what the old nodes accept", withClu
     assert.match(await checkAll(old[0], 1), /3 of 3 messages were refused \(cause: backend\)/);
   });
 
+  await step("texts that are not strings", async () => {
+    await change(cluster, node, { MOIM_TEXT_TYPE: "string" });
+    for (const client of await connectUsers()) await client.request("message", { room: "lobby", text: { body: "hello" } });
+    await withdraws(node);
+    assert.match(await checkAll(old[0], 1), /3 of 3 messages were refused \(cause: bad_request\)/);
+  });
+
   await step("joins", async () => {
     await change(cluster, node, { MOIM_RIGHTS_ROOMS: "lobby" });
     for (const client of await connectUsers()) await client.request("join", "kitchen");

@@ -146,6 +146,7 @@ impl EventWorker {
 
     fn publish_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, IncomingMessage { text, fields, mid }) = payload.room_message(self.chat.settings.text_bytes_max)?;
+        payload.check_text_type(self.chat.text_type)?;
         let by = self.seat.holder.clone();
         // Other fields are dropped while the cluster has nodes of an older version, whose messages have none.
         let command = match fields.is_empty() || !self.chat.store.cluster_supports(level::MESSAGE_FIELDS) {
@@ -158,6 +159,7 @@ impl EventWorker {
     fn send_direct_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let to = self.parse_other_user(payload, "to")?;
         let IncomingMessage { text, fields, mid } = payload.direct_message(self.chat.settings.text_bytes_max)?;
+        payload.check_text_type(self.chat.text_type)?;
         let name = self.rights.may_start_direct_chat(to.as_str()).then(|| Conversation::random_name(random_bytes()));
         let message = Box::new(DirectMessage { to, name, text, fields, mid });
         Ok(AcceptedEventAction::Propose(
@@ -169,6 +171,7 @@ impl EventWorker {
     fn edit_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, message) = payload.room_and_message_id()?;
         let IncomingMessage { text, fields, .. } = payload.edited_message(self.chat.settings.text_bytes_max)?;
+        payload.check_text_type(self.chat.text_type)?;
         Ok(AcceptedEventAction::Propose(
             Command::Edit { by: self.seat.holder.clone(), room, message, text, fields },
             AckEchoedFields::None,

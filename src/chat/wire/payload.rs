@@ -8,6 +8,7 @@ use serde_json::value::RawValue;
 
 use super::refusal::ChatRefusal;
 use crate::{
+    config::TextType,
     json::{self, RawJsonObject, minify_json},
     protocol::EventKind,
 };
@@ -206,6 +207,13 @@ impl<'a> EventPayload<'a> {
     /// Reads the new text and fields of an edit. A `mid` belongs to the original message, and is ignored.
     pub fn edited_message(&self, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
         self.parse_message(Some("mid"), bytes_max)
+    }
+
+    pub(crate) fn check_text_type(&self, allowed: TextType) -> Result<(), ChatRefusal> {
+        if allowed == TextType::Any || self.non_null_field("text").is_some_and(|json| json.starts_with('"')) {
+            return Ok(());
+        }
+        Err(self.bad_request("text must be a string on this server (text-type)"))
     }
 
     fn parse_message(&self, ignored: Option<&str>, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {

@@ -11,7 +11,7 @@ use crate::limits::outcomes::{CauseClass, ClientCause, Outcomes, TRANSIENT_EVENT
 /// node has no clients yet, and a balancer may send it all of a stranger's attempts.
 const COUNT_FACTOR_MIN: u64 = 2;
 
-/// Causes for which every node refuses an event.
+/// Causes for which every node refuses an event. They count only on a node with a stricter setting.
 const COMMON_EVENT_CAUSES: [&str; 7] =
     [TRANSIENT_EVENT_CAUSE, "bad_request", "blocked", "mid_reused", "not_found", "not_member", "room_name"];
 
@@ -84,7 +84,7 @@ impl<'a> Change<'a> {
         let is_stricter = match class {
             // A failure of the keys or the hook is a problem of the node, which ends when they respond again.
             Some(CauseClass::Unrelated | CauseClass::NoResponse) => return Blame::Client,
-            _ if COMMON_EVENT_CAUSES.contains(&cause) => return Blame::Client,
+            _ if COMMON_EVENT_CAUSES.contains(&cause) => (self.is_stricter)(cause).or(Some(false)),
             Some(CauseClass::BadToken) if !self.credentials => Some(false),
             _ => (self.is_stricter)(cause),
         };

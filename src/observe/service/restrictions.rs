@@ -12,7 +12,7 @@ use crate::{
 };
 
 /// Causes of refusals that depend only on the client and on these settings. The main setting comes first.
-const SETTINGS_BY_CAUSE: [(&str, &[&str]); 15] = [
+const SETTINGS_BY_CAUSE: [(&str, &[&str]); 16] = [
     ("path", &["path"]),
     ("origin", &["origins", "auth"]),
     ("proxy_header", &["proxy-protocol", "trusted-proxies"]),
@@ -26,6 +26,7 @@ const SETTINGS_BY_CAUSE: [(&str, &[&str]); 15] = [
     ("backend", &["backend.url"]),
     ("forbidden", &["rights.rooms", "rights.read", "jwt.rooms-claim", "jwt.read-claim", "hook.url"]),
     ("unknown_event", &["can"]),
+    ("bad_request", &["text-type"]),
     ("too_large", &["limits.text", "limits.packet"]),
     ("rate_limited", &["limits.events", "limits.history-per-user"]),
 ];
@@ -72,6 +73,7 @@ fn is_stricter(setting: &str, own: &str, other: &str) -> bool {
     }
     let is_always_allowed = match setting {
         "path" => other == SOCKET_IO_PATH,
+        "text-type" => own == "any",
         _ => other.is_empty() && EMPTY_MEANS_NONE.contains(&setting),
     };
     let allows = |item| own.split(',').any(|own| own == item || own == "*");
@@ -99,6 +101,7 @@ mod tests {
             ("origins", "https://a", "*"),
             ("path", "/socket.io", "/ws"),
             ("rights.read", "", "news"),
+            ("text-type", "string", "any"),
         ] {
             assert!(is_stricter(setting, strict, lenient), "{setting}");
             assert!(!is_stricter(setting, lenient, strict) && !is_stricter(setting, strict, strict), "{setting}");
