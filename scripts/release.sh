@@ -6,7 +6,7 @@
 #   scripts/release.sh TAG PROGRAM    makes a trial of a program that scripts/build-dist.sh has built already
 set -euo pipefail
 
-# The oldest glibc on which a release runs. src/docs/operate/systems.md promises it.
+# The oldest glibc on which a release runs. src/docs/operate/install.md promises it.
 OLDEST_GLIBC=2.34
 
 usage() { sed -n '/^set /q; 2,$s/^# \{0,1\}//p' "$0"; }

@@ -74,7 +74,7 @@ test("a program of another version or commit, or with a path of its build, is re
 
 test("a program that needs a newer glibc than the manual names is refused", { skip }, (t) => {
   const [setting, oldest] = SCRIPT.match(/^OLDEST_GLIBC=(.*)/m);
-  assert.ok(read("src/docs/operate/systems.md").includes(`glibc ${oldest} or later`));
+  assert.ok(read("src/docs/operate/install.md").includes(`glibc ${oldest} or later`));
   const { program, assertRefused } = taggedRepository(t, SCRIPT.replace(setting, "OLDEST_GLIBC=2.1"));
   assertRefused(["v1.2.3", program()], /needs glibc 2\.\d+.* runs on 2\.1\./);
 });

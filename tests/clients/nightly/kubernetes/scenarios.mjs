@@ -1,6 +1,7 @@
 // What operators do with the shipped files, and what must happen. Each scenario starts with an empty Kubernetes cluster.
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
+import { codeTitled } from "../../harness/manual.mjs";
 import { run } from "../../hosts/command.mjs";
 import { connect, everyoneIsServed, finishChat, startChat, startVisitors } from "./clients.mjs";
 import { addArgument, editManifest, moim, post, printedCommands, readFile, setImageTag, shell, writeManifest } from "./operator.mjs";
@@ -9,9 +10,11 @@ import { allAvailable, allReady, assertPolicyHoldsRollout, evict, oneIsUnavailab
 /// The release over which the manifest must apply.
 export const RELEASE = "48a3ec7";
 
-const [INSTALL] = printedCommands("containers.md", "Kubernetes");
-const [DEPLOY] = printedCommands("containers.md", "Deploy a change");
-const [UNDO, DELETE_FIRST_POD] = printedCommands("containers.md", "If a rollout is stuck");
+const GUIDE = ["operate/containers.md"];
+const INSTALL = codeTitled(GUIDE, "Install");
+const DEPLOY = codeTitled(GUIDE, "Deploy");
+const UNDO = codeTitled(GUIDE, "Roll back");
+const DELETE_FIRST_POD = codeTitled(GUIDE, "Replace a pod");
 const APPLY = "kubectl apply -f kubernetes.yaml";
 const RESTART = "kubectl rollout restart statefulset/moim";
 /// So many readiness probes outlast the minute over which a node counts refusals, and minReadySeconds after it.
