@@ -8,10 +8,10 @@ import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { CAN_ALL } from "./harness/chat.mjs";
 import { withCluster } from "./harness/cluster.mjs";
-import { codeOf } from "./harness/manual.mjs";
+import { codeOf, codeTitled } from "./harness/manual.mjs";
 import { eventually } from "./harness/wait.mjs";
 
-const PAGES = ["connect", "rooms", "messages", "edits", "store", "cache", "unread", "direct-messages", "presence", "recovery"];
+const PAGES = ["connect", "rooms", "messages", "store", "cache", "unread", "direct-messages", "presence", "recovery"];
 const SETTINGS = { ...CAN_ALL, "user-info": "info", relay: "cursor" };
 
 /// The file that a block of code names in its first line, if it does.
@@ -28,7 +28,8 @@ test("the guides of the chat", withCluster({ nodes: 1, settings: SETTINGS }, asy
   const file = (name) => join(cluster.folder, name);
   const blocksOf = (page) => codeOf(`chat/${page}.md`, "js").map((code) => code.replaceAll("http://127.0.0.1:3000", cluster.nodes[0].url));
   symlinkSync(fileURLToPath(new URL("node_modules", import.meta.url)), file("node_modules"));
-  execSync(codeOf("chat/store.md", "sh")[0].replace("http://127.0.0.1:3000", cluster.nodes[0].url), { cwd: cluster.folder, stdio: "pipe" });
+  const download = codeTitled(["chat/store.md"], "Download the store");
+  execSync(download.replace("http://127.0.0.1:3000", cluster.nodes[0].url), { cwd: cluster.folder, stdio: "pipe" });
   for (const code of PAGES.flatMap(blocksOf).filter(fileOf)) appendFileSync(file(fileOf(code)), code);
 
   for (const page of PAGES) {

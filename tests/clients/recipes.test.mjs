@@ -14,7 +14,7 @@ import { commandOf, copyExamples } from "./harness/examples.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { Haproxy } from "./harness/haproxy.mjs";
 import { http } from "./harness/http.mjs";
-import { codeOf } from "./harness/manual.mjs";
+import { codeOf, codeTitled } from "./harness/manual.mjs";
 import { POSTGRES, startPostgres } from "./harness/postgres.mjs";
 import { during, restartEach } from "./harness/program.mjs";
 import { Proxy } from "./harness/proxy.mjs";
@@ -34,7 +34,7 @@ test("push and archive miss nothing while nodes are restarted and killed", { ski
   const [balancer, db] = [await Haproxy.start(cluster), await startPostgres()];
   cleanup(() => Promise.all([balancer.close(), db.close()]));
   function run(name) {
-    const { env, args } = commandOf(`extend/${name}.md`, `${name}.mjs`, cluster.nodes);
+    const { env, args } = commandOf("extend/recipes.md", `${name}.mjs`, cluster.nodes);
     const program = spawnGuarded(process.execPath, args, { cwd: project, env: { ...db.env, ...env }, logFile: file(`${name}.log`) });
     const stop = () => (program.kill("SIGKILL"), program.exit);
     cleanup(stop);
@@ -176,7 +176,7 @@ test("a picture by its link, and a component in a private room", withCluster({ n
 
   await step("the served types check the component and the README's client, and find a wrong event", async () => {
     for (const name of ["moim.d.ts", "moim-store.d.mts", "moim-store.mjs"]) writeFileSync(file(name), (await http(node.client, `/socket.io/${name}`)).text);
-    writeFileSync(file("room.tsx"), codeOf("chat/store.md", "tsx")[0]);
+    for (const name of ["room.tsx", "login.ts"]) writeFileSync(file(name), codeTitled(["chat/store.md"], name));
     writeFileSync(file("readme.ts"), `
       import { io } from "socket.io-client";
       import type { ChatSocket } from "./moim";
@@ -204,7 +204,7 @@ test("a picture by its link, and a component in a private room", withCluster({ n
       // @ts-expect-error
       socket.on("moim:edited", ({ emoji }) => emoji);`);
     const options = ["--strict", "--jsx", "react-jsx", "--target", "es2022", "--module", "preserve"];
-    const { status, stdout } = spawnSync(file("node_modules/.bin/tsc"), [...options, "room.tsx", "readme.ts", "wrong.ts"], { cwd: project, encoding: "utf8" });
+    const { status, stdout } = spawnSync(file("node_modules/.bin/tsc"), [...options, "room.tsx", "login.ts", "readme.ts", "wrong.ts"], { cwd: project, encoding: "utf8" });
     assert.deepEqual([status, stdout], [0, ""]);
   });
 
@@ -237,8 +237,33 @@ test("a picture by its link, and a component in a private room", withCluster({ n
       await say(`after ${mount}`);
       await ada.next("message", ({ text }) => text === `after ${mount}`);
     }
-    assert.equal(ada.rawSent.filter((packet) => packet.includes('"leave"')).length, 2, "the second mount of strict mode costs no request");
+    const leaves = () => ada.rawSent.filter((packet) => packet.includes('"leave"')).length;
+    assert.equal(leaves(), 0, "the component opens no preview, which would bring a removed member back");
+    store.open("private", { preview: true })();
+    const closePreview = store.open("private", { preview: true });
+    await store.settled();
+    closePreview();
+    await store.settled();
+    assert.equal(leaves(), 1, "reopening a preview at once, as strict mode does, costs no request");
+    await say("after the preview");
+    await ada.next("message", ({ text }) => text === "after the preview");
     assert.ok(window.document.hidden && store.getSnapshot().rooms.every(({ room, read }) => room !== "private" || !read), "a hidden tab marks nothing");
     assert.deepEqual(ada.events("moim:error"), []);
+  });
+
+  await step("a logout closes the store, and the next login sees nothing of the former user", async () => {
+    const { logIn } = await import(file("login.js"));
+    const former = logIn(node.url, { user: "ada" });
+    cleanup(former.logOut);
+    await former.store.settled();
+    assert.ok(former.store.getSnapshot().rooms.some(({ room }) => room === "private"));
+    former.logOut();
+    assert.match((await former.store.send({ room: "private", text: "too late" })).error.message, /closed/);
+
+    const { store, logOut } = logIn(node.url, { user: "cy" });
+    cleanup(logOut);
+    assert.deepEqual(store.getSnapshot().rooms, []);
+    assert.ok((await store.request("join", "lobby")).ok);
+    assert.equal(store.getSnapshot().user, "cy");
   });
 }));

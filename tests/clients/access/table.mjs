@@ -1,4 +1,4 @@
-// The table of src/docs/reference/access.md and the rules below it, as pure functions of the model.
+// The table of src/docs/reference/authentication.md#room-access and the rules below it, as pure functions of the model.
 
 const ALL = { read: true, write: true, delete: true };
 
