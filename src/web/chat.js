@@ -77,7 +77,7 @@ function drawConnection() {
   const { connected, loaded, error } = store.getSnapshot();
   if (!connected) return;
   if (error && !error.retry) showState(`refused: ${error.message}`, "bad");
-  else if (isSlow || error) showState("connected, waiting for an answer", "wait");
+  else if (isSlow || error) showState("connected, waiting for a response", "wait");
   else if (loaded) showState("connected", "good");
 }
 

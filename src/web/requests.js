@@ -13,7 +13,7 @@ const SLOW_AFTER = 1500;
 function ask(event, payload, apply) {
   return new Promise((resolve) => {
     /** @type {any} */ (socket).timeout(5000).emit(event, payload, (error, ack) => {
-      resolve(error ? { ok: false, error: { code: "no_answer", message: "the server did not answer", retry: true } } : ack);
+      resolve(error ? { ok: false, error: { code: "no_answer", message: "the server did not respond", retry: true } } : ack);
       if (ack?.ok) apply?.(ack);
     });
   });
@@ -78,8 +78,8 @@ function explain(event, payload, { code, message }) {
   const where = isElsewhere ? ` to ${payload.to ?? rooms.get(payload.room)?.title ?? payload.room}` : "";
   const what = event === "message" ? `Not sent${where}` : `Cannot ${event} ${isConversation ? "this conversation" : room}`.trim();
   if (code !== "forbidden") return `${what}: ${message}`;
-  if (event === "join" && isConversation) return `${what}: it has ended, or you have no right to it`;
-  return `${what}: you have no right to ${event === "message" ? "write here" : "do this"}`;
+  if (event === "join" && isConversation) return `${what}: it has ended, or you have no access to it`;
+  return `${what}: you do not have permission to ${event === "message" ? "write here" : "do this"}`;
 }
 
 /// Puts a refused text back into the input field, behind the text that was written there since.

@@ -12,7 +12,7 @@ const result = {
 
 function drawResult() {
   const { moves, returns, longestGap, missed, isCut } = result;
-  const lost = isCut ? "some messages lost: the server does not keep them any more" : missed === null ? "counting messages" : `${count(missed, "message")} lost`;
+  const lost = isCut ? "some messages lost: the server no longer stores them" : missed === null ? "counting messages" : `${count(missed, "message")} lost`;
   const parts = [moves && count(moves, "move"), returns && count(returns, "reconnection"), lost, `longest gap ${duration(longestGap)}`];
   setText($("result"), parts.filter(Boolean).join(", "));
   $("result").className = isCut || missed ? "bad" : "good";
@@ -47,7 +47,7 @@ async function changeNode(how) {
     const answer = await fetch(`${base}dev/nodes/${encodeURIComponent(node)}/${how}`, { method: "POST" });
     setText($("dev-answer"), await answer.text());
   } catch {
-    setText($("dev-answer"), "moim dev does not answer");
+    setText($("dev-answer"), "moim dev is not responding");
   }
   isBusy = false;
 }

@@ -59,9 +59,9 @@ class Room {
     const { messages, pending, hasOlder, error } = this.history;
     const isCut = hasOlder || this.hasExpired;
     const notes = this.notes.filter(({ id }) => !isCut || id > (messages[0]?.id ?? ""));
-    if (this.hasExpired && !hasOlder) notes.push({ id: LOWEST_ID, note: "older messages are not kept any more" });
+    if (this.hasExpired && !hasOlder) notes.push({ id: LOWEST_ID, note: "older messages are no longer stored" });
     else if (error && this.isDraft) notes.push({ id: LOWEST_ID, note: error.message });
-    else if (!this.isLoaded && !socket.connected) notes.push({ id: LOWEST_ID, note: "the messages are loaded when the connection is back" });
+    else if (!this.isLoaded && !socket.connected) notes.push({ id: LOWEST_ID, note: "messages will load when the connection is back" });
     return [...[...messages, ...notes].sort((a, b) => Number(a.id > b.id) - Number(a.id < b.id)), ...pending];
   }
 

@@ -165,7 +165,7 @@ $("link").onclick = async () => {
   const link = location.origin + location.pathname + location.hash;
   // Browsers offer the clipboard only for https and localhost.
   const isCopied = await navigator.clipboard?.writeText(link).then(() => true, () => false);
-  say(isCopied ? "The link to this room is copied." : link);
+  say(isCopied ? "Room link copied." : link);
 };
 
 // The event comes some time after the change. By then, an event of the server may have made the page rewrite its address.

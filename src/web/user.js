@@ -19,9 +19,9 @@ const isBlank = (text) => !text.replace(/[\s\u2800\p{Default_Ignorable_Code_Poin
 /// Returns the reason why no user or room can have this name; null if the name is valid.
 function nameProblem(name) {
   const bytes = new TextEncoder().encode(name).length;
-  if (isBlank(name)) return "A name needs at least one character that can be seen.";
-  if (/\p{Cc}/u.test(name)) return "A name cannot have line breaks, tabs or other control characters.";
-  if (bytes > 128) return `A name has at most 128 bytes, and this one has ${bytes}.`;
+  if (isBlank(name)) return "A name needs at least one visible character.";
+  if (/\p{Cc}/u.test(name)) return "A name cannot contain line breaks, tabs or other control characters.";
+  if (bytes > 128) return `A name can be at most 128 bytes, but this one is ${bytes}.`;
   return null;
 }
 

@@ -63,7 +63,7 @@ test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async 
     const sums = await page.evaluate(() => band.samples.map(({ sockets }) => [...sockets.values()].reduce((sum, each) => sum + each, 0)));
     assert.ok(sums.slice(sums.indexOf(CLIENTS)).every((sum) => sum > 0), "it counts the clients of all nodes, of which one restarts");
     const texts = await page.$$eval("#happenings li", (all) => all.map((each) => each.textContent));
-    for (const { name } of cluster.nodes) assert.ok(texts.some((text) => text.includes(`${name} lets its clients go`)), texts.join("\n"));
+    for (const { name } of cluster.nodes) assert.ok(texts.some((text) => text.includes(`${name} is draining`)), texts.join("\n"));
     assert.deepEqual(errors, []);
     await shows("#deploy", /Last deploy.*moved.*0lost/s);
     assert.deepEqual(await load.finish(), []);
@@ -168,7 +168,7 @@ test("the dashboard shows the chat", { skip }, withBackend({ nodes: 1 }, async (
       await ada.ok("message", { room, text: "traffic" });
       return /second(0\.)?[1-9].*99\s% within [\d.]+\sm?s/.test(await page.textContent("#chat"));
     }, { every: 100 });
-    await shows("#chat-figures", /room1user1retention; 1,000\smessages or 4\sMiB a room7 dayswebhook backlog; .* of 256\sMiB, oldest .*\d events?$/);
+    await shows("#chat-figures", /room1user1retention; 1,000\smessages or 4\sMiB per room7 dayswebhook backlog; .* of 256\sMiB, oldest .*\d events?$/);
     await shows("#nodes", /memory[\d.]+ MiB/);
   });
 

@@ -111,7 +111,7 @@ test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step
     await away(numbers(250, 1000));
     await eventually("the oldest message, after scrolling up", async () => {
       await tab.page.$eval("#messages", (list) => (list.scrollTop = 0));
-      return (await tab.notes()).includes("older messages are not kept any more");
+      return (await tab.notes()).includes("older messages are no longer stored");
     });
     assert.deepEqual(await tab.texts(), numbers(300, 1000));
     await tab.shows("#result", /some messages lost/);
@@ -257,14 +257,14 @@ test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step
   await step("names: refused in words, changed with all rooms; a room is left", async () => {
     const [room, second, name] = [unique("room"), unique("second"), unique("name")];
     const tab = await open({ user: "  ", room });
-    await tab.shows("#name-problem", /at least one character that can be seen/);
+    await tab.shows("#name-problem", /at least one visible character/);
     await tab.page.fill("#name", "n".repeat(200));
     await tab.page.press("#name", "Enter");
-    await tab.shows("#name-problem", /at most 128 bytes, and this one has 200/);
+    await tab.shows("#name-problem", /at most 128 bytes, but this one is 200/);
     await tab.page.click("#name-cancel");
     await tab.page.fill("#room", "r".repeat(200));
     await tab.page.press("#room", "Enter");
-    await tab.shows("#notice", /at most 128 bytes, and this one has 200/);
+    await tab.shows("#notice", /at most 128 bytes, but this one is 200/);
     assert.equal(await tab.page.inputValue("#room"), "r".repeat(200), "it can be corrected");
     await tab.page.fill("#room", second);
     await tab.page.press("#room", "Enter");
@@ -291,7 +291,7 @@ test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step
     for (const node of stopped) node.stop();
     try {
       await tab.write(["waits"]);
-      await tab.shows("#state", "connected, waiting for an answer");
+      await tab.shows("#state", "connected, waiting for a response");
     } finally {
       for (const node of stopped) node.cont();
     }

@@ -218,10 +218,10 @@ test("the page with a read-only token and without receipts", { skip }, withClust
   assert.equal((await page.evaluate("refused")).event, "typing");
   await has({ page }, "#notice", [""]);
   await page.press("#text", "Enter");
-  await has({ page }, "#notice", ["Not sent: you have no right to write here"]);
+  await has({ page }, "#notice", ["Not sent: you do not have permission to write here"]);
   assert.equal(await page.inputValue("#text"), "hello");
   await page.click(".reactions button");
-  await has({ page }, "#notice", ["Cannot react: you have no right to do this"]);
+  await has({ page }, "#notice", ["Cannot react: you do not have permission to do this"]);
   await page.click("#leave");
   await eventually("ada has left", async () => (await cluster.admin(node, "/v1/users/ada/rooms")).rooms.length === 0);
   await has({ page }, "#rooms bdi", []);

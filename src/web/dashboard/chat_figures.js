@@ -24,7 +24,7 @@ function retentionFigure({ messages, bytes, ttl_ms: ttl }) {
   const days = ttl / 86_400_000;
   const time = ttl >= UNLIMITED ? "forever" : Number.isInteger(days) ? count(days, "day") : duration(ttl);
   const limits = [messages < UNLIMITED && `${formatNumber(messages)} messages`, bytes < UNLIMITED && formatBytes(bytes)].filter(Boolean);
-  return [time, limits.length > 0 ? `retention; ${limits.join(" or ")} a room` : "retention"];
+  return [time, limits.length > 0 ? `retention; ${limits.join(" or ")} per room` : "retention"];
 }
 
 /** @param {{ events: number, bytes: number, bytes_max: number, age_ms: number }} webhook */
@@ -42,7 +42,7 @@ function chatFigures({ nodes, chat }) {
   const slowest = (percentile) => formatLatency(Math.max(...active.map((each) => each[percentile])));
   const total = (number) => (number == null ? unknown : formatNumber(number));
   return {
-    rate: [total(isComplete ? traffic.reduce((sum, each) => sum + each.per_second, 0) : null), "messages a second"],
+    rate: [total(isComplete ? traffic.reduce((sum, each) => sum + each.per_second, 0) : null), "messages per second"],
     acks: active.length > 0 ? [slowest("ack_p50_ms"), `ack latency; 99 % within ${slowest("ack_p99_ms")}`] : [unknown, "ack latency"],
     rooms: [total(chat?.rooms), chat?.rooms === 1 ? "room" : "rooms"],
     users: [total(chat?.users), chat?.users === 1 ? "user" : "users"],

@@ -3,9 +3,9 @@
 const LOOK_EVERY = 400;
 const SEARCH_EVERY = 5000;
 const ROLE_LIMITS = {
-  monitor: "your token may not see rooms and users",
-  read: "your token may only read",
-  backend: "your token may not change nodes",
+  monitor: "your token cannot view rooms and users",
+  read: "your token is read-only",
+  backend: "your token cannot change nodes",
 };
 
 const band = new Band($("band"));
@@ -55,11 +55,12 @@ function facts({ nodes, role }) {
   const voters = nodes.filter((node) => node.role === "voter");
   const up = voters.filter((node) => node.ready !== null).length;
   const spare = up - Math.floor(voters.length / 2) - 1;
+  const failures = count(spare, up < voters.length ? "more failure" : "failure");
   const blind = nodes.length > 1 && !source.isSafe;
   return [
-    !nodes.some(isSteady) ? "no client can connect" : spare > 0 ? `${spare} ${up < voters.length ? "more " : ""}may fail` : "none may fail now",
+    !nodes.some(isSteady) ? "no client can connect" : spare > 0 ? `tolerates ${failures}` : "cannot tolerate a failure",
     ...(role in ROLE_LIMITS ? [ROLE_LIMITS[role]] : []),
-    ...(blind ? ["opened by an address that the cluster does not know, so this page stops when its node does"] : []),
+    ...(blind ? ["opened at an address that the cluster does not know, so this page stops when its node does"] : []),
   ].join(" · ");
 }
 
@@ -77,11 +78,11 @@ async function watch() {
       hasNewToken = false;
     } catch (error) {
       if (error.status === 401 || (error.status === 403 && source.token)) {
-        await askForToken(!source.token ? "" : error.status === 401 ? "The nodes do not know this token." : `${error.message}.`);
+        await askForToken(!source.token ? "" : error.status === 401 ? "This token is not recognized." : `${error.message}.`);
         hasNewToken = true;
         continue;
       }
-      setText($("state"), error instanceof Refused ? error.message : "no node answers");
+      setText($("state"), error instanceof Refused ? error.message : "no node is responding");
       $("state").className = "bad";
     }
     await pause(LOOK_EVERY);

@@ -55,8 +55,8 @@ function compare(nodes, at) {
     before.set(node.name, node);
     if (isFirst) continue;
     if (!last) happen(node.name, "back", "joined the cluster", at);
-    else if (node.draining && !last.draining) happen(node.name, "drain", "lets its clients go", at);
-    else if (last.ready !== null && node.ready === null) happen(node.name, ...(last.draining || node.restarts ? ["drain", "restarts"] : ["gone", "does not answer"]), at);
+    else if (node.draining && !last.draining) happen(node.name, "drain", "is draining", at);
+    else if (last.ready !== null && node.ready === null) happen(node.name, ...(last.draining || node.restarts ? ["drain", "restarts"] : ["gone", "is not responding"]), at);
     else if (node.ready && !last.ready) happen(node.name, "back", "is ready", at);
   }
   for (const name of before.keys()) {
@@ -65,6 +65,6 @@ function compare(nodes, at) {
     happen(name, "gone", "was removed", at);
   }
   const leader = nodes.find((node) => node.leader)?.name;
-  if (leader && leader !== lastLeader && lastLeader) happen(leader, "leads", "leads now", at);
+  if (leader && leader !== lastLeader && lastLeader) happen(leader, "leads", "is now the leader", at);
   lastLeader = leader ?? lastLeader;
 }

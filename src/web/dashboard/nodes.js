@@ -47,7 +47,7 @@ class Card {
   drain() {
     return action("Drain…", {
       title: `Take ${this.name} out of service?`,
-      text: "Its clients move to the other nodes within seconds, and it gets no new ones until you take it back.",
+      text: "Its clients move to the other nodes within seconds, and it gets no new ones until you undrain it.",
       run: async () => {
         await source.change(path`/v1/nodes/${this.name}/drain`, {});
         return `${this.name} is being drained.`;
@@ -56,12 +56,12 @@ class Card {
   }
 
   undrain() {
-    return action("Take back…", {
-      title: `Take ${this.name} back into service?`,
-      text: "It gets clients again.",
+    return action("Undrain…", {
+      title: `Return ${this.name} to service?`,
+      text: "It will accept clients again.",
       run: async () => {
         await source.change(path`/v1/nodes/${this.name}/undrain`, {});
-        return `${this.name} is in service again.`;
+        return `${this.name} is back in service.`;
       },
     });
   }
@@ -69,10 +69,10 @@ class Card {
   lead() {
     return action("Make it the leader…", {
       title: `Make ${this.name} the leader?`,
-      text: "Messages wait for some milliseconds while leadership moves.",
+      text: "Messages are delayed for a few milliseconds while leadership moves.",
       run: async () => {
         await source.change("/v1/cluster/leader", { node: this.name });
-        return `${this.name} leads now.`;
+        return `${this.name} is now the leader.`;
       },
     });
   }
@@ -80,7 +80,7 @@ class Card {
 
 function stateOf(node) {
   if (node.restarts) return ["restarting", "wait"];
-  if (node.ready === null) return ["no answer", "bad"];
+  if (node.ready === null) return ["no response", "bad"];
   if (node.draining) return ["draining", "wait"];
   return node.ready ? ["ready", "good"] : ["not ready", "bad"];
 }

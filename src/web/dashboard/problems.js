@@ -25,7 +25,7 @@ function problemsOf(cluster) {
     if (!node.restarts) restarting.delete(name);
     else if (!restarting.has(name)) restarting.set(name, Date.now());
     if (node.restarts && Date.now() - restarting.get(name) < RESTART_MAX) continue;
-    if (ready === null) add("bad", name, node.restarts ? [" was stopped, and has not come back", " were stopped, and have not come back"] : [" does not answer", " do not answer"]);
+    if (ready === null) add("bad", name, node.restarts ? [" was stopped, and has not come back", " were stopped, and have not come back"] : [" is not responding", " are not responding"]);
     else if (!ready && !node.draining) add("bad", name, [" is not ready: ", " are not ready: "], why.join("; "));
     if (note) add("wait", name, [" has no vote: ", " have no vote: "], note);
     for (const warning of warnings ?? []) add("wait", name, [": ", ": "], warning);
@@ -37,7 +37,7 @@ function problemsOf(cluster) {
   const fall = cluster.chat?.pending_fall?.warning;
   if (fall) found.unshift([`${fall[0].toUpperCase()}${fall.slice(1)}.`, "bad"]);
   if (cluster.diverged) {
-    const wrong = cluster.diverged.wrong.join(", ") || "it is not known which";
+    const wrong = cluster.diverged.wrong.join(", ") || "unknown";
     found.unshift([`The nodes have different states at index ${cluster.diverged.index}. Wrong: ${wrong}.`, "bad"]);
   }
   if (!cluster.leader) found.unshift(["No leader has a majority: nothing is written until more nodes are back.", "bad"]);
@@ -57,8 +57,8 @@ function troubles({ name, uptime, vitals }, isFull) {
   if (vitals.disk >= DISK_FULL && !isFull) found.push(`the disk is ${vitals.disk} % full`);
   if (vitals.sync_ms >= SLOW_SYNC) found.push(`the disk took ${duration(vitals.sync_ms)} for a write`);
   if (vitals.commit_ms >= SLOW_COMMIT) found.push(`messages waited up to ${duration(vitals.commit_ms)}`);
-  if (grown("replays_refused")) found.push(`${count(grown("replays_refused"), "client")} got a new session, because too much was missed`);
-  if (grown("slow_clients")) found.push(`${count(grown("slow_clients"), "client")} did not keep up and had to connect again`);
+  if (grown("replays_refused")) found.push(`${count(grown("replays_refused"), "client")} missed too much and got a new session`);
+  if (grown("slow_clients")) found.push(`${count(grown("slow_clients"), "client")} could not keep up and had to reconnect`);
   return found;
 }
 

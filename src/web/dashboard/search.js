@@ -31,8 +31,8 @@ async function roomLabels(rooms, ns) {
 /// The kinds of things: headings, what the search field takes, the rows of an answer, and the details of one row.
 const KINDS = {
   rooms: {
-    hint: "Room's name begins with …",
-    notFound: "Nothing of that name. Direct conversations are listed with each of their users, under Users.",
+    hint: "Room name starts with…",
+    notFound: "No matches. Direct conversations are listed with each of their users, under Users.",
     headings: ["Room", "Members", "Sessions", "Entries"],
     rows: ({ rooms }) => rooms.map((row) => ({ name: row.room, label: roomLabel(row), cells: [row.members, row.sids, row.entries] })),
     details: async (room, ns) => {
@@ -54,7 +54,7 @@ const KINDS = {
     },
   },
   users: {
-    hint: "User's name begins with …",
+    hint: "User name starts with…",
     headings: ["User", "Rooms", "Sessions", "State"],
     rows: ({ users }) => users.map(({ user, rooms, sids, online }) => ({ name: user, cells: [rooms, sids, online ? "online" : "offline"] })),
     details: async (user) => {
@@ -69,13 +69,13 @@ const KINDS = {
     },
   },
   sids: {
-    hint: "User's whole name, or a session's id",
+    hint: "Full user name or session id",
     headings: ["Session", "User", "Node", "State"],
     rows: ({ sids }) => sids.map(({ sid, user, node, attached }) => ({ name: sid, cells: [user, node, attached ? "connected" : "away"] })),
     details: async (sid) => {
       const { user, ns, rooms, transport, generation } = await source.read(path`/v1/sids/${sid}`);
       const moves = generation === 1 ? "has never moved" : `has moved ${count(generation - 1, "time")}`;
-      return [element("p", "", `${transport ?? "no connection"}, ${moves}`), element("p", "", "Receives in ", element("bdi", "", await roomLabels(rooms, ns))), ...disconnect(user)];
+      return [element("p", "", `${transport ?? "no connection"}, ${moves}`), element("p", "", "Subscribed to ", element("bdi", "", await roomLabels(rooms, ns))), ...disconnect(user)];
     },
   },
 };
@@ -83,7 +83,7 @@ const KINDS = {
 const disconnect = (user) => mayModerate ? [
   action("Disconnect…", {
     title: `Disconnect ${user}?`,
-    text: "This ends all sessions of the user, on all nodes. Their page stays away until it connects again.",
+    text: "This ends the user's sessions on all nodes. Their clients will not reconnect automatically.",
     run: async () => {
       const { sessions } = await source.change(place("users", user, "/disconnect"), {});
       return `${user} was disconnected: ${count(sessions, "session")} ended.`;
@@ -167,7 +167,7 @@ class Search {
     if (focused) [...$("found").querySelectorAll("button")].find((button) => button.dataset.name === focused)?.focus();
     $("found").hidden = !rows.length;
     $("nothing").hidden = rows.length > 0;
-    setText($("nothing"), $("query").value ? (kind.notFound ?? "Nothing of that name.") : "None yet.");
+    setText($("nothing"), $("query").value ? (kind.notFound ?? "No matches.") : "None yet.");
     $("more").hidden = !more || this.limit >= 1000;
   }
 

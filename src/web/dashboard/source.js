@@ -72,7 +72,7 @@ class Source {
       return await this.#send(this.address, path, options);
     } catch (error) {
       if (error instanceof Refused) throw error;
-      throw new Error("The node did not answer. It may have been done all the same.");
+      throw new Error("The node did not respond. The change may still have been made.");
     }
   }
 

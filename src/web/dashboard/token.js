@@ -12,7 +12,7 @@ function askForToken(problem) {
     $("entry").onsubmit = (event) => {
       event.preventDefault();
       const token = $("token").value.trim();
-      if (!/^[!-~]+$/.test(token)) return setText($("entry-problem"), "A token has letters and digits only.");
+      if (!/^[!-~]+$/.test(token)) return setText($("entry-problem"), "A token contains only letters and digits.");
       sessionStorage.setItem("admin-token", token);
       source.token = token;
       $("token").value = "";
