@@ -8,82 +8,82 @@ groups:
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: Messages are refused, because moim has no leader
+          summary: moim has no leader and is refusing messages
           description: Most nodes are down or cannot reach each other. "moim status" says which; bring them back.
       - alert: MoimNodeDown
         expr: up{job="moim"} == 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: The moim node {{ $labels.instance }} does not respond
-          description: One of three nodes may be missing. Bring it back or replace it before another one fails.
+          summary: The moim node {{ $labels.instance }} is not responding
+          description: A three-node cluster tolerates one failure. Bring the node back or replace it before another one fails.
       - alert: MoimNodeNotReady
         expr: moim_ready == 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: The moim node {{ $labels.instance }} takes no clients
-          description: "\"moim status\" says why. A node that an operator drains is not ready either."
+          summary: The moim node {{ $labels.instance }} is not accepting clients
+          description: "\"moim status\" says why. A drained node also triggers this alert."
       - alert: MoimNodeHasProblem
         expr: moim_problem{kind=~"keys|client_certificate|admin_certificate|peer_certificate"} == 1
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: The moim node {{ $labels.instance }} has a problem with its {{ $labels.kind }}
-          description: It lacks keys for tokens, or a certificate has expired. "moim status" says what to do.
+          description: It is missing JWT keys, or a certificate has expired. "moim status" says what to do.
       - alert: MoimNodeStalled
         expr: count_over_time((moim_stall_seconds > 0)[5m:15s]) > 2
         labels: { severity: warning }
         annotations:
           summary: The {{ $labels.cause }}{{ with $labels.peer }} to {{ . }}{{ end }} of the moim node {{ $labels.instance }} is stalled
-          description: "\"moim status\" says what to check. Restart no other node until it is repaired."
+          description: "\"moim status\" says what to check. Do not restart other nodes until it is repaired."
       - alert: MoimDiverged
         expr: max by (job) (moim_diverged) == 1
         labels: { severity: critical }
         annotations:
-          summary: The nodes of moim have different states
-          description: "\"moim status\" names the wrong node. Stop it, and keep its data folder."
+          summary: The moim nodes' states have diverged
+          description: "\"moim status\" names the faulty node. Stop it, and keep its data directory."
       - alert: MoimNodeBehind
         expr: moim_raft_lag_entries > 1000
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: The moim node {{ $labels.instance }} is {{ $value }} entries behind
-          description: It takes no clients until it has caught up. Its processor may be too slow or too busy.
+          description: It accepts no clients until it has caught up. Its CPU may be too slow or too busy.
       - alert: MoimDiskFillsUp
         expr: 1 - moim_disk_free_bytes / moim_disk_size_bytes > 0.8 or 1 - moim_disk_free_files / (moim_disk_files > 0) > 0.8
         for: 5m
         labels: { severity: warning }
         annotations:
           summary: The disk of the moim node {{ $labels.instance }} is {{ $value | humanizePercentage }} full
-          description: A node without room for bytes or for files (inodes) takes no clients. Make room, or give it a larger disk.
+          description: A node that runs out of space or inodes stops accepting clients. Free some space, or enlarge the disk.
       - alert: MoimDiskSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(moim_sync_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: The disk of the moim node {{ $labels.instance }} needs {{ $value | humanizeDuration }} for a sync
-          description: Each message waits for the disks of a majority. Look for other programs that write to this disk.
+          summary: The disk of the moim node {{ $labels.instance }} takes {{ $value | humanizeDuration }} to sync
+          description: Every message waits for a majority of the disks. Look for other processes writing to this disk.
       - alert: MoimMessagesSlow
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(moim_commit_seconds_bucket[5m]))) > 0.5
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: Messages at the moim node {{ $labels.instance }} need {{ $value | humanizeDuration }} to be stored
-          description: Look at the disks (moim_sync_seconds), the network between the nodes, and their processors.
+          summary: Messages at the moim node {{ $labels.instance }} take {{ $value | humanizeDuration }} to commit
+          description: Check the disks (moim_sync_seconds), the network between the nodes, and their CPUs.
       - alert: MoimSessionsLost
         expr: sum by (job) (rate(moim_replays_refused_total{cause=~"trimmed|too_long"}[10m])) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: Clients of moim come back too late to get everything that they missed
-          description: They begin a new session and read the history. Higher history.size and replay.limit avoid that.
+          summary: moim clients are reconnecting too late to recover
+          description: They get a new session and must reload the history. Raise history.size and replay.limit to avoid this.
       - alert: MoimHistoryLimitFalls
         expr: max by (job, setting) (moim_history_limit_fall_timestamp_seconds) > 0
         labels: { severity: critical }
         annotations:
-          summary: moim lowers {{ $labels.setting }} at {{ $value | humanizeTimestamp }}
-          description: Messages beyond a lower limit are then deleted. "moim status" shows the values. To cancel this, set the former value again.
+          summary: moim will lower {{ $labels.setting }} at {{ $value | humanizeTimestamp }}
+          description: Messages beyond the new limit will be deleted. "moim status" shows the values. To cancel, restore the previous value.
       # The next two alerts ignore an outage of up to two minutes, because "for" is that much longer than the window of their rate.
       # Their part after "or" is for a chat with so few requests that this window is often empty. It needs failures in both
       # halves of 30 minutes, and no success. A short outage is in both halves only for as long as it lasted.
@@ -97,8 +97,8 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: The backend that says who a client is (hook.url) fails
-          description: New clients wait until it responds. Those that it has admitted before stay.
+          summary: The authentication hook (hook.url) is failing
+          description: New clients wait until it responds. Clients that it already admitted stay connected.
       - alert: MoimChecksFail
         expr: >-
           sum by (job, kind) (rate(moim_backend_seconds_count{outcome="failed", kind=~"check|forward"}[3m]))
@@ -109,8 +109,8 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: The backend that checks or handles events (backend.url) fails
-          description: Clients get the error "unavailable", and their messages are not stored. The log of each node has the cause.
+          summary: The backend that checks or handles events (backend.url) is failing
+          description: Clients get the "unavailable" error, and their messages are not stored. The nodes' logs give the cause.
       - alert: MoimWebhookBehind
         expr: >-
           max by (job) (moim_webhook_backlog_age_seconds) > 300
@@ -118,35 +118,35 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: The webhook of moim fails or is too slow
+          summary: The moim webhook is failing or too slow
           description: Its events are kept until webhook.backlog is full. "moim status" names the cause.
       - alert: MoimWebhookEventFails
         expr: moim_webhook_event_failures > 0
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: The oldest event of moim's webhook has failed {{ $value }} times
-          description: '"moim status" names the event and the cause. Mend the backend. Only if it would take other events, run "moim webhook skip".'
+          summary: The oldest moim webhook event has failed {{ $value }} times
+          description: '"moim status" names the event and the cause. Fix the backend. Run "moim webhook skip" only if it would accept other events.'
       - alert: MoimWebhookDropsEvents
         expr: max by (job) (increase(moim_webhook_dropped_total[10m])) > 0
         labels: { severity: critical }
         annotations:
-          summary: The backlog of moim's webhook is full
+          summary: The moim webhook backlog is full
           description: The oldest events are dropped, and the backend gets a gap in their place.
       - alert: MoimNameResolutionFails
         expr: moim_name_lookups_failing > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: Name resolution is slow or fails on the moim node {{ $labels.instance }}
-          description: It uses the last good addresses, and cannot follow a host to a new one. "moim status" has the names.
+          summary: DNS lookups are slow or failing on the moim node {{ $labels.instance }}
+          description: It uses the last good addresses, and cannot follow a host to a new one. "moim status" lists the names.
       - alert: MoimHasNoWorker
         expr: max_over_time(moim_worker_waiting_clients[1m]) > 0 and on (job, instance) moim_workers{phase="ready"} == 0
         for: 30s
         labels: { severity: critical }
         annotations:
-          summary: Clients of the moim node {{ $labels.instance }} wait, because no worker is ready
-          description: Start your program. If it runs, check its log, MOIM_NODES and MOIM_TOKEN.
+          summary: Clients of the moim node {{ $labels.instance }} are waiting because no worker is ready
+          description: Start your app. If it is running, check its log, MOIM_NODES and MOIM_TOKEN.
       - alert: MoimWorkerMissing
         expr: >-
           moim_workers{phase=~"ready|emit_only"} < on (job, phase) group_left () max by (job, phase) (moim_workers)
@@ -160,26 +160,26 @@ groups:
         expr: sum by (job, cause) (increase(moim_worker_reconnects_total{cause=~"worker_lost|backlog_full"}[10m])) > 0
         labels: { severity: warning }
         annotations:
-          summary: Clients of moim's workers had to reconnect ({{ $labels.cause }})
+          summary: moim worker clients had to reconnect ({{ $labels.cause }})
           description: A worker has crashed, was killed without SIGTERM, or is too slow. Read its log.
       - alert: MoimFull
         expr: sum by (job, instance, limit) (increase(moim_limits_reached_total{limit=~"connections|files"}[5m])) > 0
         labels: { severity: critical }
         annotations:
-          summary: The moim node {{ $labels.instance }} refuses clients
-          description: It has no capacity for more connections. Its log says whether limits.connections or the system's limit of files ends it.
+          summary: The moim node {{ $labels.instance }} is refusing clients
+          description: It has no capacity for more connections. Its log says whether it hit limits.connections or the open file limit.
       - alert: MoimNodeRestarts
         expr: increase(moim_starts_total[15m]) > 3
         labels: { severity: warning }
         annotations:
-          summary: The moim node {{ $labels.instance }} starts again and again
-          description: The last lines of its log before each start say why it ends.
+          summary: The moim node {{ $labels.instance }} keeps restarting
+          description: The last lines of its log before each start say why it exited.
       - alert: MoimCertificateExpires
         expr: (moim_certificate_expiry_timestamp_seconds > 0) - time() < 7 * 86400
         labels: { severity: critical }
         annotations:
-          summary: The certificate of the {{ $labels.port }} port of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
-          description: Renew it. The node reads the files again by itself, and keeps a valid certificate until there is a better one.
+          summary: The {{ $labels.port }} port certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
+          description: Renew it. The node reloads the files automatically, and keeps a valid certificate until it has a usable replacement.
       # The metric is 0 before the first backup, which counts as overdue. "last_over_time" bridges restarts of all nodes, and
       # "abs" keeps a time from a clock that was far ahead from silencing the alert.
       - alert: MoimBackupOverdue
@@ -187,5 +187,5 @@ groups:
         for: 1h
         labels: { severity: warning }
         annotations:
-          summary: No backup of moim was stored in the last 26 hours
-          description: Read the log of moim-backup.service or of the CronJob moim-backup, or set up daily backups.
+          summary: No moim backup was stored in the last 26 hours
+          description: Read the log of moim-backup.service or the moim-backup CronJob, or set up daily backups.

@@ -164,13 +164,11 @@ impl Default for Metrics {
         let factory = MetricFactory::default();
         let gap = HistogramOpts::new(
             "moim_session_gap_seconds",
-            "From a transport's loss to the same session live again on this node, by cause.",
+            "Time from losing a connection to resuming its session, by cause.",
         );
         let gap: HistogramVec = factory.register(HistogramVec::new(gap.buckets(DURATION_BUCKETS.to_vec()), &["cause"]));
-        let refused = Opts::new(
-            "moim_replays_refused_total",
-            "Sessions begun anew, because what the client missed could not be replayed whole, or others kept taking its own.",
-        );
+        let refused =
+            Opts::new("moim_replays_refused_total", "Clients that could not recover and got a new session, by cause.");
         let refused: IntCounterVec = factory.register(IntCounterVec::new(refused, &["cause"]));
         // Each label value is used once here, because a value that was never used is missing from the output.
         for cause in ReconnectGapCause::ALL {
@@ -179,24 +177,17 @@ impl Default for Metrics {
         for cause in REPLAY_REFUSAL_LABELS {
             refused.with_label_values(&[cause]);
         }
-        let connections_refused =
-            Opts::new("moim_connections_refused_total", "Clients that were not admitted to a namespace, by cause.");
+        let connections_refused = Opts::new("moim_connections_refused_total", "Clients denied a namespace, by cause.");
         let connections_refused: IntCounterVec = factory.register(IntCounterVec::new(connections_refused, &["cause"]));
         for cause in CONNECT_REFUSAL_LABELS {
             connections_refused.with_label_values(&[cause]);
         }
-        let admin_refused = Opts::new(
-            "moim_admin_refused_total",
-            "Requests to the admin port that were refused for want of a token or its role, by cause.",
-        );
+        let admin_refused = Opts::new("moim_admin_refused_total", "Admin requests refused, by cause.");
         let admin_refused: IntCounterVec = factory.register(IntCounterVec::new(admin_refused, &["cause"]));
         for cause in ADMIN_REFUSAL_LABELS {
             admin_refused.with_label_values(&[cause]);
         }
-        let hook = HistogramOpts::new(
-            "moim_hook_seconds",
-            "From a request to your backend (hook.url) to its response, by outcome.",
-        );
+        let hook = HistogramOpts::new("moim_hook_seconds", "Latency of requests to hook.url, by outcome.");
         let hook: HistogramVec =
             factory.register(HistogramVec::new(hook.buckets(DURATION_BUCKETS.to_vec()), &["outcome"]));
         for outcome in HookOutcome::ALL {
@@ -212,7 +203,8 @@ impl Default for Metrics {
             limit_hits,
             outcomes,
             backend: BackendMetrics::new(&factory),
-            failing_names: factory.gauge("moim_name_lookups_failing", "Names in use whose lookups are slow or fail."),
+            failing_names: factory
+                .gauge("moim_name_lookups_failing", "Host names whose DNS lookups are slow or failing."),
             reconnect_gap: gap,
             connections_refused,
             admin_refused,
@@ -220,64 +212,46 @@ impl Default for Metrics {
             replays_refused: refused,
             messages_accepted: factory.counter(
                 "moim_messages_accepted_total",
-                "Messages that came to this node and were stored. A repeated one counts once.",
+                "Messages received and stored. A retried message counts once.",
             ),
             ack_duration: factory.histogram(
                 "moim_message_ack_seconds",
-                "From this node beginning to process a message to its ack, including a check by your backend.",
+                "Time to process and acknowledge a message, including your backend's check.",
                 &DURATION_BUCKETS,
             ),
             recent_messages: Default::default(),
             rooms: factory.register(Gauge::new(
                 "moim_rooms",
-                "Rooms and conversations of the whole cluster; NaN until they are counted.",
+                "Rooms and direct conversations in the cluster; NaN until counted.",
             )),
-            users: factory.register(Gauge::new(
-                "moim_users",
-                "Users of the whole cluster that have a session or a room; NaN until they are counted.",
-            )),
+            users: factory
+                .register(Gauge::new("moim_users", "Users in the cluster with a session or room; NaN until counted.")),
             limit_falls: factory.register(GaugeVec::new(
                 Opts::new(
                     "moim_history_limit_fall_timestamp_seconds",
-                    "Time at which a lower value of this setting takes effect; 0 if none is waiting.",
+                    "When a lower value of a history setting takes effect; 0 if none is pending.",
                 ),
                 &["setting"],
             )),
-            delivered: factory.counter(
-                "moim_messages_delivered_total",
-                "Messages that this node has delivered, once for each socket. Replayed ones are counted apart.",
-            ),
-            elections: factory.delta_counter(
-                "moim_raft_elections_total",
-                "Terms that have begun since this node's start: each begins with an election.",
-            ),
-            snapshots: factory.delta_counter(
-                "moim_raft_snapshots_total",
-                "Snapshots that this node has written or received since its start.",
-            ),
-            session_resumed: factory.counter(
-                "moim_sessions_resumed_total",
-                "Sessions that were resumed over a new connection on this node.",
-            ),
-            replayed: factory.counter(
-                "moim_messages_replayed_total",
-                "Entries of rooms that were sent again to clients that had missed them.",
-            ),
+            delivered: factory
+                .counter("moim_messages_delivered_total", "Messages delivered, counted per socket, excluding replays."),
+            elections: factory.delta_counter("moim_raft_elections_total", "Terms begun since the node started."),
+            snapshots: factory
+                .delta_counter("moim_raft_snapshots_total", "Snapshots written or received since the node started."),
+            session_resumed: factory.counter("moim_sessions_resumed_total", "Sessions resumed on this node."),
+            replayed: factory
+                .counter("moim_messages_replayed_total", "Room entries replayed to clients that missed them."),
             slow_consumers: factory.counter(
                 "moim_slow_consumers_disconnected_total",
-                "Connections cut because the client did not take what was sent to it.",
+                "Connections closed because the client read too slowly.",
             ),
             commit_duration: factory.histogram(
                 "moim_commit_seconds",
-                "From a batch of this node leaving it to its being committed by a quorum and applied here.",
+                "Time from sending a batch until it is committed and applied locally.",
                 &DURATION_BUCKETS,
             ),
-            sync_duration: factory.histogram("moim_sync_seconds", "One sync of the log to disk.", &DURATION_BUCKETS),
-            batch_size: factory.histogram(
-                "moim_batch_commands",
-                "Commands in one batch of this node.",
-                &BATCH_SIZE_BUCKETS,
-            ),
+            sync_duration: factory.histogram("moim_sync_seconds", "Time to sync the log to disk.", &DURATION_BUCKETS),
+            batch_size: factory.histogram("moim_batch_commands", "Commands per batch.", &BATCH_SIZE_BUCKETS),
             slowest_commit: RecentMaxDuration::default(),
             slowest_sync: RecentMaxDuration::default(),
             gauges: Gauges::new(&factory).into(),

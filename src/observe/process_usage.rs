@@ -60,18 +60,18 @@ pub use system::process_usage;
 /// The metrics that Prometheus' client libraries export for a process. Those that are not known are left out.
 pub(super) fn process_metrics() -> prometheus::Result<Vec<MetricFamily>> {
     let Some(usage) = process_usage() else { return Ok(Vec::new()) };
-    let cpu = Counter::new("process_cpu_seconds_total", "CPU time of this process, in user and kernel mode.")?;
+    let cpu = Counter::new("process_cpu_seconds_total", "User and system CPU time.")?;
     cpu.inc_by(usage.cpu_seconds);
     let mut metrics = cpu.collect();
     let files_max = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
     let started = system::boot_time().map(|boot| boot as f64 + usage.start_seconds);
     for (name, help, value) in [
-        ("process_max_fds", "Number of files and sockets that this process may open.", files_max.map(|max| max as f64)),
-        ("process_open_fds", "Open files and sockets of this process.", system::open_files().map(|open| open as f64)),
-        ("process_resident_memory_bytes", "Memory that this process has in RAM.", Some(usage.resident_bytes as f64)),
-        ("process_start_time_seconds", "Time at which this process began. An upgrade in place keeps it.", started),
-        ("process_threads", "Threads of this process.", Some(usage.threads as f64)),
-        ("process_virtual_memory_bytes", "Size of this process's address space.", Some(usage.virtual_bytes as f64)),
+        ("process_max_fds", "File descriptor limit.", files_max.map(|max| max as f64)),
+        ("process_open_fds", "Open file descriptors.", system::open_files().map(|open| open as f64)),
+        ("process_resident_memory_bytes", "Resident memory size.", Some(usage.resident_bytes as f64)),
+        ("process_start_time_seconds", "Process start time, unchanged by an upgrade in place.", started),
+        ("process_threads", "Number of threads.", Some(usage.threads as f64)),
+        ("process_virtual_memory_bytes", "Virtual memory size.", Some(usage.virtual_bytes as f64)),
     ] {
         if let Some(value) = value {
             let gauge = Gauge::new(name, help)?;

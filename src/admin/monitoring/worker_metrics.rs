@@ -12,7 +12,7 @@ pub fn encode_worker_metrics(status: &WorkersStatus) -> String {
     let factory = MetricFactory::default();
     let WorkerTotals { events, moved, unmovable, worker_lost, timed_out, backlog_full } = status.totals;
 
-    let workers = Opts::new("moim_workers", "Workers that are connected to this node.");
+    let workers = Opts::new("moim_workers", "Connected workers, by phase.");
     let workers = factory.register(IntGaugeVec::new(workers, &["phase"]));
     for phase in WorkerPhase::ALL {
         let count = status.connected.iter().filter(|worker| worker.phase == phase).count();
@@ -21,21 +21,21 @@ pub fn encode_worker_metrics(status: &WorkersStatus) -> String {
 
     let clients = status.connected.iter().map(|worker| worker.clients).sum();
     for (name, help, value) in [
-        ("moim_worker_clients", "Clients of this node that have a worker.", clients),
-        ("moim_worker_waiting_clients", "Clients of this node that wait for a worker.", status.waiting_clients),
-        ("moim_worker_backlog_bytes", "Size of the events that wait for a worker.", status.backlog_bytes),
+        ("moim_worker_clients", "Clients assigned to a worker.", clients),
+        ("moim_worker_waiting_clients", "Clients waiting for a worker.", status.waiting_clients),
+        ("moim_worker_backlog_bytes", "Size of the events waiting for a worker.", status.backlog_bytes),
     ] {
         factory.gauge(name, help).set(value as i64);
     }
 
     for (name, help, value) in [
-        ("moim_worker_events_total", "Events that clients have sent to workers.", events),
-        ("moim_worker_moves_total", "Clients that a stopping worker has released to another one.", moved),
+        ("moim_worker_events_total", "Client events sent to workers.", events),
+        ("moim_worker_moves_total", "Clients released by a stopping worker to another.", moved),
     ] {
         factory.counter(name, help).inc_by(value);
     }
 
-    let reconnects = Opts::new("moim_worker_reconnects_total", "Clients of workers that had to reconnect.");
+    let reconnects = Opts::new("moim_worker_reconnects_total", "Worker clients forced to reconnect, by cause.");
     let reconnects = factory.register(IntCounterVec::new(reconnects, &["cause"]));
     for (cause, count) in [
         ("unmovable", unmovable),

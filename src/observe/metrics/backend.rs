@@ -37,28 +37,21 @@ pub struct BackendMetrics {
 
 impl BackendMetrics {
     pub(super) fn new(factory: &MetricFactory) -> Self {
-        let help = "From a request to backend.url or webhook.url to its response, by kind and outcome.";
+        let help = "Latency of requests to backend.url or webhook.url, by kind and outcome.";
         let options = HistogramOpts::new("moim_backend_seconds", help).buckets(DURATION_BUCKETS.to_vec());
         let durations: HistogramVec = factory.register(HistogramVec::new(options, &["kind", "outcome"]));
         Self {
             durations: KIND_LABELS
                 .map(|kind| OUTCOME_LABELS.map(|outcome| durations.with_label_values(&[kind, outcome]))),
-            backlog_events: factory.gauge("moim_webhook_backlog_events", "Events that the webhook has not received."),
-            backlog_bytes: factory
-                .gauge("moim_webhook_backlog_bytes", "Size of the events that the webhook has not received."),
+            backlog_events: factory.gauge("moim_webhook_backlog_events", "Undelivered webhook events."),
+            backlog_bytes: factory.gauge("moim_webhook_backlog_bytes", "Size of the undelivered events."),
             backlog_limit: factory
-                .gauge("moim_webhook_backlog_limit_bytes", "Size of the backlog above which events are dropped."),
-            backlog_age: factory.gauge(
-                "moim_webhook_backlog_age_seconds",
-                "Age of the oldest event that the webhook has not received.",
-            ),
-            dropped: factory.counter(
-                "moim_webhook_dropped_total",
-                "Events that the webhook never gets, because its backlog was full.",
-            ),
+                .gauge("moim_webhook_backlog_limit_bytes", "Backlog size above which events are dropped."),
+            backlog_age: factory.gauge("moim_webhook_backlog_age_seconds", "Age of the oldest undelivered event."),
+            dropped: factory.counter("moim_webhook_dropped_total", "Events dropped because the backlog was full."),
             event_failures: factory.gauge(
                 "moim_webhook_event_failures",
-                "Failed attempts of the single event that holds up the webhook; otherwise 0.",
+                "Failed attempts to deliver the event that is blocking the webhook, otherwise 0.",
             ),
         }
     }

@@ -86,16 +86,13 @@ pub(super) struct Gauges {
 
 impl Gauges {
     pub fn new(factory: &MetricFactory) -> Self {
-        let opened = Opts::new(
-            "moim_connections_opened_total",
-            "Connections that clients have opened, by the transport that they began with.",
-        );
+        let opened = Opts::new("moim_connections_opened_total", "Client connections opened, by initial transport.");
         let opened: IntCounterVec = factory.register(IntCounterVec::new(opened, &["transport"]));
-        let connections = Opts::new("moim_connections", "Connections of clients that are open, by their transport.");
+        let connections = Opts::new("moim_connections", "Open client connections, by transport.");
         let connections: IntGaugeVec = factory.register(IntGaugeVec::new(connections, &["transport"]));
         let certificates = Opts::new(
             "moim_certificate_expiry_timestamp_seconds",
-            "Time at which the certificate of a port expires; 0 for a port without one.",
+            "When the certificate expires, or 0 without one, by port.",
         );
         let certificates: IntGaugeVec = factory.register(IntGaugeVec::new(certificates, &["port"]));
         // Each label value is used once here, because a value that was never used is missing from the output.
@@ -105,53 +102,43 @@ impl Gauges {
         for port in TLS_PORT_LABELS {
             certificates.with_label_values(&[port]);
         }
-        let build = Opts::new("moim_build_info", "1, with the version of this build.");
+        let build = Opts::new("moim_build_info", "Always 1, labelled with the running version.");
         let build: IntGaugeVec = factory.register(IntGaugeVec::new(build, &["version"]));
         build.with_label_values(&[crate::VERSION]).set(1);
-        let stall = Opts::new(
-            "moim_stall_seconds",
-            "Age of the oldest entry that waits for a stalled disk, link to a peer, or apply; otherwise 0.",
-        );
-        let problems =
-            Opts::new("moim_problem", "1 while this node has a problem of this kind; moim status describes it.");
+        let stall = Opts::new("moim_stall_seconds", "Age of the oldest stalled entry, or 0, by peer and cause.");
+        let problems = Opts::new("moim_problem", "1 while the node has a problem of this kind; see moim status.");
         Self {
             problems: factory.register(IntGaugeVec::new(problems, &["kind"])),
             stall: factory.register(IntGaugeVec::new(stall, &["cause", "peer"])),
-            diverged: factory.gauge("moim_diverged", "1 while this node sees that not all nodes have the same state."),
+            diverged: factory.gauge("moim_diverged", "1 while the nodes' states differ."),
             opened,
             connections,
             certificates,
-            client_queue: factory.gauge("moim_client_queue_bytes", "Bytes that wait for clients to take them."),
-            log_queue: factory.gauge("moim_log_queue_commands", "Commands of this node that are queued for the log."),
-            snapshot_index: factory
-                .gauge("moim_raft_snapshot_index", "Index up to which the newest snapshot has everything."),
-            snapshot_bytes: factory.gauge("moim_raft_snapshot_bytes", "Size of the newest snapshot."),
-            disk_bytes: factory.gauge("moim_disk_size_bytes", "Size of the file system that holds the data folder."),
-            disk_free_bytes: factory
-                .gauge("moim_disk_free_bytes", "Bytes of this file system that the node may still use."),
-            disk_files: factory.gauge(
-                "moim_disk_files",
-                "Number of files (inodes) that this file system can hold; 0 if it sets no limit.",
-            ),
-            disk_free_files: factory
-                .gauge("moim_disk_free_files", "Number of files that the node may still make on this file system."),
-            sockets: factory.gauge("moim_sockets", "Sessions that are attached to this node."),
-            ready: factory.gauge("moim_ready", "1 while the node may get clients, as /readyz says; otherwise 0."),
-            term: factory.gauge("moim_raft_term", "Raft's term."),
-            leader: factory.gauge("moim_raft_leader", "1 on the node that leads."),
-            committed: factory.gauge("moim_raft_committed_index", "Index that this node knows to be committed."),
-            applied: factory.gauge("moim_raft_applied_index", "Index up to which this node's state is current."),
-            lag: factory.gauge("moim_raft_lag_entries", "Entries that are committed and not yet applied here."),
-            log_bytes: factory.gauge("moim_raft_log_bytes", "Size of the log's files."),
+            client_queue: factory.gauge("moim_client_queue_bytes", "Bytes waiting for clients to read them."),
+            log_queue: factory.gauge("moim_log_queue_commands", "Commands waiting to enter the log."),
+            snapshot_index: factory.gauge("moim_raft_snapshot_index", "Last log index in the latest snapshot."),
+            snapshot_bytes: factory.gauge("moim_raft_snapshot_bytes", "Size of the latest snapshot."),
+            disk_bytes: factory.gauge("moim_disk_size_bytes", "Size of the data directory's file system."),
+            disk_free_bytes: factory.gauge("moim_disk_free_bytes", "Disk space available to the node."),
+            disk_files: factory.gauge("moim_disk_files", "Total inodes; 0 if unlimited."),
+            disk_free_files: factory.gauge("moim_disk_free_files", "Inodes available to the node."),
+            sockets: factory.gauge("moim_sockets", "Sessions attached to this node."),
+            ready: factory.gauge("moim_ready", "1 while /readyz succeeds, otherwise 0."),
+            term: factory.gauge("moim_raft_term", "Current Raft term."),
+            leader: factory.gauge("moim_raft_leader", "1 on the leader."),
+            committed: factory.gauge("moim_raft_committed_index", "Last log index known to be committed."),
+            applied: factory.gauge("moim_raft_applied_index", "Last log index applied."),
+            lag: factory.gauge("moim_raft_lag_entries", "Entries committed but not yet applied."),
+            log_bytes: factory.gauge("moim_raft_log_bytes", "Size of the Raft log files."),
             bus_dropped: factory.counter(
                 "moim_bus_frames_dropped_total",
-                "Ephemeral frames to other nodes that found a full queue or no connection.",
+                "Ephemeral frames to peers dropped because of a full queue or missing connection.",
             ),
             last_backup: factory.gauge(
                 "moim_last_backup_timestamp_seconds",
-                "Time at which the last backup of the cluster was stored; 0 before the first one.",
+                "When the cluster's last backup was stored; 0 before the first.",
             ),
-            starts: factory.counter("moim_starts_total", "Starts of this node since its data folder was made."),
+            starts: factory.counter("moim_starts_total", "Node starts since the data directory was created."),
         }
     }
 
