@@ -71,10 +71,7 @@ struct UnloggedLimitHits {
 
 impl Default for LimitHits {
     fn default() -> Self {
-        let opts = Opts::new(
-            "moim_limits_reached_total",
-            "How often a client was held up or refused by a limit, by the name of its setting.",
-        );
+        let opts = Opts::new("moim_limits_reached_total", "Times a client was delayed or refused, by limit.");
         let counter = IntCounterVec::new(opts, &["limit"]).expect("name and label are constants");
         // Each label value is used once here, because a value that was never used is missing from the output.
         for limit in ClientLimit::ALL {

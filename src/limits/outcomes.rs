@@ -260,16 +260,16 @@ impl Default for OutcomeCountersInner {
         let by_cause =
             |name, help| IntCounterVec::new(Opts::new(name, help), &["cause"]).expect("the name is a constant");
         Self {
-            admitted: counter("moim_clients_admitted_total", "Clients that were admitted to a namespace."),
+            admitted: counter("moim_clients_admitted_total", "Clients admitted to a namespace."),
             refused_clients: by_cause(
                 "moim_clients_refused_total",
-                "Clients that were refused, for now or permanently, or disconnected at a ping timeout, by cause.",
+                "Clients refused temporarily or permanently, or disconnected by a ping timeout, by cause.",
             ),
             received_events: counter(
                 "moim_events_received_total",
-                "Events that clients have sent to the chat or to handlers. Refused ones are included.",
+                "Client events sent to the chat or Rust handlers, including refused ones.",
             ),
-            refused_events: by_cause("moim_events_refused_total", "Events of clients that were refused, by cause."),
+            refused_events: by_cause("moim_events_refused_total", "Client events refused, by cause."),
             has_lacked_worker: AtomicBool::new(false),
             sessions: Mutex::default(),
             messages: Mutex::default(),

@@ -14,7 +14,7 @@ pub struct WorkersStatus {
     /// Size of the events that wait for a worker.
     pub backlog_bytes: usize,
     pub totals: WorkerTotals,
-    /// The last stops of workers, oldest first. A worker that was lost while it had clients is listed too.
+    /// The last 32 worker stops, oldest first. A worker that was lost while it had clients is listed too.
     #[serde(default)]
     pub stops: Vec<WorkerStop>,
 }
@@ -56,6 +56,7 @@ pub struct WorkerStop {
     /// The part of `moved` that had no worker for a while.
     pub moved_with_gap: u64,
     /// Clients that had to reconnect, by reason. A reason continues a sentence after "because".
+    /// Reasons beyond the first eight are counted together.
     pub reconnected: BTreeMap<String, u64>,
 }
 

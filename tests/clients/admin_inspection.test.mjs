@@ -68,8 +68,8 @@ test("rooms and users, each with the narrowest role", withCluster({ nodes: 1, se
   await step("monitor checks a rollout and reads no chat", async () => {
     await run("monitor", ["status", "--check-all"]);
     assert.match(await run("monitor", ["events", "--type", "up,leader"]), /up +node1/);
-    assert.match(await run("monitor", ["events", "--type", "up,message"], 2), /only the events of nodes/);
-    assert.match(await run("monitor", ["room", "show", "lobby"], 1), /the role read is needed/);
+    assert.match(await run("monitor", ["events", "--type", "up,message"], 2), /only node events/);
+    assert.match(await run("monitor", ["room", "show", "lobby"], 1), /requires the read role/);
   });
 
   await step("the probe needs no token, and ignores a mistake in another setting", async () => {
@@ -79,7 +79,7 @@ test("rooms and users, each with the narrowest role", withCluster({ nodes: 1, se
   });
 
   await step("backend erases a user", async () => {
-    assert.match(await run("read", ["user", "erase", "eve"], 1), /the role backend is needed/);
+    assert.match(await run("read", ["user", "erase", "eve"], 1), /requires the backend role/);
     assert.match(await run("backend", ["user", "erase", "eve"]), /^eve is erased: 4 messages, 3 memberships and 1 session\./);
     assert.doesNotMatch(await run("backend", ["room", "show", "lobby"]), /\beve\b/);
     assert.deepEqual(await totals(), [3, 1]);

@@ -88,7 +88,7 @@ test("an operator installs, watches and deploys workers", withCluster({ start: f
   }
 
   await step("nodes without a worker stay ready, and warn that clients wait", async () => {
-    assert.match(await statusShows(/no worker is connected\nwaiting for a worker: 2 clients/), /node\d: clients wait, because no worker is ready/);
+    assert.match(await statusShows(/no worker is connected\nwaiting for a worker: 2 clients/), /node\d: clients are waiting because no worker is ready/);
     assert.deepEqual([await metricSum("moim_worker_waiting_clients"), await metricSum("moim_ready")], [2, 3]);
   });
 
@@ -151,7 +151,7 @@ test("the status and the dashboard show the last deploy of workers", withCluster
   });
   /// The lines of the last deploy, without their times.
   const withoutTimes = (lines) => lines.map((line) => line.trim().replace(/ stopped .* ago:/, ":"));
-  const lastDeploy = (text) => withoutTimes(text.split("\nlast deploy of workers:\n")[1].trim().split("\n"));
+  const lastDeploy = (text) => withoutTimes(text.split("\nlast worker deploy:\n")[1].trim().split("\n"));
   async function startWorker(name) {
     const env = { MOIM_NODES: `127.0.0.1:${one.admin}`, MOIM_WORKER_NAME: name, PORT: await freePort() };
     const child = spawnGuarded(process.execPath, ["server.js"], { cwd: app, env, logFile: join(cluster.folder, "workers.log") });
@@ -174,7 +174,7 @@ test("the status and the dashboard show the last deploy of workers", withCluster
   await step("nothing is shown before the first stop", async () => {
     // Each node gives its next client to the worker that has none.
     for (const node of cluster.nodes) await connect(node, {});
-    assert.doesNotMatch(await statusShows(/^old-a +ready +3\/3 +3 +version 2 +no\nold-b +ready +3\/3 +3 /m), /last deploy/);
+    assert.doesNotMatch(await statusShows(/^old-a +ready +3\/3 +3 +version 2 +no\nold-b +ready +3\/3 +3 /m), /last worker deploy/);
   });
 
   const rolling = ["old-a: 0 clients moved, 3 reconnected", "3 reconnected because handover.save declined it", "old-b: 3 clients moved, 0 reconnected"];
@@ -214,7 +214,7 @@ test("the status and the dashboard show the last deploy of workers", withCluster
     await newB.exit;
     await statusShows(/^<b>new<\/b> +ready +3\/3 +3 [^]*^new-b stopped (?!.*still)/m);
     newA.kill("SIGKILL");
-    const lines = lastDeploy(await statusShows(/ago: 0 clients moved, 3 reconnected\n {2}\d reconnected because its worker was lost without a stop/));
+    const lines = lastDeploy(await statusShows(/ago: 0 clients moved, 3 reconnected\n {2}\d reconnected because its worker was lost without a graceful shutdown/));
     assert.equal(lines[0], "<b>new</b>: 0 clients moved, 3 reconnected");
     if (page) await dashboardShows(lines);
   });

@@ -183,7 +183,7 @@ async fn commands_take_a_token_from_a_file_or_the_environment() {
     assert_eq!(run(&["status"], &[("MOIM_ADMIN", &admin), ("MOIM_TOKEN", &token)]).await.0, Some(0));
     assert_eq!(run(&["undrain", "node1", "--admin", &admin, "--token-file", &token_file], &[]).await.0, Some(0));
     let (code, error) = run(&["undrain", "node1", "--admin", &admin], &[("MOIM_TOKEN", &reader)]).await;
-    assert!(code == Some(1) && error.contains("the role operate"), "{error}");
+    assert!(code == Some(1) && error.contains("the operate role"), "{error}");
     let (code, error) = run(&["status", "--token-file", "/nowhere"], &[]).await;
     assert!(code == Some(2) && error.contains("/nowhere"), "{error}");
     node.stop().await;

@@ -39,13 +39,13 @@ const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 7] = [
     OpenApiCommonError {
         status: "400",
         codes: &["bad_request"],
-        description: "The request cannot be read.",
+        description: "The request is invalid.",
         applies: |_| true,
     },
     OpenApiCommonError {
         status: "401",
         codes: &["unauthorized"],
-        description: "There is no token, or a wrong one.",
+        description: "The token is missing or unknown.",
         applies: |_| true,
     },
     OpenApiCommonError {
@@ -57,7 +57,7 @@ const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 7] = [
     OpenApiCommonError {
         status: "404",
         codes: &["not_found"],
-        description: "There is no such thing.",
+        description: "The resource does not exist.",
         applies: |route| {
             let names = route.path.contains('{') || route.query_keys().iter().any(|key| ["ns", "index"].contains(key));
             // A change may name a node or a namespace in its body.
@@ -80,8 +80,9 @@ const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 7] = [
     OpenApiCommonError {
         status: "503",
         codes: &["unavailable"],
-        description: "This node lacks what the route needs, there is no quorum, or a node does not respond. A retry may \
-                succeed. With `executed: false`, the request has had no effect and can be sent to another node.",
+        description: "This node does not meet the route's requirement, there is no quorum, or a node does not \
+                respond. A retry may succeed. With `executed: false`, the request had no effect and \
+                can be sent to another node.",
         applies: |route| route.requirement > Requirement::Process || route.query_keys().contains(&"consistency"),
     },
 ];
@@ -122,8 +123,8 @@ pub fn build_openapi_document(routes: &[Route]) -> Value {
     }
     let errors: Map<String, Value> =
         OPENAPI_COMMON_ERRORS.iter().map(|error| (error.status.to_owned(), error.response())).collect();
-    let about = "Every node serves the whole cluster on its admin port. Each response to a read has `applied`, the log \
-                 index that it is at least as new as, and `consistency`. In a request, `null`, `[]` and `{}` all stand \
+    let about = "Every node serves the whole cluster on its admin port. Every read returns `applied`, the minimum log \
+                 index that it reflects, and `consistency`. In a request, `null`, `[]` and `{}` all stand \
                  for an empty object or list.";
     json!({
         "openapi": "3.1.0",
@@ -161,13 +162,13 @@ fn openapi_operation(
                 format!("The request had `Upgrade: {WORKER_PROTOCOL}`, and the connection is now a link.");
             json!({ "101": { "description": description } })
         }
-        _ => json!({ "200": { "description": "It is done, or found.", "content": content } }),
+        _ => json!({ "200": { "description": "Success.", "content": content } }),
     };
     for error in OPENAPI_COMMON_ERRORS.iter().filter(|error| (error.applies)(route)) {
         responses[error.status] = json!({ "$ref": format!("#/components/responses/{}", error.status) });
     }
     if route.role.is_none() {
-        responses["503"] = json!({ "description": "Not now. The text says why.", "content": content });
+        responses["503"] = json!({ "description": "Unavailable. The body gives the reason.", "content": content });
     }
     let mut operation = json!({
         "operationId": openapi_operation_id(route),
@@ -181,7 +182,7 @@ fn openapi_operation(
     if let Some(role) = route.role {
         // An empty requirement means that none is needed: a port on loopback may have no tokens.
         operation["security"] = json!([{ "token": [] }, {}]);
-        let token = format!("Needs a token with the role `{role}`, if the node has tokens.");
+        let token = format!("Requires the `{role}` role if tokens are configured.");
         operation["description"] = json!(format!("{token} {}", route.requirement.description()));
     }
     if let Some(body) = (typed.body)(request_schemas) {

@@ -21,8 +21,8 @@ fn path_parameter(name: &str) -> Option<Value> {
     let (schema, example, about) = match name {
         "room" => (name_schema(), "lobby", ANY_NAME),
         "user" => (name_schema(), "ada", ANY_NAME),
-        "sid" => (sid_schema(), "b0HnAqZ4tKcWx1_R", "Id of a session, as `socket.id` has it."),
-        "name" => (name_schema(), "node1", "A node's name. Its id is taken too where two nodes have the same name."),
+        "sid" => (sid_schema(), "b0HnAqZ4tKcWx1_R", "Session id, which the client knows as `socket.id`."),
+        "name" => (name_schema(), "node1", "The node's name, or its id if two nodes share a name."),
         "id" => (position_schema(), "00000000007", "Id of a message."),
         _ => return None,
     };
@@ -42,19 +42,19 @@ fn query_parameter(route: &Route, key: &str) -> Option<Value> {
         "before" => (position_schema(), "Only entries before the message with this id."),
         "consistency" => (
             json!({ "type": "string", "enum": ["local", "linearizable"], "default": "local" }),
-            "`linearizable` waits until the response is as new as everything acknowledged before.",
+            "`linearizable` includes every change acknowledged before the request.",
         ),
         "emoji" => {
             let mut schema = name_schema();
             schema["maxLength"] = json!(EMOJI_BYTES_MAX);
-            (schema, "Only reactions with this emoji. Its length counts in bytes of UTF-8.")
+            (schema, "Only reactions with this emoji. Its length is measured in UTF-8 bytes.")
         }
         "follow" => (flag(true), "False ends the response after the events that are known now."),
-        "force" => (flag(false), "Drains although another node does, or the quorum would be lost."),
-        "index" => (json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX }), "An index of the log."),
+        "force" => (flag(false), "Drains even while another node is draining, unless the quorum would be lost."),
+        "index" => (json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX }), "A log index."),
         "limit" => (
             json!({ "type": "integer", "minimum": 1, "maximum": PAGE_ROWS_MAX, "default": PAGE_ROWS_DEFAULT }),
-            "Largest number of rows.",
+            "Maximum number of rows.",
         ),
         "node" => (text, "Only sessions on this node."),
         "ns" => (name_schema(), "Socket.IO namespace. The default is `/`."),
@@ -65,7 +65,7 @@ fn query_parameter(route: &Route, key: &str) -> Option<Value> {
             let pattern = format!("^(({any})(,({any}))*)?$");
             (json!({ "type": "string", "pattern": pattern }), "Only events of these types, separated by commas.")
         }
-        "user" => (name_schema(), "Only those of this user."),
+        "user" => (name_schema(), "Filters by user."),
         "what" => (json!({ "type": "string", "enum": ["message"] }), "Only messages, without joins and leaves."),
         _ => return None,
     };

@@ -28,7 +28,7 @@ impl AdminCaller {
             Self::Operator(operator) if operator.role.includes(needed) => Ok(()),
             Self::Operator(operator) => {
                 let why =
-                    format!("this token has the role {}, and the role {needed} is needed for this", operator.role);
+                    format!("this token has the {} role, but this request requires the {needed} role", operator.role);
                 Err(AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", why))
             }
             Self::Unauthenticated => Err(AdminFailure::unauthorized()),

@@ -55,7 +55,7 @@ impl AdminFailure {
     }
 
     pub fn unauthorized() -> Self {
-        let why = "this needs a token that admin-tokens-file names, as \"Authorization: Bearer TOKEN\"; commands take it from \
+        let why = "this needs a token listed in admin-tokens-file, sent as \"Authorization: Bearer TOKEN\"; commands take it from \
                    --admin-token-file";
         Self::new(StatusCode::UNAUTHORIZED, "unauthorized", why)
     }
@@ -109,7 +109,7 @@ impl QueryParams {
         form: &str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<Option<T>, AdminFailure> {
-        self.parse_with(key, parse, |text| format!("{key} has to be {form}, not {text:?}"))
+        self.parse_with(key, parse, |text| format!("{key} must be {form}, not {text:?}"))
     }
 
     /// Parses the value of a key as the name of a namespace, room or user.
@@ -118,7 +118,7 @@ impl QueryParams {
     }
 
     pub fn message_id(&self, key: &str) -> Result<Option<Position>, AdminFailure> {
-        self.parse_value(key, "the id of a message", |text| text.parse().ok())
+        self.parse_value(key, "a message id", |text| text.parse().ok())
     }
 
     fn parse_with<T>(
@@ -151,7 +151,7 @@ impl QueryParams {
         match self.get("limit").map(str::parse) {
             None => Ok(PAGE_ROWS_DEFAULT),
             Some(Ok(limit)) if (1..=PAGE_ROWS_MAX).contains(&limit) => Ok(limit),
-            Some(_) => Err(AdminFailure::bad_request(format!("limit is a number from 1 to {PAGE_ROWS_MAX}"))),
+            Some(_) => Err(AdminFailure::bad_request(format!("limit must be a number from 1 to {PAGE_ROWS_MAX}"))),
         }
     }
 
@@ -205,7 +205,7 @@ impl FromRequestParts<Arc<Node>> for AdminReadRequest {
                 await_fresh_state(node).await?;
                 "linearizable"
             }
-            Some(_) => return Err(AdminFailure::bad_request("consistency is local or linearizable")),
+            Some(_) => return Err(AdminFailure::bad_request("consistency must be local or linearizable")),
         };
         Ok(Self { params, node: node.clone(), consistency })
     }
@@ -237,7 +237,7 @@ fn require_served_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFail
         return Ok(());
     }
     let served = [node.config.chat_namespaces(), node.config.workers.namespaces.clone()].concat().join(", ");
-    Err(AdminFailure::not_found(format!("there is no namespace {:?}; served are {served}", ns.as_str())))
+    Err(AdminFailure::not_found(format!("there is no namespace {:?}; the served namespaces are {served}", ns.as_str())))
 }
 
 pub type AdminReadResult<T> = Result<AdminReadResponse<T>, AdminFailure>;

@@ -22,7 +22,7 @@ impl Requirement {
     /// One sentence for the OpenAPI document.
     pub fn description(self) -> &'static str {
         match self {
-            Self::Process => "Works on every node that runs.",
+            Self::Process => "Works on any running node.",
             Self::State => "Needs a node that has caught up with its cluster once, and was not removed.",
             Self::Membership => "Needs a node that has the cluster's state, and has not yielded its address.",
             Self::Service => "Needs a member that has caught up since its process began.",

@@ -38,7 +38,8 @@ const SKIPPED_EVENTS_MAX: usize = 100;
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const BACKFILL_TIMEOUT: Duration = Duration::from_secs(2);
 const LAST_EVENT_ID_HEADER: &str = "last-event-id";
-const ONLY_NODE_EVENTS: &str = "the role monitor gets only the events of nodes: name some of the types up,down,draining,undrained,leader, or use the role read";
+const ONLY_NODE_EVENTS: &str = "the monitor role can read only node events: choose from the types \
+                                up,down,draining,undrained,leader, or use the read role";
 
 /// State of one event stream, with its cursor.
 struct ClusterEventStream {
@@ -79,7 +80,7 @@ pub async fn stream_cluster_events(
         AdminFailure::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "unavailable",
-            "this node has too many readers of events; use another one",
+            "this node has too many event readers; use another one",
         )
     })?;
     let events = node.store.events();
@@ -88,7 +89,9 @@ pub async fn stream_cluster_events(
         None | Some("") => (wait_for_backfill(&node).await.map(|()| events.cursor_at_start(scope))?, false),
         Some(id) => {
             let position = id.parse::<Position>().map_err(|()| {
-                AdminFailure::bad_request(format!("{id:?} is no id of an event; it has 11 digits and small letters"))
+                AdminFailure::bad_request(format!(
+                    "{id:?} is not an event id; expected 11 digits and lowercase letters"
+                ))
             })?;
             event_cursor_after(&node, scope, position).await?
         }
@@ -124,7 +127,7 @@ fn parse_event_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> 
         wanted.unwrap_or_default().split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
     match wanted.iter().find(|name| !cluster_event_types().contains(&&***name)) {
         Some(other) => Err(AdminFailure::bad_request(format!(
-            "there is no type {other:?}, but {}",
+            "there is no type {other:?}; expected one of {}",
             cluster_event_types().join(", ")
         ))),
         None => Ok(wanted),
@@ -156,7 +159,7 @@ async fn event_cursor_after(
 async fn wait_for_backfill(node: &Node) -> Result<(), AdminFailure> {
     let is_complete =
         timeout(BACKFILL_TIMEOUT, node.store.events().due_backfill().wait_for(Option::is_none)).await.is_ok();
-    let why = "this node still requests older events from the others; use another one";
+    let why = "this node is still fetching older events from the others; use another one";
     is_complete.then_some(()).ok_or_else(|| AdminFailure::service_unavailable(why))
 }
 

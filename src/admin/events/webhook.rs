@@ -70,7 +70,7 @@ pub async fn skip_webhook_event(
     JsonBody(request): JsonBody<SkipRequest>,
 ) -> Result<MutationResponse<SkipOutcome>, AdminFailure> {
     let id: EventId = request.id.trim().parse().map_err(|()| {
-        AdminFailure::bad_request(format!("{:?} is no id of an event, such as 000000000mp-000000", request.id))
+        AdminFailure::bad_request(format!("{:?} is not an event id, such as 000000000mp-000000", request.id))
     })?;
     await_fresh_state(&node).await?;
     let (deleted, gap, oldest) =
@@ -94,7 +94,7 @@ pub async fn skip_webhook_event(
 
 fn not_oldest_error(id: EventId, oldest: EventId) -> AdminFailure {
     change_refused_error(match oldest == id {
-        true => format!("{id} is an event, and no gap"),
+        true => format!("{id} is an event, not a gap"),
         false => format!("only the oldest event of the backlog can be skipped. That is {oldest}, not {id}"),
     })
 }

@@ -28,10 +28,14 @@ pub struct DeploySummary {
     took_ms: u64,
     /// True while one of the nodes is draining or restarting.
     running: bool,
-    /// Sessions that lost their connection because of the deploy: `recovered` + `lost` + `away`.
+    /// Sessions disconnected by a restart of their node, or of the node that proxied them: `recovered` + `lost` +
+    /// `away`.
     pub moved: u64,
+    /// Moved sessions whose client is back, even if it could not recover and got a new session.
     pub recovered: u64,
+    /// Moved sessions whose client did not return within `session.ttl`.
     pub lost: u64,
+    /// Moved sessions whose client may still return.
     away: u64,
     /// Time without a connection. `null` if no client had to wait.
     gap_ms: Option<DeployGapPercentiles>,

@@ -109,7 +109,7 @@ fn add_starts(node: &mut NodeStatus, store: &Store, now: u64) {
 fn warn_of_crash_loops(node: &mut NodeStatus, starts: &BTreeMap<NodeId, usize>) {
     let count = node.id.parse().ok().and_then(|id: NodeId| starts.get(&id)).copied().unwrap_or_default();
     if count >= CRASH_LOOP_STARTS_MIN {
-        let warning = format!("it has started {count} times in the last 10 minutes: its log says why it ends");
+        let warning = format!("it has started {count} times in the last 10 minutes: its log says why it exits");
         node.warnings.get_or_insert_default().push(warning);
     }
 }

@@ -29,13 +29,13 @@ pub struct ClusterStatus {
     pub term: u64,
     /// Highest committed index that any responding node knows.
     pub committed: u64,
-    /// Position of the state in the order of all commands.
+    /// Position of the last command. It skips ahead when all nodes start at once. Message ids are positions.
     pub position: u64,
     pub drain: Option<DrainHolder>,
     /// Role of the requesting operator. The dashboard offers only the actions of this role.
     pub role: Cow<'static, str>,
-    /// Format level that every node understands. It rises when the last node runs a version that knows a higher one.
-    /// `null` before it is first set.
+    /// The cluster's format level, which is the lowest `max_level` of its nodes and never decreases. `null` before it
+    /// is first set.
     pub level: Option<u16>,
     /// Alarm: the nodes do not have the same state. `null` if all is well.
     pub diverged: Option<DivergedStatus>,
@@ -46,6 +46,8 @@ pub struct ClusterStatus {
     pub last_backup: Option<LastBackupStatus>,
     /// Reason why the responding node is no member of a cluster, so that another node knows more. Left out for a member.
     #[serde(skip_serializing_if = "Option::is_none")]
+    /// Why the responding node does not meet the `membership` requirement, in which case another node knows more.
+    /// Omitted for a member.
     pub not_member: Option<String>,
     pub nodes: Vec<NodeStatus>,
     /// Index of the enclosing response. Not serialized, because that response has the field itself.
@@ -101,18 +103,24 @@ pub struct NodeStatus {
     pub version: Option<String>,
     /// Highest format level that its version understands, as announced at its last start.
     pub max_level: Option<u16>,
+    /// Number of times the node has started.
     pub incarnation: Option<u64>,
     pub applied: Option<u64>,
+    /// Committed log entries that the node has not applied yet.
     pub lag: Option<u64>,
+    /// Sockets connected to the node.
     pub sockets: Option<usize>,
+    /// WebSockets that the node proxies to other nodes.
     pub relayed: Option<usize>,
     pub uptime: Option<u64>,
-    /// The last times at which the node has started, or has returned after it was declared down. The newest is first.
+    /// The last ten times the node started or returned after being declared down, newest first. After a crash of all
+    /// nodes, earlier times may be missing, and the first new one may be too early.
     pub starts: Vec<NodeStart>,
     pub draining: Option<bool>,
     pub ready: Option<bool>,
     /// False if the cluster has declared the node down.
     pub live: Option<bool>,
+    /// One sentence for each reason why the node is not ready.
     pub why: Option<Vec<String>>,
     /// Reason why the node is still a learner.
     pub note: Option<String>,
@@ -123,7 +131,7 @@ pub struct NodeStatus {
     pub upgraded: Option<UpgradeClientImpact>,
     /// Stage at which the node makes no progress. `why` or `warnings` has a sentence about it.
     pub stall: Option<StallStatus>,
-    /// The node's problems, and what it has accepted and refused. `null` also if its version does not report that.
+    /// The node's problems, and what it has accepted and refused. `null` or missing for versions before 0.3.0.
     pub service: Option<ServiceStatus>,
     /// Missing if the node has no `workers.namespaces`, or does not respond.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -21,7 +21,7 @@ pub fn add_worker_warnings(nodes: &mut [NodeStatus]) {
 
 fn no_worker_warning(workers: &WorkersStatus) -> Option<String> {
     (workers.waiting_clients > 0 && !workers.has_ready_worker()).then(|| {
-        "clients wait, because no worker is ready. Start your program, or check its log, MOIM_NODES and MOIM_TOKEN"
+        "clients are waiting because no worker is ready. Start your app, or check its log, MOIM_NODES and MOIM_TOKEN"
             .to_owned()
     })
 }
@@ -42,7 +42,7 @@ fn missing_worker_warning(node: &NodeStatus, active: &BTreeMap<WorkerId, String>
     };
     Some(format!(
         "{subject} connected only to other nodes, so clients here may miss broadcasts. Check that workers reach this node's \
-         admin address (advertise-admin), and that admin-tokens-file has their token"
+         admin address (advertise-admin), and that admin-tokens-file lists their token"
     ))
 }
 
@@ -74,7 +74,7 @@ mod tests {
     #[test]
     fn lack_of_workers_is_a_problem_only_while_clients_wait() {
         let [idle, waiting] = warnings([node(&[], 0), node(&[WorkerPhase::Stopping], 1)]);
-        assert!(idle.is_empty() && waiting.starts_with("clients wait"), "{idle}{waiting}");
+        assert!(idle.is_empty() && waiting.starts_with("clients are waiting"), "{idle}{waiting}");
         assert_eq!(warnings([node(&[WorkerPhase::Ready], 1)]), [""]);
     }
 

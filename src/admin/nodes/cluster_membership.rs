@@ -122,11 +122,13 @@ async fn fetch_members_from_leader(node: &Node) -> Result<Vec<Member>, AdminFail
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "Wanted", extend("oneOf" = [{ "required": ["name"] }, { "required": ["id"] }]))]
 pub struct PromoteRequest {
+    /// The learner to promote. Give either its `name` or its `id`.
     name: Option<String>,
     id: Option<String>,
     #[serde(default = "default_role")]
     #[schemars(extend("enum" = ["voter"]))]
     role: String,
+    /// The voter whose vote the learner takes over.
     replace: Option<String>,
 }
 
@@ -167,7 +169,7 @@ pub async fn promote_node(
     };
     if wanted.role != "voter" {
         return Err(AdminFailure::bad_request(
-            "role is \"voter\": a node is a learner when it joins, and a voter that is to learn is removed and joins again",
+            "role must be \"voter\": nodes join as learners; to demote a voter, remove it and let it join again",
         ));
     }
     let members = fetch_members_from_leader(&node).await?;
@@ -208,7 +210,7 @@ pub async fn remove_node(
 async fn change_cluster_membership(node: &Node, change: &MembershipChange) -> Result<(), AdminFailure> {
     node.store.change_members(change).await.map_err(|e| match e {
         Error::Refused(why) => change_refused_error(why),
-        e => AdminFailure::service_unavailable(format!("{}; GET /v1/nodes shows how far it came", e.why())),
+        e => AdminFailure::service_unavailable(format!("{}; GET /v1/nodes shows how far it got", e.why())),
     })
 }
 
@@ -223,7 +225,7 @@ fn find_replacing_learner<'a>(members: &'a [Member], name: &str) -> Result<&'a M
         Err(e) if e.status == StatusCode::CONFLICT => Err(e),
         _ => Err(change_refused_error(format!(
             "there is no new node {name:?} that could replace it: stop the old one, start a node with --name {name}, \
-             --join and an empty data folder, and repeat the command when it has joined"
+             --join and an empty data directory, and repeat the command once it has joined"
         ))),
     }
 }
@@ -260,7 +262,7 @@ fn find_cluster_member<'a>(
 }
 
 fn unknown_node_error(name: &str) -> AdminFailure {
-    let hint = "a new one joins by itself when it is started with --join";
+    let hint = "a new one joins automatically when started with --join";
     AdminFailure::not_found(format!("there is no node {name:?} in this cluster; {hint}"))
 }
 
@@ -292,7 +294,7 @@ mod tests {
         assert_eq!(found("c", true).unwrap_err().status, StatusCode::NOT_FOUND);
         assert_eq!(find_replacing_learner(&members, "b").unwrap().node, 3);
         let none = find_replacing_learner(&members, "a").unwrap_err();
-        assert!(none.status == StatusCode::CONFLICT && none.message.contains("empty data folder"), "{none:?}");
+        assert!(none.status == StatusCode::CONFLICT && none.message.contains("empty data directory"), "{none:?}");
         let dead = Member { silent_ms: 60_000, ..test_cluster_member(4, "b", false) };
         let again = [&members[..], &[dead]].concat();
         assert_eq!(find_replacing_learner(&again, "b").unwrap().node, 3, "the other new one is down");

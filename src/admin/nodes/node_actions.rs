@@ -145,7 +145,9 @@ async fn request_node_action(
 ) -> Result<MutationResponse, AdminFailure> {
     let unknown = match request {
         PeerRequest::Upgrade => needs_restart_error("its version cannot be upgraded in place"),
-        _ => AdminFailure::service_unavailable("that node does not know this request; it may run another version"),
+        _ => AdminFailure::service_unavailable(
+            "that node does not support this request; it may be running another version",
+        ),
     };
     match send_node_action(node, id, request).await? {
         PeerResponse::Done => Ok(MutationResponse::new(EmptyResponseData {})),
@@ -162,7 +164,7 @@ async fn send_node_action(node: &Arc<Node>, id: NodeId, request: PeerRequest) ->
         Some(PeerResponse::Unavailable(why)) => Err(AdminFailure::service_unavailable(why)),
         Some(response) => Ok(response),
         None => Err(AdminFailure::service_unavailable(
-            "that node does not respond; GET /v1/cluster shows whether it has done it",
+            "that node is not responding; GET /v1/cluster shows whether the request took effect",
         )),
     }
 }

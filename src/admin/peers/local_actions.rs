@@ -96,9 +96,9 @@ async fn run_drain_task(
         Ok(Ok(Some(Err(refused)))) => PeerResponse::Refused(refused.0),
         Ok(Ok(None)) => PeerResponse::Unavailable("this node is stopping".to_owned()),
         Ok(Err(_)) => PeerResponse::Unavailable("the upgrade has failed; see the node's log".to_owned()),
-        Err(_) => {
-            PeerResponse::Unavailable("the log accepts nothing now; it is done as soon as there is a quorum".to_owned())
-        }
+        Err(_) => PeerResponse::Unavailable(
+            "the log is not accepting writes; this takes effect as soon as there is a quorum".to_owned(),
+        ),
     }
 }
 

@@ -180,7 +180,7 @@ impl NodeStatusReport {
 /// Problems that do not stop the node from working.
 fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     let certificates = node.certificates.iter().filter_map(PortCertificateExpiry::warning);
-    let compaction = compaction_failure(node).map(|why| format!("a compaction has failed, and is retried: {why}"));
+    let compaction = compaction_failure(node).map(|why| format!("a compaction failed and will be retried: {why}"));
     let of_store = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
     let limits = limits_warning(node).filter(|_| status.started);
     of_store
@@ -208,7 +208,7 @@ fn missing_join_warning(join: &[String], status: &StoreStatus) -> Option<String>
     (status.peers.len() > 1 && join.iter().all(is_own)).then(|| {
         let addresses: Vec<&str> = status.peers.iter().map(|(_, peer)| peer.addr.as_str()).collect();
         format!(
-            "join names no other node, so this node would not find its cluster after the loss of its data folder: start it \
+            "join names no other node, so this node would not find its cluster after losing its data directory: start it \
              with --join {}",
             addresses.join(",")
         )

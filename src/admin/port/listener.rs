@@ -74,7 +74,7 @@ async fn tls_handshake_and_serve(
     let handshake = guard.evicted.run_until_cancelled(handshake);
     match token.run_until_cancelled(handshake).await.flatten() {
         Some(Ok(Ok(stream))) => serve_admin_connection(stream, routes, guard, token).await,
-        Some(Ok(Err(error))) => tracing::debug!(%error, "an admin connection did not get as far as TLS"),
+        Some(Ok(Err(error))) => tracing::debug!(%error, "an admin connection did not complete the TLS handshake"),
         Some(Err(_)) | None => {}
     }
 }

@@ -21,10 +21,10 @@ pub fn refuse_cross_site_request(uri: &Uri, headers: &HeaderMap, is_page: bool) 
         return Ok(());
     }
     if !text(header::ORIGIN).all(|origin| is_same_origin(origin, &hosts)) {
-        return Err("a page of another origin may not send requests to the admin port");
+        return Err("a page from another origin may not send requests to the admin port");
     }
     if text(header::HeaderName::from_static("sec-fetch-site")).any(|site| site.eq_ignore_ascii_case("cross-site")) {
-        return Err("a page of another site may not send requests to the admin port");
+        return Err("a page from another site may not send requests to the admin port");
     }
     Ok(())
 }

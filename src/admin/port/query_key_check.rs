@@ -26,8 +26,8 @@ pub async fn refuse_unknown_query_keys(
 fn check_query_keys<'a>(keys: &[&str], mut given: impl Iterator<Item = &'a str>) -> Result<(), AdminFailure> {
     let Some(other) = given.find(|key| !keys.contains(key)) else { return Ok(()) };
     Err(AdminFailure::bad_request(match keys {
-        [] => format!("this route takes no query, and {other:?} was given"),
-        keys => format!("this route does not know {other:?} in its query, but {}", keys.join(", ")),
+        [] => format!("this route takes no query parameters, but {other:?} was given"),
+        keys => format!("unknown query parameter {other:?}; this route accepts {}", keys.join(", ")),
     }))
 }
 
@@ -46,8 +46,8 @@ mod tests {
         };
         assert_eq!(of(Method::GET, "/v1/rooms", "prefix"), Ok(()));
         let why = of(Method::GET, "/v1/rooms", "prefx").unwrap_err();
-        assert_eq!(why, "this route does not know \"prefx\" in its query, but ns, prefix, limit, after, consistency");
+        assert_eq!(why, "unknown query parameter \"prefx\"; this route accepts ns, prefix, limit, after, consistency");
         let why = of(Method::POST, "/v1/emit", "ns").unwrap_err();
-        assert_eq!(why, "this route takes no query, and \"ns\" was given");
+        assert_eq!(why, "this route takes no query parameters, but \"ns\" was given");
     }
 }

@@ -20,7 +20,7 @@ pub(super) fn admin_router(node: Arc<Node>) -> Router {
     let routes = routes
         .route_layer(from_fn_with_state(node.clone(), enforce_requirement))
         .route_layer(from_fn(query_key_check::refuse_unknown_query_keys))
-        .fallback(async || AdminFailure::not_found("there is no such route; GET /openapi.json describes all"))
+        .fallback(async || AdminFailure::not_found("there is no such route; GET /openapi.json lists all routes"))
         .method_not_allowed_fallback(async |path: MatchedPath| {
             let methods = ROUTES.iter().filter(|route| route.path == path.as_str()).map(|route| route.method.as_str());
             let message = format!("this route accepts {}", methods.collect::<Vec<_>>().join(" or "));

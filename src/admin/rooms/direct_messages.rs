@@ -72,7 +72,7 @@ pub async fn post_direct_message(
         [user, to] | [to, user] if user != to && sender.as_ref().is_none_or(|sender| sender == user) => (user, to),
         _ => {
             return Err(AdminFailure::bad_request(
-                "between has two different users, and user is one of them or is left out",
+                "between must list two different users, and user, if given, must be one of them",
             ));
         }
     };

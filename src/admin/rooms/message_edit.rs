@@ -63,7 +63,7 @@ pub async fn edit_message(
         Ok(Reply::Edited { at, .. }) => Ok(MutationResponse::new(EditMessageResponse { id, at })),
         Ok(other) => Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {other:?}"))),
         Err(failure) if failure.status == StatusCode::NOT_FOUND => {
-            Err(AdminFailure::not_found("this room has no such message; it may be deleted or expired"))
+            Err(AdminFailure::not_found("this room has no such message; it may have been deleted or expired"))
         }
         Err(failure) => Err(failure),
     }

@@ -266,6 +266,6 @@ pub async fn remove_reactions(
 }
 
 pub(super) fn parse_message_id(id: &str) -> Result<Position, AdminFailure> {
-    let wrong = || AdminFailure::bad_request(format!("{id:?} is no id of a message, such as 000000000mk"));
+    let wrong = || AdminFailure::bad_request(format!("{id:?} is not a message id, such as 000000000mk"));
     id.parse().map_err(|()| wrong())
 }

@@ -205,6 +205,7 @@ pub struct SessionLocation {
     sid: Sid,
     user: User,
     node: String,
+    /// True while the session has a connection, false while it waits for its client to return.
     pub attached: bool,
 }
 

@@ -53,7 +53,7 @@ pub async fn download_backup(
     };
     let taken = taken.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
     let about = &taken.about;
-    tracing::info!(position = %about.position, messages = about.counts.messages, "a backup is sent");
+    tracing::info!(position = %about.position, messages = about.counts.messages, "sending a backup");
     let name = format!("attachment; filename=\"moim-{}-{}.backup\"", about.cluster, about.position);
     let body = streaming_body::body_from_writer("a backup", move |out| taken.write(out).map_err(io::Error::from));
     let headers = [(CONTENT_TYPE, BACKUP_MEDIA_TYPE.to_owned()), (CONTENT_DISPOSITION, name)];

@@ -32,7 +32,7 @@ pub struct AppliedFall {
 
 /// `POST /v1/retention/apply`
 pub async fn apply_pending_fall(State(node): State<Arc<Node>>) -> Result<MutationResponse<AppliedFall>, AdminFailure> {
-    let unsettled = || change_refused_error("the settings of a voter are changing; see \"moim status\", and try again");
+    let unsettled = || change_refused_error("a voter's settings are changing; see \"moim status\", and try again");
     let seen = wait_for_agreement(&node.store).await.ok_or_else(unsettled)?;
     let limits = LimitFalls::pending(&seen).unwrap_or_default();
     let next = seen.after_fall();

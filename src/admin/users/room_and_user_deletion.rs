@@ -31,7 +31,7 @@ use crate::{
 /// Number of room entries that one read scans, because apply waits meanwhile.
 const DELETION_SCAN_ENTRIES: usize = 500;
 /// Note on copies of the deleted texts that are removed later, or never.
-const DELETED_TEXT_COPIES_NOTE: &str = "The log and the snapshots of each node still have the texts until the next compaction, which \
+const DELETED_TEXT_COPIES_NOTE: &str = "The texts remain in each node's log and snapshots until the next compaction, which \
                        begins within an hour, or now with POST /v1/compact. Backups keep them.";
 
 #[derive(Serialize, JsonSchema)]

@@ -31,6 +31,7 @@ struct SessionRow {
     #[serde(flatten)]
     place: SessionLocation,
     ns: Namespace,
+    /// 1 for a new session; increases each time the session resumes.
     generation: u64,
     /// Time at which the session lost its transport, in milliseconds since the Unix epoch. `null` while it is attached.
     lost_at: Option<Stamp>,
@@ -53,7 +54,7 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
     let (ns, limit) = (read.ns()?, read.params.page_limit()?);
     let user =
         read.params.parse_name("user", |text| User::new(text))?.map(|user| read.node.chat.canonical_user_in(&ns, user));
-    let after = read.params.parse_value("after", "the id of a session", Sid::parse)?;
+    let after = read.params.parse_value("after", "a session id", Sid::parse)?;
     let node = read.params.get("node");
     let found = read.read_page(after, limit, |state, after, limit| {
         let node = node.map(|name| state.nodes().into_iter().find(|node| node.info.name == name).map(|node| node.id));

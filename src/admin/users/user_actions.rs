@@ -107,10 +107,10 @@ pub async fn ban_user(
     let time = body.time.as_deref().map(value::duration::parse).transpose();
     let time = time.map_err(|why| AdminFailure::bad_request(format!("for: {why}")))?;
     if time.is_some_and(|time| time.is_zero()) {
-        return Err(AdminFailure::bad_request("for must be longer than 0s; without it a ban has no end"));
+        return Err(AdminFailure::bad_request("for must be longer than 0s; omit it for a permanent ban"));
     }
     if body.reason.len() > BAN_REASON_BYTES_MAX {
-        return Err(AdminFailure::bad_request(format!("a reason has at most {BAN_REASON_BYTES_MAX} bytes")));
+        return Err(AdminFailure::bad_request(format!("the reason must be at most {BAN_REASON_BYTES_MAX} bytes")));
     }
     let sessions = sessions_of_user(&node, &user).await?.len();
     let is_known = node.store.read(|state| state.is_known_user(&user));

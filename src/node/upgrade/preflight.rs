@@ -36,6 +36,8 @@ pub struct NodePlan {
     pub max_level: Option<Level>,
     /// True if it is another build than the one that runs, which may have the same version.
     pub is_other_build: bool,
+    /// The settings that would change. For a cluster-wide limit, `from` is the value in force, and `to` is the value if
+    /// all voters had these settings.
     pub changes: Vec<SettingChange>,
     /// Reason why the version or the changes are not known.
     pub unknown: Option<String>,
@@ -87,7 +89,9 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
     let program = match &node.upgrade.program {
         None => return Ok(restart_only_plan(NOT_REPLACEABLE.to_owned())),
         // An application may do anything before it builds its server.
-        Some(program) if program.is_app && !in_place => return unknown("an application is not run for a restart"),
+        Some(program) if program.is_app && !in_place => {
+            return unknown("an application is not checked before a restart");
+        }
         Some(program) => program,
     };
     let next = match run_preflight(node, program, in_place).await {
@@ -95,7 +99,7 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
         Err(UpgradeRefused::NeedsRestart(why))
             if !program.is_app && node.store.cluster_supports(level::DEPLOY_RECORD) =>
         {
-            return Err(UpgradeRefused::NotNow(format!("{why}, and does not understand this cluster's data any more")));
+            return Err(UpgradeRefused::NotNow(format!("{why}, and can no longer read this cluster's data")));
         }
         Err(UpgradeRefused::NeedsRestart(why)) => return Ok(restart_only_plan(why)),
         next => next?,

@@ -1,5 +1,5 @@
 //! Owner of a data folder. `restore` and `node recover` are often run as root. The node runs as a user of its own, and must be able to
-//! use what they wrote.
+//! use what they wrote. If the parent directory is root's too, systemd sets the owner at the node's first start.
 
 use std::{
     fs, io,
