@@ -16,10 +16,42 @@ export interface HandoverOptions<Saved = any, S = Socket<any, any, any, any>> {
   version?: string | number;
 }
 
+/**
+ * The `move` option is frozen: use `handover` in new apps. It covers only a worker's graceful shutdown, can be combined with
+ * `connectionStateRecovery`, and does not work on Bun. `move/index.js` describes the steps and guarantees of a move.
+ *
+ * Everything your app knows about a socket must be in its rooms, `data` or plain properties (JSON values, dates, maps, sets and
+ * buffers), in a database, or rebuilt by the middleware, the `connection` handlers and the `replay` events. The new worker reruns
+ * these with their emits, acks, joins, leaves and `disconnectSockets` muted. **Database writes are repeated**, so guard them with
+ * `if (!socket.replaying)`. Otherwise a replayed join could, for example, undo a later kick.
+ *
+ * List an event in `replay` if it fills a closure or a map, adds listeners, starts or clears a timer, or undoes another `replay`
+ * event. List it in `skip` if it only joins a room or sets a plain property. Leave it undeclared if it only emits, leaves a room,
+ * or changes a database or plain values in `socket.data`.
+ *
+ * A client reconnects instead of moving, and the worker and the node log why, if:
+ * - an undeclared event joined a room, set or extended a property, added a listener or middleware, or changed the handshake, the
+ *   request, `socket.client`, `socket.conn` or a class instance. The worker warns as soon as this happens;
+ * - it sent more than 64 `replay` events, or more than 1 MiB of them;
+ * - a handler or ack is still pending after `stopTimeout`, or either worker is lost before the commit;
+ * - the new worker refuses or disconnects it, lacks `move`, or differs in `version` or in enabling recovery;
+ * - the rerun emits an event that requests an ack. Add that event to `skip` only if you don't need the ack;
+ * - a replayed event joins a room in only one of its two runs, or gets a different kind of ack, such as an error;
+ * - the rerun fails to recreate a listener, a non-plain property or a `socket.client` property, or joins a new room.
+ *
+ * The package cannot detect these problems:
+ * - State shared between sockets is lost. Clients take each step in their original order, but a user list can still be reordered.
+ * - Variables, private fields, symbol properties, timers and subscriptions from undeclared events are lost, as is work whose
+ *   promise a handler does not return. The rerun draws new random values, and restarts its own timers and subscriptions.
+ * - A shared object that only one socket refers to is treated as that socket's own, and gets its old values back.
+ * - Late output is not muted. A step ends once it has acked and its promises, `fs` callbacks and timeouts of up to 0.5 s have
+ *   finished. Output from a database driver's callback is never muted, so use promises or check `socket.moved`.
+ * - The old worker's timers run until it exits. Stop them in `onRelease`, or end your SIGTERM listener with `process.exit()`.
+ */
 export interface MoveOptions {
   /**
    * Events that set a socket up, such as a login or a join. The next worker runs them again, with their output muted.
-   * A pair matches only the events with that first argument.
+   * A pair matches only the events with that first argument, such as `["create", "authentication"]` for Feathers.
    */
   replay?: (string | [name: string, firstArgument: string])[];
   /** Events that change only a socket's rooms or plain properties. These move by themselves. */

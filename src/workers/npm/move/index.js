@@ -5,6 +5,19 @@
 //   restore, rerun     the new worker: the steps for one client, and muted execution
 //   state              the data and the properties of a socket
 //   runtime            the check of the JavaScript runtime
+//
+// `MoveOptions` in index.d.ts lists the rules for apps, and restore.js shows the steps. The replay omits a refused attempt if a later
+// attempt at the same event joined a room. A partly plain object gets its plain fields only after the app has recreated it.
+//
+// With a successor, the old worker keeps the socket until it commits, so local emits are not lost but may arrive twice. An external
+// feed can still lose items if the old worker lags behind. If the state changes on the old worker after the release, the client
+// reconnects if a `serverSideEmit` arrived meanwhile; otherwise the change is lost, with a warning. When `stopTimeout` expires, the
+// old worker commits at once. Then, as without a successor, there is a gap: local emits and state changes are lost, but the move
+// survives the old worker's death.
+//
+// Listeners and adapter room events work as with `handover`, except that a move that fails on the new worker runs `disconnect` there
+// and `onRelease` on the old one. The worker warns if it is still running 2 s after its stop, and a moved socket had a `disconnect`
+// handler but no `onRelease` listener.
 "use strict";
 
 const { isDeepStrictEqual } = require("node:util");
