@@ -32,9 +32,9 @@
 //! | to | read |
 //! | --- | --- |
 //! | know what a handler can do and rely on | [`handlers`] |
-//! | bring a server that was written for Socket.IO on Node.js | [`handlers`](handlers#from-socketio-on-nodejs) |
+//! | bring a server that was written for Socket.IO on Node.js | [`handlers`](handlers#migrate-from-nodejs) |
 //! | read and write JSON without a line for it in `Cargo.toml` | [`serde_json`], and [`serde`] for types of your own |
-//! | bring a server that was written with plain socketioxide | [`handlers`](handlers#from-socketioxide) |
+//! | bring a server that was written with plain socketioxide | [`handlers`](handlers#migrate-from-socketioxide) |
 //! | reach rooms and users from a game loop or an HTTP route | [`Server::cluster`] |
 //! | emit from a game loop or an HTTP route, with `io` | [`Cluster::io`] |
 //! | serve your own [`axum`] routes on the same port | [`Server::serve`] |

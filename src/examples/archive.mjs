@@ -1,5 +1,5 @@
 // Keeps every message in PostgreSQL, with its latest edit, and removes the messages that were deleted in moim.
-// The guide is src/docs/extend/archive.md in moim's repository.
+// The guide is src/docs/extend/recipes.md in moim's repository.
 //
 //   npm install pg
 //   MOIM_NODES=10.0.0.1:3100,10.0.0.2:3100,10.0.0.3:3100 MOIM_TOKEN=... PGHOST=... node archive.mjs

@@ -1,5 +1,5 @@
 // An assistant's answer that grows while it is written: one message, which is edited until it is complete.
-// It needs events.mjs beside it. The guide is src/docs/extend/assistant.md in moim's repository.
+// It needs events.mjs beside it. The guide is src/docs/extend/recipes.md in moim's repository.
 import { randomUUID } from "node:crypto";
 import { setTimeout as sleep } from "node:timers/promises";
 import { post } from "./events.mjs";

@@ -1,5 +1,5 @@
 // A replacement for @socket.io/redis-emitter: sends events to the clients of the chat from any Node.js process.
-// It needs events.mjs beside it. The guide is src/docs/extend/emitter.md in moim's repository.
+// It needs events.mjs beside it. The guide is src/docs/extend/recipes.md in moim's repository.
 //
 //   await new Emitter().to("lobby").except("user:ada").emit("notice", { in: 60 });
 import { headers, nodes } from "./events.mjs";

@@ -1,5 +1,5 @@
 // Reads moim's event feed and its other admin routes, and continues on the next node when a node fails.
-// The other examples import this file. The guide is src/docs/extend/event-feed.md in moim's repository.
+// The other examples import this file. The guide is src/docs/extend/webhook.md in moim's repository.
 //
 //   MOIM_NODES   the admin addresses of the nodes, such as 10.0.0.1:3100,10.0.0.2:3100 or https://moim-1:3100
 //   MOIM_TOKEN   an admin token, if the nodes have `admin-tokens-file`

@@ -1,5 +1,5 @@
 // Sends a picture as a link to your own storage. This file runs in the client.
-// The guide is src/docs/extend/pictures.md in moim's repository.
+// The guide is src/docs/extend/recipes.md in moim's repository.
 
 /**
  * Uploads a file, and sends a message whose field `picture` has the file's address. Resolves to the ack of the message.

@@ -1,5 +1,5 @@
 // Sends a push notification for each message that a member has not seen. Your function in notify.mjs calls the push service.
-// The guide is src/docs/extend/push.md in moim's repository.
+// The guide is src/docs/extend/recipes.md in moim's repository.
 //
 //   MOIM_NODES=10.0.0.1:3100,10.0.0.2:3100,10.0.0.3:3100 MOIM_TOKEN=... node push.mjs
 //

@@ -21,11 +21,9 @@
 //!     });
 //! ```
 //!
-//! Two pages of the manual follow. Their links to other pages work only in the repository, in `src/docs/extend/`.
+//! A page of the manual follows. Its links to other pages work only in the repository, in `src/docs/extend/`.
 //!
 #![doc = include_str!("../docs/extend/rust-handlers.md")]
-//!
-#![doc = include_str!("../docs/extend/from-node.md")]
 
 mod broadcast_operators;
 mod cluster_handle;

@@ -1,4 +1,4 @@
-// A backend's edits over admin HTTP, the mark on their events, and the assistant of src/docs/extend/assistant.md.
+// A backend's edits over admin HTTP, the mark on their events, and the assistant of src/docs/extend/recipes.md.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
@@ -10,7 +10,7 @@ import { adminOf, moim } from "./harness/cli.mjs";
 import { Client } from "./harness/client.mjs";
 import { commandOf, copyExamples } from "./harness/examples.mjs";
 import { http } from "./harness/http.mjs";
-import { codeOf } from "./harness/manual.mjs";
+import { codeTitled } from "./harness/manual.mjs";
 import { withBackend } from "./harness/signed_backend.mjs";
 import { PATIENCE, eventually } from "./harness/wait.mjs";
 
@@ -58,7 +58,7 @@ test("edits of a backend", withBackend({}, async ({ cluster, backend, step }) =>
   });
 
   copyExamples(cluster.folder, "assistant.mjs", "events.mjs");
-  const { env, args } = commandOf("extend/assistant.md", "answer.mjs", cluster.nodes);
+  const { env, args } = commandOf("extend/recipes.md", "answer.mjs", cluster.nodes);
   Object.assign(process.env, env);
   const { streamAnswer } = await import(join(cluster.folder, "assistant.mjs"));
   /// Opens the room in a store. Returns a function that waits until the newest message has a text and a state.
@@ -71,7 +71,7 @@ test("edits of a backend", withBackend({}, async ({ cluster, backend, step }) =>
   const shows = watch(ada);
 
   await step("the guide's program writes its answer", async () => {
-    writeFileSync(join(cluster.folder, "answer.mjs"), codeOf("extend/assistant.md", "js")[0]);
+    writeFileSync(join(cluster.folder, "answer.mjs"), codeTitled(["extend/recipes.md"], "answer.mjs"));
     await promisify(execFile)(process.execPath, args, { cwd: cluster.folder, env, timeout: PATIENCE });
     await shows("This answer grows while it is written.", "done");
   });

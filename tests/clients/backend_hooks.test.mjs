@@ -9,11 +9,11 @@ import { refusalOf } from "./harness/chat.mjs";
 import { moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
-import { commandOf, copyExamples } from "./harness/examples.mjs";
+import { commandOf, copyExamples, outputOf } from "./harness/examples.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
 import { AT_REST, logOf, stayed, upgrade } from "./harness/in_place.mjs";
-import { codeOf } from "./harness/manual.mjs";
+import { codeTitled } from "./harness/manual.mjs";
 import { freePort } from "./harness/ports.mjs";
 import { BUILT } from "./harness/program.mjs";
 import { interpreter, missing } from "./harness/python.mjs";
@@ -199,13 +199,13 @@ test("a middleware changes a message before the backend checks it", withBackend(
 test("settings that would check nothing are refused", async () => {
   const url = "--backend-url http://127.0.0.1/ --backend-secret-file none";
   for (const [flags, why] of [
-    ["--backend-check message", /--backend-url goes together/],
-    [url, /--backend-url goes together/],
+    ["--backend-check message", /--backend-url must be set together/],
+    [url, /--backend-url must be set together/],
     ["--webhook-url http://127.0.0.1/", /moim token secret/],
-    [`${url} --backend-check messages`, /choose some of message, edit/],
+    [`${url} --backend-check messages`, /choose from message, edit/],
     [`${url} --backend-check edit --relay edit`, /only one of/],
     [`${url} --backend-forward message`, /choose another name/],
-    [`${url} --backend-check join --webhook-url http://127.0.0.1/ --webhook-events edit`, /choose some of message, edited/],
+    [`${url} --backend-check join --webhook-url http://127.0.0.1/ --webhook-events edit`, /choose from message, edited/],
   ]) assert.match(await moim(`config check --auth open ${flags}`.split(" "), { code: 2 }), why);
 });
 
@@ -214,7 +214,7 @@ for (const [name, skip] of [["backend.mjs"], ["backend.py", missing()]]) {
     const [file, port, [node]] = [(name) => join(cluster.folder, name), await freePort(), cluster.nodes];
     copyExamples(cluster.folder, name);
     for (const name of ["old.secret", "backend.secret"]) writeFileSync(file(name), await moim(["token", "secret"]));
-    const flags = codeOf("extend/backend.md", "sh")[0].replaceAll("4000", port).matchAll(/--(\S+) (\S+)/g);
+    const flags = codeTitled(["extend/backend.md"], "start a node").replaceAll("4000", port).matchAll(/--(\S+) (\S+)/g);
     cluster.settings = { ...Object.fromEntries([...flags].map((flag) => flag.slice(1))), "backend-secret-file": [file("old.secret"), file("backend.secret")] };
     const { program, args } = commandOf("extend/backend.md", name);
     const backend = spawnGuarded({ node: () => process.execPath, python3: interpreter }[program](), args, { cwd: cluster.folder, env: { PORT: port }, logFile: file("backend.log") });
@@ -231,9 +231,9 @@ for (const [name, skip] of [["backend.mjs"], ["backend.py", missing()]]) {
     assert.equal(await eventually("the webhook has the message", async () => (await bob.ok("search", "점심")).found[0]), "**** 점심");
     assert.equal((await stored(bob)).length, 2);
 
-    const client = codeOf("extend/backend.md", "js").find((code) => code.startsWith("// bob.mjs"));
+    const client = codeTitled(["extend/backend.md"], "bob.mjs");
     writeFileSync(file("bob.mjs"), client.replace("http://127.0.0.1:3000", node.url));
     const { stdout } = await promisify(execFile)(process.execPath, [file("bob.mjs")], { env: {}, timeout: PATIENCE });
-    assert.equal(stdout, codeOf("extend/backend.md", "text")[0]);
+    assert.equal(stdout, outputOf("extend/backend.md", "bob.mjs"));
   }));
 }

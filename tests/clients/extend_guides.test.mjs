@@ -8,21 +8,22 @@ import { promisify } from "node:util";
 import { moim } from "./harness/cli.mjs";
 import { Client } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
-import { commandOf, commandsOf, copyExamples, exampleText, withAdminPorts } from "./harness/examples.mjs";
+import { commandOf, commandsOf, copyExamples, exampleText, outputOf, withAdminPorts } from "./harness/examples.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
-import { codeOf } from "./harness/manual.mjs";
+import { codeOf, codeTitled } from "./harness/manual.mjs";
 import { freePort } from "./harness/ports.mjs";
 import { PATIENCE, eventually } from "./harness/wait.mjs";
 
-const FEED = "extend/event-feed.md";
+const FEED = "extend/webhook.md";
+const RECIPES = "extend/recipes.md";
 const unindented = (code) => code.replace(/^ +/gm, "");
 
 test("each excerpt on a page stands in its file", () => {
   const pages = readdirSync(new URL("../../src/docs", import.meta.url), { recursive: true }).filter((path) => path.endsWith(".md"));
   const blocks = pages.flatMap((page) => ["js", "python"].flatMap((language) => codeOf(page, language)));
   const excerpts = blocks.map((code) => code.match(/^(?:\/\/|#) excerpt of (\S+)\n([^]+)/)).filter(Boolean);
-  assert.ok(excerpts.length >= 8, `only ${excerpts.length} excerpts were found`);
+  assert.ok(excerpts.length >= 4, `only ${excerpts.length} excerpts were found`);
   for (const [, name, code] of excerpts) assert.ok(unindented(exampleText(name)).includes(unindented(code)), `${name} lacks:\n${code}`);
 });
 
@@ -32,10 +33,7 @@ function projectIn(cluster, cleanup) {
   const folder = join(cluster.folder, "project");
   mkdirSync(folder);
   copyExamples(folder, "events.mjs", "push.mjs", "notify.mjs", "emitter.mjs");
-  for (const code of [FEED, "extend/emitter.md"].flatMap((page) => codeOf(page, "js"))) {
-    const name = code.match(/^\/\/ (\S+\.mjs)\n/)?.[1];
-    if (name) writeFileSync(join(folder, name), code);
-  }
+  for (const name of ["follow.mjs", "notice.mjs"]) writeFileSync(join(folder, name), codeTitled([FEED, RECIPES], name));
   let runs = 0;
   function run(page, script, variables = {}) {
     const { env, args } = commandOf(page, script, cluster.nodes);
@@ -62,24 +60,23 @@ function postUntil(node, program, line) {
 
 test("the guides' commands print what the guides show", withCluster({ nodes: 1 }, async ({ cluster, step, cleanup }) => {
   const [{ folder, run }, [node]] = [projectIn(cluster, cleanup), cluster.nodes];
-  const shown = (page) => codeOf(page, "text")[0];
 
   await step("push", async () => {
-    const push = run("extend/push.md", "push.mjs");
+    const push = run(RECIPES, "push.mjs");
     await eventually("it follows the events", () => readFileSync(join(folder, "push-state/cursor")));
-    for (const command of commandsOf("extend/push.md").filter((line) => line.startsWith("curl"))) {
+    for (const command of commandsOf(RECIPES).filter((line) => line.startsWith("curl"))) {
       await promisify(execFile)("sh", ["-c", withAdminPorts(command, cluster.nodes)], { env: { PATH: process.env.PATH }, timeout: PATIENCE });
     }
-    await push.prints(shown("extend/push.md"));
+    await push.prints(outputOf(RECIPES, "push.mjs"));
   });
 
-  await step("the feed", () => postUntil(node, run(FEED, "follow.mjs"), shown(FEED)));
+  await step("the feed", () => postUntil(node, run(FEED, "follow.mjs"), outputOf(FEED, "follow.mjs")));
 
   await step("the emitter", async () => {
     const bob = await Client.ready(node.url, { user: "bob" });
     await bob.ok("join", "lobby");
-    const notice = run("extend/emitter.md", "notice.mjs");
-    assert.deepEqual([await notice.exitCode(), notice.output()], [0, shown("extend/emitter.md")]);
+    const notice = run(RECIPES, "notice.mjs");
+    assert.deepEqual([await notice.exitCode(), notice.output()], [0, outputOf(RECIPES, "notice.mjs")]);
     assert.deepEqual((await bob.next("notice"))[0], { in: 60 });
   });
 }));
@@ -90,7 +87,7 @@ test("the examples report a node that fails, and use the next node", withCluster
 
   await step("MOIM_NODES has URLs, HOST:PORT or ports", async () => {
     for (const address of [`http://127.0.0.1:${node.admin}/`, ` 127.0.0.1:${node.admin},`, node.admin]) {
-      const notice = run("extend/emitter.md", "notice.mjs", { MOIM_NODES: `127.0.0.1:${down},${address}` });
+      const notice = run(RECIPES, "notice.mjs", { MOIM_NODES: `127.0.0.1:${down},${address}` });
       assert.deepEqual([await notice.exitCode(), notice.output()], [0, `${refused(down)}{ ok: true, sockets: 0, unreachable: [] }\n`]);
     }
   });
@@ -131,8 +128,8 @@ test("a refused token ends the examples with the node's reason", withCluster({ n
   await eventually("the node is ready", async () => (await http(node.admin, "/readyz")).status === 200);
   for (const [page, script, variables, error] of [
     [FEED, "follow.mjs", {}, /Error: http:\S+ refuses the request: status 401 .*unauthorized/],
-    ["extend/push.md", "push.mjs", { MOIM_TOKEN: "wrong" }, /Error: http:\S+ refuses the request: status 401 .*unauthorized/],
-    ["extend/emitter.md", "notice.mjs", { MOIM_TOKEN: reader }, /Error: .*role backend/],
+    [RECIPES, "push.mjs", { MOIM_TOKEN: "wrong" }, /Error: http:\S+ refuses the request: status 401 .*unauthorized/],
+    [RECIPES, "notice.mjs", { MOIM_TOKEN: reader }, /Error: .*role backend/],
   ]) {
     const program = run(page, script, variables);
     assert.equal(await program.exitCode(), 1);

@@ -1,5 +1,5 @@
 // The same clients run against an app for Socket.IO on Node.js and against its port to moim, and have to see the same.
-// `src/docs/extend/from-node.md` has the code of both, and each difference that stays.
+// `src/docs/extend/rust-handlers.md` has the code of both, and each difference that stays.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -36,7 +36,7 @@ test("the clients see something on Node.js", () => {
 test("both columns of the manual's table are code of the two programs", () => {
   const bare = (code) => code.replaceAll("\\|", "|").replace(/\s/g, "");
   const programs = ["parity/app.mjs", "../library/port.rs"].map((path) => bare(read(path)));
-  const rows = read("../../src/docs/extend/from-node.md").split("## Differences")[0].match(/^\| `.*/gm);
+  const rows = read("../../src/docs/extend/rust-handlers.md").split("\n### ").find((section) => section.startsWith("API equivalents")).match(/^\| `.*/gm);
   assert.ok(rows.length > 30);
   for (const row of rows) {
     for (const [column, cell] of row.slice(2, -2).split(" | ").entries()) {
@@ -87,7 +87,7 @@ test("the differences that the manual names", withPort({ nodes: 1, keep: "events
   await step("refused events are answered, and moim's log needs no setup", async () => {
     assert.equal((await ada.call("forbidden"))[0].error.message, "no such thing");
     assert.equal((await ada.call("move"))[0].error.code, "bad_request");
-    await node.logged(/takes other arguments.*event="move"/);
+    await node.logged(/its parameters do not match the event's arguments.*event="move"/);
   });
   await step("a kept event that the log cannot take reaches nobody", async () => {
     for (const size of [1_900_000, 1]) ada.socket.emit("picture", Buffer.alloc(size));

@@ -1,7 +1,7 @@
 // The code blocks of src/docs/extend/handover.md and src/docs/reference/handover.md, run as they are printed.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { Page, codeTitled } from "./harness/manual.mjs";
+import { codeTitled } from "./harness/manual.mjs";
 import { PATIENCE, within } from "./harness/wait.mjs";
 import { range, withWorkers } from "./workers/harness.mjs";
 import { openProject } from "./workers/project.mjs";
@@ -11,13 +11,6 @@ const [GUIDE, REFERENCE] = ["extend/handover.md", "reference/handover.md"];
 const FEED_LAG_MS = 500;
 /// Changes that the client gets from each worker.
 const CHANGES = 20;
-
-/// The first block of JavaScript below a heading.
-function blockBelow(page, heading) {
-  const block = new Page(`src/docs/${page}`).blocks.find((block) => block.heading === heading && block.lang === "js");
-  assert.ok(block, `${page} has no code below "${heading}"`);
-  return block.text;
-}
 
 /// A whole program around parts that use `io` and `moim`.
 const programOf = (...parts) => `
@@ -91,7 +84,7 @@ test("the examples of handover work as printed", withWorkers({ nodes: 1 }, async
 
   for (const [order, deploy] of Object.entries(ORDERS)) {
     await scenario(`${order}, each cart moves, and the old worker forgets it`, async () => {
-      const program = programOf(blockBelow(GUIDE, "Move more than `socket.data`"), 'process.on("exit", () => console.log("carts:", carts.size));');
+      const program = programOf(codeTitled([GUIDE], "save and restore"), 'process.on("exit", () => console.log("carts:", carts.size));');
       const old = await start(program);
       const [full, empty] = [await app.connect(), await app.connect()];
       assert.deepEqual([await full.request("add", "tea"), await full.request("add", "milk")], [1, 2]);
@@ -101,7 +94,7 @@ test("the examples of handover work as printed", withWorkers({ nodes: 1 }, async
     });
 
     await scenario(`${order}, each change of a feed arrives once, although the old worker is behind`, async () => {
-      const program = (lagMs) => programOf(feedWith(lagMs), blockBelow(GUIDE, "Continue an outside feed"));
+      const program = (lagMs) => programOf(feedWith(lagMs), codeTitled([GUIDE], "resume a feed"));
       const old = await start(program(FEED_LAG_MS));
       const client = await app.connect();
       const servedBy = ({ name }) => client.until(`changes from ${name}`, () => client.values("change").filter(({ worker }) => worker === name).length >= CHANGES);
@@ -121,7 +114,7 @@ test("the examples of handover work as printed", withWorkers({ nodes: 1 }, async
         io.on("connection", (socket) => socket.on("join", (room, ack) => {
           socket.join(room);
           ack({ raised, counted });
-        }));`, blockBelow(REFERENCE, "Room events of the adapter"));
+        }));`, codeTitled([REFERENCE], "count real joins"));
       const old = await start(program);
       const client = await app.connect();
       assert.deepEqual((await client.request("join", "before")).counted, [client.id, "before"]);
@@ -131,7 +124,7 @@ test("the examples of handover work as printed", withWorkers({ nodes: 1 }, async
   }
 
   await scenario("a restore that refuses a gap makes the client reconnect only after a gap", async () => {
-    const restore = blockBelow(GUIDE, "Choose the order of a deploy");
+    const restore = codeTitled([GUIDE], "refuse a gap");
     const program = programOf(`await moim(io, { handover: {\n${restore}\n} });`, 'io.on("connection", (socket) => socket.on("moved", (ack) => ack(socket.moved)));');
     const first = await start(program);
     const client = await app.connect();

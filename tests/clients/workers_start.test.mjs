@@ -1,4 +1,4 @@
-// The start of a worker, as src/docs/extend/worker-start.md describes it: one program for each cluster, readiness, look-ups, warnings about
+// The start of a worker, as src/docs/extend/worker-production.md describes it: one program for each cluster, readiness, look-ups, warnings about
 // options, and the examples of the guides to workers.
 import test from "node:test";
 import assert from "node:assert/strict";
@@ -280,7 +280,7 @@ test("a worker warns of the options that really differ", withWorkers({ nodes: 1,
 }));
 
 /// The code block of the guides whose first line is this comment.
-const block = (title) => codeTitled(["extend/workers.md", "extend/worker-start.md", "extend/worker-production.md"], title);
+const block = (title) => codeTitled(["extend/workers.md", "extend/worker-production.md"], title);
 
 test("the examples of workers.md work as printed", withWorkers({ nodes: 1 }, async ({ app, cluster, cleanup }) => {
   const [node] = cluster.nodes;
@@ -301,7 +301,7 @@ test("the examples of workers.md work as printed", withWorkers({ nodes: 1 }, asy
   assert.deepEqual(await emitter.child.exit, { code: 0, signal: null });
 }));
 
-test("the examples of worker-start.md and worker-production.md work as printed", withWorkers({ nodes: 1, start: false }, async ({ app, cluster, step, cleanup }) => {
+test("the unit test in workers.md and the examples of worker-production.md work as printed", withWorkers({ nodes: 1, start: false }, async ({ app, cluster, step, cleanup }) => {
   const project = installPackage(cluster.folder);
   for (const name of ["server.js", "server.test.js"]) writeFileSync(join(project, name), block(name));
   const shell = (commands, env) => run("bash", ["-ec", commands], { cwd: project, env: { PATH: process.env.PATH, ...env } });

@@ -1,5 +1,5 @@
 //! The port of `tests/clients/parity/app.mjs`, which is an app for Socket.IO on Node.js. `tests/clients/parity.test.mjs` runs the same
-//! clients against both, and finds each line of `src/docs/extend/from-node.md` in them.
+//! clients against both, and finds each line of `src/docs/extend/rust-handlers.md` in them.
 //!
 //! The namespace `/work` and the route `/work` have no counterpart: `tests/clients/team_work.test.mjs` stops the node while they run.
 //! The variable `KEEP` is `events`, `connections` or empty.

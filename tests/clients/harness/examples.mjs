@@ -3,7 +3,7 @@ import assert from "node:assert/strict";
 import { copyFileSync, readFileSync, symlinkSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
-import { codeOf } from "./manual.mjs";
+import { Page, codeOf } from "./manual.mjs";
 
 export const EXAMPLES = fileURLToPath(new URL("../../../src/examples", import.meta.url));
 
@@ -26,6 +26,14 @@ export function commandOf(page, script, nodes = []) {
   const variables = words.filter((word) => word.includes("="));
   const [program, ...args] = words.slice(variables.length);
   return { env: Object.fromEntries(variables.map((word) => word.split("="))), program, args };
+}
+
+/// The output that a page shows for a script: the first `text` block after the command that starts it.
+export function outputOf(page, script) {
+  const { blocks } = new Page(`src/docs/${page}`);
+  const start = blocks.findIndex(({ lang, text }) => lang === "sh" && text.endsWith(` ${script}`));
+  assert.ok(start >= 0, `${page} starts ${script}`);
+  return `${blocks.slice(start).find(({ lang }) => lang === "text").text}\n`;
 }
 
 /// Replaces the admin ports of `moim dev`. A cluster with fewer nodes stands in for all three.
