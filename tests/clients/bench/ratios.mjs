@@ -1,6 +1,5 @@
 // Prints what `scripts/bench-release.sh` has measured: for each figure the medians of both programs and their ratio. A ratio above 1
-// means that the newer program takes more. It is the median of the ratios of each round, since a machine's speed changes
-// from round to round.
+// means that the newer program takes more.
 import { readFileSync } from "node:fs";
 import { join } from "node:path";
 
@@ -37,6 +36,6 @@ for (const [bench, figure, name] of FIGURES) {
   // Memory counts in the first round only, because later rounds use the same memory again.
   const end = figure === "kib_per_socket" ? 1 : undefined;
   const [old, now] = ["old", "new"].map((side) => rounds(side, bench).slice(0, end).map((report) => report[figure]));
-  const ratio = median(now.map((value, round) => value / old[round]));
+  const ratio = median(now) / median(old);
   console.log(`${name.padEnd(46)}${cell(median(old))}${cell(median(now))}${cell(ratio)}`);
 }

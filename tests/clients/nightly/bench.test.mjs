@@ -8,6 +8,7 @@ import { createServer } from "node:http";
 import { fileURLToPath } from "node:url";
 import { promisify } from "node:util";
 import { Server } from "socket.io";
+import { formatSummary } from "../bench/peer/summary.mjs";
 import { BIN, withCluster } from "../harness/cluster.mjs";
 import { skipWithout } from "../harness/installed.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
@@ -105,4 +106,9 @@ test("bench-peer.sh delays the links of both stacks, and both recover sessions",
   assert.ok(moim >= 1 && node >= 1, stdout);
   assert.ok(Math.abs(moim / node / ratio - 1) < 0.02, stdout);
   assert.ok(row("recovered").every((figure) => figure > 0), stdout);
+});
+
+test("a summary's ratio is the quotient of the medians beside it, and is empty without a figure", () => {
+  const runs = [[1, 2], [2, 4], [4, 1]].map(([moim, node]) => ({ moim: { rate: moim }, node: { rate: node } }));
+  assert.equal(formatSummary([{ title: "ramp", runs }], ["node", "failed"]).split("\n").at(-1), "| ramp: rate | 2 | 2 | 1 |  |  |");
 });
