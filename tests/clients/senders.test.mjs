@@ -5,7 +5,7 @@ import { io } from "socket.io-client";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { Haproxy } from "./harness/haproxy.mjs";
-import { Page, codeOf } from "./harness/manual.mjs";
+import { codeTitled } from "./harness/manual.mjs";
 import { Proxy } from "./harness/proxy.mjs";
 import { rollingRestart } from "./harness/rolling_restart.mjs";
 import { eventually } from "./harness/wait.mjs";
@@ -59,7 +59,7 @@ async function storedTexts(cluster) {
 
 test("the README's client stores each message that it emits, once and in order", withCluster({ settings }, async ({ cluster, cleanup }) => {
   const url = await delayedBalancer(cluster, cleanup);
-  const code = new Page("README.md").blocks.find(({ lang }) => lang === "js").text;
+  const code = codeTitled(["../../README.md"], "client.js");
   const connect = (options) => io(url, { ...options, forceNew: true });
   const start = () => run(`${code}\nreturn { socket, send };`, { io: connect, token: undefined });
   const clients = await Promise.all(Array.from({ length: SENDERS }, start));
@@ -85,7 +85,7 @@ test("the tutorial's first client stores its message once if the ack is lost", w
   cleanup(() => proxy.close());
   const witness = await Client.ready(cluster.nodes[0].url, { user: "witness" });
   await witness.ok("join", "lobby");
-  const code = codeOf("start/tutorial.md", "js")[0].replace(/^import .*/m, "");
+  const code = codeTitled(["start/tutorial.md"], "hello.mjs").replace(/^import .*/m, "");
   // The first line of output is the ack of the join. The ack of the message is then lost.
   const output = [];
   const log = (line) => output.push(line) === 1 && proxy.link().drop("down");

@@ -1,60 +1,94 @@
 // The pages that a user reads first, followed as they are printed: the tutorial, the README's commands, and the ways to extend.
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { Page } from "./harness/manual.mjs";
+import { Page, codeTitled } from "./harness/manual.mjs";
 import { PrintedOutput } from "./harness/printed_output.mjs";
 import { Reader, skipWithoutReader } from "./harness/reader.mjs";
 import { eventually } from "./harness/wait.mjs";
 
 const skip = skipWithoutReader();
-const TUTORIAL = "src/docs/start/tutorial.md";
-const EXTENDING = "src/docs/start/extending.md";
+const TUTORIAL = "start/tutorial.md";
+const EXTENDING = "start/extending.md";
 
 const untilSuccess = (terminal, command) => eventually(command, () => terminal.run(command).then(() => true));
 
+/// A page whose blocks are taken by title. `path` begins at `src/docs/`.
+class Guide {
+  constructor(path) {
+    this.path = path;
+    this.unused = new Page(`src/docs/${path}`).blocks;
+  }
+
+  /// Takes a block's `code`, and the `outputs` that are printed directly below it.
+  take(title) {
+    const code = codeTitled([this.path], title).trimEnd();
+    const index = this.unused.findIndex(({ text }) => text.endsWith(` ${title}\n${code}`));
+    assert.notEqual(index, -1, `"${title}" was already used`);
+    let count = 1;
+    while (["text", "json"].includes(this.unused[index + count]?.lang)) count++;
+    const [, ...outputs] = this.unused.splice(index, count).map(({ text }) => text);
+    return { code, outputs };
+  }
+
+  /// Takes a script together with its title, which is its file name.
+  script(name) {
+    return `// ${name}\n${this.take(name).code}`;
+  }
+}
+
 test("the tutorial works as printed", { skip }, async (t) => {
-  const [reader, page, printed] = [await Reader.open(t), new Page(TUTORIAL), new PrintedOutput()];
+  const reader = await Reader.open(t);
+  const page = new Guide(TUTORIAL);
+  const printed = new PrintedOutput();
   const [first, second, third] = [reader.terminal(), reader.terminal(), reader.terminal()];
-  const run = async (terminal, language = "text") => printed.assertEqual(await terminal.run(page.next("sh")), page.next(language));
-  const shows = (terminal) => printed.awaitExcerpt(terminal, page.next("text"));
+  async function shows(terminals, outputs) {
+    assert.equal(outputs.length, terminals.length, "each printed output is compared");
+    for (const [nth, terminal] of terminals.entries()) await printed.awaitExcerpt(terminal, outputs[nth]);
+  }
+  async function start(terminal, title) {
+    const { code, outputs } = page.take(title);
+    await terminal.start(code);
+    await shows([terminal], outputs);
+  }
+  async function run(terminal, title, otherTerminals = []) {
+    const { code, outputs } = page.take(title);
+    printed.assertEqual(await terminal.run(code), outputs[0] ?? "");
+    await shows(otherTerminals, outputs.slice(1));
+  }
 
-  await first.start(page.next("sh"));
-  await shows(first);
-  await run(second);
+  await start(first, "terminal 1: start");
+  await run(second, "terminal 2: status");
 
-  await second.run(page.next("sh"));
-  reader.save(page.next("js"), "moim-tutorial");
-  await run(second);
+  await run(second, "terminal 2: install");
+  reader.save(page.script("hello.mjs"), "moim-tutorial");
+  await run(second, "terminal 2: send");
 
-  reader.save(page.next("js"), "moim-tutorial");
-  await second.start(page.next("sh"));
-  await shows(second);
+  reader.save(page.script("count.mjs"), "moim-tutorial");
+  await start(second, "terminal 2: count");
 
-  await run(third);
-  await shows(first);
-  await shows(second);
+  await run(third, "terminal 3: restart", [first, second]);
 
   // The page tells its reader to put in these two.
   const [folder] = first.text.match(/\S*\/moim-dev-\w+/);
   const [, nodeOfBob] = [...second.text.matchAll(/^bob is on (\w+)/gm)].at(-1);
-  await third.run(page.next("sh").replace(/\/tmp\/moim-dev-\w+\/node\d/, `${folder}/${nodeOfBob}`));
-  await shows(second);
-  await shows(first);
+  const kill = page.take("terminal 3: kill");
+  await third.run(kill.code.replace(/\/tmp\/moim-dev-\w+\/node\d/, `${folder}/${nodeOfBob}`));
+  await shows([second, first], kill.outputs);
 
   // Both have happened by the time that a person gets here.
   await untilSuccess(third, "moim status --check-all");
   await untilSuccess(third, `curl -s http://127.0.0.1:3102/v1/users/cy | grep '"user":"cy","online":false'`);
-  await run(third, "json");
-  await run(third, "json");
+  await run(third, "terminal 3: state");
+  await run(third, "terminal 3: room");
 
   await second.interrupt();
   await first.interrupt();
   await third.run(`test ! -e ${folder}`);
-  assert.deepEqual(page.blocks, [], "each block of the page was used");
+  assert.deepEqual(page.unused, [], "each block of the page was used");
 });
 
 test("a missed message, a new session, a lost client or another wording differs from the tutorial's output", async () => {
-  const outputs = new Page(TUTORIAL).blocks.filter(({ lang }) => lang === "text").map(({ text }) => text);
+  const outputs = new Guide(TUTORIAL).unused.filter(({ lang }) => lang === "text").map(({ text }) => text);
   const report = outputs.find((text) => text.includes("plan: restart"));
   const [start, restart] = outputs.filter((text) => text.includes("bob has missed"));
   async function compare(change) {
@@ -74,7 +108,11 @@ test("a missed message, a new session, a lost client or another wording differs 
 /// Stands for two tabs of the chat page.
 const TABS = `// tabs.mjs
 import { io } from "socket.io-client";
-for (const user of ["ada", "bob"]) await io("http://127.0.0.1:3000", { auth: { user }, transports: ["websocket"] }).emitWithAck("join", "lobby");
+for (const user of ["ada", "bob"]) {
+  const socket = io("http://127.0.0.1:3000", { auth: { user }, transports: ["websocket"] });
+  socket.on("moim:drain", () => socket.io.reconnectionDelay(50));
+  await socket.emitWithAck("join", "lobby");
+}
 console.log("both have joined");`;
 
 test("the README's commands print what it says, beside moim dev and two tabs", { skip }, async (t) => {
@@ -86,7 +124,11 @@ test("the README's commands print what it says, beside moim dev and two tabs", {
   reader.save(TABS);
   await tabs.start("npm install socket.io-client\nnode tabs.mjs");
   await tabs.until("both tabs are in the room", (text) => text.includes("both have joined"));
-  for (const { command, output } of steps) printed.assertEqual(await terminal.run(command), output);
+  for (const { command, output } of steps) {
+    const real = await terminal.run(command);
+    // An ellipsis stands for all lines but the last.
+    printed.assertEqual(output.startsWith("…\n") ? `…\n${real.trimEnd().split("\n").at(-1)}` : real, output);
+  }
 });
 
 /// Prints the ack of the event that each way to extend handles.
@@ -97,7 +139,7 @@ console.log(await socket.emitWithAck("shout", "hello"));
 process.exit();`;
 
 test("the webhook's receiver gets each message once across a kill -9", { skip }, async (t) => {
-  const [reader, page] = [await Reader.open(t), new Page("src/docs/extend/webhook.md")];
+  const [reader, page] = [await Reader.open(t), new Guide("extend/webhook.md")];
   const [node, terminal] = [reader.terminal(), reader.terminal()];
   const send = (text) => untilSuccess(terminal, `curl -sf 127.0.0.1:3100/v1/rooms/lobby/messages -d '{"text":"${text}","mid":"${text}"}'`);
   const receive = async (text) => {
@@ -105,9 +147,9 @@ test("the webhook's receiver gets each message once across a kill -9", { skip },
     await untilSuccess(terminal, `grep -q '"text":"${text}"' events.jsonl`);
     await terminal.run("kill -9 $! && { wait $! || true; }");
   };
-  reader.save(page.blocks.find(({ text }) => text.startsWith("// receiver.mjs")).text);
+  reader.save(page.script("receiver.mjs"));
   await terminal.run("npm install standardwebhooks");
-  await node.start(page.next("sh"));
+  await node.start(page.take("start a node").code);
   for (const text of ["first", "second"]) {
     await send(text);
     await receive(text);
@@ -116,26 +158,26 @@ test("the webhook's receiver gets each message once across a kill -9", { skip },
 });
 
 test("the examples of the ways to extend work as printed", { skip }, async (t) => {
-  const [reader, page] = [await Reader.open(t), new Page(EXTENDING)];
+  const [reader, page] = [await Reader.open(t), new Guide(EXTENDING)];
   const [server, client] = [reader.terminal(), reader.terminal()];
   reader.save(SHOUT);
   await client.run("npm install socket.io-client standardwebhooks");
 
-  await server.start(page.next("sh"));
+  await server.start(page.take("settings only").code);
   await untilSuccess(client, "moim status --check-all");
   await server.interrupt();
 
-  reader.save(page.next("js"));
-  await server.start(page.next("sh"));
+  reader.save(page.script("backend.mjs"));
+  await server.start(page.take("with a backend").code);
   await untilSuccess(client, "curl -s http://127.0.0.1:4000/");
   assert.equal(await client.run("node shout.mjs"), "HELLO\n");
   await server.interrupt();
 
-  reader.save(page.next("js"));
-  await server.start(page.next("sh"));
+  reader.save(page.script("server.mjs"));
+  await server.start(page.take("with a worker").code);
   assert.equal(await client.run("node shout.mjs"), "HELLO\n");
 
   const compiled = new Page("src/docs/extend/rust-handlers.md").blocks.map(({ text }) => text);
-  assert.ok(compiled.includes(page.next("rust")), "the Rust program is one that rustdoc compiles");
-  assert.deepEqual(page.blocks, [], "each block of the page was used");
+  assert.ok(compiled.includes(page.take("main.rs").code), "the Rust program is one that rustdoc compiles");
+  assert.deepEqual(page.unused, [], "each block of the page was used");
 });
