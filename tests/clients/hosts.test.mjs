@@ -1,5 +1,8 @@
 // Nodes that are half alive, on hosts in network namespaces behind the shipped haproxy.cfg. While its fault is in force, each test
 // waits until every client is served and the operator is told the cause. `hosts/faults.mjs` has the faults and what they must lead to.
+//
+// `npm run nightly:hosts` runs all faults, random pairs of them, and nginx (as root) and Caddy. Latency needs /dev/net/tun, and slow
+// syncs use LD_PRELOAD, so the binary must be dynamically linked. A failed trial keeps its logs but not its data, which is in memory.
 import { describe, test } from "node:test";
 import assert from "node:assert/strict";
 import { runInSandbox, skipWithoutHosts } from "./hosts/sandbox.mjs";

@@ -1,4 +1,12 @@
 // The files for Kubernetes on a real control plane, with real nodes and stock clients. scripts/nightly.sh fetches the programs.
+//
+// The stand-ins leave out resources, topology and lost machines; the built image, seccomp, real disks and updates of mounted Secrets;
+// an Ingress and DNS TTLs (a scenario freezes a cache instead); and `kubectl logs` and `port-forward`.
+//
+// A failed scenario keeps `trial.log`, which lists the commands and each pod's state changes. To run one from the repository root:
+//
+//   PATH=$PWD/target/tools/kubernetes/bin:$PATH MOIM_BIN=$PWD/target/release/moim \
+//     node --test --test-name-pattern='stale DNS' tests/clients/nightly/kubernetes/manifests.test.mjs
 import { after, describe, test } from "node:test";
 import assert from "node:assert/strict";
 import { mkdtempSync, rmSync } from "node:fs";
