@@ -1,4 +1,5 @@
 // The links of the README and the manual, as GitHub resolves them, and the paths of pages that source files name.
+// Also the manual's word budgets, and the search terms that must lead to a guide.
 import assert from "node:assert/strict";
 import { existsSync, readdirSync, readFileSync } from "node:fs";
 import { dirname, join, relative } from "node:path";
@@ -69,3 +70,42 @@ test("each page that a source file names exists", () => {
   const named = (file) => [...read(file).matchAll(/(src\/docs\/[\w/-]+\.md)(?:#([\w-]+))?/g)].map(([href, path, anchor]) => ({ file, href, path, anchor }));
   assert.deepEqual(FILES.flatMap(named).filter((link) => !leadsSomewhere(link)).map(({ file, href }) => `${file}: ${href}`), []);
 });
+
+const MANUAL_WORDS_MAX = 80_000;
+const PRODUCTION_PATH_WORDS_MAX = 12_000;
+
+/// Counts words as `wc -w` does, including code and table punctuation.
+function assertWordBudget(pages, budget) {
+  const words = pages.flatMap((page) => read(page).match(/\S+/g) ?? []).length;
+  assert.ok(words <= budget, `${words} words exceed the budget of ${budget}: see src/docs/develop/tests.md#change-the-manual`);
+}
+
+test("the README and the manual stay within their word budget", () => {
+  assertWordBudget(["README.md", ...PAGES.filter((page) => page.startsWith("src/docs/"))], MANUAL_WORDS_MAX);
+});
+
+test("the index begins with a path to a monitored, backed-up cluster that stays within its word budget", () => {
+  const [firstList] = tokensOf(read(INDEX), "list");
+  const pages = linksOf(INDEX, firstList.raw).map(({ path }) => path);
+  for (const name of ["install", "monitoring", "backup"]) assert.ok(pages.includes(`src/docs/operate/${name}.md`), name);
+  assertWordBudget(["README.md", INDEX, ...pages], PRODUCTION_PATH_WORDS_MAX);
+});
+
+const GUIDES_BY_SEARCH_TERM = {
+  permissions: "src/docs/chat/rights.md",
+  GDPR: "src/docs/operate/moderation.md",
+  DNS: "src/docs/operate/nodes.md",
+  "disaster recovery": "src/docs/operate/backup.md",
+  "high availability": "src/docs/operate/install.md",
+  "zero downtime": "src/docs/operate/restart.md",
+};
+
+for (const [term, guide] of Object.entries(GUIDES_BY_SEARCH_TERM)) {
+  test(`a search for "${term}" finds its guide`, () => {
+    const mentionsTerm = ({ raw }) => raw.toLowerCase().includes(term.toLowerCase());
+    const opening = ["heading", "paragraph"].map((type) => tokensOf(read(guide), type)[0]);
+    assert.ok(opening.some(mentionsTerm), `missing from the title and first paragraph of ${guide}`);
+    const links = tokensOf(read(INDEX), "list_item").filter(mentionsTerm).flatMap(({ raw }) => linksOf(INDEX, raw));
+    assert.ok(links.some(({ path }) => path === guide), `missing from the index entry for ${guide}`);
+  });
+}
