@@ -26,6 +26,24 @@
 //! - An installed snapshot goes to a new directory, which takes effect as soon as `CURRENT` names it. The old one is
 //!   deleted when it has no readers any more. The same holds when sled is reopened to free memory (`reopen`), and when
 //!   its files are rewritten without deleted pairs (`rewrite`).
+//!
+//! # Workarounds for sled
+//!
+//! sled is pinned to one version. After an update, check this table against its source. A workaround can be removed
+//! once sled has the change in the last column. The journal is not listed, because any tree that rewrites whole leaves needs one.
+//!
+//! | module | sled | moim | upstream change that would end this |
+//! | --- | --- | --- | --- |
+//! | `leaf_repair` | overwrites the last byte of a leaf that compresses to exactly 65,529 bytes | **searches sled's files for such leaves** after each flush, and writes them again with another size | `<` instead of `<=` at the 16-bit bound of `overhead_for_size` |
+//! | `exec_filter` | runs the `sync` command twice when it opens, which waits for every disk of the machine | opens it on a thread whose seccomp filter forbids exec | both calls are removed |
+//! | `sled_directory` | never syncs its `durability_cookie` file, so without that command a power cut can leave it empty | syncs the file in `open_sled_files` | the file is synced when it is created |
+//! | `sled_directory` | flushes whenever a handle is dropped, if its flush thread is disabled | enables the thread, with an interval that never elapses | a mode with explicit flushes only |
+//! | `sled_watchdog`, `thread_scheduling_delay` | searches damaged files forever for a missing leaf, while holding locks | marks the checkpoint as damaged, and exits the process | bounded retry loops that return an error, above all in `page_in` |
+//! | `leak_guard` | flushes when it closes. That hangs after a failed flush, and aborts the process if it fails itself | closes it only after a successful flush, and leaks the handle otherwise | closing neither flushes nor aborts |
+//! | `leaf_split` | splits a leaf only by its number of keys, so long values make leaves of megabytes | **inserts filler keys** to force a split, and removes them before the flush | `split_if_full` also splits by bytes |
+//! | `reopen`, `bulk_load` | never evicts a leaf that it has written | reopens it to free the memory, on hard links if there are readers | a flush clears `max_unflushed_epoch` |
+//! | `large_rows` | caches 512 leaves whatever their size | counts the large rows that were read, and reopens it | a cache that keeps to its limit in bytes |
+//! | `scan` | reports reads to its cache in groups of 32 per handle, so a scan's last leaves are never evicted | looks up some of the scan's keys through a long-lived handle | a dropped handle reports its remaining reads |
 
 mod bulk_load;
 mod checksum_verifier;
