@@ -1,4 +1,6 @@
 // Nodes and backends that are known by name: a name server that is slow or dead stops nothing, and a name may get another address.
+//
+// `harness/name_server.c` replaces the resolver through LD_PRELOAD, so the binary must be dynamically linked.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { once } from "node:events";
