@@ -77,9 +77,9 @@ fn port_open_error(name: &str, address: SocketAddr, error: &io::Error) -> Error 
         AddrNotAvailable => Error::unavailable(why(
             "this machine does not have that address: choose one that it has, or 0.0.0.0 for all",
         )),
-        AddrInUse => Error::unavailable(why("stop what listens there or choose another")),
+        AddrInUse => Error::unavailable(why("stop the process using that port, or choose another")),
         _ if Errno::from_io_error(error).is_some_and(|errno| OUT_OF_RESOURCES_ERRNOS.contains(&errno)) => {
-            Error::unavailable(why("this machine has no more to give: see its limits on open files and memory"))
+            Error::unavailable(why("this machine is out of resources: see its limits on open files and memory"))
         }
         _ => Error::refused(why("choose another address")),
     }
@@ -121,4 +121,15 @@ fn listen_once(address: SocketAddr) -> io::Result<TcpListener> {
 pub fn into_tokio_listener(port: TcpListener) -> Result<tokio::net::TcpListener> {
     let served = port.set_nonblocking(true).and_then(|()| tokio::net::TcpListener::from_std(port));
     served.map_err(|e| Error::fatal(format!("a port cannot be served: {e}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn busy_port_error_keeps_the_words_that_an_upgrading_predecessor_matches() {
+        let error = port_open_error("client", (Ipv6Addr::LOCALHOST, 3000).into(), &Errno::ADDRINUSE.into());
+        assert!(error.why().contains(" in use"), "{error}");
+    }
 }

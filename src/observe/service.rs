@@ -114,3 +114,13 @@ impl ServiceStatus {
         self.rules == other.rules && self.program == other.program
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn withdrawal_keeps_the_words_that_the_deploy_gate_matches_across_versions() {
+        assert_eq!(WITHDRAWAL_TEXT, "this node admits nobody");
+    }
+}

@@ -58,8 +58,8 @@ pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &Re
         && there.process != remote.process
     {
         let why = format!(
-            "node {:016x} ({}) runs at {addr}, and {CLONE_REFUSAL}. To move the node, \
-             stop the process there first; to add a node, start with an empty folder",
+            "node {:016x} ({}) runs at {addr}, and {CLONE_REFUSAL}. To move the node, stop the process there first; to \
+             add a node, start with an empty directory",
             remote.node, there.name
         );
         if local.refusals.should_log(&why) {
@@ -69,4 +69,16 @@ pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &Re
     }
     local.known_processes.known.lock().insert(remote.node, process);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clone_refusal_keeps_the_words_that_released_nodes_match() {
+        let released = "refused: this is another process: it runs on a copy of its data folder";
+        assert_eq!(Error::refused(CLONE_REFUSAL).to_string(), released);
+        assert_eq!(clone_refusal(&Error::unavailable(released)), Some(CLONE_REFUSAL));
+    }
 }

@@ -109,3 +109,8 @@ fn only_a_possible_newcomer_waits_and_only_for_its_refusals() {
     assert_eq!(allows_start(true, true), [true; 5], "it has served clients");
     assert_eq!(allows_start(false, false), [true; 5], "it is not alone");
 }
+
+#[test]
+fn majority_suffix_keeps_the_words_that_released_nodes_match() {
+    assert_eq!(REFUSAL_HAS_MAJORITY_SUFFIX, "; that one has its majority");
+}
