@@ -119,7 +119,7 @@ impl HttpClient {
         let unusable = |why| FetchError { why, is_connect: false };
         if response.status().is_redirection() {
             return Err(unusable(format!(
-                "status {}, a redirect, which is not followed: name the address that it leads to, or let this one respond \
+                "status {}, a redirect, which is not followed: use the URL that it points to, or let this one respond \
                  without a login",
                 response.status().as_u16()
             )));
@@ -157,7 +157,10 @@ fn system_tls_config(uri: &Uri) -> Result<ClientConfig, String> {
     let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     let tls = match uri.scheme() == Some(&Scheme::HTTPS) {
         true => tls.with_native_roots().map_err(|error| {
-            format!("this machine has no certificates to check it by ({error}); install ca-certificates or set SSL_CERT_FILE")
+            format!(
+                "this machine has no CA certificates to verify it with ({error}); install ca-certificates or set \
+                 SSL_CERT_FILE"
+            )
         })?,
         false => tls.with_root_certificates(RootCertStore::empty()),
     };

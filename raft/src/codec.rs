@@ -85,7 +85,7 @@ pub fn encode_with_envelope<T: Serialize>(kind: EnvelopeKind, value: &T) -> Resu
     let (header, body) = out.split_at_mut(ENVELOPE_HEADER_BYTES);
     if body.len() > ENVELOPE_BODY_BYTES_MAX {
         return Err(Error::refused(format!(
-            "{kind:?} of {} bytes is over the bound of {ENVELOPE_BODY_BYTES_MAX}",
+            "{kind:?} of {} bytes exceeds the limit of {ENVELOPE_BODY_BYTES_MAX}",
             body.len()
         )));
     }
@@ -107,7 +107,7 @@ pub fn open(kind: EnvelopeKind, bytes: &[u8]) -> Result<&[u8]> {
         return wrong("shorter than its header");
     };
     if header[0] != ENVELOPE_FORMAT_VERSION {
-        return wrong(&format!("format {} is not known here; it was written by another version", header[0]));
+        return wrong(&format!("format {} is unknown; it was written by another version", header[0]));
     }
     if header[1] != kind as u8 {
         return wrong(&format!("found kind {}", header[1]));

@@ -242,14 +242,14 @@ impl Levels {
         let Self { min, max } = self;
         if level > max {
             return Err(Error::refused(format!(
-                "the cluster is at level {level}, but {who} knows levels {min} to {max} only: it needs a newer version of moim, \
-                 on the same data folder; nothing in it is lost"
+                "the cluster is at level {level}, but {who} only supports levels {min} to {max}: it needs a newer \
+                 version of moim, on the same data directory; no data is lost"
             )));
         }
         if level < min {
             return Err(Error::refused(format!(
-                "the cluster is at level {level}, which {who} does not know any more (levels {min} to {max}): it needs a \
-                 version in between, and so do all other nodes, before this one"
+                "the cluster is at level {level}, which {who} no longer supports (levels {min} to {max}): upgrade all \
+                 nodes to an intermediate version first"
             )));
         }
         Ok(())
@@ -291,7 +291,7 @@ mod tests {
         let range = Levels { min: 2, max: 3 };
         assert!(range.check(2, "n1").is_ok() && range.check(3, "n1").is_ok());
         let why = |level| range.check(level, "n1").unwrap_err().to_string();
-        assert!(why(4).contains("n1 knows levels 2 to 3 only: it needs a newer version"), "{}", why(4));
-        assert!(why(1).contains("does not know any more") && why(1).contains("a version in between"), "{}", why(1));
+        assert!(why(4).contains("n1 only supports levels 2 to 3: it needs a newer version"), "{}", why(4));
+        assert!(why(1).contains("no longer supports") && why(1).contains("an intermediate version"), "{}", why(1));
     }
 }

@@ -49,7 +49,8 @@ pub fn host(name: &str) -> Host {
 /// If it has no port.
 pub fn host_and_port(address: &str) -> io::Result<(Host, u16)> {
     let parts = address.rsplit_once(':').and_then(|(name, port)| Some((name, port.parse().ok()?)));
-    let (name, port) = parts.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "it is no HOST:PORT"))?;
+    let (name, port) =
+        parts.ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "it is not in the form HOST:PORT"))?;
     Ok((host(name), port))
 }
 

@@ -44,7 +44,7 @@ pub fn read(file: &Path) -> Result<Vec<u8>, String> {
     let opened = File::open(file).and_then(|file| file.take(USER_FILE_BYTES_MAX + 1).read_to_end(&mut content));
     match opened {
         Ok(_) if content.len() as u64 > USER_FILE_BYTES_MAX => {
-            Err("it has more than 1 MB: another file is probably meant".into())
+            Err("it is larger than 1 MB, so it is probably the wrong file".into())
         }
         Ok(_) => Ok(content),
         Err(error) => Err(error.to_string()),
@@ -83,16 +83,16 @@ fn decode_utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Stri
 fn der_conversion_hint(content: &[u8]) -> Option<&'static str> {
     match Der::detect(content)? {
         Der::Certificate => {
-            Some("it is a binary certificate: write it as text with \"openssl x509 -inform DER -in FILE -out NEW\"")
+            Some("it is a binary certificate: convert it to PEM with \"openssl x509 -inform DER -in FILE -out NEW\"")
         }
         Der::PublicKey => {
-            Some("it is a binary key: write it as text with \"openssl pkey -pubin -inform DER -in FILE -out NEW\"")
+            Some("it is a binary key: convert it to PEM with \"openssl pkey -pubin -inform DER -in FILE -out NEW\"")
         }
         Der::PrivateKey => {
-            Some("it is a binary key: write it as text with \"openssl pkey -inform DER -in FILE -out NEW\"")
+            Some("it is a binary key: convert it to PEM with \"openssl pkey -inform DER -in FILE -out NEW\"")
         }
         Der::Archive => {
-            Some("it is a binary archive (PKCS#12): write it as text with \"openssl pkcs12 -nodes -in FILE -out NEW\"")
+            Some("it is a binary archive (PKCS#12): convert it to PEM with \"openssl pkcs12 -nodes -in FILE -out NEW\"")
         }
     }
 }
@@ -137,7 +137,8 @@ pub fn redacted_path(file: &Path) -> String {
     }
     let length = text.chars().count();
     format!(
-        "({length} characters, which are not shown: if they are the secret itself, write it into a file and name that)"
+        "({length} characters, which are not shown: if they are the secret itself, put it in a file and pass the \
+         file's path)"
     )
 }
 
@@ -180,7 +181,7 @@ mod tests {
 
     #[test]
     fn an_endless_file_is_refused() {
-        assert!(read(Path::new("/dev/zero")).unwrap_err().contains("more than 1 MB"));
+        assert!(read(Path::new("/dev/zero")).unwrap_err().contains("larger than 1 MB"));
         assert!(read(Path::new("/no/such/file")).unwrap_err().contains("No such file"));
     }
 }

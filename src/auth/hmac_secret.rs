@@ -25,7 +25,7 @@ const KEY_FILE_EXTENSIONS: [&str; 9] = [".pem", ".key", ".pub", ".crt", ".cer", 
 const RSA_CHECK_SMALL_PRIMES: [u32; 14] = [3, 5, 7, 11, 13, 17, 19, 23, 29, 31, 37, 41, 43, 47];
 
 const MISSING_PEM_HEADER_ERROR: &str =
-    "it holds a key without its first and last line, such as -----BEGIN PUBLIC KEY-----";
+    "it contains a key without its first and last line, such as -----BEGIN PUBLIC KEY-----";
 
 /// Returns the keys for a file that holds one line of text. There are two if quotes or a name are around the secret: some
 /// backends sign with the whole line, others without them.
@@ -40,12 +40,12 @@ pub fn parse_hmac_secrets(text: &str) -> Result<Vec<TokenKey>, String> {
     }
     if secret.contains("secret-") && secret.ends_with("-bits-long") {
         return Err(
-            "it holds the sample secret of jwt.io, which everybody knows; \"moim token secret\" makes one".to_owned()
+            "it contains the publicly known sample secret from jwt.io; \"moim token secret\" generates one".to_owned()
         );
     }
     if let Some(why) = why_text_is_no_secret(secret) {
         return Err(format!(
-            "{why}. If it is a secret all the same, write it as {{ \"kty\": \"oct\", \"k\": \"the secret in base 64\" }}"
+            "{why}. If it really is a secret, write it as {{ \"kty\": \"oct\", \"k\": \"the secret in base64\" }}"
         ));
     }
     if !is_line(secret) {
@@ -66,18 +66,18 @@ fn why_text_is_no_secret(text: &str) -> Option<&'static str> {
     };
     let packed: String = text.split_whitespace().collect();
     match () {
-        () if text.contains("://") => Some("it holds an address: write the address itself into jwt.keys"),
+        () if text.contains("://") => Some("it contains a URL: put the URL itself in jwt.keys"),
         () if text.starts_with("ssh-")
             || text.split_whitespace().nth(1).is_some_and(|word| word.starts_with("AAAA")) =>
         {
-            Some("it holds a key of SSH; \"ssh-keygen -e -m PKCS8 -f FILE\" writes its public half as PEM")
+            Some("it contains an SSH key; \"ssh-keygen -e -m PKCS8 -f FILE\" writes its public key as PEM")
         }
-        () if text.starts_with('<') => Some("it holds a key as XML, and must hold PEM or a JWK"),
+        () if text.starts_with('<') => Some("it contains an XML key; use PEM or a JWK"),
         () if text.starts_with("eyJ") && text.matches('.').count() == 2 => {
-            Some("it holds a token, and must hold the key that signs tokens")
+            Some("it contains a token instead of the key that signs tokens")
         }
-        () if is_file() => Some("it holds the name of another file: write that name into jwt.keys"),
-        () if looks_like_key_fingerprint(text) => Some("it holds the fingerprint of a key, and must hold the key"),
+        () if is_file() => Some("it contains the name of another file: put that name in jwt.keys"),
+        () if looks_like_key_fingerprint(text) => Some("it contains a key's fingerprint instead of the key"),
         () => decode_hex_and_base64(&packed).find_map(|bytes| why_bytes_are_no_secret(&bytes)),
     }
 }
@@ -105,9 +105,9 @@ fn why_bytes_are_no_secret(bytes: &[u8]) -> Option<&'static str> {
     match () {
         () if Der::detect(bytes).is_some() => Some(MISSING_PEM_HEADER_ERROR),
         () if text.starts_with(b"{\"") || text.starts_with(b"-----BEGIN") => {
-            Some("it holds a key in base 64: \"base64 -d FILE > NEW\" decodes it")
+            Some("it contains a key in base64: \"base64 -d FILE > NEW\" decodes it")
         }
-        () if looks_like_rsa_modulus(bytes) => Some("it holds a part of an RSA key, and must hold PEM or a JWK"),
+        () if looks_like_rsa_modulus(bytes) => Some("it contains only part of an RSA key; use PEM or a JWK"),
         () => None,
     }
 }

@@ -299,8 +299,8 @@ impl AuthHookClient {
                 Ok(Err(refusal_message(&serde_json::from_slice(body).unwrap_or_default())))
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(AuthHookFailure::Inconclusive(format!(
-                "status {status} with a page or a text, as from a firewall or a check against forged forms (CSRF). To \
-                 refuse a client permanently, respond with JSON such as {{ \"message\": \"log in first\" }}"
+                "status {status} with an HTML or text body, probably from a firewall or a CSRF check. To refuse a \
+                 client permanently, respond with JSON such as {{ \"message\": \"log in first\" }}"
             ))),
             StatusCode::BAD_GATEWAY | StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT => {
                 Err(AuthHookFailure::Unreachable(format!("status {status}")))
@@ -328,10 +328,10 @@ impl AuthHookClient {
     fn identity_from_response(&self, response: &AuthHookResponse, now: Duration) -> Result<Identity, &'static str> {
         let expires = match &response.expires {
             None | Some(Value::Null) => None,
-            Some(expires) => Some(parse_claim_timestamp(expires).ok_or("its expires is no number of seconds")?),
+            Some(expires) => Some(parse_claim_timestamp(expires).ok_or("its \"expires\" is not a number of seconds")?),
         };
         if expires.is_some_and(|expires| expires <= now) {
-            return Err("its expires has passed");
+            return Err("its \"expires\" is in the past");
         }
         let user = parse_user_name(&response.user).and_then(User::new);
         let user =

@@ -46,15 +46,15 @@ struct Jwk {
 /// (RFC 7517, 5): login services add new ones while the others stay valid.
 pub fn parse_jwk_keys(text: &str) -> Result<Vec<TokenKey>, String> {
     let json: Value = serde_json::from_str(text).map_err(|error| {
-        format!("it begins like JSON, but is invalid from line {}, column {}", error.line(), error.column())
+        format!("it looks like JSON, but is invalid at line {}, column {}", error.line(), error.column())
     })?;
-    let damaged = |_| "it is JSON, but no JWK and no set of them".to_owned();
+    let damaged = |_| "it is JSON, but neither a JWK nor a JWKS".to_owned();
     let keys = match json {
         Value::Array(keys) => keys,
         json if json.get("keys").is_some() => serde_json::from_value::<JwkSet>(json).map_err(damaged)?.keys,
         json if json.get("jwks_uri").is_some() => {
             return Err(
-                "it describes a login service, and holds no keys: name the address that it gives as jwks_uri".into()
+                "it is an OpenID discovery document, which contains no keys: use the URL in its jwks_uri".into()
             );
         }
         Value::Object(certificates) if certificates.values().all(is_pem_string) => {
@@ -71,7 +71,7 @@ pub fn parse_jwk_keys(text: &str) -> Result<Vec<TokenKey>, String> {
     }
     match problem {
         Some(why) if usable.is_empty() => return Err(why),
-        Some(why) => tracing::warn!("jwt.keys: one key of a set cannot be used and is ignored: {why}"),
+        Some(why) => tracing::warn!("jwt.keys: one key in a JWKS cannot be used and is ignored: {why}"),
         None if usable.is_empty() => {
             return Err("there is no key for HS256, RS256, PS256, ES256 or EdDSA in it".to_owned());
         }

@@ -28,9 +28,9 @@ const EC_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1
 const P256_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");
 const ED25519_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
 
-const DAMAGED_KEY_ERROR: &str = "the key in it is cut or damaged";
-const KEY_TYPE_ERROR: &str = "the key in it is of another kind than RSA, P-256 and Ed25519";
-const SSH_KEY_ERROR: &str = "it holds a key of SSH; \"ssh-keygen -e -m PKCS8 -f FILE\" writes its public half as PEM";
+const DAMAGED_KEY_ERROR: &str = "the key in it is truncated or damaged";
+const KEY_TYPE_ERROR: &str = "the key in it is not RSA, P-256 or Ed25519";
+const SSH_KEY_ERROR: &str = "it contains an SSH key; \"ssh-keygen -e -m PKCS8 -f FILE\" writes its public key as PEM";
 
 /// Returns the keys in a file: one or more.
 ///
@@ -63,9 +63,7 @@ pub(super) fn parse_pem(text: &str) -> Result<Vec<TokenKey>, String> {
     }
     // Otherwise the authority behind a certificate could sign tokens.
     if blocks.iter().filter(|block| block.tag() == "CERTIFICATE").count() > 1 {
-        return Err(
-            "it holds several certificates: leave in the one whose key signs tokens, and give each a file".to_owned()
-        );
+        return Err("it contains several certificates: keep only those whose keys sign tokens, one per file".to_owned());
     }
     let keys = blocks.iter().filter(|block| block.tag() != "EC PARAMETERS").map(parse_pem_block);
     let keys: Vec<TokenKey> = keys.collect::<Result<_, _>>()?;
@@ -92,15 +90,14 @@ fn parse_pem_block(block: &Pem) -> Result<TokenKey, String> {
         "ENCRYPTED PRIVATE KEY" => Err(ENCRYPTED_KEY_ERROR.to_owned()),
         "CERTIFICATE" => {
             let key = Certificate::from_der(der).and_then(|certificate| certificate.public_key());
-            parse_public_key(&key.ok_or("the certificate in it is cut or damaged")?)
+            parse_public_key(&key.ok_or("the certificate in it is truncated or damaged")?)
         }
         "OPENSSH PRIVATE KEY" => Err(SSH_KEY_ERROR.to_owned()),
-        _ => Err("it holds something else than keys".to_owned()),
+        _ => Err("it contains something other than keys".to_owned()),
     }
 }
 
-const ENCRYPTED_KEY_ERROR: &str =
-    "the key in it is encrypted; \"openssl pkey -pubout -in FILE\" writes its public half";
+const ENCRYPTED_KEY_ERROR: &str = "the key in it is encrypted; \"openssl pkey -pubout -in FILE\" writes its public key";
 
 fn parse_public_key(der: &[u8]) -> Result<TokenKey, String> {
     let info = SubjectPublicKeyInfoRef::from_der(der).map_err(|_| DAMAGED_KEY_ERROR)?;

@@ -191,7 +191,7 @@ impl Keyring {
         };
         Some(MissingKeys {
             why: format!(
-                "jwt.keys: {}: {why}. Clients with tokens of these keys cannot connect until it can be read",
+                "jwt.keys: {}: {why}. Clients with tokens signed by these keys cannot connect until it can be read",
                 url_origin(&source.name)
             ),
             are_all: sources.iter().all(|source| source.keys.is_empty()),
@@ -348,15 +348,16 @@ impl KeySource {
         self.failure = keys.as_ref().err().cloned();
         match keys {
             Ok(keys) => {
-                tracing::info!("jwt.keys: {name} has changed, and its keys are in use from now on: {}", keys.len());
+                tracing::info!("jwt.keys: {name} has changed, and its keys are now in use: {}", keys.len());
                 self.keys = keys;
             }
             Err(why) if self.keys.is_empty() => {
                 tracing::error!(
-                    "jwt.keys: {name}: {why}. Clients with tokens of these keys cannot connect until it can be read"
+                    "jwt.keys: {name}: {why}. Clients with tokens signed by these keys cannot connect until it can be \
+                     read"
                 );
             }
-            Err(why) => tracing::warn!("jwt.keys: {name}: {why}. The keys that it held before stay in use"),
+            Err(why) => tracing::warn!("jwt.keys: {name}: {why}. Its previous keys stay in use"),
         }
         self.is_usable()
     }
@@ -369,7 +370,10 @@ impl KeySource {
     fn debounce_deletion(&mut self, is_deleted: bool) {
         self.deleted_polls = if is_deleted { self.deleted_polls.saturating_add(1) } else { 0 };
         if self.deleted_polls >= DELETION_DEBOUNCE_POLLS && !self.keys.is_empty() {
-            tracing::warn!("jwt.keys: {} was deleted, so its keys have ended. Remove it from the setting", self.name);
+            tracing::warn!(
+                "jwt.keys: {} was deleted, so its keys are no longer accepted. Remove it from the setting",
+                self.name
+            );
             self.keys.clear();
         }
     }
@@ -378,11 +382,11 @@ impl KeySource {
         let (name, why) = (&self.name, self.failure.as_ref()?);
         Some(match self.keys.is_empty() {
             true => format!(
-                "jwt.keys names {name}, which gives no key: {why}. Correct the name, or remove it from the setting if its key \
-                 has ended"
+                "jwt.keys names {name}, which provides no key: {why}. Correct the name, or remove it from the setting \
+                 if its key was retired"
             ),
             false => {
-                format!("jwt.keys names {name}, which cannot be used: {why}. The keys that it held before stay in use")
+                format!("jwt.keys names {name}, which cannot be used: {why}. Its previous keys stay in use")
             }
         })
     }
@@ -401,8 +405,8 @@ impl JwksEndpoint {
         let uri = backend_urls::parse_url_setting(text).map_err(|why| format!("it {why}"))?;
         if !backend_urls::is_https_or_loopback(&uri) && !plain_http {
             return Err(
-                "a response over http:// can be changed in transit, and have keys of somebody else: write https://, or set \
-                 jwt.plain-http in a network that nobody else can change"
+                "keys fetched over http:// can be replaced in transit: use https://, or set jwt.plain-http on a \
+                 trusted network"
                     .to_owned(),
             );
         }
@@ -444,14 +448,14 @@ fn parse_public_keys(name: &str, content: &[u8]) -> Result<Vec<TokenKey>, String
         keys.retain(|key| !key.is_secret());
         keys.iter_mut().for_each(|key| key.is_published = true);
         if keys.is_empty() {
-            return Err("it publishes nothing but a secret (kty oct), which everybody can read".to_owned());
+            return Err("it publishes only a secret (kty oct), which anyone can read".to_owned());
         }
     }
     // `count` goes through all keys, so that each private half is deleted, not only the first.
     if keys.iter_mut().filter_map(|key| key.forget_private().then_some(())).count() > 0 {
         tracing::warn!(
-            "jwt.keys: {name} holds a private key, with which anybody who reads it can sign tokens. moim needs the public half \
-             alone: \"openssl pkey -in FILE -pubout\" writes it"
+            "jwt.keys: {name} contains a private key, with which anybody who reads it can sign tokens. moim only needs \
+             the public key: \"openssl pkey -in FILE -pubout\" writes it"
         );
     }
     Ok(keys)

@@ -278,7 +278,7 @@ impl TokenVerifier {
             let (is_logged, why) = (*why == TokenRefusal::NoKeys, why.to_string());
             // The keyring has already logged that there are no keys, and the client retries.
             if !is_logged && self.refusal_log.is_due(&why) {
-                tracing::info!("a client is refused: {why}. Others with the same reason are not logged for an hour");
+                tracing::info!("a client was refused: {why}. Others with the same reason are not logged for an hour");
             }
         })
     }

@@ -76,7 +76,7 @@ impl FromStr for Role {
 
     fn from_str(text: &str) -> Result<Self, String> {
         let role = Self::ALL.into_iter().find(|role| role.as_str() == text);
-        role.ok_or_else(|| "a role is metrics, monitor, read, backend, operate or worker".to_owned())
+        role.ok_or_else(|| "the role must be metrics, monitor, read, backend, operate or worker".to_owned())
     }
 }
 
@@ -113,11 +113,11 @@ impl FromStr for Operator {
     /// Errors contain no text of the line, because it may hold a token by mistake.
     fn from_str(line: &str) -> Result<Self, String> {
         let [name, role, hash] = line.split_whitespace().collect::<Vec<_>>()[..] else {
-            return Err("a line has three words: name, role and hash".to_owned());
+            return Err("a line must have three fields: name, role and hash".to_owned());
         };
-        value::name::parse(name).map_err(|_| "a name has letters, digits, \"-\", \"_\" and \".\"")?;
+        value::name::parse(name).map_err(|_| "a name may only contain letters, digits, \"-\", \"_\" and \".\"")?;
         let hash = hash.strip_prefix(TOKEN_HASH_PREFIX).and_then(parse_token_hash);
-        let hash = hash.ok_or_else(|| format!("a hash is {TOKEN_HASH_PREFIX} and 64 hexadecimal digits"))?;
+        let hash = hash.ok_or_else(|| format!("a hash must be {TOKEN_HASH_PREFIX} and 64 hexadecimal digits"))?;
         Ok(Self { name: name.to_owned(), role: role.parse()?, hash })
     }
 }
@@ -179,7 +179,7 @@ impl Operators {
         let reload = |contents: &[FileReadResult]| {
             operators_file_text(&contents[0]).and_then(|text| self.reload(&text)).map_err(|why| {
                 let file = self.watcher.files()[0].display();
-                format!("admin-tokens-file: {file}: {why}. The tokens that it named before stay valid")
+                format!("admin-tokens-file: {file}: {why}. The previous tokens stay valid")
             })
         };
         self.watcher.clone().run(reload, |error| tracing::warn!("{error}")).await;
@@ -209,7 +209,7 @@ fn parse_operators(text: &str) -> Result<Vec<Operator>, String> {
     let read = |(at, line): (usize, &str)| line.parse().map_err(|why| format!("line {}: {why}", at + 1));
     let known: Vec<Operator> = lines.map(read).collect::<Result<_, _>>()?;
     match known.is_empty() {
-        true => Err("it names nobody; \"moim token admin --role operate\" writes a token and its line".to_owned()),
+        true => Err("it lists no tokens; \"moim token admin --role operate\" writes a token and its line".to_owned()),
         false => Ok(known),
     }
 }
@@ -252,9 +252,9 @@ mod tests {
             (format!("ada operate sha256:{secret}0"), "64 hexadecimal digits"),
             (format!("ada operate sha256:{}", &secret[1..]), "64 hexadecimal digits"),
             (format!("ada admin sha256:{secret}"), "metrics, monitor, read, backend, operate or worker"),
-            (format!("a/b read sha256:{secret}"), "a name has"),
-            (secret.clone(), "three words"),
-            (format!("ada read sha256:{secret} more"), "three words"),
+            (format!("a/b read sha256:{secret}"), "a name may only contain"),
+            (secret.clone(), "three fields"),
+            (format!("ada read sha256:{secret} more"), "three fields"),
         ] {
             let error = parse_operators(&format!("{good}\n{line}\n")).unwrap_err();
             assert!(error.starts_with("line 2: ") && error.contains(why), "{error}");

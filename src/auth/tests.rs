@@ -73,7 +73,7 @@ fn invalid_key_file_is_never_used_as_a_secret() {
             br#"{ "keys": [{ "kty": "oct", "k": "c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0c2VjcmV0"#.into(),
             "JSON",
         ),
-        ("JSON of another kind", br#"["a secret of more than thirty-two bytes"]"#.into(), "no JWK"),
+        ("JSON of another kind", br#"["a secret of more than thirty-two bytes"]"#.into(), "neither a JWK"),
         (
             "a set without a key for tokens",
             br#"{ "keys": [{ "kty": "RSA", "use": "enc", "n": "AQAB", "e": "AQAB" }] }"#.into(),
@@ -474,10 +474,10 @@ fn claimed_rights_override_configured_defaults() {
 #[test]
 fn secret_given_as_a_file_name_is_not_quoted_in_the_error() {
     let why = Keyring::open(&["hunter2".repeat(5)], false).err().unwrap();
-    assert!(!why.contains("hunter") && why.contains("write it into a file"), "{why}");
+    assert!(!why.contains("hunter") && why.contains("put it in a file"), "{why}");
     let ring = Keyring::open(&["hunter2".repeat(5), "https://login.example/keys".to_owned()], false).unwrap();
     let warning = ring.file_warnings().concat();
-    assert!(!warning.contains("hunter") && warning.contains("write it into a file"), "{warning}");
+    assert!(!warning.contains("hunter") && warning.contains("put it in a file"), "{warning}");
 }
 
 #[test]
@@ -568,7 +568,7 @@ async fn key_ends_when_its_file_stays_deleted_and_returns_with_it() {
     assert!(futures_util::FutureExt::now_or_never(ring.wait_for_key_removal()).is_some());
     let restarted = keys.open(RotatedKeys::NAMES).unwrap();
     assert_eq!((ring.fingerprint(), ring.file_warnings()), (restarted.fingerprint(), restarted.file_warnings()));
-    assert!(ring.file_warnings().concat().contains("gives no key") && ring.missing_keys().is_none());
+    assert!(ring.file_warnings().concat().contains("provides no key") && ring.missing_keys().is_none());
     keys.write("old");
     for ring in [ring, restarted] {
         assert_eq!(keys.poll(&ring, 1).await, [true, true]);

@@ -64,7 +64,8 @@ impl TokenKey {
         match secret.len() {
             HMAC_SECRET_BYTES_MIN.. => Ok(Self::new(VerifyingKey::Secret(secret.to_vec()))),
             bytes => Err(format!(
-                "the secret has {bytes} bytes, and must have {HMAC_SECRET_BYTES_MIN} or more; \"moim token secret\" makes one"
+                "the secret has {bytes} bytes, but needs at least {HMAC_SECRET_BYTES_MIN}; \"moim token secret\" \
+                 generates one"
             )),
         }
     }
@@ -74,7 +75,7 @@ impl TokenKey {
         let [n, e] = [n, e].map(|number| number.iter().copied().skip_while(|byte| *byte == 0).collect::<Vec<u8>>());
         let bits = n.len() * 8 - n.first().map_or(0, |byte| byte.leading_zeros() as usize);
         if bits < RSA_BITS_MIN {
-            return Err(format!("the RSA key has {bits} bits, and must have {RSA_BITS_MIN} or more"));
+            return Err(format!("the RSA key has {bits} bits, but needs at least {RSA_BITS_MIN}"));
         }
         Ok(Self::new(VerifyingKey::Rsa(PublicKeyComponents { n, e })))
     }

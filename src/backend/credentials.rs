@@ -39,7 +39,7 @@ impl BackendCredentials {
         let watchers = [&self.signer.watcher, &self.headers.watcher].into_iter().chain(of_webhook);
         watchers
             .filter_map(FileWatcher::reload_error)
-            .map(|why| format!("{why}. The previous content stays in use, but this node could not start again"))
+            .map(|why| format!("{why}. The previous content stays in use, but this node would fail to restart"))
     }
 
     /// Reloads the files when they change. Never returns.

@@ -53,7 +53,7 @@ impl HeaderFile {
     /// Reloads the file when it changes. Never returns.
     pub async fn watch(&self) {
         let reload =
-            |contents: &[FileReadResult]| self.load(contents).map(|()| tracing::info!("{} is reloaded", self.setting));
+            |contents: &[FileReadResult]| self.load(contents).map(|()| tracing::info!("{} was reloaded", self.setting));
         self.watcher.clone().run(reload, |why| tracing::warn!("{why}. The previous headers stay in use")).await;
     }
 
@@ -73,7 +73,7 @@ fn parse_headers(text: &str) -> Result<HeaderMap, String> {
         return Err("it is empty; write a line such as Authorization: Bearer TOKEN".to_owned());
     }
     if text.len() > HEADER_BYTES_MAX {
-        return Err(format!("it has more than {} KiB; write only the headers into it", HEADER_BYTES_MAX >> 10));
+        return Err(format!("it is larger than {} KiB; it should contain only the headers", HEADER_BYTES_MAX >> 10));
     }
     let mut headers = HeaderMap::new();
     for (number, line) in (1..).zip(text.lines().map(str::trim)) {

@@ -31,7 +31,7 @@ impl RequestSigner {
     /// Reloads the secrets when their files change. Never returns.
     pub async fn watch(&self) {
         let reload = |contents: &[FileReadResult]| {
-            self.load(contents).map(|()| tracing::info!("backend.secret-file is reloaded"))
+            self.load(contents).map(|()| tracing::info!("backend.secret-file was reloaded"))
         };
         self.watcher.clone().run(reload, |why| tracing::warn!("{why}. The previous secrets stay in use")).await;
     }
@@ -67,8 +67,8 @@ fn parse_secret(content: &[u8]) -> Result<Vec<u8>, String> {
     match secret.len() >= SECRET_BYTES_MIN {
         true => Ok(secret),
         false => Err(format!(
-            "a secret is one line with at least {SECRET_BYTES_MIN} bytes in standard base 64 (with + and /, and padded \
-             with =), with or without whsec_ in front; \"moim token secret\" makes one"
+            "a secret must be one line with at least {SECRET_BYTES_MIN} bytes in standard base64 (with + and /, and \
+             padded with =), with or without a whsec_ prefix; \"moim token secret\" generates one"
         )),
     }
 }

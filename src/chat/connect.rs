@@ -195,7 +195,7 @@ impl Chat {
         match data.map(|data| connect_reply::connect_error_substitution(ns, &word, &data)) {
             Some(Some(substitution)) => transport.substitute_outbound_packet(substitution),
             Some(None) => {
-                tracing::warn!(ns, "a client is refused without the data of the refusal, which exceeds 64 KiB")
+                tracing::warn!(ns, "a client was refused without the error's data, which exceeds 64 KiB")
             }
             None => {}
         }

@@ -159,7 +159,7 @@ impl EventWorker {
             tracing::warn!(
                 user,
                 refused,
-                "a user stores more than limits.history-per-user allows; requests are refused"
+                "a user is storing more than limits.history-per-user allows; requests are refused"
             );
         }
     }

@@ -34,11 +34,14 @@ impl TrustedProxies {
     /// # Errors
     /// Fails if `header` is not a valid header name, or if the PROXY protocol is on and no balancer is trusted.
     pub fn new(trusted: &[IpNet], header: &str, proxy_protocol: bool) -> Result<Self, String> {
-        let header = header.parse().map_err(|_| format!("forwarded-header: \"{header}\" is no name of a header"))?;
+        let header =
+            header.parse().map_err(|_| format!("forwarded-header: \"{header}\" is not a valid header name"))?;
         if proxy_protocol && trusted.is_empty() {
-            return Err("proxy-protocol needs the addresses of the balancers that speak it: name them with \
-                        --trusted-proxies, such as 10.0.0.0/8"
-                .into());
+            return Err(
+                "proxy-protocol needs the addresses of the balancers that speak it: list them with --trusted-proxies, \
+                 such as 10.0.0.0/8"
+                    .into(),
+            );
         }
         Ok(Self { trusted: trusted.to_vec(), header, proxy_protocol })
     }

@@ -74,8 +74,8 @@ impl AddressConnectionLimit {
         if let Some(refused) = self.0.limit_hits.record(ClientLimit::ConnectionsPerAddress) {
             tracing::warn!(
                 %address, max = self.0.max, refused,
-                "an address has too many connections: further ones are refused; limits.connections-per-address sets how many \
-                 may be. If it is a balancer, name it in trusted-proxies"
+                "an address has too many connections: further ones are refused; limits.connections-per-address sets \
+                 the limit. If it is a balancer, add it to trusted-proxies"
             );
         }
         Err(AddressLimitReached)

@@ -10,16 +10,22 @@ static BAD_CLIENT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_se
 /// Warns of a client that does not speak version 4 of Engine.IO.
 pub(super) fn warn_old_engineio_version(peer: SocketAddr) {
     if BAD_CLIENT_LOG_THROTTLE.is_due("version") {
-        tracing::warn!(%peer, "a client's library is too old for this server: it needs socket.io-client 3 or later, or another \
-            library for Socket.IO 3 or later. Others are not logged for an hour");
+        tracing::warn!(
+            %peer,
+            "a client's library is too old for this server: it needs socket.io-client 3 or later, or another library \
+             for Socket.IO 3 or later. Repeats are not logged for an hour"
+        );
     }
 }
 
 /// Warns of a client whose first packet is binary, which no packet of the default parser is.
 pub(super) fn warn_wrong_socketio_parser(peer: SocketAddr) {
     if BAD_CLIENT_LOG_THROTTLE.is_due("parser") {
-        tracing::warn!(%peer, "a client cannot connect because it uses another parser, such as socket.io-msgpack-parser: leave \
-            out its option `parser`. Others are not logged for an hour");
+        tracing::warn!(
+            %peer,
+            "a client cannot connect because it uses another parser, such as socket.io-msgpack-parser: remove its \
+             `parser` option. Repeats are not logged for an hour"
+        );
     }
 }
 
@@ -32,7 +38,7 @@ pub(super) fn warn_if_proxy_header(peer: SocketAddr, first: &[u8]) {
     let is_header = first.starts_with(b"PROXY ") || first.starts_with(b"\r\n\r\n\0");
     if is_header && BALANCER_LOG_THROTTLE.is_due("header") {
         tracing::warn!(
-            "a connection from {} begins with a PROXY header, and is refused: if it is your balancer, name it in \
+            "a connection from {} begins with a PROXY header, and is refused: if it is your balancer, add it to \
              trusted-proxies and set proxy-protocol to true, or switch the header off there (HAProxy: `send-proxy`)",
             peer.ip()
         );

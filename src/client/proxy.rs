@@ -225,7 +225,7 @@ impl Proxy {
             if let (Ok(downstream), Ok(upstream)) = tokio::join!(from, upstream)
                 && let Err(error) = proxy.serve_upgraded_websocket(downstream, upstream, in_flight).await
             {
-                tracing::debug!(%error, "a proxied WebSocket ended at its start");
+                tracing::debug!(%error, "a proxied WebSocket ended during setup");
             }
         }));
         Ok(response.map(|_| Body::empty()))

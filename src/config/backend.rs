@@ -50,8 +50,8 @@ impl FullConfig {
             parse_url_setting(url).map_err(|why| format!("{name} {why}"))?;
             if self.backend.secret_file.is_empty() {
                 return Err(format!(
-                    "requests to {name} are signed: give all nodes the same --backend-secret-file, and your backend its \
-                     content. \"(umask 077; moim token secret > backend.secret)\" makes one"
+                    "requests to {name} are signed: give all nodes the same --backend-secret-file, and share the \
+                     secret with your backend. \"(umask 077; moim token secret > backend.secret)\" generates one"
                 ));
             }
         }
@@ -62,7 +62,8 @@ impl FullConfig {
         let Backend { url, check, forward, .. } = &self.backend;
         if url.is_empty() != (check.is_empty() && forward.is_empty()) {
             return Err(
-                "--backend-url goes together with the events that it gets: --backend-check, --backend-forward or both"
+                "--backend-url must be set together with the events to send to it: --backend-check, --backend-forward \
+                 or both"
                     .to_owned(),
             );
         }
@@ -71,15 +72,13 @@ impl FullConfig {
         }
         if let Some(name) = check.iter().find(|name| !CHECKABLE_EVENTS.contains(&name.as_str())) {
             let all = CHECKABLE_EVENTS.join(", ");
-            return Err(format!("backend.check: \"{name}\" cannot be checked; choose some of {all}"));
+            return Err(format!("backend.check: \"{name}\" cannot be checked; choose from {all}"));
         }
         if let Some(name) = forward.iter().find(|name| is_reserved_event_name(name) || name.starts_with("moim:")) {
-            return Err(format!(
-                "backend.forward: \"{name}\" is an event of moim or of Socket.IO; choose another name"
-            ));
+            return Err(format!("backend.forward: \"{name}\" is reserved by moim or Socket.IO; choose another name"));
         }
         if let Some(name) = forward.iter().find(|name| name.contains('*')) {
-            return Err(format!("backend.forward takes no patterns such as \"{name}\"; name each event"));
+            return Err(format!("backend.forward does not accept patterns such as \"{name}\"; list each event"));
         }
         let is_in_two =
             |name: &&String| [check, forward, &self.relay].iter().filter(|it| it.contains(name)).count() > 1;
@@ -98,7 +97,7 @@ impl FullConfig {
         let types: Vec<_> = cluster_event_types().into_iter().filter(|name| *name != "leader").collect();
         if let Some(name) = events.iter().find(|name| !types.contains(&name.as_str())) {
             return Err(format!(
-                "webhook.events: a webhook cannot get \"{name}\"; choose some of {}",
+                "webhook.events: a webhook cannot receive \"{name}\"; choose from {}",
                 types.join(", ")
             ));
         }

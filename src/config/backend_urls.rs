@@ -12,17 +12,18 @@ use crate::client::AllowedOrigins;
 /// # Errors
 /// Describes what is wrong with the URL, as the end of a sentence that begins with the setting.
 pub fn parse_url_setting(text: &str) -> Result<Uri, String> {
-    let uri: Uri = text.parse().map_err(|_| "is no address; write https://HOST/PATH".to_owned())?;
+    let uri: Uri = text.parse().map_err(|_| "is not a valid URL; use https://HOST/PATH".to_owned())?;
     let is_http = uri.scheme() == Some(&Scheme::HTTP) || uri.scheme() == Some(&Scheme::HTTPS);
     match uri.authority() {
         Some(authority) if is_http && authority.as_str().contains('@') => {
-            Err("has a user or password in front of the host, which is not sent; a query such as ?key=… is".to_owned())
+            Err("has a user or password before the host, which would not be sent; use a query such as ?key=… instead"
+                .to_owned())
         }
         Some(authority) if is_http && authority.port_u16().is_none() && authority.as_str() != authority.host() => {
-            Err("has a port that is no number up to 65535".to_owned())
+            Err("has a port that is not a number up to 65535".to_owned())
         }
         Some(_) if is_http => Ok(uri),
-        _ => Err("is no address; write https://HOST/PATH".to_owned()),
+        _ => Err("is not a valid URL; use https://HOST/PATH".to_owned()),
     }
 }
 
@@ -32,21 +33,17 @@ pub fn parse_url_setting(text: &str) -> Result<Uri, String> {
 /// Describes what is wrong with the settings, and what to do.
 pub fn parse_hook_settings(config: &Config) -> Result<(Uri, Vec<HeaderName>), String> {
     if config.hook.url.is_empty() {
-        return Err(
-            "--auth hook needs the address of your backend, which says who a client is: --hook-url https://HOST/PATH"
-                .into(),
-        );
+        return Err("--auth hook needs the backend URL that authenticates clients: --hook-url https://HOST/PATH".into());
     }
     let url = parse_url_setting(&config.hook.url).map_err(|why| format!("hook.url {why}"))?;
-    let names =
-        config.hook.headers.iter().map(|text| {
-            text.parse::<HeaderName>().map_err(|_| format!("hook.headers: \"{text}\" is no name of a header"))
-        });
+    let names = config.hook.headers.iter().map(|text| {
+        text.parse::<HeaderName>().map_err(|_| format!("hook.headers: \"{text}\" is not a valid header name"))
+    });
     let headers = names.collect::<Result<Vec<_>, _>>()?;
     match headers.iter().find(|name| BROWSER_CREDENTIAL_HEADERS.contains(name)) {
         Some(name) if AllowedOrigins::new(&config.origins) == Ok(AllowedOrigins::Any) => Err(format!(
-            "browsers send the header \"{name}\" for pages of every origin, so with origins = * any page could act as its \
-             visitor: name your pages in --origins, or take \"{name}\" out of --hook-headers"
+            "browsers send the \"{name}\" header from pages of any origin, so with origins = * any page could act as \
+             its visitor: list your origins in --origins, or remove \"{name}\" from --hook-headers"
         )),
         _ => Ok((url, headers)),
     }

@@ -67,7 +67,7 @@ impl FullConfig {
         match FULL_KEYS.iter().find(|key| (key.show)(&self) != (key.show)(&without)) {
             None => Ok(self.base),
             Some(key) => Err(Problem::new(format!(
-                "this program cannot use {}: it has to read its settings into a moim::FullConfig instead of a Config",
+                "this app cannot use {}: it has to read its settings into a moim::FullConfig instead of a Config",
                 key.name
             ))),
         }

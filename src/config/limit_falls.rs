@@ -70,7 +70,7 @@ impl LimitFalls {
     /// The warning during the grace period, with the operator's choices.
     pub fn pending_warning(&self, remaining_ms: u64) -> String {
         format!(
-            "{}. To cancel this, set the former value again. To skip the wait, run \"moim retention apply\"",
+            "{}. To cancel this, set the previous value again. To skip the wait, run \"moim retention apply\"",
             self.warning(&format!("in {}", show_remaining(remaining_ms)))
         )
     }

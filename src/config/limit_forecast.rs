@@ -151,7 +151,7 @@ fn removal_warnings(settled: &LimitSchedule, id: &str, plan: &LimitPlan) -> Vec<
     let warning = |(name, key): (&str, _)| {
         let next = plan.next.0.get(name).copied();
         if plan.voters.is_empty() && next == Some(LimitSchedule::default().get(key)) {
-            return Some(format!("if {name} was only removed, the cluster keeps its present value"));
+            return Some(format!("if {name} was only removed, the cluster keeps its current value"));
         }
         let is_removed = next.is_none() && plan.voters.get(id)?.as_ref()?.0.contains_key(name);
         (is_removed && settled.get(key) != unset.get(key)).then(|| format!(

@@ -123,13 +123,15 @@ impl Settings {
         };
         for (name, text) in variables.into_iter().filter(is_ours) {
             let key = keys::find_full_variable(&name).map_err(|near| {
-                Problem::new(format!("unknown variable {name} in the environment; did you mean {near}? Else unset it"))
+                Problem::new(format!(
+                    "unknown variable {name} in the environment; did you mean {near}? Otherwise unset it"
+                ))
             })?;
             // `docker --env-file` keeps quotes, and a file with Windows line ends adds a carriage return.
             let text = user_file::unquoted(&text);
             if text.is_empty() && ACCESS_CONTROL_SETTINGS.contains(&key.name) {
                 return Err(Problem::new(format!(
-                    "{name} is empty, and its default allows more than a value would: give it one, or unset the variable"
+                    "{name} is empty, and its default is permissive: set a value, or unset the variable"
                 )));
             }
             if !text.is_empty() {
@@ -204,8 +206,8 @@ impl Settings {
         match self.origins.get("join") {
             Some(origin @ (Origin::Flag(_) | Origin::Variable(_))) if self.config.join.is_empty() => {
                 Err(Problem::new(format!(
-                    "{origin} names nobody to join: give the peer addresses of the cluster's nodes, or leave it out for a node \
-                     that is a cluster by itself"
+                    "{origin} lists no nodes to join: give the peer addresses of the cluster's nodes, or leave it out \
+                     for a single-node cluster"
                 )))
             }
             _ => Ok(()),

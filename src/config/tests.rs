@@ -125,7 +125,7 @@ fn unknown_key_error_has_its_location_and_a_suggestion() {
     let error = wrong("[drains]\nwindow = \"3s\"\n");
     assert!(error.contains("did you mean \"drain.window\""), "{error}");
     let error = wrong("[drain]\nwindow = \"soon\"\n");
-    assert!(error.starts_with("moim.toml:2:10: drain.window: \"soon\" is no duration"), "{error}");
+    assert!(error.starts_with("moim.toml:2:10: drain.window: \"soon\" is not a duration"), "{error}");
     let error = wrong("[drain\n");
     assert!(error.starts_with("moim.toml:1:"), "{error}");
     assert!(wrong("AUTH = \"open\"").contains("did you mean \"auth\"?"));
@@ -190,7 +190,7 @@ fn conflicting_settings_are_refused_with_a_remedy() {
     );
     assert!(config_error_for_flags([("expect", "3")]).contains("--join"));
     assert!(config_error_for_flags([("expect", "0")]).contains("leave it out"));
-    assert!(config_error_for_flags([("expect", "3"), ("join", "a:1")]).contains("name them all"));
+    assert!(config_error_for_flags([("expect", "3"), ("join", "a:1")]).contains("list all nodes"));
     assert!(config_from_flags([("expect", "3"), ("join", "a:1,b:1")]).is_ok());
     assert!(config_error_for_flags([("admin", "127.0.0.1:3200")]).contains("port 3200"));
     assert!(config_error_for_flags([("admin", "0.0.0.0:3100")]).contains("--admin-tokens-file"));
@@ -222,7 +222,7 @@ fn invalid_proxy_and_tls_settings_are_refused() {
     assert!(config_error_for_flags([("proxy-protocol", "true")]).contains("--trusted-proxies"));
     assert!(config_from_flags([("proxy-protocol", "true"), ("trusted-proxies", "10.0.0.0/8")]).is_ok());
     assert!(config_error_for_flags([("trusted-proxies", "10.0.0.0/33")]).contains("write one like 10.0.0.0/8"));
-    assert!(config_error_for_flags([("forwarded-header", "x forwarded")]).contains("no name of a header"));
+    assert!(config_error_for_flags([("forwarded-header", "x forwarded")]).contains("not a valid header name"));
 }
 
 #[test]
@@ -267,14 +267,17 @@ fn events_that_moim_or_socket_io_sends_are_not_relayed() {
 #[test]
 fn empty_join_flag_is_refused() {
     for nobody in ["", " ", ","] {
-        assert!(config_error_for_flags([("join", nobody)]).starts_with("--join names nobody to join: "), "{nobody:?}");
+        assert!(
+            config_error_for_flags([("join", nobody)]).starts_with("--join lists no nodes to join: "),
+            "{nobody:?}"
+        );
     }
     let file = || Settings::default().file("moim.toml", "join = [\"a:1\"]").expect("valid");
     let variable = |text: &str| [("MOIM_JOIN".to_owned(), text.to_owned())];
     let unset = file().environment(variable("")).expect("as if it were not there").finish().expect("valid");
     assert_eq!(unset.join, ["a:1"]);
     let error = file().environment(variable(",")).expect("a list").finish().expect_err("must be refused").to_string();
-    assert!(error.starts_with("environment MOIM_JOIN names nobody"), "{error}");
+    assert!(error.starts_with("environment MOIM_JOIN lists no nodes"), "{error}");
     // A file that was written for all machines may have an empty list.
     assert_eq!(
         Settings::default().file("moim.toml", "join = []").expect("valid").finish().expect("valid").expect,
@@ -330,7 +333,7 @@ fn address_setting_accepts_a_url_scheme() {
     let config = config_from_flags([("join", "http://127.0.0.1:1,tcp://b:2/"), ("expect", "2")]).expect("valid");
     assert_eq!(config.join, ["127.0.0.1:1", "b:2"]);
     for wrong in ["http://a", "a/b:1", "://:1", "a b:1"] {
-        assert!(config_error_for_flags([("join", wrong)]).contains("no HOST:PORT"), "{wrong}");
+        assert!(config_error_for_flags([("join", wrong)]).contains("not in the form HOST:PORT"), "{wrong}");
     }
 }
 
@@ -340,7 +343,7 @@ fn log_level_synonyms_are_accepted_and_typos_refused() {
     assert_eq!(filter("Warning").as_deref(), Ok("warn"));
     assert_eq!(filter("moim=verbose, err").as_deref(), Ok("moim=debug,error"));
     assert_eq!(filter("warn,moim::node::drain=trace").as_deref(), Ok("warn,moim::node::drain=trace"));
-    assert!(config_error_for_flags([("log.filter", "moim=loud")]).contains("no filter"));
+    assert!(config_error_for_flags([("log.filter", "moim=loud")]).contains("not a filter"));
     for (wrong, level) in [("inof", "info"), ("warn, debugg", "debug"), ("Eror", "error")] {
         assert!(config_error_for_flags([("log.filter", wrong)]).contains(&format!("did you mean {level}?")), "{wrong}");
     }
@@ -418,9 +421,12 @@ fn zero_limit_is_refused_instead_of_meaning_unlimited() {
 
 #[test]
 fn peer_tls_needs_certificate_key_and_cluster_secret() {
-    assert!(config_error_for_flags([("peer-tls.cert", "a")]).contains("peer-tls.cert and peer-tls.key go together"));
+    assert!(
+        config_error_for_flags([("peer-tls.cert", "a")])
+            .contains("peer-tls.cert and peer-tls.key must be set together")
+    );
     assert!(config_error_for_flags([("peer-tls.ca", "a")]).contains("this one needs its own too"));
-    assert!(config_error_for_flags([("peer-tls.names", "a")]).contains("with peer-tls.ca"));
+    assert!(config_error_for_flags([("peer-tls.names", "a")]).contains("requires peer-tls.ca"));
     assert!(config_error_for_flags([("peer-tls.cert", "a"), ("peer-tls.key", "a")]).contains("--cluster-secret-file"));
 }
 
@@ -461,7 +467,7 @@ fn list_in_brackets_is_refused_from_every_source() {
                 Settings::default().file("moim.toml", &format!("{} = '{typed}'", key.name)).err(),
             ];
             for problem in problems.map(|problem| problem.expect(key.name).to_string()) {
-                assert!(problem.contains(r#"with commas alone: "a,b-*""#), "{problem}");
+                assert!(problem.contains(r#"use only commas: "a,b-*""#), "{problem}");
             }
         }
     }

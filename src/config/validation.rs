@@ -19,7 +19,7 @@ impl Config {
         let mut found = self.contradicting_limits(self.history_bytes(defaults));
         if let Some(all) = self.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
             found.push(format!(
-                "trusted-proxies = {all} believes what every client says about its own address: name the balancers alone"
+                "trusted-proxies = {all} lets every client spoof its address: list only your load balancers"
             ));
         }
         let hook = backend_urls::parse_url_setting(&self.hook.url).ok().filter(|_| self.auth == Some(Auth::Hook));
@@ -27,7 +27,7 @@ impl Config {
             .filter(|url| !backend_urls::is_https_or_loopback(url) && backend_urls::forwards_browser_credentials(self))
         {
             found.push(format!(
-                "hook.url: cookies of users go to {} in clear text: write https://",
+                "hook.url: users' cookies are sent to {} in clear text: use https://",
                 url.host().unwrap_or_default()
             ));
         }
@@ -110,35 +110,39 @@ impl Config {
         rule(
             self.admin.ip().is_loopback() || self.admin_tokens_file.is_some(),
             format!(
-                "--admin {} can be reached from other machines, so operators need tokens: name them in a file and give it as \
-                 --admin-tokens-file (\"moim token admin\" makes a token and its line), or choose a loopback address",
+                "--admin {} can be reached from other machines, so operators need tokens: list them in a file and pass \
+                 it as --admin-tokens-file (\"moim token admin\" generates a token and its line), or choose a \
+                 loopback address",
                 self.admin
             ),
         )?;
         rule(
             self.peer.ip().is_loopback() || self.cluster_secret_file.is_some(),
             format!(
-                "--peer {} can be reached from other machines, so nodes must prove that they belong together: \
-                 give every node the same --cluster-secret-file, or a loopback --peer",
+                "--peer {} can be reached from other machines, so nodes must authenticate each other: give every node \
+                 the same --cluster-secret-file, or a loopback --peer",
                 self.peer
             ),
         )?;
         rule(
             !self.peer.ip().is_unspecified() || self.advertise_peer.is_some(),
-            format!("--peer {} is no address to connect to; say how others reach it with --advertise-peer", self.peer),
+            format!(
+                "--peer {} is not an address that other nodes can connect to; set one with --advertise-peer",
+                self.peer
+            ),
         )
     }
 
     fn check_expected_nodes(&self) -> Result<(), Problem> {
         if let Some(expect) = self.expect {
-            rule(expect >= 1, "--expect 0 is no cluster; leave it out to join one that exists".into())?;
+            rule(expect >= 1, "--expect must be at least 1; leave it out to join an existing cluster".into())?;
             rule(
                 expect == 1 || !self.join.is_empty(),
                 format!("--expect {expect} needs --join with the peer addresses of the {expect} nodes"),
             )?;
             rule(
                 self.join.is_empty() || expect <= self.join.len() + 1,
-                format!("--expect {expect} cannot come true: --join names only {}; name them all", self.join.len()),
+                format!("--expect {expect} cannot be met: --join lists only {}; list all nodes", self.join.len()),
             )?;
         }
         Ok(())
@@ -147,8 +151,8 @@ impl Config {
     fn check_authentication(&self) -> Result<(), Problem> {
         rule(
             self.auth != Some(Auth::Jwt) || !self.jwt.keys.is_empty(),
-            "--auth jwt needs the keys that tokens are signed with: give their files with --jwt-keys. \
-             \"(umask 077; moim token secret > jwt.secret)\" makes a first one"
+            "--auth jwt needs the keys that tokens are signed with: give their files with --jwt-keys. \"(umask 077; \
+             moim token secret > jwt.secret)\" generates one"
                 .into(),
         )?;
         if self.auth == Some(Auth::Hook) {
@@ -159,8 +163,8 @@ impl Config {
         rule(
             self.auth != Some(Auth::Jwt) || pattern.is_none() || !self.rights.namespaces.is_empty(),
             format!(
-                "the namespaces of {} are for different clients, so say which of them a token without the claim \
-                 \"namespaces\" is good for: --rights-namespaces, where \"*\" stands for any characters",
+                "the namespaces of {} are for different clients, so set --rights-namespaces to those that a token \
+                 without a \"namespaces\" claim may use (\"*\" is a wildcard)",
                 pattern.map_or("", |name| name)
             ),
         )
@@ -179,8 +183,8 @@ impl Config {
         rule(
             self.session.ttl >= self.node.isolation * 3,
             format!(
-                "session.ttl ({}) must be at least three times node.isolation ({}), or sessions end while their node is \
-                 still being missed; set it to {} or more",
+                "session.ttl ({}) must be at least three times node.isolation ({}), or sessions expire before their \
+                 node's failure is detected; set it to {} or more",
                 shown(&self.session.ttl),
                 shown(&self.node.isolation),
                 shown(&(self.node.isolation * 3))
@@ -225,7 +229,7 @@ impl Config {
         ] {
             rule(
                 !is_zero,
-                format!("{name} = 0 does not mean \"no limit\": nothing would be kept or taken; write a large number"),
+                format!("{name} = 0 does not mean \"no limit\": nothing would be kept or accepted; use a large number"),
             )?;
         }
         Ok(())
@@ -235,7 +239,7 @@ impl Config {
         rule(
             self.limits.text <= TEXT_BYTES_MAX,
             format!(
-                "limits.text ({}) must be {} or less, which is all that the log takes of one message",
+                "limits.text ({}) must be {} or less, the largest message that the log accepts",
                 value::bytes::show(&self.limits.text),
                 value::bytes::show(&TEXT_BYTES_MAX)
             ),
@@ -264,7 +268,7 @@ impl Config {
         rule(
             self.disk.warn <= self.disk.stop && (10..100).contains(&self.disk.stop),
             format!(
-                "disk.warn ({}%) must not be above disk.stop ({}%), and that is 10% to 99%",
+                "disk.warn ({}%) must not be above disk.stop ({}%), which must be 10% to 99%",
                 self.disk.warn, self.disk.stop
             ),
         )
@@ -287,23 +291,25 @@ impl Config {
         ] {
             rule(
                 cert.is_some() == key.is_some(),
-                format!("{name}.cert and {name}.key go together: give the certificate and its private key, or neither"),
+                format!(
+                    "{name}.cert and {name}.key must be set together: give the certificate and its private key, or \
+                     neither"
+                ),
             )?;
         }
         rule(
             peer_tls.ca.is_none() || peer_tls.cert.is_some(),
-            "peer-tls.ca demands certificates of all nodes, so this one needs its own too: give it peer-tls.cert and \
+            "peer-tls.ca requires certificates from all nodes, so this one needs its own too: set peer-tls.cert and \
              peer-tls.key"
                 .into(),
         )?;
         rule(
             peer_tls.names.is_empty() || peer_tls.ca.is_some(),
-            "peer-tls.names are those of certificates that nodes demand: name the authority that signs them with peer-tls.ca"
-                .into(),
+            "peer-tls.names requires peer-tls.ca: set it to the CA that signs the nodes' certificates".into(),
         )?;
         rule(
             peer_tls.cert.is_none() || self.cluster_secret_file.is_some(),
-            "peer-tls goes with the cluster's secret, without which nodes do not encrypt: give every node the same \
+            "peer-tls requires the cluster's secret, without which nodes do not encrypt: give every node the same \
              --cluster-secret-file"
                 .into(),
         )
@@ -314,7 +320,7 @@ impl Config {
         rule(
             taken.is_none(),
             format!(
-                "relay: \"{}\" is an event of moim or of Socket.IO; choose another name",
+                "relay: \"{}\" is reserved by moim or Socket.IO; choose another name",
                 taken.map_or("", |name| name)
             ),
         )

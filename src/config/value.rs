@@ -17,7 +17,7 @@ pub mod duration {
 
     pub fn parse(text: &str) -> Result<Duration, String> {
         parse_duration_millis(text).map(Duration::from_millis).ok_or_else(|| {
-            format!("\"{text}\" is no duration; write a number and a unit, such as 500ms, 120s, 10m or 7d")
+            format!("\"{text}\" is not a duration; write a number and a unit, such as 500ms, 120s, 10m or 7d")
         })
     }
 
@@ -53,7 +53,7 @@ pub mod bytes {
     const DECIMAL_SIZE_UNITS: [(&str, usize); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1_000)];
 
     pub fn parse(text: &str) -> Result<usize, String> {
-        let wrong = || format!("\"{text}\" is no size; write a number and a unit, such as 512B, 64KiB or 4MiB");
+        let wrong = || format!("\"{text}\" is not a size; write a number and a unit, such as 512B, 64KiB or 4MiB");
         let trimmed = text.trim();
         let (number, unit) = trimmed.split_at(trimmed.find(|c: char| !c.is_ascii_digit()).unwrap_or(trimmed.len()));
         let unit = if unit.is_empty() { "B" } else { unit.trim_start() };
@@ -83,7 +83,7 @@ pub mod bytes_or_none {
 
 pub mod count {
     pub fn parse(text: &str) -> Result<usize, String> {
-        text.parse().map_err(|_| format!("\"{text}\" is no whole number"))
+        text.parse().map_err(|_| format!("\"{text}\" is not a whole number"))
     }
 
     pub fn show(value: &usize) -> String {
@@ -106,7 +106,7 @@ pub mod percent {
     pub fn parse(text: &str) -> Result<u64, String> {
         let number = text.trim().trim_end_matches('%').trim_end();
         let percent = number.parse().ok().filter(|percent| *percent <= 100);
-        percent.ok_or_else(|| format!("\"{text}\" is no percentage; write one from 0% to 100%, such as 80%"))
+        percent.ok_or_else(|| format!("\"{text}\" is not a percentage; write one from 0% to 100%, such as 80%"))
     }
 
     pub fn show(value: &u64) -> String {
@@ -129,14 +129,14 @@ pub mod url_path {
             _ if text.contains("://") => "is a whole URL",
             Some('?') => "has a query",
             Some('#') => "has a fragment",
-            Some(other) => &format!("has the character {other:?}, which a URL cannot hold"),
+            Some(other) => &format!("has the character {other:?}, which a URL cannot contain"),
             None if path.split('/').skip(1).any(|segment| ["", ".", ".."].contains(&segment)) => {
                 "has an empty segment, . or .., which browsers and balancers may remove"
             }
             None if HEALTH_PROBE_PATHS.contains(&path) => "is the path of a health probe",
             None => return Ok(path.to_owned()),
         };
-        Err(format!("\"{text}\" {why}; write the option path of your clients, such as /ws"))
+        Err(format!("\"{text}\" {why}; use your clients' path option, such as /ws"))
     }
 
     pub fn show(value: &str) -> String {
@@ -172,7 +172,7 @@ pub mod address {
             Some(_) => text.trim().to_owned(),
         };
         whole.parse().map_err(|_| {
-            format!("\"{text}\" is no address to listen on; write PORT or IP:PORT, such as 127.0.0.1:3000 or [::]:3000")
+            format!("\"{text}\" is not a listen address; write PORT or IP:PORT, such as 127.0.0.1:3000 or [::]:3000")
         })
     }
 
@@ -208,7 +208,9 @@ pub mod host_port {
         let is_host = |host: &str| !host.is_empty() && !host.contains(|c: char| c == '/' || c.is_whitespace());
         let parts = address.rsplit_once(':');
         let is_right = parts.is_some_and(|(host, port)| is_host(host) && port.parse::<u16>().is_ok_and(|p| p > 0));
-        is_right.then(|| address.to_string()).ok_or_else(|| format!("\"{text}\" is no HOST:PORT, such as node2:3200"))
+        is_right
+            .then(|| address.to_string())
+            .ok_or_else(|| format!("\"{text}\" is not in the form HOST:PORT, such as node2:3200"))
     }
 }
 
@@ -244,8 +246,8 @@ pub mod list {
         let separator = if inner.contains([',', '"', '\'']) { ',' } else { ' ' };
         let items: Vec<&str> = inner.split(separator).map(|item| item.trim().trim_matches(['"', '\''])).collect();
         Err(format!(
-            "{text} is a list in brackets; write it with commas alone: \"{}\". If the brackets belong to a name, add a comma \
-             at the end",
+            "{text} is a list in brackets; use only commas: \"{}\". If the brackets belong to a name, add a comma at \
+             the end",
             items.join(",")
         ))
     }
@@ -263,7 +265,8 @@ pub mod networks {
 
     fn parse_ip_network(text: &str) -> Result<IpNet, String> {
         let network = text.parse().or_else(|_| text.parse::<IpAddr>().map(IpNet::from));
-        network.map_err(|_| format!("\"{text}\" is no network; write one like 10.0.0.0/8, 2001:db8::/32 or 192.0.2.1"))
+        network
+            .map_err(|_| format!("\"{text}\" is not a network; write one like 10.0.0.0/8, 2001:db8::/32 or 192.0.2.1"))
     }
 
     /// A single address is shown without its length.
@@ -290,7 +293,7 @@ pub mod text {
 pub mod claim {
     pub fn parse(text: &str) -> Result<String, String> {
         match text.trim() {
-            "" => Err("the name of a claim is not empty".to_owned()),
+            "" => Err("a claim name cannot be empty".to_owned()),
             name => Ok(name.to_owned()),
         }
     }
@@ -348,12 +351,12 @@ pub mod log_filter {
     pub fn parse(text: &str) -> Result<String, String> {
         let filter = text.split(',').map(|part| replace_log_level_synonym(part.trim())).collect::<Vec<_>>().join(",");
         if let Some((word, level)) = filter.split(',').find_map(find_mistyped_log_level) {
-            return Err(format!("\"{word}\" is no level; did you mean {level}?"));
+            return Err(format!("\"{word}\" is not a log level; did you mean {level}?"));
         }
         // An application sets up its own logging, so its filter is not checked here.
         #[cfg(feature = "cli")]
         tracing_subscriber::EnvFilter::try_new(&filter)
-            .map_err(|why| format!("\"{text}\" is no filter ({why}); write a level, such as info, or moim=debug"))?;
+            .map_err(|why| format!("\"{text}\" is not a filter ({why}); write a level, such as info, or moim=debug"))?;
         Ok(filter)
     }
 
@@ -390,7 +393,8 @@ pub mod name {
             Ok(text.to_string())
         } else {
             Err(format!(
-                "\"{text}\" is no node name; use up to {NODE_NAME_LENGTH_MAX} letters, digits, \"-\", \"_\" and \".\""
+                "\"{text}\" is not a valid node name; use up to {NODE_NAME_LENGTH_MAX} letters, digits, \"-\", \"_\" \
+                 and \".\""
             ))
         }
     }
@@ -438,7 +442,7 @@ pub mod auth {
             "open" => Ok(Some(Auth::Open)),
             "jwt" => Ok(Some(Auth::Jwt)),
             "hook" => Ok(Some(Auth::Hook)),
-            other => Err(format!("\"{other}\" is no way to know users; choose open, jwt or hook")),
+            other => Err(format!("\"{other}\" is not an authentication mode; choose open, jwt or hook")),
         }
     }
 
@@ -460,7 +464,7 @@ pub mod log_format {
         match text {
             "text" => Ok(LogFormat::Text),
             "json" => Ok(LogFormat::Json),
-            other => Err(format!("\"{other}\" is no log format; choose text or json")),
+            other => Err(format!("\"{other}\" is not a log format; choose text or json")),
         }
     }
 

@@ -87,7 +87,7 @@ impl Cluster {
     /// # Errors
     /// If this node is not in its cluster.
     pub async fn io(&self) -> Result<SocketIo, CallError> {
-        let io = self.wait_for_chat().await?.hub.io().ok_or_else(|| CallError::transient("this node stops"))?;
+        let io = self.wait_for_chat().await?.hub.io().ok_or_else(|| CallError::transient("this node is stopping"))?;
         Ok(SocketIo::new(io, self.clone()))
     }
 
@@ -160,7 +160,7 @@ impl Cluster {
 
     /// The node, once it has started in its cluster.
     pub(crate) async fn wait_for_chat(&self) -> Result<Chat, CallError> {
-        let late = |_| CallError::transient("this node does not run, or has not joined its cluster yet");
+        let late = |_| CallError::transient("this node is not running, or has not joined its cluster yet");
         timeout(NODE_START_TIMEOUT, self.wait_for_node()).await.map_err(late)?
     }
 
@@ -169,7 +169,7 @@ impl Cluster {
         let mut node = self.0.subscribe();
         loop {
             if let Some(why) = &node.borrow_and_update().failure {
-                return Err(CallError::refused("unavailable", format!("this node has ended: {why}")));
+                return Err(CallError::refused("unavailable", format!("this node has stopped: {why}")));
             }
             let started = async {
                 let chat = self.chat_if_started()?;

@@ -16,7 +16,7 @@ use crate::{chat::app::HandlerFuture, socketio::PeerAdapter};
     message = "this function cannot handle connections",
     note = "it has to be asynchronous, return nothing, and take only extractors for connections, such as `SocketRef`, `Data<T>` and `State<T>` with a `T` that is `Clone`",
     note = "`SocketRef`, `SocketIo` and `State` come from `moim`, not from `socketioxide`",
-    note = "while it waits at an `.await`, it may not hold what is not `Send`, such as an `Rc` or the guard of a `std::sync::Mutex`"
+    note = "it must not hold a non-`Send` value, such as an `Rc` or a `std::sync::Mutex` guard, across an `.await`"
 )]
 pub trait ConnectHandler<T>: Send + Sync + 'static {
     /// Reads the function's arguments from a connection. `auth` is the value that the client has sent.

@@ -20,7 +20,7 @@ use crate::{
     message = "this function cannot handle events",
     note = "it has to be asynchronous, return nothing, and take only extractors for events, such as `SocketRef`, `Data<T>`, `AckSender` and `State<T>` with a `T` that is `Clone`",
     note = "`SocketRef`, `SocketIo` and `State` come from `moim`, not from `socketioxide`",
-    note = "while it waits at an `.await`, it may not hold what is not `Send`, such as an `Rc` or the guard of a `std::sync::Mutex`"
+    note = "it must not hold a non-`Send` value, such as an `Rc` or a `std::sync::Mutex` guard, across an `.await`"
 )]
 pub trait EventHandler<T>: Send + Sync + 'static {
     /// Reads the function's arguments from an event.

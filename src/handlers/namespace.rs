@@ -170,8 +170,7 @@ impl Namespace {
         match chat.post_message(command, "(the application)").await {
             Ok((id, at)) => Ok(Published { id: id.to_string(), at }),
             Err(ExternalChangeError::Unavailable(why)) if !has_mid => {
-                let message =
-                    format!("{why}; the message may have been sent, and can only be repeated if it has a mid");
+                let message = format!("{why}; the message may have been sent, and can only be retried if it has a mid");
                 Err(CallError { retry: false, ..CallError::transient(message) })
             }
             Err(why) => Err(why.into()),
@@ -283,7 +282,7 @@ impl Namespace {
         if chat.hub.serves(ns.as_str()) {
             return Ok((chat, ns));
         }
-        let why = format!("{:?} is not served: give it a handler, or name it in the setting namespaces", ns.as_str());
+        let why = format!("{:?} is not served: give it a handler, or add it to the namespaces setting", ns.as_str());
         Err(CallError::refused("not_found", why))
     }
 }

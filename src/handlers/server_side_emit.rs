@@ -55,7 +55,7 @@ impl<A: DeserializeOwned> Answers<A> {
     pub(super) async fn collect_from_other_nodes(chat: &Chat, event: &str, data: String) -> Result<Self, CallError> {
         if data.len() > SERVER_SIDE_EMIT_BYTES_MAX {
             let why =
-                format!("the data has {} bytes as JSON, and {SERVER_SIDE_EMIT_BYTES_MAX} can be sent", data.len());
+                format!("the data is {} bytes as JSON, but the limit is {SERVER_SIDE_EMIT_BYTES_MAX}", data.len());
             return Err(CallError::refused("too_large", why));
         }
         let nodes = live_peers(&chat.store);

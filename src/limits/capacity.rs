@@ -98,12 +98,12 @@ impl ConnectionCapacity {
     fn describe_limit(&self, limit: ClientLimit) -> String {
         match limit {
             ClientLimit::Files => format!(
-                "this process has all of its {} files open, so further clients are rejected: allow more (`ulimit -n`, or \
-                 LimitNOFILE= of systemd)",
+                "this process has reached its limit of {} open files, so further clients are rejected: raise the limit \
+                 (`ulimit -n`, or LimitNOFILE= in systemd)",
                 file_descriptors::open_file_limit()
             ),
             _ => format!(
-                "limits.connections ({}) is reached, so further clients are rejected: allow more, or add a node",
+                "limits.connections ({}) is reached, so further clients are rejected: raise it, or add a node",
                 self.0.size
             ),
         }

@@ -31,8 +31,8 @@ pub fn raise_file_limit(clients: usize) {
     let (limit, wanted) = (open_file_limit(), clients as u64 + RESERVED_FD_COUNT);
     if limit < wanted {
         tracing::warn!(
-            "this process may have only {limit} files open, and each client is one: allow {wanted} for {clients} clients \
-             (`ulimit -n`, or LimitNOFILE= of systemd)"
+            "this process may have only {limit} files open, and each client needs one: allow {wanted} for {clients} \
+             clients (`ulimit -n`, or LimitNOFILE= in systemd)"
         );
     }
 }

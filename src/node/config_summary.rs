@@ -20,7 +20,7 @@ pub fn config_summary(config: &FullConfig, defaults: &ExplicitDefaults) -> Vec<S
     }
     if !config.workers.namespaces.is_empty() {
         let namespaces = config.workers.namespaces.join(", ");
-        lines.push(format!("Workers: your program decides who connects to {namespaces} (workers.namespaces)."));
+        lines.push(format!("Workers: your app decides who connects to {namespaces} (workers.namespaces)."));
     }
     lines.push(describe_admin_port(config));
     lines
@@ -40,8 +40,8 @@ fn describe_users(config: &FullConfig, auth: Auth) -> String {
 fn clients_without(config: &FullConfig, auth: Auth, claim: &str, field: &str) -> String {
     match auth {
         Auth::Open => "every client".to_owned(),
-        Auth::Jwt if config.jwt.guests => format!("a guest, or a token without the claim \"{claim}\","),
-        Auth::Jwt => format!("a token without the claim \"{claim}\""),
+        Auth::Jwt if config.jwt.guests => format!("a guest, or a token without the \"{claim}\" claim,"),
+        Auth::Jwt => format!("a token without the \"{claim}\" claim"),
         Auth::Hook => format!("a client for which your backend returns no \"{field}\""),
     }
 }
@@ -118,7 +118,7 @@ fn describe_history(config: &FullConfig, defaults: &ExplicitDefaults) -> String 
 
 fn describe_admin_port(config: &FullConfig) -> String {
     let who = match config.admin_tokens_file {
-        Some(_) => "a token with the role read, backend or operate can read every message",
+        Some(_) => "a token with the read, backend or operate role can read every message",
         None => "every user of this machine can read and change everything",
     };
     let protocol = if config.admin_tls.cert.is_some() { "TLS" } else { "plain HTTP" };
@@ -141,8 +141,8 @@ mod tests {
             summary_of("auth = 'jwt'"),
             [
                 "Users: a client needs a signed token (jwt.keys).",
-                "Namespaces: a token without the claim \"namespaces\" can connect to every namespace (rights.namespaces).",
-                "Rooms: a token without the claim \"rooms\" can read and write EVERY room (rights.rooms).",
+                "Namespaces: a token without the \"namespaces\" claim can connect to every namespace (rights.namespaces).",
+                "Rooms: a token without the \"rooms\" claim can read and write EVERY room (rights.rooms).",
                 "Abilities: react, read (can).",
                 "Messages: deleted after 7d, or sooner if their room has more than 1000 messages or 4MiB (history). A room with \
                  members keeps its newest message. \"moim status\" warns if a running cluster has other limits.",
@@ -156,7 +156,7 @@ mod tests {
     fn each_setting_that_opens_a_room_is_named() {
         for (file, expected) in [
             ("auth = 'jwt'\nrights.rooms = []", "can read and write only the rooms to which your backend adds"),
-            ("auth = 'jwt'\nrights.read = ['a', '*']", "without the claim \"read\" can also read EVERY room"),
+            ("auth = 'jwt'\nrights.read = ['a', '*']", "without the \"read\" claim can also read EVERY room"),
             ("auth = 'hook'\nrights.rooms = ['a-*']", "returns no \"rooms\" can read and write the rooms a-*"),
             ("auth = 'open'\nrights.rooms = ['@*']\ncan = ['direct']", "every client can read and write only the"),
             ("auth = 'open'\nrights.rooms = ['@*']\ncan = ['direct']", "every client can send direct messages to @*"),
@@ -164,7 +164,7 @@ mod tests {
             ("auth = 'jwt'\njwt.guests = true", "Rooms: a guest, or a token"),
             ("auth = 'open'\nbackend.check = ['join']", "Your backend checks each join"),
             ("auth = 'open'\nhistory.size = 2000", "2000 messages or 8MiB"),
-            ("admin-tokens-file = 'a'\nadmin-tls.cert = 'b'", "TLS: a token with the role read, backend or operate"),
+            ("admin-tokens-file = 'a'\nadmin-tls.cert = 'b'", "TLS: a token with the read, backend or operate role"),
         ] {
             let summary = summary_of(file).concat();
             assert!(summary.contains(expected), "{file}: {summary}");
@@ -174,6 +174,6 @@ mod tests {
     #[test]
     fn node_without_a_chat_describes_no_rooms() {
         let summary = summary_of("workers.namespaces = ['*']");
-        assert!(summary.len() == 2 && summary[0].starts_with("Workers: your program decides"), "{summary:?}");
+        assert!(summary.len() == 2 && summary[0].starts_with("Workers: your app decides"), "{summary:?}");
     }
 }

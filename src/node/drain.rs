@@ -162,10 +162,10 @@ impl Drainer {
     /// If the process is shutting down, or the command cannot be committed.
     pub async fn undrain(&self) -> Result<(), DrainRefused> {
         if self.sessions.told_to_stop.is_cancelled() {
-            return Err(DrainRefused("this node was told to stop; start it again when it has".to_owned()));
+            return Err(DrainRefused("this node was told to stop; start it again once it has exited".to_owned()));
         }
         let ended = self.store().propose_and_wait(self.store().end_drain_command(self.store().incarnation())).await;
-        ended.map_err(|e| DrainRefused(format!("the drain token could not be given back: {e}")))?;
+        ended.map_err(|e| DrainRefused(format!("the drain token could not be released: {e}")))?;
         self.health.set_draining(false);
         self.balancers.forget_rejections();
         Ok(())
@@ -179,8 +179,9 @@ impl Drainer {
         let has_quorum = health::recently_seen_leader(&self.store().status()).is_some();
         if has_quorum && !missing.is_empty() {
             tracing::warn!(
-                "this stop ends the quorum, because other voters are down or stalled: {missing}. Messages are refused until a \
-                 majority runs again. Run \"moim status --check-all\" before each step of a rollout"
+                "stopping this node loses the quorum, because other voters are down or stalled: {missing}. Messages \
+                 are refused until a majority is running again. Run \"moim status --check-all\" before each step of a \
+                 rollout"
             );
         }
         if !self.health.is_draining() {

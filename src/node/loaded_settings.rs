@@ -86,7 +86,7 @@ fn served_namespaces(config: &FullConfig, handlers: &Handlers) -> Result<ServedN
     let others = || handlers.app_handlers().served_namespaces(&of_chat);
     ServedNamespaces::new(others()).map_err(|why| format!("namespaces: {why}"))?;
     if let Some(ns) = others().find(|ns| of_workers.iter().any(|own| own == ns)) {
-        return Err(format!("workers.namespaces: {ns} has handlers in this program; choose another namespace"));
+        return Err(format!("workers.namespaces: {ns} has handlers in this app; choose another namespace"));
     }
     ServedNamespaces::new(others().chain(of_workers.iter().map(String::as_str)))
         .map_err(|why| format!("workers.namespaces: {why}"))

@@ -65,7 +65,7 @@ impl Node {
     async fn save_addresses(&self, known: KnownAddresses) {
         let data = self.config.data.clone();
         if let Ok(Err(error)) = tokio::task::spawn_blocking(move || address_file::write(&data, &known)).await {
-            tracing::warn!("the next start of this node needs its name server: {}", error.why());
+            tracing::warn!("this node will need DNS on its next start: {}", error.why());
         }
     }
 }

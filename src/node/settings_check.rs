@@ -27,12 +27,12 @@ pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> O
     let rule = match store.cluster_supports(level::DECLARED_LIMITS) {
         true if awaits_upgrade => "With history.grace, no history limit falls until all nodes run this version",
         true => "A limit falls only when every voter has a lower value",
-        false => "A node of an earlier version sets its own values when it leads",
+        false => "A node running an earlier version applies its own values when it is the leader",
     };
     (!differences.is_empty()).then(|| {
         format!(
-            "this node's settings differ from the cluster's: {differences}. The cluster's values apply. {rule}: write the \
-             value that you want in the settings of all nodes"
+            "this node's settings differ from the cluster's: {differences}. The cluster's values apply. {rule}: set \
+             the value that you want on all nodes"
         )
     })
 }

@@ -152,7 +152,7 @@ impl InPlaceUpgradeState {
     /// # Errors
     /// Returns the reason if the upgrade is refused.
     pub async fn request(&self) -> Result<(), UpgradeRefused> {
-        let busy = || UpgradeRefused::NotNow("it is being upgraded or stopped already; see moim status".to_owned());
+        let busy = || UpgradeRefused::NotNow("it is already being upgraded or stopped; see moim status".to_owned());
         let sender = self.request_sender.try_lock().map_err(|_| busy())?;
         let (responder, response) = oneshot::channel();
         sender.send(responder).await.map_err(|_| busy())?;

@@ -70,7 +70,7 @@ fn describe_status_changes(before: &ClusterStatusSnapshot, now: &ClusterStatusSn
             (Some((true, _)), (false, _)) => lines.push(format!("{name} is gone")),
             (Some((false, _)), (true, _)) => lines.push(format!("{name} is back")),
             // The node restarted before the others noticed its absence.
-            (Some((true, before)), (true, now)) if now > before => lines.push(format!("{name} has started again")),
+            (Some((true, before)), (true, now)) if now > before => lines.push(format!("{name} has restarted")),
             _ => {}
         }
     }
@@ -99,6 +99,6 @@ mod tests {
         assert_eq!(describe_status_changes(&alone, &back), ["b is back"]);
         assert!(describe_status_changes(&back, &back).is_empty());
         let again = ClusterStatusSnapshot { others: BTreeMap::from([("b".to_owned(), (true, 4))]), ..back.clone() };
-        assert_eq!(describe_status_changes(&back, &again), ["b has started again"]);
+        assert_eq!(describe_status_changes(&back, &again), ["b has restarted"]);
     }
 }

@@ -212,7 +212,7 @@ impl PeerEvent {
     pub fn from_packet(packet: &Packet) -> Result<Self, PeerSendError> {
         match &packet.inner {
             PacketData::Event(value, _) | PacketData::BinaryEvent(value, _) => Self::from_value(value),
-            _ => Err(PeerSendError("it is no event".to_owned())),
+            _ => Err(PeerSendError("it is not an event".to_owned())),
         }
     }
 

@@ -186,7 +186,7 @@ impl FromStr for Ability {
         let found = Self::ALL.into_iter().find(|ability| ability.as_str().eq_ignore_ascii_case(text));
         found.ok_or_else(|| {
             let all = Self::ALL.map(Self::as_str).join(", ");
-            format!("\"{text}\" is nothing that clients can do; choose some of {all}, or write only all or none")
+            format!("\"{text}\" is not a client ability; choose from {all}, or use just all or none")
         })
     }
 }
@@ -223,7 +223,7 @@ mod tests {
     #[test]
     fn each_ability_is_in_the_help_and_in_the_types() {
         let line = |text: &'static str, start| text.lines().find(|line| line.trim().starts_with(start)).unwrap();
-        let help = line(include_str!("../config/keys.rs"), r#""can" ="#).split_once(": some of").unwrap().1;
+        let help = line(include_str!("../config/keys.rs"), r#""can" ="#).split_once(": any of").unwrap().1;
         let types = line(include_str!("../chat/moim.d.ts"), "export type Ability");
         for name in Ability::ALL.map(Ability::as_str) {
             assert!(help.contains(&format!(" {name}")), "{name} is not in the help of `can` in src/config/keys.rs");

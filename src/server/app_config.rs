@@ -31,8 +31,8 @@ impl FullConfig {
     pub(crate) fn check_for_app(&mut self) -> Result<(), Problem> {
         if self.auth.is_none() && self.has_chat() {
             return Err(Problem::new(
-                "the settings do not say how users are known. Set `auth` (MOIM_AUTH): `Auth::Open` believes every client, \
-                 for development; `Auth::Jwt` checks signed tokens; `Auth::Hook` asks your backend",
+                "the settings do not say how to authenticate users. Set `auth` (MOIM_AUTH): `Auth::Open` trusts every \
+                 client, for development; `Auth::Jwt` checks signed tokens; `Auth::Hook` asks your backend",
             ));
         }
         if self.auth == Some(Auth::Hook)

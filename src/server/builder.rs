@@ -11,7 +11,7 @@ use crate::{
 
 /// Handlers and settings of a [`Server`].
 #[derive(Clone, Default)]
-#[must_use = "a builder does nothing before `build`"]
+#[must_use = "a builder does nothing until you call `build`"]
 pub struct Builder {
     pub(super) config: FullConfig,
     pub(super) defaults: ExplicitDefaults,

@@ -5,8 +5,8 @@ use moim_raft::{Error, Result};
 use crate::node::upgrade::PendingUpgradeExec;
 
 /// Text for the operator of a node that was removed.
-pub const REMOVED: &str = "this node was removed from its cluster, and its id is never used again. To bring this machine back as a \
-                           new node, move its data folder away and start it again";
+pub const REMOVED: &str = "this node was removed from its cluster, and its id is never used again. To bring this \
+    machine back as a new node, move its data directory aside and start it again";
 
 /// Reason why a node ended without an error.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -167,7 +167,9 @@ impl RunningNode {
                     Ok(Ended::Exit(ExitReason::Shutdown))
                 }
                 () = hurry => {
-                    tracing::warn!("a second signal stops this node at once. The remaining clients are disconnected");
+                    tracing::warn!(
+                        "received a second signal, stopping immediately. The remaining clients are disconnected"
+                    );
                     Ok(Ended::Exit(ExitReason::Shutdown))
                 }
                 error = node.store.wait_for_fatal_error() => store_error_to_exit(error),
@@ -216,7 +218,7 @@ async fn drain_with_deadline(node: &Node) -> JobGuard {
     if timeout(node.config.drain.deadline, node.drain.drain_for_shutdown()).await.is_err() {
         match node.drain.is_app_work_running() {
             true => tracing::warn!(
-                "handlers or requests of this program still run at drain.deadline. The node stops without them"
+                "this app's handlers or requests are still running at drain.deadline. The node stops without them"
             ),
             false => tracing::warn!(
                 "moving the clients took longer than drain.deadline. The remaining ones are disconnected"

@@ -136,7 +136,7 @@ impl Server {
         };
         ran.await.inspect_err(|error| {
             // The log has it too, because a task that runs the server may drop the error.
-            tracing::error!("this node has ended: {error}");
+            tracing::error!("this node has stopped: {error}");
             upgrade.roll_back(&error.to_string());
             handlers.report_node_failure(Some(error.to_string()));
         })
@@ -165,7 +165,7 @@ impl Server {
         };
         match start.run(shutdown, hurry).await {
             Ok(Ended::Upgrade(pending)) => {
-                Err(Error::Failed(format!("the new program could not be started: {}", pending.exec_successor())))
+                Err(Error::Failed(format!("the new binary could not be started: {}", pending.exec_successor())))
             }
             Ok(Ended::Exit(ExitReason::Shutdown)) => Ok(()),
             Ok(Ended::Exit(ExitReason::Removed)) => Err(Error::Removed),

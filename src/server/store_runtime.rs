@@ -31,7 +31,8 @@ impl StoreRuntime {
     ) -> Result<(Self, Store, Feeds)> {
         let built =
             Builder::new_multi_thread().worker_threads(STORE_WORKER_THREADS).thread_name("store").enable_all().build();
-        let runtime = built.map_err(|error| Error::unavailable(format!("no threads for the store: {error}")))?;
+        let runtime =
+            built.map_err(|error| Error::unavailable(format!("cannot start the store's threads: {error}")))?;
         let (handle, runtime) = (runtime.handle().clone(), Self(Some(runtime)));
         let listener = {
             let _entered = handle.enter();

@@ -84,7 +84,11 @@ impl Connect<'_> {
 
     /// Logs a failure, and returns the refusal after which the client retries.
     pub fn refuse_for_now(&self, failure: TransientFailure) -> ConnectRefusal {
-        tracing::debug!(peer = %self.transport.client_address(), "a client is disconnected while it attaches: {}", failure.0);
+        tracing::debug!(
+            peer = %self.transport.client_address(),
+            "a client was disconnected while attaching: {}",
+            failure.0
+        );
         ConnectRefusal::Cut
     }
 
@@ -165,7 +169,7 @@ async fn continue_inherited_seat(
     let Err(TransientFailure(why)) = result else { return Ok(()) };
     tracing::info!(
         peer = %connect.transport.client_address(),
-        "the connection of a client is closed, and the client reconnects, because it could not be kept in the upgrade: {why}"
+        "a client has to reconnect, because its connection could not be kept in the upgrade: {why}"
     );
     Err(ConnectRefusal::Cut)
 }

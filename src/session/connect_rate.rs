@@ -87,7 +87,8 @@ impl Sessions {
             tracing::warn!(
                 per_second,
                 waited,
-                "many clients connect at once, and are delayed by the rate limit; limits.handshakes sets how many may connect a second"
+                "many clients are connecting at once, and are delayed by the rate limit; limits.handshakes sets how \
+                 many may connect per second"
             );
         }
         // Boxed, because otherwise every task would reserve memory for this future.

@@ -64,7 +64,11 @@ impl SocketLifetimes {
         let first = SessionEpoch { generation: 0, ..epoch.clone() };
         let earlier = self.0.lock().range(&first..epoch).map(|(_, (_, ended))| ended.clone()).collect();
         if timeout(wait_timeout, wait_for_socket_ends(earlier)).await.is_err() {
-            tracing::warn!(sid = %epoch.sid, "a client is back, and a connect or disconnect handler of its former socket still runs. The new socket does not wait any longer");
+            tracing::warn!(
+                sid = %epoch.sid,
+                "a client reconnected while a connect or disconnect handler of its previous socket is still running. \
+                 The new socket has stopped waiting for it"
+            );
         }
     }
 

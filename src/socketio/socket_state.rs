@@ -205,7 +205,11 @@ impl SocketStateSaver {
         if overflows {
             (change, state.is_frozen) = (SocketChange::Overflow, true);
             if STATE_OVERFLOW_LOG_THROTTLE.is_due(self.user.as_str()) {
-                tracing::warn!(user = %self.user, max = SOCKET_STATE_BYTES_MAX, "the rooms or the data of a socket have too many bytes to be saved. Its client will not be recovered");
+                tracing::warn!(
+                    user = %self.user,
+                    max = SOCKET_STATE_BYTES_MAX,
+                    "a socket's rooms or data are too large to be saved. Its client will not be recovered"
+                );
             }
         }
         let (transport, job) = (self.transport.clone(), self.transport.app_work().commits.begin());

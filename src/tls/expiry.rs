@@ -59,7 +59,7 @@ impl CertificateExpiry {
         let is_valid = |each: &Option<ValidityPeriod>| each.is_some_and(|each| now < each.end);
         let mut current = self.current.lock();
         if is_valid(&current) && next.is_some() && !is_valid(&next) {
-            return Err(format!("the new certificate in {} has expired already", file.display()));
+            return Err(format!("the new certificate in {} has already expired", file.display()));
         }
         install()?;
         *current = next;
@@ -169,7 +169,7 @@ mod tests {
         #[expect(clippy::disallowed_methods, reason = "a test")]
         renew(&short, SystemTime::now()).unwrap();
         let end = expiry.expires_at().unwrap();
-        assert_eq!(renew(&old, end - DAY).unwrap_err(), "the new certificate in cert.pem has expired already");
+        assert_eq!(renew(&old, end - DAY).unwrap_err(), "the new certificate in cert.pem has already expired");
         assert!(
             expiry
                 .install_certificate_at(CERT_FILE_NAME.as_ref(), &long, || Err("cannot be used".to_owned()), end - DAY)

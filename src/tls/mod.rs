@@ -149,8 +149,8 @@ fn parse_certified_key(cert: &Path, key: &Path, contents: &[String]) -> Result<A
     let chain = chain.ok().filter(|chain| !chain.is_empty());
     let chain = chain.ok_or_else(|| {
         format!(
-            "{} holds no certificate in PEM, which begins with -----BEGIN CERTIFICATE-----; your own comes first, then those \
-             that signed it",
+            "{} contains no PEM certificate, which begins with -----BEGIN CERTIFICATE-----; put your own first, \
+             followed by its chain",
             cert.display()
         )
     })?;
@@ -159,18 +159,15 @@ fn parse_certified_key(cert: &Path, key: &Path, contents: &[String]) -> Result<A
         _ if private.contains("ENCRYPTED") => {
             of_key("is encrypted; \"openssl pkey -in FILE -out NEW\" writes the key without a password")
         }
-        pem::Error::NoItemsFound => of_key("holds no private key in PEM, such as -----BEGIN PRIVATE KEY-----"),
-        _ => of_key("holds a private key that is cut or damaged"),
+        pem::Error::NoItemsFound => of_key("contains no PEM private key, such as -----BEGIN PRIVATE KEY-----"),
+        _ => of_key("contains a private key that is truncated or damaged"),
     })?;
     let unusable = |error| of_key(&format!("and {} cannot be used: {error}", cert.display()));
     let private = crypto_provider().key_provider.load_private_key(private).map_err(unusable)?;
     let fits = |leaf: &CertificateDer<'static>| CertifiedKey::new(vec![leaf.clone()], private.clone()).keys_match();
     let leaf = chain.iter().position(|leaf| fits(leaf).is_ok()).ok_or_else(|| match fits(&chain[0]) {
         Err(error) if !matches!(error, rustls::Error::InconsistentKeys(_)) => unusable(error),
-        _ => of_key(&format!(
-            "is not the key of the certificate in {}: give the two that belong together",
-            cert.display()
-        )),
+        _ => of_key(&format!("is not the key of the certificate in {}: provide a matching pair", cert.display())),
     })?;
     let chain = certificate::order_certificate_chain(chain, leaf);
     Ok(Arc::new(CertifiedKey::new(chain, private)))

@@ -83,11 +83,8 @@ impl PeerTls {
 
 /// Parses a name that certificates may have: a host name or an IP address.
 fn parse_server_name(text: &String) -> Result<ServerName<'static>, String> {
-    ServerName::try_from(text.clone()).map_err(|_| {
-        format!(
-            "names: \"{text}\" is no name of a host, which is written in full, like moim.example, and no IP address"
-        )
-    })
+    ServerName::try_from(text.clone())
+        .map_err(|_| format!("names: \"{text}\" is neither a full host name, such as moim.example, nor an IP address"))
 }
 
 fn parse_ca_certificates(ca: &Path, text: &str) -> Result<RootCertStore, String> {
@@ -97,7 +94,8 @@ fn parse_ca_certificates(ca: &Path, text: &str) -> Result<RootCertStore, String>
     match (added, ignored) {
         (1.., 0) => Ok(store),
         _ => Err(format!(
-            "{} holds no certificate in PEM, or a damaged one; it should have those with which the nodes' certificates are signed",
+            "{} contains no PEM certificate, or a damaged one; it should contain the CAs that sign the nodes' \
+             certificates",
             ca.display()
         )),
     }

@@ -61,8 +61,8 @@ impl<A: Adapter> DynamicNamespaces<A> {
         if names.len() >= NAMESPACES_PER_PATTERN_MAX && !self.evict_unused(&mut names) {
             if NAMESPACE_LIMIT_LOG_THROTTLE.is_due(&self.pattern) {
                 tracing::warn!(
-                    "{ns} is turned away: {} has clients in {NAMESPACES_PER_PATTERN_MAX} namespaces on this node, which is the limit. The \
-                     client will retry",
+                    "{ns} is refused: {} has clients in {NAMESPACES_PER_PATTERN_MAX} namespaces on this node, which is \
+                     the limit. The client will retry",
                     self.pattern
                 );
             }

@@ -82,7 +82,7 @@ impl Workers {
         let _pinned = connect.pin_namespace();
         tokio::select! {
             biased;
-            result = timeout(self.timeout, steps) => result.map_err(|_| TransientFailure("workers.timeout is over")),
+            result = timeout(self.timeout, steps) => result.map_err(|_| TransientFailure("workers.timeout has expired")),
             () = connect.transport.closed() => Err(CLIENT_GONE),
         }
     }
@@ -163,7 +163,7 @@ impl Workers {
         let ns = connect.socket.ns();
         match connect_reply::whole_connect_error_substitution(ns, REFUSAL_MESSAGE, error) {
             Some(substitution) => connect.transport.substitute_outbound_packet(substitution),
-            None => tracing::warn!(%ns, "a client is refused without the worker's error, which exceeds 64 KiB"),
+            None => tracing::warn!(%ns, "a client was refused without the worker's error, which exceeds 64 KiB"),
         }
         self.count_refusal()
     }

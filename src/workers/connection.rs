@@ -42,7 +42,8 @@ impl Workers {
         if self.program_decides_origins && ignores_cors && CORS_LOG_THROTTLE.is_due("package") {
             tracing::warn!(
                 worker = hello.name,
-                "pages of every origin can reach this worker's program, because its package is too old to apply the option cors. Set origins on the nodes, or install the package of \"moim worker package\""
+                "pages from any origin can reach this worker's app, because its package is too old to apply the cors \
+                 option. Set origins on the nodes, or install the package from \"moim worker package\""
             );
         }
         let worker = hello.worker;

@@ -11,7 +11,7 @@ const STOPS_MAX: usize = 32;
 /// Largest number of reasons for one stop. Further ones are counted as [`OTHER_REASONS`].
 const REASONS_MAX: usize = 8;
 const REASON_CHARS_MAX: usize = 400;
-const OTHER_REASONS: &str = "of other reasons, which the logs of the workers have";
+const OTHER_REASONS: &str = "of other reasons, listed in the workers' logs";
 
 /// The end of one client's move.
 #[derive(Clone, Copy)]

@@ -340,7 +340,7 @@ test("what an operator does to a user holds on all nodes", { timeout: 300_000 },
     const here = await client(one, user);
     assert.equal(moim("join", user, "desk"), `${user} is a member of desk, which has 1 member.\n`);
     await here.next("joined", ({ room }) => room === "desk");
-    assert.match(moim("leave", user, "desk"), /is not in desk any more/);
+    assert.match(moim("leave", user, "desk"), /is no longer in desk/);
     assert.equal(moim("ban", user, "--for", "1h", "--reason", "spam"), `${user} is banned for 1h; 1 session ended.\n`);
     await disconnected([here]);
     assert.deepEqual(await refusal(two, user), ["banned", "spam"]);

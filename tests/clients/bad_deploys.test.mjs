@@ -35,7 +35,7 @@ test("healthy deploys under churn reach every node, and report it", withDeployme
     assert.match(versionLine, /^versions: /);
     assert.deepEqual(Object.fromEntries(versionLine.slice("versions: ".length).split(", ").map((pair) => pair.split(" "))), versions);
     assert.match(totalLine, /^all: /);
-    assert.doesNotMatch(stdout, /stayed behind/);
+    assert.doesNotMatch(stdout, /was not upgraded/);
   });
 
   await step("in place, with --json", async () => {

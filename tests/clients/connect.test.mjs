@@ -208,7 +208,7 @@ test("a pattern has a bound, and what is refused leaves nothing behind", { timeo
     const names = Array.from({ length: 999 }, (_, n) => n + 1);
     for (const welcome of await connectAll(raw, names, {})) assert.match(welcome, /^40/);
     late = new Client(one.url, { user: unique("user"), ns: tenant("late") });
-    await one.logged(/\/t\/late\/chat is turned away/);
+    await one.logged(/\/t\/late\/chat is refused/);
     assert.deepEqual([late.readies, late.finals], [[], []]);
   });
 
@@ -266,7 +266,7 @@ test("a rollout with a new namespace", { timeout: 300_000 },
     for (const [transport, node] of [["polling", fresh], ["websocket", older]]) {
       await step(`the log names the cause when a client has another parser, over ${transport}`, async () => {
         const client = new Client(node.url, { user: unique("binary"), transports: [transport], parser: { Encoder, Decoder } });
-        await node.logged(/leave out its option `parser`/);
+        await node.logged(/remove its `parser` option/);
         client.close();
       });
     }

@@ -56,7 +56,7 @@ test("a folder of backups", withCluster({ nodes: 1 }, async ({ cluster, step, cl
 
   await step("a new cluster deletes no backup of the old cluster", async () => {
     await rotate(node, 1, path("moim-backups"));
-    assert.match(await rotate(node, 1, path("moim-backups")), /Deleted moim-000010-.*\n.*7 backups of other clusters/);
+    assert.match(await rotate(node, 1, path("moim-backups")), /Deleted moim-000010-.*\n.*7 backups from other clusters/);
     assert.deepEqual(numbers(path("moim-backups")), [3, 4, 5, 6, 7, 8, 9, 11]);
   });
 
@@ -118,9 +118,9 @@ test("a folder of backups", withCluster({ nodes: 1 }, async ({ cluster, step, cl
 
   await step("wrong arguments are refused", async () => {
     assert.match(await rotate(node, 0, folder, 2), /at least 1/);
-    assert.match(await moim(["backup", folder, ...adminOf(node)], { code: 2 }), /is a folder.*--keep/);
-    for (const target of ["-", join(folder, list(folder)[0])]) assert.match(await rotate(node, 1, target, 2), /--keep needs a folder/);
-    assert.match(await rotate(node, 1, path("unmounted", "backups"), 1), /cannot use the folder/);
+    assert.match(await moim(["backup", folder, ...adminOf(node)], { code: 2 }), /is a directory.*--keep/);
+    for (const target of ["-", join(folder, list(folder)[0])]) assert.match(await rotate(node, 1, target, 2), /--keep needs a directory/);
+    assert.match(await rotate(node, 1, path("unmounted", "backups"), 1), /cannot use the directory/);
     assert.match(await moim(["backup", "--keep=1", "--stale", folder, ...adminOf(node)], { code: 2 }), /--stale/);
   });
 }));

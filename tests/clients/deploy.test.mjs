@@ -126,7 +126,7 @@ test("the files for containers, Kubernetes, Prometheus and Grafana fit moim", { 
       const local = (arg) => arg.replace(/^\/backups|\/etc\/moim/, cluster.folder)
         .replace(/moim-(\d)\.moim-peers:3100/g, (_, nth) => `127.0.0.1:${cluster.nodes[nth].admin}`);
       await node.term();
-      assert.match(await moim(args.map(local)), /moim-000001-\S+ has 1 room/);
+      assert.match(await moim(args.map(local)), /moim-000001-\S+ contains 1 room/);
     });
   }),
 );

@@ -16,7 +16,7 @@ import { range, withWorkers } from "./workers/harness.mjs";
 const CLIENTS = 250;
 const BOTS = 100;
 const RELEASE = "48a3ec7";
-const SLOWED = /clients move more slowly, because the nodes are behind with their connects/;
+const SLOWED = /clients are moving more slowly, because the nodes have a connection backlog/;
 const FORCED = /drain\.deadline forces the pace/;
 
 /** An auth hook that admits a client with `auth.waitFor` only when that gate is open. */

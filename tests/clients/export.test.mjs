@@ -79,7 +79,7 @@ test("selections and files", withSource(async ({ cluster, source, step, another 
     assert.match(await moim(["export", `${file}.gz`, "--from", backup], { code: 2 }), /gzip/);
     assert.match(await moim(["export", "/dev/full", "--from", backup], { code: 1 }), /No space left/);
     assert.match(await moim(["export", file, "--from", backup, "--user", "nobody"], { code: 1 }), /nothing is stored for the user "nobody"/);
-    assert.match(await moim(["export", file, "--from", "-"], { input: readFileSync(backup).subarray(0, -9), code: 3 }), /cut short/);
+    assert.match(await moim(["export", file, "--from", "-"], { input: readFileSync(backup).subarray(0, -9), code: 3 }), /truncated/);
     assert.deepEqual([readFileSync(file, "utf8"), existsSync(`${file}.unfinished`), statSync(file).mode & 0o777], [text, false, 0o600]);
     assert.match(await moim(["export", file, "--from", backup]), /has 5 rooms, 7 memberships, 6 messages, 2 read marks, 3 blocks, 2 bans/);
   });

@@ -35,7 +35,7 @@ test("file arguments", withCluster({ nodes: 1 }, async ({ cluster, step, cleanup
 
   // The backup is larger than a pipe's buffer, so that its writer notices a reader that ends early.
   for (let n = 0; n < 20; n++) await post(String(n).padEnd(10_000, "x"));
-  assert.match(String(await shell("moim backup whole")), /^whole has 1 room, 0 memberships, 20 messages/);
+  assert.match(String(await shell("moim backup whole")), /^whole contains 1 room, 0 memberships, 20 messages/);
   const whole = readFileSync(path("whole"));
 
   await step("a stream gets the whole backup and nothing else", async () => {
@@ -46,7 +46,7 @@ test("file arguments", withCluster({ nodes: 1 }, async ({ cluster, step, cleanup
       "ln -s /dev/stdout to-stdout && moim backup to-stdout | cat",
       "moim backup >(cat)",
       "mkfifo named; cat named & moim backup named",
-    ]) assert.equal(rowsOf(await shell(line, 0, /has 1 room/)).length, rowsOf(whole).length, line);
+    ]) assert.equal(rowsOf(await shell(line, 0, /contains 1 room/)).length, rowsOf(whole).length, line);
     assert.equal(rowsOf(await shell("moim backup - 2>&1 | cat")).length, rowsOf(whole).length);
     assert.ok(!existsSync(path("-")));
   });
@@ -65,17 +65,17 @@ test("file arguments", withCluster({ nodes: 1 }, async ({ cluster, step, cleanup
     await shell("moim backup link");
     assert.deepEqual([readlinkSync(path("link")), readdirSync(path("store"))], ["links/inner", ["latest"]]);
     assert.match(String(await shell("moim restore store/latest --data linked")), /21 messages/);
-    await shell("echo dear > letter && ln -s letter to-letter && moim backup to-letter", 2, /exists and is no backup/);
+    await shell("echo dear > letter && ln -s letter to-letter && moim backup to-letter", 2, /exists and is not a backup/);
     await shell("ln -s loop loop && moim backup loop", 2, /symbolic links/);
   });
 
   await step("a backup that cannot be written fails", async () => {
     await Promise.all([
-      shell("mkfifo unread && moim backup unread", 2, /waiting for a program.*no program has opened the pipe/s),
+      shell("mkfifo unread && moim backup unread", 2, /waiting for a process.*no process has opened the other end of the pipe/s),
       shell("moim backup - | head -c 1", 1, /cannot write standard output: Broken pipe/),
       shell("moim backup - > /dev/full", 1, /No space left/),
       shell("moim backup - >> whole", 2, /is not empty/),
-      shell("TMPDIR=nowhere moim backup -", 2, /name .* folder in TMPDIR/),
+      shell("TMPDIR=nowhere moim backup -", 2, /set TMPDIR to a writable directory/),
       shell("moim backup /dev/ptmx", 2, /is a terminal/),
       shell("moim restore /dev/ptmx --data never", 3, /is a terminal/),
     ]);
@@ -93,7 +93,7 @@ test("file arguments", withCluster({ nodes: 1 }, async ({ cluster, step, cleanup
     for (let at = whole.indexOf("\n") + 1; at < whole.length; at += 4 + whole.readUInt32BE(at)) lengths.push(at);
     assert.ok(lengths.length >= 8, "the stream is also cut before each of its parts");
     for (const length of lengths) {
-      await shell(`head -c ${length} whole | moim restore - --data never`, 3, /standard input is (cut short|no backup).*Nothing was written/);
+      await shell(`head -c ${length} whole | moim restore - --data never`, 3, /standard input is (truncated|not a moim backup).*Nothing was written/);
     }
     await shell("gzip -k whole && moim restore whole.gz --data never", 3, /compressed.*gzip -dc/);
     assert.deepEqual(readdirSync(cluster.folder).filter((name) => name.startsWith("never")), []);

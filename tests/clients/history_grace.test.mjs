@@ -130,7 +130,7 @@ test("plans compare with the values in force", withCluster({ nodes: 1, start: fa
   });
 
   await step("the warnings of config check", async () => {
-    assert.match(await plan({ ...initial, "trusted-proxies": ["0.0.0.0/0"] }), /warning: node1: trusted-proxies = 0.0.0.0\/0 believes/);
+    assert.match(await plan({ ...initial, "trusted-proxies": ["0.0.0.0/0"] }), /warning: node1: trusted-proxies = 0.0.0.0\/0 lets every client spoof/);
     assert.match(await plan({ ...initial, "limits.bytes": 8 }), /warning: node1: limits.bytes \(8B\)/);
   });
 
@@ -191,7 +191,7 @@ test("one node with a grace period protects the history beside a release", { ski
   const { configure, reload, plan, chat, entries, pendingFall } = await startWithHistory(cluster, YEAR);
   const [one, two, three] = cluster.nodes;
   assert.match(await plan({ ...YEAR, "history.bytes": "8MiB" }), /"40MiB" -> "8MiB".*history.bytes falls from 40MiB to 8MiB/s);
-  assert.match(await plan({}), /if history.ttl was only removed, the cluster keeps its present value/);
+  assert.match(await plan({}), /if history.ttl was only removed, the cluster keeps its current value/);
 
   await reload({ ...YEAR, ...TYPO }, [one, two]);
   configure({ ...GUIDE, ...TYPO, "history.size": 20_000 }, [three]);

@@ -45,11 +45,11 @@ test("settings that would let any page act as its visitor do not start", { timeo
   };
   for (const [args, expected] of [
     [[], /--hook-url/],
-    [["--hook-url", "backend:80/who"], /hook\.url is no address/],
-    [["--hook-url", "http://ada:secret@127.0.0.1:1/who"], /in front of the host/],
+    [["--hook-url", "backend:80/who"], /hook\.url is not a valid URL/],
+    [["--hook-url", "http://ada:secret@127.0.0.1:1/who"], /before the host/],
     [["--hook-url", backend.url, "--origins", "*"], /"cookie".*--origins/s],
     [["--hook-url", backend.url, "--origins", "*", "--hook-headers", "x-a,authorization"], /"authorization"/],
-    [["--hook-url", backend.url, "--hook-headers", "a b"], /no name of a header/],
+    [["--hook-url", backend.url, "--hook-headers", "a b"], /not a valid header name/],
   ]) {
     const [status, text] = check(...args);
     assert.equal(status, 2, text);
@@ -115,7 +115,7 @@ test("the backend decides who is let in, and its outage does not disturb the cha
         assert.equal((await client.waitReady()).user, "ada", name);
         client.close();
       }
-      await three.logged(/status 403 with a page or a text.*CSRF/);
+      await three.logged(/status 403 with an HTML or text body.*CSRF/);
       assert.ok(backend.questions.every(({ path }) => path === "/who"), "no redirect was followed");
       await backend.close();
       const client = new Client(three.url, { auth: { name: "ada" } });

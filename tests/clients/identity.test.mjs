@@ -89,7 +89,7 @@ test("each identity and each event",
         await new Promise((resolve) => client.socket.once("connect_error", resolve));
         client.close();
       }
-      for (const line of [/a page of "https:\/\/shop\.example" may not connect/g, /a client is refused: wrong audience/g]) {
+      for (const line of [/a page from "https:\/\/shop\.example" may not connect/g, /a client was refused: wrong audience/g]) {
         assert.equal((await node.logged(line)).length, 1, line);
       }
     });

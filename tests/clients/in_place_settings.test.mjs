@@ -128,7 +128,7 @@ test("clients that wait for their turn",
     });
 
     await step("cannot be passed on to a further process, which would keep them", async () => {
-      assert.match((await node.reload({}).exits(EXIT.refused)).stderr, /clients still reconnect/);
+      assert.match((await node.reload({}).exits(EXIT.refused)).stderr, /clients are still reconnecting/);
       await allStayed(waiting);
     });
 

@@ -148,7 +148,7 @@ test("a login service changes its keys under load, and is away", { skip },
       assert.equal((await waiting.waitReady(1)).user, "bob");
       await three.logged(/jwt\.keys: https:.*cannot connect until/);
       const starts = three.log().split("moim starts").length;
-      assert.equal(three.log().split("holds a private key").length, starts, "each start warns once");
+      assert.equal(three.log().split("contains a private key").length, starts, "each start warns once");
     });
   }));
 
@@ -160,7 +160,7 @@ test("a page that is no set of keys is never taken for a secret", { skip },
     node.env = { SSL_CERT_FILE: login.certificate };
     for (const [published, why] of [
       [page, /neither a JWKS nor PEM/],
-      [JSON.stringify({ keys: [{ kty: "oct", k }] }), /publishes nothing but a secret/],
+      [JSON.stringify({ keys: [{ kty: "oct", k }] }), /publishes only a secret/],
     ]) {
       login.page = published;
       node.start();
@@ -256,9 +256,9 @@ test("a rotation ends the key of a deleted file, and a missing folder ends none"
       await upgrade(node);
       [next, mounted].forEach(stayed);
       await cluster.restart(node);
-      await node.logged(/moim has stopped[^]*WARN.*old\.secret, which gives no key/);
+      await node.logged(/moim has stopped[^]*WARN.*old\.secret, which provides no key/);
       await moim(["status", "--check-all", ...adminOf(node)]);
-      assert.match(await moim(["status", ...adminOf(node)]), /old\.secret, which gives no key/);
+      assert.match(await moim(["status", ...adminOf(node)]), /old\.secret, which provides no key/);
       await refused(clientOf("old"));
     });
 

@@ -60,7 +60,7 @@ test("killed and stopped nodes cost no message", withCluster({}, async ({ cluste
       const [first, ...others] = cluster.nodes;
       first.start();
       const missing = await eventually("a node alone says who is missing", async () =>
-        (await http(first.admin, "/readyz?verbose")).text.match(/2 of 3 voters must run, and these do not answer: (.*); start them too/)?.[1]);
+        (await http(first.admin, "/readyz?verbose")).text.match(/2 of 3 voters must be running, and these do not answer: (.*); start them too/)?.[1]);
       assert.deepEqual(missing.split(", ").sort(), others.map((node) => `${node.name}@127.0.0.1:${node.peer}`));
       for (const node of others) node.start();
       await cluster.allReady();

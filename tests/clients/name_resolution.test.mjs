@@ -267,7 +267,7 @@ test("no second cluster begins while look-ups fail", withNames({}, async (given)
 
   await step("by a recovery", async () => {
     const recover = () => refusal("node", "recover", "--data", node.data, "--force");
-    assert.match(await recover(), /is up, and votes/);
+    assert.match(await recover(), /is up and is a voter/);
     rmSync(addressFile(node));
     assert.match(await recover(), /name resolution of .* fails/);
   });
@@ -275,6 +275,6 @@ test("no second cluster begins while look-ups fail", withNames({}, async (given)
   await step("and a name that does not exist gets a warning", async () => {
     names.heal();
     const args = ["restore", backup, "--data", join(cluster.folder, "restored"), "--join", "mistyped.moim.test:3200"];
-    assert.match(await moim(args, { env: names.env }), /the name of mistyped.moim.test:3200 does not exist/);
+    assert.match(await moim(args, { env: names.env }), /the host name in mistyped.moim.test:3200 does not exist/);
   });
 }));

@@ -29,9 +29,9 @@ test("a node whose disk is lost takes its old place under a new id, and clients 
     // Whoever replaces machines one after another must not stop the next one now.
     const why = await eventually("it says why it has no vote", async () => {
       const { status, text } = await http(lost.admin, "/readyz?verbose");
-      return status === 503 && /^no_vote: /m.test(text) && text.match(/^learner: (.* is that of a voter .*)$/m)?.[1];
+      return status === 503 && /^no_vote: /m.test(text) && text.match(/^learner: (.* belongs to a voter .*)$/m)?.[1];
     });
-    assert.match(why, new RegExp(`the name ${lost.name} is that of a voter that is down \\(id ${before.id}\\)`));
+    assert.match(why, new RegExp(`the name ${lost.name} belongs to a voter that is down \\(id ${before.id}\\)`));
     const [after] = await eventually("it votes, and the old id is gone", async () => {
       const named = await rowOf(cluster, via, lost.name);
       return named.length === 1 && named[0].role === "voter" ? named : undefined;
@@ -54,7 +54,7 @@ test("a node that was started before its disk was mounted comes back as it was, 
     late.start();
     const learner = await eventually("it joins as a new node", async () =>
       (await rowOf(cluster, via, late.name)).find(({ role }) => role === "learner"));
-    assert.match(learner.note, /If the disk of node\d was only not mounted, stop this node, mount the disk and start it again/);
+    assert.match(learner.note, /If the disk of node\d was just not mounted, stop this node, mount the disk and start it again/);
     await late.logged(/WARN.*is its disk mounted\?/);
     await late.term();
     rmSync(late.data, { recursive: true });
@@ -80,7 +80,7 @@ test("a node that is removed moves its clients first, ends with exit code 3, and
     // The removed node is the leader, so another one has to finish the removal.
     const remove = ["node", "remove", leader.name, "--admin", `127.0.0.1:${via.admin}`];
     const { stdout } = await promisify(execFile)(BIN, remove, { timeout: 300_000 });
-    assert.match(stdout, new RegExp(`^Moving 3 clients of ${leader.name} to the others\\.\n${leader.name} .* is removed for good`));
+    assert.match(stdout, new RegExp(`^Moving 3 clients of ${leader.name} to the others\\.\n${leader.name} .* was permanently removed`));
     for (const client of clients) {
       const { node, recovered, sid } = await client.waitReady(2);
       assert.deepEqual([node, recovered, sid], [via.name, true, client.readies[0].sid]);

@@ -85,7 +85,7 @@ test("a cluster with the secret but without a demanded certificate cannot claim 
     await node.kill9();
     const env = { MOIM_PEER_TLS_CERT: file("own.pem"), MOIM_PEER_TLS_KEY: file("own.key"), MOIM_PEER_TLS_CA: file("authority.pem") };
     Object.assign(node, { env, join: [], data: file("empty") }).start();
-    await node.logged(/a peer connection was refused: node \w+ is wanted/);
+    await node.logged(/a peer connection was refused: expected node \w+, but reached/);
     await cluster.ready(node);
     assert.equal((await http(node.admin, "/v1/rooms/lobby/messages", { method: "POST", body: { text: "served" } })).status, 200);
   }));

@@ -73,6 +73,6 @@ test("a node warns only if its stop ends the quorum", withCluster({}, async ({ c
   await first.term();
   await second.logged(new RegExp(`${first.name} is gone`));
   await second.term();
-  assert.doesNotMatch(first.log(), /ends the quorum/);
-  assert.match(second.log(), new RegExp(`WARN.*ends the quorum.*${first.name}`));
+  assert.doesNotMatch(first.log(), /loses the quorum/);
+  assert.match(second.log(), new RegExp(`WARN.*loses the quorum.*${first.name}`));
 }));

@@ -80,8 +80,8 @@ test("a reload changes everything or nothing", withCluster({ start: false }, asy
   }
 
   for (const [name, setting, why] of [
-    ["a program that cannot start", 'ping.interval = "soon"', /the former one continues with its settings: .*soon/],
-    ["a node that the others do not let in", `cluster-secret-file = "${secret}"`, /the former one continues with its settings: .*secret/],
+    ["a program that cannot start", 'ping.interval = "soon"', /the previous one continues with its settings: .*soon/],
+    ["a node that the others do not let in", `cluster-secret-file = "${secret}"`, /the previous one continues with its settings: .*secret/],
   ]) {
     await step(`${name} gives way to the former one, with its clients`, async () => {
       write();

@@ -58,7 +58,7 @@ test("the first node of a grown cluster yields when it returns on another folder
     await step("it yields on a wrong folder, and is a member again on its own", async () => {
       await first.term();
       startOn(first, "typo");
-      assert.match(await yields(first), /typo is the wrong data folder.*--join.*moim node replace node1/);
+      assert.match(await yields(first), /typo is the wrong data directory.*--join.*moim node replace node1/);
       assert.deepEqual(await first.term(), { code: 0, signal: null });
       startOn(first, first.name);
       await cluster.ready(first);
@@ -77,8 +77,8 @@ test("the first node of a grown cluster yields when it returns on another folder
       assert.equal((await post(first, "/v1/users/eve/ban", {})).status, 503);
       assert.equal((await post(first, "/v1/emit", { rooms: ["lobby"], event: "notice" })).status, 503);
       const link = await http(first.admin, "/v1/workers/link", { headers: { connection: "upgrade", upgrade: "moim-worker/1" } });
-      assert.match(link.text, /serves nobody/);
-      for (const path of ["/v1/backup", "/v1/nodes"]) assert.match((await http(first.admin, path)).text, /serves nobody/);
+      assert.match(link.text, /serves no clients/);
+      for (const path of ["/v1/backup", "/v1/nodes"]) assert.match((await http(first.admin, path)).text, /serves no clients/);
       await cluster.ready(second);
       assert.match(await moim(["status", "--json", "--admin", `${first.admin},${second.admin}`]), /"node": "node2"/);
       assert.equal((await balanced.waitReady(2)).node, second.name);

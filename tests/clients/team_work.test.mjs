@@ -58,7 +58,7 @@ test("a stop waits for handlers, acks, requests and disconnect handlers", withPo
 test("a stop ends at its deadline", withPort({ nodes: 1, settings: { "drain.deadline": "3s" } }, async ({ cluster: { nodes: [node] } }) => {
   await begun(node, "endless", (await worker(node.url)).request("work", "endless"));
   assert.deepEqual(await node.term(), { code: 0, signal: null });
-  assert.match(node.log(), /still run at drain.deadline/);
+  assert.match(node.log(), /still running at drain.deadline/);
 }));
 
 test("a stop waits for the handlers of a WebSocket that only passes through", withPort({ settings }, async ({ cluster, cleanup }) => {
@@ -126,6 +126,6 @@ test("connections are kept if the program allows it", withPort({ keep: "connecti
     chmodSync(`${node.bin}.new`, 0o755);
     renameSync(`${node.bin}.new`, node.bin);
     await keeps("back");
-    await node.logged(/not upgraded, this program continues/);
+    await node.logged(/not upgraded, continuing with the current binary/);
   });
 }));

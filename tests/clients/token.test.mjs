@@ -42,7 +42,7 @@ test("keys are read in each form in which other programs write them", { timeout:
     for (const [name, content] of Object.entries(forms)) {
       const { code, text } = moim("token", "check", "--key", file(content), jwt);
       assert.equal(code, 0, `${alg}, ${name}: ${text}`);
-      assert.match(text, /lets ada in/);
+      assert.match(text, /authenticates ada/);
     }
     const made = moim("token", "create", "--key", file(forms.pkcs8), "--user", "ada", "--ttl", "2h");
     const { sub, exp, iat } = claimsOf(made.stdout.trim(), publicKey, alg);

@@ -140,7 +140,7 @@ for (const release of releases.length ? releases : ["a release"]) {
       await third.term();
       third.bin = old;
       third.start();
-      await eventually("the released version is refused", () => /knows levels \d+ to \d+ only/.test(third.log()));
+      await eventually("the released version is refused", () => /(knows|only supports) levels \d+ to \d+/.test(third.log()));
       await third.kill9();
       third.bin = BIN;
       third.start();

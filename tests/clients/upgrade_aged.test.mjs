@@ -20,7 +20,7 @@ const RESTART_ONLY = ["d40209d"];
 /// Releases without an import, which is much faster than clients.
 const NO_IMPORT = ["d40209d", "bab3af9", "8ed09d9"];
 const REBUILD = /rebuilt|installed a snapshot/;
-const INTERRUPTED_MERGE = /the stop interrupts a merge/;
+const INTERRUPTED_MERGE = /the stop interrupts a merge|shutdown interrupted a checkpoint merge/;
 
 const prose = proseGenerator();
 

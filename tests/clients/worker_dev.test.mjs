@@ -141,7 +141,7 @@ test("a script that has crashed starts again at the next change", async (t) => {
   await dev.says(/worker1 ended .*Clients wait/);
   assert.equal((await http(dev.port, "/")).status, 503);
   dev.edit("server.js", "says", "writes");
-  await dev.says(/worker2 has replaced worker1\. 0 clients moved, 1 reconnected\.\n {2}1 reconnected because its worker was lost without a stop/);
+  await dev.says(/worker2 has replaced worker1\. 0 clients moved, 1 reconnected\.\n {2}1 reconnected because its worker was lost without a graceful shutdown/);
   assert.equal((await http(dev.port, "/")).status, 200);
 });
 
@@ -197,7 +197,7 @@ test("with --stop-first, clients and page requests wait until the new process is
   assert.deepEqual(dev.pids().map(hasEnded), [true]);
   const page = http(dev.port, "/");
   ada.socket.emit("new message", "in the gap");
-  assert.match(await moim(["status", ...adminOf({ admin: dev.port + 101 })]), /^worker1 stopped .* ago: 0 clients moved, 1 still waits, 0 reconnected$/m);
+  assert.match(await moim(["status", ...adminOf({ admin: dev.port + 101 })]), /^worker1 stopped .* ago: 0 clients moved, 1 still waiting, 0 reconnected$/m);
   process.kill(Number(dev.log().match(/^paused (\d+)/m)[1]), "SIGUSR2");
   await dev.says(/worker2 has replaced worker1\. 1 client moved \(1 with a gap\), 0 reconnected\./);
   assert.equal((await page).status, 200);
@@ -217,13 +217,13 @@ test("the options of deploys need --worker, and an interval above 0", async () =
   assert.match(await refusal("--deploy-every", "5s"), /required.*--worker/s);
   assert.match(await refusal("--stop-first"), /required.*--worker/s);
   assert.match(await refusal("--worker", "nothing.js", "--deploy-every", "0s"), /longer than 0/);
-  assert.match(await refusal("--worker", "nothing.js", "--deploy-every", "5"), /is no duration/);
+  assert.match(await refusal("--worker", "nothing.js", "--deploy-every", "5"), /is not a duration/);
 });
 
 test("a path without a program is refused", async (t) => {
   const [dev, port] = [new Dev(t), await freeDevPort()];
   const refusal = (path) => moim(["dev", "--port", String(port), "--worker", path], { code: 2 });
-  assert.match(await refusal(join(dev.app, "nothing.js")), /nothing\.js.*name a script/);
+  assert.match(await refusal(join(dev.app, "nothing.js")), /nothing\.js.*specify a script/);
   assert.match(await refusal(dev.folder), /has no package\.json/);
   rmSync(join(dev.app, "server.js"));
   assert.match(await refusal(dev.app), /no "start" script/);

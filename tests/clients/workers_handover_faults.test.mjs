@@ -134,7 +134,7 @@ for (const [victim, outcomes] of Object.entries(KILLS)) {
         if (expected.old) await assertEndings(old, client.id, expected.old);
         if (expected.next) await assertEndings(next, client.id, expected.next);
         if (killed !== node && step !== "committed") {
-          const why = killed === old ? "its worker was lost before the end of its stop" : "the new worker was lost during the move";
+          const why = killed === old ? "its worker was lost before it finished shutting down" : "the new worker was lost during the move";
           const { moved_with_gap, reconnected } = await app.stopOf(old);
           assert.deepEqual([moved_with_gap, Object.keys(reconnected).map((text) => text.split(":")[0])], expected.history === MOVED ? [1, []] : [0, [why]]);
         }

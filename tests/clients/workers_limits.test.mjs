@@ -86,7 +86,7 @@ test("events wait for a worker, within bounds", withWorkers({ nodes: 1 }, async 
       assert.equal((await app.status()).totals.backlog_full, 0);
       await upload(app, ada, fitting, 1);
       await ada.hasHistory("new", "lost");
-      await node.logged(/too many events wait for a worker/);
+      await node.logged(/too many events are waiting for a worker/);
       const next = await app.start("chat");
       await Promise.all([next.logged("left ada"), ada.hasHistory("new", "lost", "new"), flush(bob, [bob])]);
       assert.deepEqual([next.lines("uploaded"), bob.history], [uploads(fitting + 1), ["new"]]);

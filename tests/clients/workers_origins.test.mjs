@@ -53,7 +53,7 @@ for (const [title, options] of Object.entries(NODES)) {
         await worker.logged(`a page of the origin "${origins[1]}" is refused. If it is yours, allow it in the option cors`);
       });
     }
-    if (!options.settings) await node.logged(/may not connect: if it is yours, allow it in the option cors of your program, or in the setting origins/);
+    if (!options.settings) await node.logged(/may not connect: if it is yours, allow it in your app's cors option, or in the origins setting/);
   }));
 }
 

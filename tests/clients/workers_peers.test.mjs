@@ -225,7 +225,7 @@ test("workers come and go during an upgrade in place", withWorkers({ nodes: 1 },
     await ask(node);
     await logged("waiting for the workers to pause");
     app.setFlag("paused");
-    await logged("a worker connects during the pause");
+    await logged("a worker connected during the pause");
     app.setFlag("pause");
     await upgraded(logged);
     await app.inPhase(late, "ready");

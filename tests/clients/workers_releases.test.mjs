@@ -59,7 +59,7 @@ for (const first of ["nodes", "package"]) {
       async nodes() {
         await upgradeToThisVersion(node);
         await app.inPhase(worker, "ready");
-        if (first === "nodes") await node.logged(/its package is too old to apply the option cors\. Set origins/);
+        if (first === "nodes") await node.logged(/its package is too old to apply the cors option\. Set origins/);
       },
       async package() {
         worker = await app.deploy(worker, { package: undefined });

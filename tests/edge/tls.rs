@@ -244,7 +244,7 @@ async fn commands_reach_an_admin_port_over_tls() {
     assert_eq!(code, Some(0), "{why}");
     let (code, why) =
         run_moim_command(["status", "--admin", &address, "--admin-ca", path("key.pem").to_str().unwrap()]).await;
-    assert!(code == Some(2) && why.contains("holds no certificate"), "{why}");
+    assert!(code == Some(2) && why.contains("contains no PEM certificate"), "{why}");
     let other = CertFiles::new();
     let (code, why) = run_moim_command([
         "status",
@@ -323,8 +323,8 @@ fn common_key_and_certificate_formats_are_read() {
     for (cert, key, why) in [
         ("cert.pem", "key.pem", "is not the key of the certificate"),
         ("cert.pem", "locked.pem", "is encrypted; \"openssl pkey"),
-        ("cert.pem", "cert.pem", "holds no private key"),
-        ("pkcs8.pem", "pkcs8.pem", "holds no certificate"),
+        ("cert.pem", "cert.pem", "contains no PEM private key"),
+        ("pkcs8.pem", "pkcs8.pem", "contains no PEM certificate"),
         ("cert.pem", "missing.pem", "missing.pem: No such file"),
     ] {
         let error = PortTls::open(&folder.join(cert), &folder.join(key)).expect_err(key);

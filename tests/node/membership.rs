@@ -162,20 +162,20 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     assert_eq!(c.admin_request(3, "GET", "/readyz", "").await.expect("a response"), (200, "ready".to_owned()));
     let (code, out, _) = c.run_node_command(other, &["list"]).await;
     assert!(
-        code == Some(0) && out.contains("node4 (learner): ") && out.contains("3 voters; 1 of them may fail"),
+        code == Some(0) && out.contains("node4 (learner): ") && out.contains("3 voters; can tolerate losing 1 of them"),
         "{out}"
     );
 
     let (code, out, error) = c.run_node_command(other, &["promote", "node4"]).await;
     assert_eq!(code, Some(0), "{error}");
-    assert!(out.contains("node4 votes: 4 voters, 3 were expected; 1 of them may fail"), "{out}");
+    assert!(out.contains("node4 votes: 4 voters, 3 were expected; can tolerate losing 1 of them"), "{out}");
     let (status, body) = c.admin_request_json(queried, "POST", "/v1/nodes", json!({ "name": "node4" })).await;
     assert_eq!((status, &body["role"]), (200, &json!("voter")), "a second request succeeds at once");
 
     // Another node gets the request to remove the leader, which transfers leadership first.
     let (code, out, error) = c.run_node_command(other, &["remove", &c.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
-    assert!(out.contains("is removed for good: 3 voters; 1 of them may fail"), "{out}");
+    assert!(out.contains("was permanently removed: 3 voters; can tolerate losing 1 of them"), "{out}");
     let removed = c.nodes.remove(leader);
     let ended = removed.running.exit_result(TEST_WAIT_TIMEOUT).await;
     assert_eq!(ended.expect("no error"), ExitReason::Removed);
@@ -191,7 +191,7 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     let leader = c.leader().await;
     let (code, out, error) = c.run_node_command(leader, &["remove", &c.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
-    assert!(out.contains("is removed for good: 2 voters, 3 were expected; none of them may fail"), "{out}");
+    assert!(out.contains("was permanently removed: 2 voters, 3 were expected; none of them may fail"), "{out}");
     assert_eq!(
         c.nodes.remove(leader).running.exit_result(TEST_WAIT_TIMEOUT).await.expect("no error"),
         ExitReason::Removed
@@ -227,7 +227,7 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
         assert_eq!((seen, &response["error"]["code"]), (status, &json!(code)), "{method} {path} {body}: {response}");
     }
     let (code, _, error) = c.run_node_command(leader, &["replace", &alive_name]).await;
-    assert!(code == Some(3) && error.contains("no new node") && error.contains("an empty data folder"), "{error}");
+    assert!(code == Some(3) && error.contains("no new node") && error.contains("an empty data directory"), "{error}");
     // Leadership is transferred to the requested node and back, whichever node gets the request.
     let (status, body) = c.admin_request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": alive_name })).await;
     assert_eq!(status, 200, "{body}");
@@ -249,7 +249,7 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
     .await;
     let (code, _, error) = c.run_node_command(leader, &["remove", &alive_name]).await;
     assert_eq!(code, Some(3), "{error}");
-    assert!(error.contains("1 of 2 voters would be up, and 2 are needed: bring the others back"), "{error}");
+    assert!(error.contains("1 of 2 voters would be up, and 2 are needed: first bring the others back"), "{error}");
     let (code, _, error) = c.run_node_command(leader, &["remove", "node9"]).await;
     assert!(code == Some(2) && error.contains("no node \"node9\""), "{code:?} {error}");
     let (code, out, error) = c.run_node_command(leader, &["remove", &dead_name]).await;
@@ -307,9 +307,12 @@ async fn without_a_quorum_no_leader_is_shown_and_errors_name_the_quorum() {
     let (code, out, _) = c.run_node_command(leader, &["list"]).await;
     assert!(code == Some(0) && out.contains("there is no leader with a quorum now"), "{out}");
     let (code, out, error) = c.run_cli_command(leader, &["status"]).await;
-    assert!(code == Some(1) && out.contains("this node hears none of the others") && error.is_empty(), "{out}{error}");
+    assert!(
+        code == Some(1) && out.contains("this node cannot reach any of the others") && error.is_empty(),
+        "{out}{error}"
+    );
     let (code, out, error) = c.run_cli_command(leader, &["status", "--check"]).await;
-    assert!(code == Some(1) && out.is_empty() && error.contains("hears none of the others"), "{out}{error}");
+    assert!(code == Some(1) && out.is_empty() && error.contains("cannot reach any of the others"), "{out}{error}");
 
     let gone = c.nodes[others[0]].name.clone();
     for what in ["replace", "promote", "remove"] {

@@ -73,7 +73,7 @@ async fn node_that_cannot_reach_its_leader_is_not_ready_and_disconnects_clients(
     let ack = next_websocket_text(&mut ws).await.expect("it is still there");
     assert!(ack.starts_with("431[") && ack.contains("unavailable"), "{ack}");
     http_get_until(admin, "/readyz?verbose", |status, why| {
-        status == 503 && why.starts_with("stuck: a leader is heard, but ")
+        status == 503 && why.starts_with("stuck: this node hears from a leader, but ")
     })
     .await;
     assert_eq!(next_websocket_text(&mut ws).await, None);

@@ -198,7 +198,10 @@ fn token_ttl_out_of_range_is_refused() {
         let (code, error) = run_for_exit_code_and_stderr(moim_command(&[
             "token", "create", "--key", "none", "--user", "ada", "--ttl", ttl,
         ]));
-        assert!(code == Some(2) && error.contains("a token is valid for 1s to 36500d"), "{ttl}: {error}");
+        assert!(
+            code == Some(2) && error.contains("the token lifetime must be between 1s and 36500d"),
+            "{ttl}: {error}"
+        );
     }
 }
 
@@ -258,7 +261,7 @@ fn a_backup_does_not_replace_another_file() {
     let mut command = moim_command(&["backup", "--admin", &ports::reserve_address().to_string()]);
     command.arg(&letter);
     let (code, error) = run_for_exit_code_and_stderr(command);
-    assert!(code == Some(2) && error.contains("exists and is no backup"), "{code:?} {error}");
+    assert!(code == Some(2) && error.contains("exists and is not a backup"), "{code:?} {error}");
     assert_eq!(std::fs::read_to_string(&letter).expect("it is there"), "dear");
 }
 

@@ -157,7 +157,7 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
     let mut node = SmallDiskNode::start(&disk);
     node.wait_for_readiness("200 OK");
     disk.fill_to_percent(83);
-    node.wait_for_response("/v1/cluster", "more than 80 % full (disk.warn): make room");
+    node.wait_for_response("/v1/cluster", "more than 80 % full (disk.warn): free up space");
     assert!(node.get_readiness().unwrap().contains("200 OK"), "it still takes clients");
     disk.fill_to_percent(94);
     node.wait_for_readiness("disk");
@@ -186,7 +186,7 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
     let mut response = String::new();
     let has_reacted = || {
         response = node.get("/readyz?verbose").unwrap_or_default();
-        response.contains("make room") || node.child.try_wait().unwrap().is_some()
+        response.contains("free up space") || node.child.try_wait().unwrap().is_some()
     };
     assert!(becomes_true_within(TEST_WAIT_TIMEOUT.as_secs(), has_reacted), "{response}");
     if let Some(status) = node.child.try_wait().unwrap() {

@@ -222,11 +222,7 @@ async fn a_node_that_cannot_be_upgraded_in_place_is_restarted() {
     let run = run_rolling_restart(|mock| mock.needs_restart = Some("c")).await;
     assert_eq!(run.code, Some(0), "{}", run.stderr);
     assert_eq!((run.upgraded, run.restarted), (vec!["b".to_owned(), "a".to_owned()], vec!["c".to_owned()]));
-    assert!(
-        run.stderr.contains("c: its version cannot be upgraded in place; it is restarted instead"),
-        "{}",
-        run.stderr
-    );
+    assert!(run.stderr.contains("c: its version cannot be upgraded in place; restarting it instead"), "{}", run.stderr);
     assert!(run.stderr.contains("a: the last node with the older version"), "{}", run.stderr);
     assert_eq!(run.stderr.matches("no node can go back").count(), 1, "{}", run.stderr);
     let report: Value = serde_json::from_str(&run.stdout).expect("JSON");

@@ -34,7 +34,7 @@ fn serve_exits_1_on_transient_errors() {
         (&["--client", "203.0.113.5:3000"], "does not have that address"),
         (&["--cluster-secret-file", "nowhere"], "nowhere"),
         (&["--config", "nowhere.toml"], "nowhere.toml"),
-        (&[], "another process is using the data folder"),
+        (&[], "another process is using the data directory"),
     ];
     for (args, why) in cases {
         let mut command =
@@ -121,7 +121,7 @@ fn node_stays_in_its_cluster_and_warns_if_join_names_another() {
     let other = NodeProcessWithLog::start(&b, "127.0.0.1:0", &["--name", "b", "--join", &free]);
     let warning = other.wait_for_log("--join leads to a node that refuses this one");
     assert!(warning.contains("WARN") && warning.contains(theirs) && warning.contains(ours), "{warning}");
-    assert!(warning.contains(&free) && warning.contains("an empty data folder"), "{warning}");
+    assert!(warning.contains(&free) && warning.contains("an empty data directory"), "{warning}");
     other.stop();
     one.stop();
 }
@@ -186,7 +186,7 @@ fn unwritable_marker_is_refused_before_anything_is_written() {
     let (code, error) = run_for_exit_code_and_stderr(copied);
     assert!(code == Some(3) && error.lines().count() == 1, "{code:?} {error}");
     let (marker, better) = (folder.path().join("moim.cluster"), data.join("n1"));
-    assert!(error.contains(&format!("goes its marker {}", marker.display())), "{error}");
+    assert!(error.contains(&format!("needs the marker file {}", marker.display())), "{error}");
     assert!(error.contains(&format!("--data {}", better.display())), "{error}");
     assert_eq!(std::fs::read_dir(&data).expect("a folder").count(), 0);
 

@@ -76,7 +76,7 @@ pub(super) fn write_backup<W: Write>(
     let about = codec::encode_with_envelope(EnvelopeKind::Backup, about)?;
     let length = (about.len() as u32).to_be_bytes();
     let parts = [format!("{BACKUP_MAGIC_PREFIX}{BACKUP_FORMAT_VERSION}\n").as_bytes(), &length, &about].concat();
-    out.write_all(&parts).map_err(|e| Error::unavailable(format!("the receiver of the backup has gone: {e}")))?;
+    out.write_all(&parts).map_err(|e| Error::unavailable(format!("the backup's receiver has disconnected: {e}")))?;
     let mut writer = SnapshotWriter::begin(out, &applied_point_without_log(durable), Path::new("the backup"))?;
     durable.copy_to(snapshot, &mut writer)?;
     writer.finish()
@@ -165,7 +165,7 @@ fn read_preamble(input: &mut impl BufRead, path: &Path) -> Result<BackupHeader> 
     let Some(format) = line.as_deref().and_then(|line| line.strip_prefix(BACKUP_MAGIC_PREFIX)?.parse::<u32>().ok())
     else {
         return Err(Error::refused(format!(
-            "{} is no backup of moim. Name a file that \"moim backup\" has written, as it was written",
+            "{} is not a moim backup. Specify an unmodified file written by \"moim backup\"",
             path.display()
         )));
     };
@@ -179,7 +179,7 @@ fn read_preamble(input: &mut impl BufRead, path: &Path) -> Result<BackupHeader> 
     if let Some(level) = about.level.filter(|level| *level > KNOWN.max) {
         return Err(backup_too_new_error(
             path,
-            &format!("its cluster was at level {level}, and this version knows {}", KNOWN.max),
+            &format!("its cluster was at level {level}, and this version supports {}", KNOWN.max),
         ));
     }
     Ok(about)
@@ -194,13 +194,13 @@ fn read_magic_line(input: &mut impl BufRead) -> io::Result<Option<String>> {
 
 fn read_backup_header(input: &mut impl Read) -> Result<BackupHeader, String> {
     let mut length = [0; 4];
-    input.read_exact(&mut length).map_err(|_| "is cut short")?;
+    input.read_exact(&mut length).map_err(|_| "is truncated")?;
     let length = u32::from_be_bytes(length);
     if length > BACKUP_HEADER_BYTES_MAX {
         return Err("is damaged: its header is too long".to_owned());
     }
     let mut bytes = vec![0; length as usize];
-    input.read_exact(&mut bytes).map_err(|_| "is cut short")?;
+    input.read_exact(&mut bytes).map_err(|_| "is truncated")?;
     codec::decode(EnvelopeKind::Backup, &bytes).map_err(|e| format!("is damaged: {}", e.why()))
 }
 
@@ -209,7 +209,7 @@ fn read_error(path: &Path, error: &io::Error) -> Error {
 }
 
 pub(super) fn damaged_backup_error(why: &str) -> Error {
-    Error::refused(format!("{why}. Copy the backup again from where it was made, or take an earlier one"))
+    Error::refused(format!("{why}. Copy the backup again from its source, or use an earlier one"))
 }
 
 fn backup_too_new_error(path: &Path, why: &str) -> Error {

@@ -101,13 +101,16 @@ impl SurvivingNode {
     pub fn open(data: &Path) -> BoxFuture<'_, Result<Self>> {
         async move {
             if !data.join(identity::IDENTITY_FILE).exists() {
-                return Err(Error::refused(format!("there is no node in {}. Name its data folder", data.display())));
+                return Err(Error::refused(format!(
+                    "there is no node in {}. Specify its data directory",
+                    data.display()
+                )));
             }
             let files = NodeFiles::open(data, DiskThresholds::default(), &MetricsObserverHandle::default()).await?;
             resolver::add_known_addresses(&address_file::read(data));
             let ClusterBinding::Settled { cluster, .. } = files.identity.cluster_binding().clone() else {
                 return Err(Error::refused(format!(
-                    "the node in {} was in no cluster yet, and holds nothing",
+                    "the node in {} never joined a cluster, and has no data",
                     data.display()
                 )));
             };
@@ -143,7 +146,7 @@ impl SurvivingNode {
             let voters: Vec<NodeId> = members.voter_ids().collect();
             if !voters.contains(&me) && members.get_node(&me).is_none() {
                 return Err(Error::refused(format!(
-                    "the node in {} has not received anything from its cluster {cluster} yet, and holds nothing",
+                    "the node in {} has not received anything from its cluster {cluster} yet, and has no data",
                     data.display()
                 )));
             }
@@ -182,7 +185,7 @@ impl SurvivingNode {
         async move {
             for (voter, listener) in self.probe_others().await.into_iter().filter(|(other, _)| other.voter) {
                 if voter.is_up(&listener) {
-                    return Err(Error::refused(format!("{} is up, and votes", voter.peer)));
+                    return Err(Error::refused(format!("{} is up and is a voter", voter.peer)));
                 }
                 if matches!(listener, ListenerAtAddress::Unresolved) {
                     return Err(unresolved_node_refusal(&voter.peer.addr));

@@ -68,8 +68,8 @@ pub(super) fn check_space_for_node(dir: &Path, bytes: u64) -> Result<()> {
 /// Refusal while the name of an old node cannot be resolved, because that node may be up.
 pub(super) fn unresolved_node_refusal(addr: &str) -> Error {
     Error::refused(format!(
-        "name resolution of {addr} fails, so a node may be up there, and there would be two chats. Repair DNS, or put the \
-         node's last address into /etc/hosts"
+        "name resolution of {addr} fails, so a node may be up there, which would cause a split brain. Fix DNS, or put \
+         the node's last address into /etc/hosts"
     ))
 }
 

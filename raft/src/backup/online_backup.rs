@@ -62,7 +62,7 @@ impl Store {
         async move {
             self.linearizable().await.map_err(|error| {
                 Error::unavailable(format!(
-                    "{}; \"moim backup FILE --stale\", without --keep, takes what one node has",
+                    "{}; \"moim backup FILE --stale\", without --keep, backs up a single node's data",
                     error.why()
                 ))
             })?;
@@ -82,7 +82,7 @@ impl Store {
 
     fn backup_of_this_node(&self, version: String) -> BoxFuture<'_, Result<TakenBackup>> {
         async move {
-            let cluster = self.cluster().ok_or_else(|| Error::unavailable("this node is in no cluster yet"))?;
+            let cluster = self.cluster().ok_or_else(|| Error::unavailable("this node has not joined a cluster yet"))?;
             let (snapshot, reserve) = self.snapshot_for_backup().await?;
             let taken =
                 tokio::task::spawn_blocking(move || TakenBackup::from_snapshot(snapshot, reserve, cluster, version));

@@ -89,14 +89,14 @@ async fn check_old_nodes_down(addrs: &[String]) -> Result<()> {
         match greeted {
             ListenerAtAddress::Node(RemoteNode { name, cluster: Some(cluster), .. }) => {
                 return Err(Error::refused(format!(
-                    "{name} ({addr}) is up and belongs to cluster {cluster}: there would be two chats. Stop its nodes first, or \
-                     let this one join them with an empty folder"
+                    "{name} ({addr}) is up and belongs to cluster {cluster}: this would cause a split brain. Stop its \
+                     nodes first, or let this one join them with an empty directory"
                 )));
             }
             ListenerAtAddress::Silent => {
                 return Err(Error::refused(format!(
-                    "{addr} takes connections and does not answer. If a node hangs there, it may resume later, and there would be \
-                     two chats: stop it first"
+                    "{addr} accepts connections but does not answer. If a node is hung there, it may resume later and \
+                     cause a split brain: stop it first"
                 )));
             }
             ListenerAtAddress::Unresolved => return Err(unresolved_node_refusal(addr)),

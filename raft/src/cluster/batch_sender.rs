@@ -102,7 +102,7 @@ impl BatchSender {
         let is_cold = self.proposals.incarnation() == 0 && self.rollback.wait_until_passed().await == Start::Cold;
         let incarnation = self.next_incarnation().await?;
         self.proposals.begin_incarnation(incarnation);
-        tracing::info!(incarnation, "this node starts in its cluster");
+        tracing::info!(incarnation, "this node is starting in its cluster");
         let started = vec![self.start_command(is_cold)];
         let first =
             self.proposals.start_batch(self.local.node(), incarnation, 1, started, vec![Ticket::fire_and_forget()]);
@@ -182,7 +182,7 @@ impl BatchSender {
                 _ = self.replica.applied().wait_for(|applied| *applied >= index).await;
             }
             Err(Error::Fatal(why)) => return Err(Error::Fatal(why)),
-            Err(why) => tracing::debug!("a batch was not accepted, and is retried: {why}"),
+            Err(why) => tracing::debug!("a batch was not accepted, and will be retried: {why}"),
         }
         Ok(())
     }

@@ -194,7 +194,7 @@ impl Clock {
         let before = self.skew_ms().is_some_and(|off| off.abs() > CLOCK_SKEW_MAX_MS);
         match new.skew_ms.abs() > CLOCK_SKEW_MAX_MS {
             true if !before => tracing::warn!(off_ms = new.skew_ms, "this node's wall clock is wrong"),
-            false if before => tracing::info!(off_ms = new.skew_ms, "this node's wall clock is right again"),
+            false if before => tracing::info!(off_ms = new.skew_ms, "this node's wall clock is correct again"),
             _ => {}
         }
     }
@@ -204,8 +204,8 @@ impl Clock {
 fn describe_clock_leap(ms: i64) -> String {
     let (seconds, side) = (ms.unsigned_abs() / 1000, if ms > 0 { "ahead" } else { "back" });
     format!(
-        "the wall clocks of all nodes went {seconds} s {side} at once. Messages keep the old time until that has lasted for {} s, \
-         and nothing is deleted because of it",
+        "the wall clocks of all nodes jumped {seconds} s {side} at once. Messages keep the old time until that has \
+         lasted for {} s, and nothing is deleted because of it",
         CLOCK_LEAP_DEBOUNCE.as_secs()
     )
 }

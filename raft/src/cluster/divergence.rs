@@ -35,9 +35,9 @@ const HASH_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Advice for a node that the majority contradicts. The majority may be the wrong side, if it was restored from an old
 /// copy.
-pub const DIVERGENCE_ADVICE: &str = "stop it and keep its data folder: move it aside, do not delete it, because it may hold what was \
-     acknowledged and the others lack. When it is clear that they lack nothing, start the node with an empty folder, so that \
-     it joins as a new one";
+pub const DIVERGENCE_ADVICE: &str = "stop it and keep its data directory: move it aside, do not delete it, because it \
+    may hold acknowledged writes that the others lack. Once you are sure that they lack nothing, start the node with \
+    an empty directory, so that it joins as a new one";
 
 /// State hashes by applied index, oldest first.
 pub(crate) type StateHashHistory = Vec<(u64, u128)>;
@@ -146,8 +146,8 @@ fn describe_divergence(found: &Divergence, name: impl Fn(NodeId) -> String) -> S
     let names = |ids: Vec<NodeId>| ids.into_iter().map(&name).collect::<Vec<_>>().join(", ");
     match found.wrong.is_empty() {
         true => format!(
-            "the states of {} differ, and no majority says which is right: compare what they know of rooms and sessions, and \
-             replace the node that is wrong",
+            "the states of {} differ, and there is no majority to decide which is right: compare their rooms and \
+             sessions, and replace the node that is wrong",
             names(found.hashes.keys().copied().collect())
         ),
         false => format!(
@@ -186,7 +186,7 @@ mod tests {
         let found = find_divergence(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])], None).unwrap().unwrap();
         let text = describe_divergence(&found, |id| format!("n{id}"));
         assert!(text.starts_with("the state of n3 differs from that of the majority: stop it and keep"), "{text}");
-        assert!(text.find("do not delete").unwrap() < text.find("empty folder").unwrap(), "{text}");
+        assert!(text.find("do not delete").unwrap() < text.find("empty directory").unwrap(), "{text}");
     }
 
     #[test]

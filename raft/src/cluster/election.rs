@@ -139,6 +139,6 @@ impl Election {
         // An error means that Raft has stopped, which is reported elsewhere.
         _ = self.consensus.raft.trigger().elect(false).await;
         let name = self.consensus.name_of(lost_leader.leader_id().voted_for);
-        tracing::info!("a majority has lost the leader {name}. This node stands for election");
+        tracing::info!("a majority has lost the leader {name}. This node is starting an election");
     }
 }

@@ -161,8 +161,8 @@ impl Formation {
         let belongs = self.cluster_binding();
         match belongs.clone() {
             ClusterBinding::Nowhere if initialized => Err(Error::refused(format!(
-                "the data folder {} has a Raft log but belongs to no cluster: its identity file was replaced. Move the folder \
-                 aside, and start with an empty one",
+                "the data directory {} has a Raft log but belongs to no cluster: its identity file was replaced. Move \
+                 the directory aside, and start with an empty one",
                 self.local.dir().display()
             ))),
             ClusterBinding::Proposed { cluster, .. } if initialized => {
@@ -187,7 +187,7 @@ impl Formation {
         let responses = join_all(addrs.iter().map(|addr| async move {
             match self.peers.call_addr(addr, &CallRequest::Probe, FORMATION_REQUEST_TIMEOUT).await {
                 Ok(CallResponse::Probe(probed)) => Ok(probed),
-                Ok(_) => Err(format!("{addr} responds to another request")),
+                Ok(_) => Err(format!("{addr} sent a mismatched response")),
                 Err(Error::Unavailable(why) | Error::Refused(why) | Error::Fatal(why)) => Err(why),
             }
         }));
@@ -210,7 +210,7 @@ impl Formation {
         seen: &FormationProbeResults,
     ) -> Result<Option<FormationOutcome>> {
         if let Some(why) = self.local.identity().lost() {
-            tracing::warn!("{why}. This node joins cluster {cluster} as a new one");
+            tracing::warn!("{why}. This node is joining cluster {cluster} as a new node");
         }
         if !matches!(before, ClusterBinding::Settled { .. })
             && !self.compare_and_swap_binding(before, settled_binding(cluster.clone()))?
@@ -242,7 +242,7 @@ impl Formation {
         let responses = join_all(others.map(|(id, peer)| async move {
             match self.peers.call(*id, &peer.addr, request, FORMATION_REQUEST_TIMEOUT).await {
                 Ok(CallResponse::Form(response)) => response.map_err(|why| format!("{peer}: {why}")),
-                Ok(_) => Err(format!("{peer} responds to another request")),
+                Ok(_) => Err(format!("{peer} sent a mismatched response")),
                 Err(e) => Err(format!("{peer}: {e}")),
             }
         }));
@@ -309,7 +309,7 @@ impl Formation {
         }
         let ids: Vec<NodeId> = members.iter().map(|(id, _)| *id).collect();
         if !ids.is_sorted_by(|a, b| a < b) || ids.first() != Some(&from) || !ids.contains(&me) {
-            return Err(Error::refused("these members are not the founder, this node and others, by their ids"));
+            return Err(Error::refused("the member ids must be sorted, start with the founder and include this node"));
         }
         let mut identity = self.local.identity();
         self.check_may_form(&identity)?;

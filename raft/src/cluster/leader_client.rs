@@ -34,12 +34,12 @@ impl LeaderClient {
             Some((id, _)) if id == self.consensus.own_node_id() => local.await?,
             Some((id, peer)) => {
                 let response = self.peers.call(id, &peer.addr, &request()?, timeout).await?;
-                read(response).ok_or_else(|| Error::unavailable("a response to another request"))?
+                read(response).ok_or_else(|| Error::unavailable("a mismatched response"))?
             }
         };
         match result {
             FromLeader::Leader(result) => Ok(result),
-            FromLeader::NotLeader { .. } => Err(Error::unavailable("the leader changes")),
+            FromLeader::NotLeader { .. } => Err(Error::unavailable("the leader is changing")),
         }
     }
 }

@@ -128,7 +128,7 @@ impl Leadership {
                 && last_transfer.is_none_or(|at| at.elapsed() >= pause)
             {
                 last_transfer = Some(Instant::now());
-                tracing::warn!("this node is the leader but should not be: {why}. It transfers leadership");
+                tracing::warn!("this node is the leader but should not be: {why}. Transferring leadership");
                 self.transfer_leadership().await;
             }
             next_tick(LEADER_FITNESS_INTERVAL).await;
@@ -195,7 +195,7 @@ impl Leadership {
         let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != self.local.node());
         let unfit = others.filter_map(|(id, _)| self.check_may_lead(id).err());
         let why: String = unfit.map(|e| format!("; {}", e.why())).collect();
-        format!("it leads, and no other voter could take over{why}")
+        format!("it is the leader, and no other voter could take over{why}")
     }
 
     /// Stops writes and heartbeats, and notifies the successor. If that one cannot get the end of the log, the followers

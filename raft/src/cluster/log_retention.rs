@@ -98,7 +98,7 @@ impl LogRetention {
                 self.request_snapshot(&stats, &mut state).await;
             }
             if let Some(upto) = policy.last_index_to_purge(&stats) {
-                tracing::debug!(upto, look = ?stats, "the log is purged");
+                tracing::debug!(upto, look = ?stats, "the log was purged");
                 // An error means that Raft has stopped, which is reported elsewhere.
                 _ = self.consensus.raft.trigger().purge_log(upto).await;
             }
@@ -134,7 +134,7 @@ impl LogRetention {
         }
         state.last_verified = Some((index, Instant::now()));
         if let Err(e) = self.repair_snapshot(index).await {
-            tracing::warn!("the damaged snapshot is not replaced: {}", e.why());
+            tracing::warn!("the damaged snapshot was not replaced: {}", e.why());
         }
     }
 
@@ -145,7 +145,7 @@ impl LogRetention {
         let file = path.clone();
         let checked = spawn_blocking(move || snapshot::verify_snapshot(&file, applied)).await.map_err(Error::fatal)?;
         let Err(why) = checked else { return Ok(()) };
-        tracing::error!("the newest snapshot is damaged. A new one is written: {}", why.why());
+        tracing::error!("the newest snapshot is damaged. Writing a new one: {}", why.why());
         let bytes = path.metadata().map_or(0, |found| found.len()) + self.log.bytes_after(index);
         check_free_space(self.snapshots.dir(), bytes)?;
         let (repaired, _) = self.consensus.run_machine_job(|machine| machine.snapshot()).await?;

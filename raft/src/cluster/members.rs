@@ -120,7 +120,7 @@ impl MembershipManager {
                 let text = e.to_string();
                 // The first attempt may come before the node has started, so only a repeated failure is logged.
                 if failed_at.is_some() && text != logged {
-                    tracing::warn!("a change of the cluster's nodes is retried: {text}");
+                    tracing::warn!("retrying a membership change: {text}");
                     logged = text;
                 }
                 failed_at = Some(Instant::now());
@@ -168,7 +168,7 @@ impl MembershipManager {
             Ok(None) => return Ok(FromLeader::Leader(Ok(()))),
             Err(why) => return Ok(FromLeader::Leader(Err(why))),
         };
-        tracing::info!(?step, "an operator changes the cluster's nodes");
+        tracing::info!(?step, "an operator requested a membership change");
         self.execute_step(&view, config_id, step.clone()).await?;
         match step {
             MembershipStep::TransferLeadership if self.consensus.leading_term().is_some() => {
@@ -225,7 +225,7 @@ impl MembershipManager {
         let probed = self.leader.peers.call(id, addr, &CallRequest::Probe, HANDSHAKE_TIMEOUT).await;
         probed.map(drop).map_err(|error| {
             format!(
-                "the leader does not reach this node at its new address ({}): check --advertise-peer and --peer",
+                "the leader cannot reach this node at its new address ({}): check --advertise-peer and --peer",
                 error.why()
             )
         })
@@ -369,14 +369,14 @@ impl MembershipManager {
         {
             self.propose_and_wait(Command::Removed { node: id }).await?;
         }
-        tracing::info!(?step, "changing the cluster's nodes");
+        tracing::info!(?step, "changing the cluster membership");
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: config_id };
         // `false`: a voter that is removed also leaves the cluster. Learners are not affected.
         let changed = self.consensus.raft.change_membership_if(change, false, [unchanged]);
         match timeout(MEMBERSHIP_STEP_TIMEOUT, changed).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(e)) => Err(map_write_error(e)),
-            Err(_) => Err(Error::unavailable("no quorum committed the change in time; it may still")),
+            Err(_) => Err(Error::unavailable("no quorum committed the change in time; it may still take effect")),
         }
     }
 

@@ -47,7 +47,7 @@ impl PeerCallHandler {
             CallRequest::Forward { batch } => {
                 let batch: Batch = codec::decode(EnvelopeKind::Batch, &batch)?;
                 if batch.node != from.node {
-                    return Err(Error::refused("a batch of another node"));
+                    return Err(Error::refused("a batch from another node"));
                 }
                 self.check_caller_is_member(&from)?;
                 let appended = stamp_and_append_batch(&self.consensus, &self.clock, &self.replica, batch).await;

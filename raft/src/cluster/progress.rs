@@ -194,7 +194,7 @@ fn log_stall_change(logged: &mut Option<Stall>, progress: &Progress, has_recover
             tracing::warn!("{now}");
             *logged = Some(now.clone());
         }
-        None if has_recovered && logged.take().is_some() => tracing::info!("this node makes progress again"),
+        None if has_recovered && logged.take().is_some() => tracing::info!("this node is making progress again"),
         _ => {}
     }
 }

@@ -243,7 +243,7 @@ impl RaftHandle {
         self.check_not_paused()?;
         match timeout(READY_WITHOUT_LEADER_TIMEOUT, self.raft.get_read_linearizer(ReadPolicy::ReadIndex)).await {
             Ok(Ok(linearizer)) => Ok(linearizer.read_log_id().index()),
-            Ok(Err(_)) | Err(_) => Err(Error::unavailable("no quorum confirms that this node leads")),
+            Ok(Err(_)) | Err(_) => Err(Error::unavailable("no quorum confirms that this node is the leader")),
         }
     }
 
@@ -281,7 +281,7 @@ impl RaftHandle {
         // change with every log entry; waiting on them would wake the caller's thread each time.
         let mut votes = self.raft.watch_vote_progress();
         while votes.changed().await.is_ok() {}
-        self.metrics().running_state.err().map_or_else(|| "Raft has ended".to_owned(), |e| e.to_string())
+        self.metrics().running_state.err().map_or_else(|| "Raft has stopped".to_owned(), |e| e.to_string())
     }
 }
 
@@ -292,12 +292,12 @@ pub(crate) fn map_write_error(error: RaftError<TypeConfig, ClientWriteError<Type
         RaftError::Fatal(e) => Error::fatal(e),
         RaftError::APIError(ClientWriteError::ForwardToLeader(_)) => Error::unavailable("not the leader"),
         RaftError::APIError(ClientWriteError::LogEntryDiscarded(_)) => {
-            Error::unavailable("the leader changed meanwhile; it may be done all the same")
+            Error::unavailable("the leader changed in the meantime; the change may still have been applied")
         }
         RaftError::APIError(
             ClientWriteError::PreconditionFailed(_)
             | ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_)),
-        ) => Error::unavailable("another change of the nodes is under way"),
+        ) => Error::unavailable("another membership change is under way"),
         RaftError::APIError(e) => Error::unavailable(e),
     }
 }

@@ -138,9 +138,10 @@ impl RollbackCheck {
             return;
         };
         _ = self.went_back.set(format!(
-            "this node's log went back in time, for example to a snapshot of its disk: {} knows that it had acknowledged {lost}. Its \
-             vote could lose acknowledged messages. Move the data folder {} aside, start with an empty one, and run \"moim node \
-             replace {}\" when it has caught up. If most nodes went back, run \"moim node recover\" on one that did not",
+            "this node's log went back in time, for example to a snapshot of its disk: {} knows that it had \
+             acknowledged {lost}. Its vote could lose acknowledged messages. Move the data directory {} aside, start \
+             with an empty one, and run \"moim node replace {}\" when it has caught up. If most nodes went back, run \
+             \"moim node recover\" on one that did not",
             self.consensus.name_of(other),
             self.local.dir().display(),
             self.local.peer.name
@@ -161,9 +162,10 @@ impl RollbackCheck {
     fn describe_other_history(&self, other: NodeId, index: u64) -> String {
         format!(
             "{} lacks entry {}, which this node has committed: some nodes went back in time, for example to a snapshot \
-             of their disks. Keep this node's data folder: it holds acknowledged messages that the others lack. To continue with \
-             this data, stop the other nodes and run \"moim node recover\" here. To continue with theirs, move the folder aside, \
-             start with an empty one, and run \"moim node replace\" when it has caught up",
+             of their disks. Keep this node's data directory: it holds acknowledged messages that the others lack. To \
+             continue with this data, stop the other nodes and run \"moim node recover\" here. To continue with \
+             theirs, move the directory aside, start with an empty one, and run \"moim node replace\" when it has \
+             caught up",
             self.consensus.name_of(other),
             index
         )
@@ -173,7 +175,7 @@ impl RollbackCheck {
     async fn store_verdict(&self, why: &str) {
         let (path, why) = (verdict_path(self.local.dir(), self.local.node()), why.to_owned());
         if let Ok(Err(e)) = spawn_blocking(move || disk::write_atomically(&path, why.as_bytes())).await {
-            tracing::warn!("the next start will not know that this node went back: {}", e.why());
+            tracing::warn!("the next start will not know that this node was rolled back: {}", e.why());
         }
     }
 

@@ -198,7 +198,8 @@ impl ClusterTimers {
         if let Some(common) = common.filter(|common| level.is_none_or(|level| level < *common)) {
             tracing::info!(
                 level = common,
-                "all nodes know this level. The cluster uses it from now on, and versions of moim that do not know it can no longer join"
+                "all nodes support this level. The cluster uses it from now on, and versions of moim that do not \
+                 support it can no longer join"
             );
             self.proposals.push(Command::SetLevel(common), Ticket::fire_and_forget());
         }
@@ -222,7 +223,7 @@ impl ClusterTimers {
                 tracing::warn!(
                     node = %node.info.name,
                     incarnation = node.incarnation,
-                    "a node {fault} and counts as down. Its clients can continue on other nodes"
+                    "a node {fault} and is considered down. Its clients can continue on other nodes"
                 );
                 let down = Command::Down { node: node.id, incarnation: node.incarnation };
                 self.proposals.push(down, leading.down_declarations.new_ticket());

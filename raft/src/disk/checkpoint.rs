@@ -201,7 +201,7 @@ impl SledHealth {
             tracing::error!("the damage could not be recorded for the next start, which will check for it again: {e}");
         }
         self.report_failure(&format!(
-            "the checkpoint in {} is damaged: {what}; the next start of this node rebuilds it by itself",
+            "the checkpoint in {} is damaged: {what}; this node rebuilds it automatically on its next start",
             path.display()
         ));
     }

@@ -80,7 +80,7 @@ pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Res
     }
     if let Some(successor) = read_identity(&ready.join(identity::IDENTITY_FILE))? {
         let ClusterBinding::Settled { cluster, .. } = &successor.belongs else {
-            return Err(Error::refused(format!("{} is of no cluster: delete it", ready.display())));
+            return Err(Error::refused(format!("{} belongs to no cluster: delete it", ready.display())));
         };
         // The marker is changed first: if it were not, a copy of the old folder could start again.
         marker.fence_old_nodes(read_identity(&old).ok().flatten().map(|old| old.node), cluster)?;

@@ -135,7 +135,7 @@ pub fn check_free_space(dir: &Path, bytes: u64) -> Result<()> {
         return Ok(());
     }
     Err(Error::unavailable(format!(
-        "it may take {} MiB, {} MiB must stay free, and {} MiB are left: make room",
+        "it may take {} MiB and {} MiB must stay free, but only {} MiB are left: free up space",
         bytes.div_ceil(1 << 20),
         headroom.div_ceil(1 << 20),
         left >> 20

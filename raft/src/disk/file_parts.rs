@@ -23,7 +23,7 @@ pub fn write_part(out: &mut impl Write, envelope: &[u8]) -> io::Result<()> {
 /// `Refused` when the part is incomplete or damaged.
 pub fn read_part<T: DeserializeOwned>(kind: EnvelopeKind, input: &mut impl Read, path: &Path) -> Result<T> {
     let io = |e: io::Error| match e.kind() {
-        io::ErrorKind::UnexpectedEof => Error::refused(format!("{} is cut short", path.display())),
+        io::ErrorKind::UnexpectedEof => Error::refused(format!("{} is truncated", path.display())),
         _ => Error::refused(format!("{} is damaged: {e}", path.display())),
     };
     let mut length = [0; 4];

@@ -153,9 +153,9 @@ impl FolderMarker {
     pub fn check_incarnation(&self, dir: &Path, node: NodeId, incarnation: u64) -> Result<()> {
         match self.progress_of(node).incarnation {
             FENCED_INCARNATION => Err(Error::refused(format!(
-                "the data folder {} is a copy of a node that was given up: its data was moved to cluster {}, by \"moim node \
-                 recover\" or \"moim restore\". Starting it would create two live clusters. Move this folder away, and start \
-                 with the one that was here or with an empty one",
+                "the data directory {} is a copy of an abandoned node: its data was moved to cluster {}, by \"moim \
+                 node recover\" or \"moim restore\". Starting it would create two live clusters. Move this directory \
+                 aside, and start with the one that was here or with an empty one",
                 dir.display(),
                 self.cluster().unwrap_or_default()
             ))),
@@ -182,9 +182,10 @@ impl FolderMarker {
 
     fn older_copy_error(&self, dir: &Path, what: fmt::Arguments<'_>) -> Error {
         Error::refused(format!(
-            "the data folder {} is older than what this node last ran with ({what}): it lacks what the node voted and \
-             acknowledged since. If the newer one is not merely unmounted, move this one aside, start with an empty one, and let the new \
-             node replace the old one (\"moim node replace\"); or, if you know that nothing is missing, delete {}",
+            "the data directory {} is older than what this node last ran with ({what}): it lacks the node's later \
+             votes and acknowledged writes. If the newer one is not merely unmounted, move this one aside, start with \
+             an empty one, and let the new node replace the old one (\"moim node replace\"); or, if you know that \
+             nothing is missing, delete {}",
             dir.display(),
             self.path.display()
         ))
@@ -236,8 +237,8 @@ pub(crate) fn check_folder_marker_writable(dir: &Path) -> Result<()> {
             Err(_) => " (--data)".to_owned(),
         };
         Error::refused(format!(
-            "{} cannot be written to by this user ({}), and beside the data folder {} goes its marker {}, which tells an emptied \
-             disk from a new node: name a folder inside one that this user owns{example}",
+            "{} is not writable by this user ({}), but the data directory {} needs the marker file {} next to it, to \
+             tell a wiped disk from a new node: choose a directory inside one that this user owns{example}",
             above.display(),
             io::Error::from(e),
             dir.display(),
@@ -248,7 +249,7 @@ pub(crate) fn check_folder_marker_writable(dir: &Path) -> Result<()> {
 
 /// Logs that the marker could not be updated. A lagging marker protects less, but no guarantee depends on it.
 pub(crate) fn warn_marker_not_updated(error: &Error) {
-    tracing::warn!("moim cannot notice if an old copy of the data folder is used: {}", error.why());
+    tracing::warn!("moim cannot detect if an old copy of the data directory is used: {}", error.why());
 }
 
 /// Path of the marker: `<data>.cluster`. The file is outside of the folder, so that it survives the loss of the folder.

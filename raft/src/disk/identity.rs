@@ -172,7 +172,7 @@ impl Identity {
     pub fn check_may_form_cluster(&self) -> Result<()> {
         self.lost().map_or(Ok(()), |why| {
             Err(Error::refused(format!(
-                "{why}, or join that cluster as a new node (--join), or delete the marker file to really start anew"
+                "{why}, or join that cluster as a new node (--join), or delete the marker file to start from scratch"
             )))
         })
     }
@@ -181,8 +181,8 @@ impl Identity {
     pub fn lost(&self) -> Option<String> {
         let cluster = self.lost.as_ref()?;
         Some(format!(
-            "the data folder {} is empty, but {} says that it belonged to cluster {cluster}. Use the folder that was there \
-             (is its disk mounted?)",
+            "the data directory {} is empty, but {} says that it belonged to cluster {cluster}. Use the directory that \
+             was there (is its disk mounted?)",
             self.folder.path.display(),
             self.folder.marker.path().display(),
         ))
@@ -229,7 +229,7 @@ impl Identity {
         if let (ClusterBinding::Settled { cluster: old, .. }, new) = (&self.stored.belongs, &belongs)
             && !matches!(new, ClusterBinding::Settled { cluster, .. } if cluster == old)
         {
-            return Err(Error::refused(format!("the data folder belongs to cluster {old} permanently")));
+            return Err(Error::refused(format!("the data directory belongs to cluster {old} permanently")));
         }
         if let ClusterBinding::Settled { cluster, .. } = &belongs {
             // The marker is written first. A needless marker causes a refusal with a reason, but a missing one would
@@ -286,12 +286,12 @@ fn random_node_id() -> Result<NodeId> {
 }
 
 fn data_folder_error(dir: &Path, what: &str, error: &io::Error) -> Error {
-    Error::fatal(format!("cannot {what} the data folder {}: {error}", dir.display()))
+    Error::fatal(format!("cannot {what} the data directory {}: {error}", dir.display()))
 }
 
 fn damaged_identity_error(dir: &Path, error: &Error) -> Error {
     Error::refused(format!(
-        "{} cannot be used ({error}). Move the folder aside, keep it, and join the cluster as a new node",
+        "{} cannot be used ({error}). Move the directory aside, keep it, and join the cluster as a new node",
         dir.join(IDENTITY_FILE).display()
     ))
 }

@@ -425,12 +425,12 @@ fn encode_log_entry(entry: &LogEntry) -> Result<WalRecord<'static>> {
 /// The inverse of [`encode_log_entry`].
 fn decode_log_entry(record: &WalRecord<'_>) -> Result<LogEntry> {
     let WalRecord::Entry { index, body } = record else {
-        return Err(Error::fatal(format!("{record:?} stands where an entry should")));
+        return Err(Error::fatal(format!("found {record:?} where an entry was expected")));
     };
     let entry: LogEntry = codec::from_body::<WireEntry>(body)?.try_into()?;
     match entry.log_id.index == *index {
         true => Ok(entry),
-        false => Err(Error::refused(format!("entry {} stands for index {index}", entry.log_id))),
+        false => Err(Error::refused(format!("found entry {} at index {index}", entry.log_id))),
     }
 }
 

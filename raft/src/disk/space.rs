@@ -187,9 +187,9 @@ impl SpaceMonitor {
         let (DiskThresholds { stop, .. }, scarcest) = (self.0.thresholds, *self.0.scarcest.lock());
         (*self.0.free_space.borrow() == DiskSpaceLevel::None).then(|| {
             format!(
-                "the disk of this node's data folder {} {} (disk.stop): make room until it is below {} %, or {}; then the node \
-                 resumes by itself. {} MiB are kept for compaction and count as used, so you can still delete rooms or \
-                 lower the retention",
+                "the disk holding this node's data directory {} {} (disk.stop): free up space until it is below {} %, \
+                 or {}; then the node resumes automatically. {} MiB are reserved for compaction and count as used, so \
+                 you can still delete rooms or lower the retention",
                 self.0.dir.display(),
                 scarcest.describe_usage(stop),
                 stop.saturating_sub(DISK_HYSTERESIS_PERCENT),
@@ -204,8 +204,8 @@ impl SpaceMonitor {
         let (DiskThresholds { warn, stop }, scarcest) = (self.0.thresholds, *self.0.scarcest.lock());
         (*self.0.free_space.borrow() == DiskSpaceLevel::Low).then(|| {
             format!(
-                "the disk of this node's data folder {} {} (disk.warn): make room, because the node takes no clients above \
-                 {stop} %",
+                "the disk holding this node's data directory {} {} (disk.warn): free up space, because the node \
+                 refuses clients above {stop} %",
                 self.0.dir.display(),
                 scarcest.describe_usage(warn)
             )
@@ -273,7 +273,7 @@ impl SpaceMonitor {
             && reserve_fits()
             && let Err(e) = create_reserve_file(&self.0.dir.join(SPACE_RESERVE_FILE))
         {
-            tracing::warn!("the reserve file, with which a node can start on a full disk, could not be written: {e}");
+            tracing::warn!("the reserve file, which lets a node start on a full disk, could not be written: {e}");
         }
     }
 }

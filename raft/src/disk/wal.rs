@@ -405,8 +405,8 @@ pub fn folder_has_wal(dir: &Path) -> Result<bool> {
 /// The error of a log that does not open: what is wrong, and what to do.
 fn damaged_wal_error<T>(dir: &Path, what: impl fmt::Display) -> Result<T> {
     Err(Error::refused(format!(
-        "the log in {} is damaged: {what}. Move the data folder aside and start with an empty one, so that this node joins its \
-         cluster as a new node. A single node needs a backup (\"moim restore\")",
+        "the log in {} is damaged: {what}. Move the data directory aside and start with an empty one, so that this \
+         node joins its cluster as a new node. A single node needs a backup (\"moim restore\")",
         dir.display()
     )))
 }

@@ -270,8 +270,9 @@ impl Replica {
         let is_gap = |last: &LogId| last.index + 1 != id.index && self.refuses_gaps.load(Ordering::Relaxed);
         let Some(last) = self.lock().applied.filter(is_gap) else { return Ok(()) };
         Err(Error::refused(format!(
-            "entry {} of the log cannot be applied after entry {}, because that would fork the state. Did nodes go back to a \
-             snapshot of their disks? Move this node's data folder aside, keep it, and start with an empty one",
+            "entry {} of the log cannot be applied after entry {}, because that would fork the state. Did nodes go \
+             back to a snapshot of their disks? Move this node's data directory aside, keep it, and start with an \
+             empty one",
             id.index, last.index
         )))
     }
@@ -294,8 +295,8 @@ impl Replica {
             return Ok(());
         }
         Err(Error::fatal(format!(
-            "another process has started as this node (incarnation {}): is a copy of its data folder in use? Stop the copy, \
-             then start this node again",
+            "another process has started as this node (incarnation {}): is a copy of its data directory in use? Stop \
+             the copy, then start this node again",
             batch.incarnation
         )))
     }
@@ -340,7 +341,7 @@ impl Replica {
 
 fn unknown_log_entry_message(index: u64, why: &Error) -> String {
     format!(
-        "entry {index} of the log was made by a newer version of moim, and skipping it would fork the state ({why}). Start that \
-         version on this data folder; nothing in it is lost"
+        "entry {index} of the log was written by a newer version of moim, and skipping it would fork the state \
+         ({why}). Start that version on this data directory; no data is lost"
     )
 }

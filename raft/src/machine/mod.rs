@@ -289,7 +289,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             _ = std::fs::remove_file(&file.path);
         }
         let LoadedCheckpoint { kv, point } = installed?;
-        let point = point.ok_or_else(|| Error::fatal("a snapshot of no point"))?;
+        let point = point.ok_or_else(|| Error::fatal("a snapshot without a log position"))?;
         self.checkpointed_id = point.applied.map(LogId::from);
         // The installation was queued behind all earlier checkpoints, so they are written.
         self.released_overlays = self.checkpoints.written();

@@ -123,9 +123,9 @@ impl PeerServer {
         };
         match ended {
             Err(Error::Refused(why)) if self.local.refusals.should_log(&why) => {
-                tracing::warn!("a peer connection is ended: {why}");
+                tracing::warn!("closing a peer connection: {why}");
             }
-            Err(e) => tracing::debug!("a peer connection ends: {e}"),
+            Err(e) => tracing::debug!("a peer connection ended: {e}"),
             Ok(()) => {}
         }
     }
@@ -263,5 +263,5 @@ impl PeerServer {
 }
 
 fn unexpected_frame_error() -> Error {
-    Error::refused("not what this lane carries")
+    Error::refused("unexpected message type on this lane")
 }

@@ -155,7 +155,7 @@ impl Proposals {
     /// Fails a command that the leader has replaced by [`Command::DiskFull`]. The next ones are refused here, because even
     /// their replacements take space.
     pub(crate) fn fail_for_full_leader(&self, ticket: Ticket) {
-        let general = "the leader's disk is full (disk.stop): delete rooms, lower the retention, or make room";
+        let general = "the leader's disk is full (disk.stop): delete rooms, lower the retention, or free up space";
         // The leader itself knows the details.
         let why = self.queue.lock().growth_refusal().unwrap_or(general).to_owned();
         self.refuse_growth(&why);

@@ -64,7 +64,7 @@ impl ProposalQueue {
         let needs = command.level();
         if needs > level {
             return Some(Error::unavailable(format!(
-                "the cluster is at level {level} until all of its nodes run a version that knows level {needs}"
+                "the cluster is at level {level} until all of its nodes run a version that supports level {needs}"
             )));
         }
         if let Some(why) = self.growth_refusal().filter(|_| !command.works_on_full_disk()) {

@@ -107,6 +107,6 @@ impl fmt::Display for LookupProblem {
             Some(address) => write!(f, ", so this node uses its last address, {}", address.ip())?,
             None => f.write_str(", so this node cannot connect to it")?,
         }
-        f.write_str(". Check the DNS servers of the resolver (/etc/resolv.conf)")
+        f.write_str(". Check the resolver's DNS servers (/etc/resolv.conf)")
     }
 }

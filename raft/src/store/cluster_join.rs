@@ -131,7 +131,7 @@ impl Store {
         let (me, peer) = (self.node(), &self.0.local.peer);
         let Some(known) = self.0.consensus.member_by_id(me).filter(|known| known != peer) else { return Ok(()) };
         // The first node of a restored cluster has neither name nor address until it starts.
-        let known = if known.name.is_empty() { "one without a name".to_owned() } else { known.to_string() };
+        let known = if known.name.is_empty() { "an unnamed node".to_owned() } else { known.to_string() };
         match self.send_address(join).await {
             Ok(()) => tracing::info!("this node has moved. The cluster now knows it as {peer} instead of {known}"),
             Err(Error::Unavailable(why)) => {
@@ -161,14 +161,15 @@ impl Store {
             }
         }
         let refusals: String = refusals.into_iter().collect();
-        let advice = "If the other nodes run, check that they reach this address: --advertise-peer, --peer, firewalls";
+        let advice = "If the other nodes are running, check that they can reach this address: --advertise-peer, \
+            --peer, firewalls";
         Err(Error::unavailable(format!("no leader could be notified that it is {peer} now{refusals}. {advice}")))
     }
 
     /// Progress of the snapshot with which a new node begins.
     fn snapshot_receive_progress(&self) -> Option<String> {
         let percent = self.0.local.snapshot_progress.percent()?;
-        Some(format!("it receives a snapshot of the cluster, of which {percent} % have arrived"))
+        Some(format!("it is receiving a snapshot from the cluster ({percent} % done)"))
     }
 
     /// The leader's note on this node, if it is a voter. The reason why a learner waits is reported elsewhere.
@@ -192,7 +193,7 @@ impl Store {
         refused.or_else(|| {
             let missing: Vec<String> = missing.iter().map(|(peer, _)| peer.to_string()).collect();
             let (all, missing) = (voters.len(), missing.join(", "));
-            Some(format!("{need} of {all} voters must run, and these do not answer: {missing}; start them too"))
+            Some(format!("{need} of {all} voters must be running, and these do not answer: {missing}; start them too"))
         })
     }
 }

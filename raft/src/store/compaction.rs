@@ -135,12 +135,16 @@ impl Store {
             peak = size;
             match self.compact(position, &retention).await {
                 Ok(()) => {
-                    tracing::info!(%position, took = ?began.elapsed(), "compacted: deleted data has left this node's files");
+                    tracing::info!(
+                        %position,
+                        took = ?began.elapsed(),
+                        "compacted: deleted data was removed from this node's files"
+                    );
                     compaction.status.send_replace(CompactionStatus { position, failure: None });
                 }
                 Err(e) => {
                     if last.failure.is_none() {
-                        tracing::warn!("a compaction has failed, and is retried: {}", e.why());
+                        tracing::warn!("a compaction failed and will be retried: {}", e.why());
                     }
                     compaction.status.send_modify(|status| status.failure = Some(e.why().to_owned()));
                     sleep(COMPACTION_RETRY_DELAY.max(began.elapsed())).await;

@@ -271,7 +271,7 @@ impl Store {
                 Ok(reached) => reached.map(|_| ()).map_err(|_| Error::unavailable("closing")),
                 Err(_) => {
                     let applied = *self.0.replica.applied().borrow();
-                    Err(Error::unavailable(format!("{index} is committed, and this node has applied {applied} yet")))
+                    Err(Error::unavailable(format!("{index} is committed, but this node has only applied {applied}")))
                 }
             }
         }
@@ -328,7 +328,7 @@ impl Store {
             let peer = self.0.consensus.member_by_id(node).ok_or_else(|| Error::refused("no such node"))?;
             match self.0.peers.call(node, &peer.addr, &CallRequest::Ask(payload), within).await? {
                 CallResponse::Ask(response) => Ok(response),
-                _ => Err(Error::unavailable("a response to another request")),
+                _ => Err(Error::unavailable("a mismatched response")),
             }
         }
         .boxed()
@@ -495,7 +495,7 @@ impl Store {
     pub fn transfer_leadership_to(&self, to: NodeId) -> BoxFuture<'_, ()> {
         async move {
             if let Err(e) = self.0.leadership.transfer_leadership_to(to).await {
-                tracing::warn!("leadership is not transferred: {}", e.why());
+                tracing::warn!("leadership was not transferred: {}", e.why());
             }
         }
         .boxed()
@@ -611,7 +611,7 @@ impl Store {
             if let Some(gone) = gone
                 && timeout(FINAL_CHECKPOINT_TIMEOUT, gone).await.is_err()
             {
-                tracing::warn!("the last checkpoint takes too long: the next start applies more of the log");
+                tracing::warn!("the last checkpoint is taking too long: the next start applies more of the log");
             }
             self.0.log.close().await?;
             let identity = self.0.local.identity();

@@ -18,7 +18,7 @@ impl Store {
         loop {
             next_tick(CHECKPOINT_INTERVAL).await;
             if let Err(e) = self.checkpoint_if_it_fits().await {
-                tracing::debug!("a periodic checkpoint is skipped: {}", e.why());
+                tracing::debug!("a periodic checkpoint was skipped: {}", e.why());
             }
         }
     }

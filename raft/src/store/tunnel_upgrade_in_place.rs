@@ -39,7 +39,7 @@ impl Store {
                 .0
                 .consensus
                 .member_by_id(tunnel.node)
-                .ok_or_else(|| Error::unavailable("its node is no member"))?;
+                .ok_or_else(|| Error::unavailable("its node is not a member"))?;
             self.0.peers.resume_tunnel(tunnel, &peer.addr).await
         }
         .boxed()

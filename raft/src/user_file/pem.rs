@@ -20,7 +20,7 @@ pub fn pem(content: &[u8]) -> Result<String, String> {
         text => text?,
     };
     if text.trim_start_matches(['"', '\'']).trim_start().starts_with(BASE64_PEM_BEGIN_MARKER) {
-        return Err("it is PEM in base 64: \"base64 -d FILE > NEW\" decodes it".to_owned());
+        return Err("it is base64-encoded PEM: \"base64 -d FILE > NEW\" decodes it".to_owned());
     }
     let text = text.replace("\\r", "").replace("\\n", "\n").replace("\\/", "/");
     let mut clean = String::new();

@@ -142,8 +142,8 @@ fn read_all_files(files: &[PathBuf], deletions: &mut [DeletionDetector]) -> Vec<
         deletion.observe(file, content.is_ok());
         if deletion.has_found_stale_mount() {
             tracing::warn!(
-                "{} was replaced or deleted, but its mount still shows the old content, which stays in use. Mount its folder \
-                 instead of the file, and restart this node",
+                "{} was replaced or deleted, but its mount still shows the old content, which stays in use. Mount its \
+                 directory instead of the file, and restart this node",
                 file.display()
             );
         }

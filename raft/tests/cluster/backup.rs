@@ -209,12 +209,12 @@ async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
         fs::write(&file, bytes).unwrap();
         must_refuse().await
     };
-    assert!(refused(&intact[..intact.len() - 1]).await.contains("is cut short. Copy the backup again"));
+    assert!(refused(&intact[..intact.len() - 1]).await.contains("is truncated. Copy the backup again"));
     assert!(refused(&[&intact[..], b"x"].concat()).await.contains("is damaged"));
     let newer = [b"moim backup 2\n", &intact[14..]].concat();
     assert!(refused(&newer).await.contains("was written by a newer version of moim: its format is 2"));
     for other in [&b""[..], b"\x1f\x8b\x08", b"{\"sids\":{}}", b"moim backup", &[0; 4096]] {
-        assert!(refused(other).await.contains("is no backup of moim"));
+        assert!(refused(other).await.contains("is not a moim backup"));
     }
 }
 
@@ -226,9 +226,9 @@ async fn a_restore_into_a_non_empty_folder_is_refused() {
         other => panic!("must be refused: {other:?}"),
     };
     fs::write(temp.path().join("letter"), "dear").unwrap();
-    assert!(refused(temp.path()).await.contains("is not empty: it holds letter"));
+    assert!(refused(temp.path()).await.contains("is not empty: it contains letter"));
     let mut c = InProcessCluster::with_voters(1, 1).await;
-    assert!(refused(&c.data_dir(0)).await.contains("is not empty: it holds the data of a node"));
+    assert!(refused(&c.data_dir(0)).await.contains("is not empty: it contains the data of a node"));
     let before = c.store(0).cluster();
     c.stop_node(0).await;
     c.reopen_node(0).await;
@@ -249,7 +249,7 @@ async fn a_restore_is_refused_while_a_peer_runs_or_hangs() {
     // The kernel accepts connections to this listener, and nothing reads them.
     let hangs = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = hangs.local_addr().unwrap().to_string();
-    assert!(refused(address.clone()).await.contains("takes connections and does not answer"));
+    assert!(refused(address.clone()).await.contains("accepts connections but does not answer"));
     drop(hangs);
     restore(&golden_backup_path(), &data, &[address]).await.unwrap();
 }

@@ -54,7 +54,7 @@ async fn a_checkpoint_on_a_full_disk_fails_with_a_one_line_error() {
     checkpoints.checkpoint(kv.freeze(), point);
     let why = checkpoints.wait_idle().await.unwrap_err().to_string();
     assert!(why.starts_with("fatal: cannot write the checkpoint"), "{why}");
-    assert!(why.contains("os error 28") && why.contains("Make room"), "{why}");
+    assert!(why.contains("os error 28") && why.contains("Free up space"), "{why}");
     assert!(!why.contains(".rs") && !why.contains('\n'), "{why}");
 }
 
@@ -75,7 +75,7 @@ async fn a_start_on_a_full_disk_fails_and_leaves_the_checkpoint_intact() {
 
     let why = Checkpoints::open(&state, &snapshots).err().expect("the disk is full").to_string();
     assert!(why.starts_with("fatal: cannot open the checkpoint"), "{why}");
-    assert!(why.contains("os error 28") && why.contains("Make room") && !why.contains('\n'), "{why}");
+    assert!(why.contains("os error 28") && why.contains("Free up space") && !why.contains('\n'), "{why}");
     // The file is truncated, not removed: a child process that is being spawned holds it open, and would keep its space
     // in use for a moment.
     fs::write(&ballast, "").unwrap();

@@ -88,7 +88,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     c.reopen_node(2).await;
     let why = wait_for_refusal_stop(&c, 2).await;
     assert!(
-        why.contains("has recovered cluster") && why.contains("Move its data folder away and start it again"),
+        why.contains("has recovered cluster") && why.contains("Move its data directory aside and start it again"),
         "{why}"
     );
     c.wipe_and_restart(2).await;
@@ -102,7 +102,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     let Err(Error::Refused(why)) = SurvivingNode::open(&c.data_dir(0)).await.map(|_| ()) else {
         panic!("it must be refused")
     };
-    assert!(why.contains("is a copy of a node that was given up"), "{why}");
+    assert!(why.contains("is a copy of an abandoned node"), "{why}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -112,11 +112,11 @@ async fn a_node_is_not_recovered_while_it_runs_or_another_voter_does() {
         Ok(node) => node.recover().await.unwrap_err().to_string(),
         Err(e) => e.to_string(),
     };
-    assert!(refused(&c.data_dir(0)).await.contains("another process is using the data folder"));
+    assert!(refused(&c.data_dir(0)).await.contains("another process is using the data directory"));
     let old = c.store(0).cluster();
     c.stop_node(0).await;
     c.stop_node(1).await;
-    assert!(refused(&c.data_dir(0)).await.contains("is up, and votes"));
+    assert!(refused(&c.data_dir(0)).await.contains("is up and is a voter"));
     assert!(refused(&c.data_dir(0).with_file_name("nowhere")).await.contains("there is no node in"));
     c.reopen_node(0).await;
     c.wait_started().await;
@@ -135,7 +135,7 @@ async fn a_recovered_node_yields_to_a_live_majority() {
     c.reopen_node(2).await;
     c.store(1).started().wait_for(|started| *started).await.unwrap();
     c.reopen_node(0).await;
-    wait_until(|| c.store(0).status().elsewhere.contains("there would be two chats")).await;
+    wait_until(|| c.store(0).status().elsewhere.contains("split brain")).await;
     // The majority serves clients as before.
     c.node(1).open_lobby_session("ann").await;
 }

@@ -41,7 +41,7 @@ async fn change_members_with_retry(by: &Store, wanted: MembershipChange) {
 /// Waits until the store reports that its node was removed.
 async fn wait_until_node_removed(store: &Store) {
     let why = timeout(TEST_WAIT_TIMEOUT, store.wait_for_fatal_error()).await.expect("it cannot continue");
-    assert!(matches!(&why, Error::Refused(text) if text.contains("removed") && text.contains("folder")), "{why}");
+    assert!(matches!(&why, Error::Refused(text) if text.contains("removed") && text.contains("directory")), "{why}");
     assert!(store.is_removed());
 }
 
@@ -95,7 +95,7 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
     }
     let promote = || try_change_members(&store, MembershipChange::Promote { node: id });
     let missed = async {
-        while !promote().await.unwrap_err().contains(&format!("n{learner} has not been heard of")) {
+        while !promote().await.unwrap_err().contains(&format!("n{learner} has not been heard from")) {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -358,7 +358,7 @@ async fn nodes_with_swapped_ports_replicate_nothing_and_report_it() {
         let (wanted, here) = (c.store(1).node(), c.store(0).node());
         let response = c.store(2).request_node(wanted, bytes::Bytes::new(), TEST_WAIT_TIMEOUT).await;
         let why = response.unwrap_err().to_string();
-        assert!(why.contains(&format!("node {wanted:016x} is wanted, but node {here:016x} is here")), "{why}");
+        assert!(why.contains(&format!("expected node {wanted:016x}, but reached node {here:016x}")), "{why}");
         wait_until(|| c.running_nodes().all(|node| node.store.status().refused.is_some())).await;
         for node in c.running_nodes() {
             let status = node.store.status();
@@ -395,7 +395,7 @@ async fn a_node_with_a_duplicate_name_reports_it_and_waits_until_the_first_is_go
     let mut c = InProcessCluster::new(3).await;
     let taken = (c.leader_index().await + 1) % 3;
     let second = c.add_node(&format!("n{taken}")).await;
-    wait_until(|| c.store(second).status().waiting.contains(&format!("has the name n{taken}"))).await;
+    wait_until(|| c.store(second).status().waiting.contains(&format!("is already named n{taken}"))).await;
     let why = c.store(second).status().waiting;
     assert!(why.contains(&c.store(taken).node().to_string()) && why.contains("--name"), "{why}");
     assert_eq!(c.store(taken).status().peers.len(), 3);
@@ -434,7 +434,7 @@ async fn a_restarted_nodes_new_name_or_address_is_recorded() {
     let (before, taken) = (c.names[renamed].clone(), c.names[(renamed + 1) % 3].clone());
     c.names[renamed] = taken;
     c.reopen_node(renamed).await;
-    wait_until(|| c.store(renamed).status().entering.contains("a node that is up has the name")).await;
+    wait_until(|| c.store(renamed).status().entering.contains("a running node is already named")).await;
     c.stop_node(renamed).await;
     c.names[renamed] = before;
     c.reopen_node(renamed).await;

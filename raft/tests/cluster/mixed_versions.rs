@@ -172,8 +172,8 @@ async fn a_node_that_applies_an_unknown_command_stops_with_an_explanation() {
     c.reopen_node(0).await;
     let why =
         timeout(TEST_WAIT_TIMEOUT, c.store(0).wait_for_fatal_error()).await.expect("it cannot continue").to_string();
-    let expected = format!("fatal: entry {index} of the log was made by a newer version of moim");
-    assert!(why.starts_with(&expected) && why.contains("Start that version on this data folder"), "{why}");
+    let expected = format!("fatal: entry {index} of the log was written by a newer version of moim");
+    assert!(why.starts_with(&expected) && why.contains("Start that version on this data directory"), "{why}");
     assert_eq!(c.node(0).lobby_texts(), ["before"]);
 }
 

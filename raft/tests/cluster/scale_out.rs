@@ -35,10 +35,10 @@ async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other(
         c.addrs.push(address);
         c.reopen_node(0).await;
         // Both are up now. If the other one were down at the first check, this one would serve.
-        wait_until(|| elsewhere(c).contains("two chats")).await;
+        wait_until(|| elsewhere(c).contains("split brain")).await;
     }
     // A poll during the other node's restart found no conflict. The next one must report it again.
-    wait_until(|| elsewhere(&kept).contains("two chats")).await;
+    wait_until(|| elsewhere(&kept).contains("split brain")).await;
     let cluster = kept.store(0).status().cluster;
     other.wipe_and_restart(0).await;
     other.wait_started().await;
@@ -61,7 +61,7 @@ async fn a_newcomer_with_other_data_is_rejected_and_the_serving_node_continues()
     // The same holds after the serving node restarts, when the newcomer is already up.
     for _ in 0..2 {
         let warned = || serves.store(0).status().newcomer.is_some_and(|warning| warning.contains("keeps serving"));
-        wait_until(|| warned() && newcomer.store(0).status().elsewhere.contains("two chats")).await;
+        wait_until(|| warned() && newcomer.store(0).status().elsewhere.contains("split brain")).await;
         assert_eq!(serves.store(0).status().elsewhere, "");
         serves.stop_node(0).await;
         serves.reopen_node(0).await;
@@ -78,5 +78,5 @@ async fn a_newcomer_does_not_start_before_it_knows_of_the_other_cluster() {
     newcomer.addrs.extend([frozen.local_addr().unwrap().to_string(), serves.addrs[0].clone()]);
     newcomer.reopen_node(0).await;
     newcomer.wait_started().await;
-    assert!(newcomer.store(0).status().elsewhere.contains("two chats"));
+    assert!(newcomer.store(0).status().elsewhere.contains("split brain"));
 }

@@ -246,7 +246,7 @@ async fn a_bound_node_accepts_no_other_founder() {
     let third = FormingNode::start(&setups[3], &two, 3).await;
     second.wait_for_status("has agreed to cluster").await;
     let text = shared.wait_for_status("waiting for the founder").await;
-    assert!(text.contains("empty this node's data folder"), "{text}");
+    assert!(text.contains("empty this node's data directory"), "{text}");
     // The founder comes back, and completes its cluster. The others join it.
     deaf.node.app.rejects_form.store(false, Ordering::SeqCst);
     let first = FormingNode::start(&setups[0], &one, 3).await;
@@ -399,7 +399,7 @@ async fn nodes_that_lost_their_data_folders_form_no_cluster_but_may_join_one() {
     let mut nodes = Vec::new();
     for setup in &setups {
         let forming = FormingNode::start(setup, &join, 3).await;
-        forming.wait_for_status(&format!("belonged to cluster {cluster}. Use the folder that was there")).await;
+        forming.wait_for_status(&format!("belonged to cluster {cluster}. Use the directory that was there")).await;
         nodes.push(forming);
     }
     assert!(nodes.iter().all(|forming| forming.cluster_binding() == ClusterBinding::Nowhere));

@@ -339,13 +339,13 @@ async fn a_downgrade_to_plaintext_is_refused() {
     })
     .await;
     let why = refusal_reason(dial(&a.local, &addr, Lane::Raft, Some(b.id)).await);
-    assert!(why.contains("does not let TLS through"), "{why}");
+    assert!(why.contains("something between them blocks"), "{why}");
     assert_eq!(plain.load(SeqCst), 1, "it was tried");
 
     // The other end refuses it too, if a dialer continues.
     let mut old = TcpStream::connect(&b.addr).await.unwrap();
     let why = pre_tls_dial_handshake(&mut old, CLUSTER_SECRET, &pre_tls_hello(Lane::Raft, KNOWN)).await.unwrap_err();
-    assert!(why.contains("takes encrypted connections only"), "{why}");
+    assert!(why.contains("accepts encrypted connections only"), "{why}");
 }
 
 /// Hello of the released version's handshake, in the released form.
@@ -499,7 +499,7 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
     assert_eq!((dialed.unwrap(), &understood[..]), (false, &[false, true][..]));
     late.local.set_cluster_view(FixedLevelsClusterView(3, KNOWN));
     let (dialed, understood) = tried(&late).await;
-    assert!(dialed.is_err_and(|e| e.why().contains("an old version may run there")));
+    assert!(dialed.is_err_and(|e| e.why().contains("an old version may be running there")));
     assert_eq!(understood, [false]);
 }
 

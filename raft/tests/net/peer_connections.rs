@@ -183,7 +183,7 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
     dial(&a.local, &addr, Lane::Beat, Some(c.id)).await.expect("another node is dialed without backoff");
     let began = Instant::now();
     while let Err(why) = dial(&a.local, &addr, Lane::Beat, Some(b.id)).await {
-        if why.to_string().contains("is wanted") {
+        if why.to_string().contains("but reached node") {
             break;
         }
         assert!(began.elapsed() < WAIT_TIMEOUT, "{why}");
@@ -218,13 +218,13 @@ async fn a_dialer_detects_another_node_at_the_expected_address() {
     let mut network = PeerClientFactory::new(Arc::clone(&a.local));
     for (wanted, there) in [(&b, &c), (&c, &b)] {
         let why = refusal_reason(dial(&a.local, &there.addr, Lane::Raft, Some(wanted.id)).await);
-        assert!(why.contains(&format!("{:016x} is wanted", wanted.id)), "{why}");
+        assert!(why.contains(&format!("{:016x}, but reached", wanted.id)), "{why}");
         let mut client = network.new_client(wanted.id, &peer_info(there)).await;
         let sent = client.append_entries(append_entries_request(&[]), default_rpc_option()).await;
         assert!(matches!(sent, Err(RPCError::Unreachable(_))), "{sent:?}");
         assert!(there.raft.appended.lock().unwrap().is_empty());
         let called = a.peers.call(wanted.id, &there.addr, &CallRequest::Probe, ONE_SECOND).await;
-        assert!(refusal_reason(called).contains("is wanted"));
+        assert!(refusal_reason(called).contains("but reached node"));
     }
 }
 
@@ -581,5 +581,8 @@ async fn a_tunnel_is_a_plain_stream_of_bytes_for_as_long_as_both_hold_it() {
     assert_eq!(&seen, b"GET / HTTP/1.1", "from its first byte on");
     drop(there);
     assert_eq!(here.read(&mut seen).await.unwrap(), 0);
-    assert!(refusal_reason(a.peers.tunnel(b.id + 1, &b.addr).await).contains("is wanted"), "another node is there");
+    assert!(
+        refusal_reason(a.peers.tunnel(b.id + 1, &b.addr).await).contains("but reached node"),
+        "another node is there"
+    );
 }

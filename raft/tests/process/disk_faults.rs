@@ -166,7 +166,7 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
                 tokio::time::sleep(Duration::from_millis(20)).await;
             };
             assert!(
-                full.contains("unavailable") && full.contains("more than 90 % full") && full.contains("make room"),
+                full.contains("unavailable") && full.contains("more than 90 % full") && full.contains("free up space"),
                 "{full}"
             );
         }

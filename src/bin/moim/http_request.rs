@@ -132,7 +132,7 @@ async fn start_http_request(
     request.headers_mut().extend(options.authorization.map(|value| (header::AUTHORIZATION, value)));
     HttpClient::without_proxy(request.uri(), trusted_certs::cli_tls_config())?.send(request).await.map_err(|error| {
         match () {
-            () if error.is_tls_handshake_failure() => format!("{error}; --admin-ca FILE names a certificate to trust"),
+            () if error.is_tls_handshake_failure() => format!("{error}; use --admin-ca FILE to trust its certificate"),
             () if error.is_non_http_response() => {
                 "it does not respond in plain HTTP: a port with TLS needs https:// before its address".to_owned()
             }

@@ -117,7 +117,7 @@ pub(crate) async fn run_session_end_handlers(chat: Chat, stop: CancellationToken
         ends.delete_handled().await;
     };
     if timeout(HANDLER_SHUTDOWN_TIMEOUT, finish).await.is_err() {
-        tracing::warn!("the node stops before all handlers of ended sessions have returned. They are called again");
+        tracing::warn!("the node is stopping before all session-end handlers have returned. They will be called again");
     }
 }
 

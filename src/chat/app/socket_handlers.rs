@@ -122,7 +122,7 @@ impl ConnectPhase {
         });
         if let Err(wrong) = handled.await {
             let ChatRefusal { code, message, .. } = ChatRefusal::bad_auth(wrong);
-            tracing::warn!(ns = socket.ns(), user = %seat.user, "a client is disconnected: {message}");
+            tracing::warn!(ns = socket.ns(), user = %seat.user, "a client was disconnected: {message}");
             // An error means that the client has gone already.
             _ = socket.emit(ERROR_EVENT, &json!({ "code": code, "message": message }));
             _ = socket_disconnect::disconnect_permanently(socket.clone().into());
@@ -274,7 +274,7 @@ impl SocketHandlers {
         for handler in due {
             match handler(&socket, reason) {
                 Ok(run) => start_handler_eagerly(run, (lifetime.clone(), self.chat.hub.work().begin())),
-                Err(wrong) => tracing::error!(ns = socket.ns(), "a disconnect handler is not called: {wrong}"),
+                Err(wrong) => tracing::error!(ns = socket.ns(), "a disconnect handler was not called: {wrong}"),
             }
         }
     }

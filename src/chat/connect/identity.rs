@@ -96,7 +96,7 @@ impl<'a> ConnectRequest<'a> {
             && IGNORED_USER_LOG_THROTTLE.is_due(name)
         {
             tracing::info!(
-                "a client is a guest because its auth has `{name}` and no `user`. Others are not logged for an hour"
+                "a client is a guest because its auth has `{name}` and no `user`. Repeats are not logged for an hour"
             );
         }
         let info = self.auth.as_ref().and_then(|auth| auth::extract_user_info(auth, authenticator.info.as_deref()));

@@ -47,7 +47,7 @@ impl Chat {
         };
         let client = match self.run_admission_checks(&connect.socket, client, auth).await {
             Ok(client) if client.user == before.user => client,
-            _ => return Err(TransientFailure("the new program does not admit it as the same user")),
+            _ => return Err(TransientFailure("the new binary does not admit it as the same user")),
         };
         let attached = self.keep_session(&client, &before, played, &connect.transport).await?;
         let session = SessionAwaitingSocket { attached, reply: ConnectReply::Suppressed, former: FormerSession::None };

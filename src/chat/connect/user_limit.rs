@@ -32,7 +32,7 @@ impl Chat {
             let max = self.settings.connections_per_user;
             tracing::warn!(
                 %ns, %user, connections, max, refused,
-                "a user has too many connections: further ones are refused; limits.connections-per-user sets how many may be"
+                "a user has too many connections: further ones are refused; limits.connections-per-user sets the limit"
             );
         }
     }

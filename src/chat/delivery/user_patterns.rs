@@ -95,7 +95,8 @@ impl Chat {
             tracing::warn!(
                 ns = ns.as_str(),
                 room = room.as_str(),
-                "a client is refused an ordinary room, because a pattern that begins with @ is for direct messages; it has to send \"to\" instead of \"room\""
+                "a client was refused an ordinary room, because a pattern that begins with @ is for direct messages; \
+                 it has to send \"to\" instead of \"room\""
             );
         }
     }
@@ -110,7 +111,7 @@ impl Chat {
 
 fn member_warning(ns: &Namespace, room: &Room) -> String {
     format!(
-        "the ordinary room {room} in {ns} has members by a pattern that is meant for direct messages, and they read each \
-         other's messages: delete the room, or remove its members"
+        "the ordinary room {room} in {ns} has members admitted by a pattern that is meant for direct messages, and \
+         they can read each other's messages: delete the room, or remove its members"
     )
 }

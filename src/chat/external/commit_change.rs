@@ -40,9 +40,9 @@ impl fmt::Display for ExternalChangeError {
             Self::Refused(Refusal::NotMember) => "this user is not in that room",
             Self::Refused(Refusal::TooManyRooms) => "this user is in as many rooms as limits.rooms-per-user allows",
             Self::Refused(Refusal::MidReused) => {
-                "this mid was used for another message; make a new one for each message"
+                "this mid was used for another message; use a new one for each message"
             }
-            Self::Refused(Refusal::Forbidden) => "this room is a direct conversation of other users",
+            Self::Refused(Refusal::Forbidden) => "this room is a direct conversation between other users",
             Self::Refused(Refusal::Blocked) => "one user of this direct conversation has blocked the other",
             Self::Refused(Refusal::TooLarge) => "edits have grown this room to twice history.bytes; raise that setting",
             Self::Refused(Refusal::StaleRevision(stored)) => {
@@ -73,7 +73,7 @@ impl Chat {
         if timeout(CLUSTER_LEVEL_TIMEOUT, level_supported).await.is_err() {
             return Err(ExternalChangeError::NotKnown(self.nodes_without_level(level)));
         }
-        let late = "the log accepts nothing now; it is done as soon as there is a quorum";
+        let late = "the log is not accepting writes; the change will be applied as soon as there is a quorum";
         let applied = timeout(CHANGE_COMMIT_TIMEOUT, self.store.propose_and_wait(command)).await;
         let applied = applied.map_err(|_| ExternalChangeError::Unavailable(late.to_owned()))?;
         let applied = applied.map_err(|e| ExternalChangeError::Unavailable(e.why().to_owned()))?;

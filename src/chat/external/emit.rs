@@ -114,11 +114,11 @@ impl EmitRequest {
             0 if self.all => {}
             0 => {
                 return Err(ChatRefusal::invalid_request(
-                    "name rooms, users or sids to send it to, or say \"all\": true",
+                    "specify rooms, users or sids to send it to, or set \"all\": true",
                 ));
             }
             _ if self.all => {
-                return Err(ChatRefusal::invalid_request("say either \"all\": true, or rooms, users and sids"));
+                return Err(ChatRefusal::invalid_request("specify either \"all\": true, or rooms, users and sids"));
             }
             1..=EMIT_TARGETS_MAX => {}
             _ => {
@@ -129,13 +129,13 @@ impl EmitRequest {
         }
         if self.except.as_ref().is_some_and(|it| it.rooms.len() + it.users.len() + it.sids.len() > EMIT_TARGETS_MAX) {
             return Err(ChatRefusal::invalid_request(format!(
-                "except has at most {EMIT_TARGETS_MAX} rooms, users and sids"
+                "except can list at most {EMIT_TARGETS_MAX} rooms, users and sids"
             )));
         }
         match &*self.event {
             "" => Err(ChatRefusal::invalid_request("event is empty: give the name that clients listen to")),
             taken if reserved_names::is_server_only_event(taken) => {
-                Err(ChatRefusal::invalid_request(format!("the event {taken:?} is not free to be used")))
+                Err(ChatRefusal::invalid_request(format!("the event {taken:?} is reserved")))
             }
             _ => Ok(()),
         }

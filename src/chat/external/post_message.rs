@@ -49,7 +49,7 @@ pub fn post_command_from_json(
     };
     let text = object.get("text").ok_or_else(|| {
         ChatRefusal::invalid_request(
-            "text is missing: a message is a text, or an object such as { \"text\": \"hello\", \"type\": \"note\" }",
+            "text is missing: a message is a string, or an object such as { \"text\": \"hello\", \"type\": \"note\" }",
         )
     })?;
     let mid = payload::parse_mid(&object).map_err(ChatRefusal::invalid_request)?;
@@ -71,7 +71,7 @@ fn checked_post_command(
 pub(crate) fn checked_mid(mid: Option<String>) -> Result<Option<String>, ChatRefusal> {
     match mid.as_ref().is_none_or(|mid| (1..=MID_CHARS_MAX).contains(&mid.chars().count())) {
         true => Ok(mid),
-        false => Err(ChatRefusal::invalid_request(format!("mid has 1 to {MID_CHARS_MAX} characters"))),
+        false => Err(ChatRefusal::invalid_request(format!("mid must have 1 to {MID_CHARS_MAX} characters"))),
     }
 }
 

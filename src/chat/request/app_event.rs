@@ -115,7 +115,7 @@ fn start_app_event_handlers(
         tracing::warn!(
             ns = socket.ns(),
             event = truncate_client_text(name),
-            "a handler is not called, because it takes other arguments than the event has"
+            "a handler was not called, because its parameters do not match the event's arguments"
         );
     }
     match refusals.len() == handlers.len() {

@@ -30,10 +30,7 @@ impl Chat {
             };
             let void = self.sessions.clients.all().into_iter().filter(|client| client.seats.iter().any(is_void));
             let closing: Vec<_> = void.map(graceful_close::flush_and_close_transport).collect();
-            tracing::info!(
-                clients = closing.len(),
-                "a key was taken out of jwt.keys: its clients have to connect again"
-            );
+            tracing::info!(clients = closing.len(), "a key was removed from jwt.keys: its clients have to reconnect");
             join_all(closing).await;
         }
     }
@@ -82,7 +79,7 @@ impl EventWorker {
     /// Closes the client's connection gracefully, with all its namespaces, as a planned stop of the node does.
     pub(super) async fn close_connection(&self) {
         if let Some(transport) = self.seat.transport() {
-            tracing::debug!(peer = %transport.client_address(), "a client's token has expired: it has to connect again");
+            tracing::debug!(peer = %transport.client_address(), "a client's token has expired: it has to reconnect");
             graceful_close::flush_and_close_transport(self.chat.sessions.clients.of(&transport)).await;
         }
     }

@@ -71,7 +71,7 @@ impl AllowedOrigins {
         if texts.iter().any(|text| text == "*") {
             return match texts {
                 [_] => Ok(Self::Any),
-                _ => Err("`*` allows every origin, so nothing stands beside it".to_owned()),
+                _ => Err("`*` allows every origin, so it cannot be combined with others".to_owned()),
             };
         }
         texts.iter().map(|text| normalize_origin(text)).collect::<Result<_, _>>().map(Self::Listed)
@@ -106,13 +106,13 @@ fn normalize_origin(text: &str) -> Result<String, String> {
     let parts = parts.map(|(scheme, rest)| (scheme, rest.strip_suffix('/').unwrap_or(rest)));
     match parts {
         Some((_, authority)) if !authority.is_ascii() => Err(format!(
-            "{text:?} has letters that browsers send as xn--…: open the page, and copy what `location.origin` is in the \
+            "{text:?} has letters that browsers send as xn--…: open the page, and copy `location.origin` from the \
              browser's console"
         )),
         Some((scheme, authority)) if is_url_authority(authority) => {
             Ok(format!("{scheme}://{}", strip_default_port(scheme, authority)))
         }
-        _ => Err(format!("{text:?} is no origin, which is written like https://chat.example or http://localhost:5173")),
+        _ => Err(format!("{text:?} is not an origin; use the form https://chat.example or http://localhost:5173")),
     }
 }
 
@@ -162,14 +162,14 @@ fn is_same_origin(origin: &str, headers: &HeaderMap, context: SameOriginCheckCon
 pub(super) fn apply_program_decision<B>(response: &Response<B>, headers: &mut HeaderMap) {
     let Some(decision) = response.extensions().get::<CorsDecision>() else { return };
     if !decision.origin {
-        let advice = "allow it in the option cors of your program, or in the setting origins";
+        let advice = "allow it in your app's cors option, or in the origins setting";
         log_refusal(headers.get(header::ACCESS_CONTROL_ALLOW_ORIGIN), advice);
     }
     decision.restrict(headers);
 }
 
 pub(super) fn log_refused_origin(headers: &HeaderMap) {
-    log_refusal(headers.get(header::ORIGIN), "add that to the setting origins");
+    log_refusal(headers.get(header::ORIGIN), "add it to the origins setting");
 }
 
 /// Logs the origin of a refused page, because browsers do not show the page's developer the reason.
@@ -178,7 +178,7 @@ fn log_refusal(origin: Option<&HeaderValue>, advice: &str) {
     let origin = origin.and_then(|origin| origin.to_str().ok()).unwrap_or_default();
     let origin: String = origin.chars().take(LOGGED_ORIGIN_CHARS_MAX).collect();
     if ORIGIN_LOG_THROTTLE.is_due(&origin) {
-        tracing::warn!("a page of {origin:?} may not connect: if it is yours, {advice}");
+        tracing::warn!("a page from {origin:?} may not connect: if it is yours, {advice}");
     }
 }
 

@@ -74,7 +74,7 @@ impl TunnelPool {
         }
         let stream = timeout(TUNNEL_DIAL_TIMEOUT, (self.dial)(to)).await??;
         if uses_reserved_fd(&stream) {
-            return Err("there is no descriptor to spare".into());
+            return Err("no file descriptor is available".into());
         }
         enable_keepalive(&stream)?;
         let (tunnel, driver) = http1::handshake(TokioIo::new(stream)).await?;

@@ -66,7 +66,7 @@ impl Proxy {
             }
             has_to_wait = true;
         }
-        Err("its node is upgraded again and again".into())
+        Err("its node keeps being upgraded".into())
     }
 
     /// Waits until the session accepts requests, or has ended.

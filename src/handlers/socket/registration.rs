@@ -107,7 +107,7 @@ impl MessageHandler<PeerAdapter, Self> for SessionlessHandler<OnEvent> {
     fn call(&self, socket: Arc<Socket<PeerAdapter>>, data: Value, ack: Option<i64>) {
         match (self.0)(socket, data, ack) {
             Ok(run) => _ = tokio::spawn(run),
-            Err(wrong) => tracing::debug!(wrong, "an event does not have the arguments of its handler"),
+            Err(wrong) => tracing::debug!(wrong, "an event's arguments do not match its handler"),
         }
     }
 }

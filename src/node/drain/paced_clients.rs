@@ -106,8 +106,8 @@ impl<'a, C: Closable> Pacer<'a, C> {
                 self.has_logged_backlog = true;
                 tracing::info!(
                     remaining,
-                    "clients move more slowly, because the nodes are behind with their connects. The usual causes are a busy \
-                     processor, a slow auth hook and a worker's middleware"
+                    "clients are moving more slowly, because the nodes have a connection backlog. The usual causes are \
+                     a busy CPU, a slow auth hook and a worker's middleware"
                 );
             }
             Limit::Deadline if !self.has_logged_deadline => {

@@ -56,8 +56,9 @@ impl PeerDifferences {
     fn warning(&self, node: &str) -> Option<String> {
         let is_current = self.is_repeated && !self.found.is_empty() && self.received_at.elapsed() < DIFFERENCES_TTL;
         let found = self.found.join(", ");
-        is_current
-            .then(|| format!("{node} does not admit the same clients as this node: {found}. Give all nodes the same"))
+        is_current.then(|| {
+            format!("{node} does not admit the same clients as this node: {found}. Give all nodes the same settings")
+        })
     }
 }
 
@@ -108,7 +109,7 @@ impl AccessSettingsChecker {
         let differs = |(name, own): (String, String)| {
             let (_, there) = theirs.iter().find(|(known, there)| *known == name && *there != own)?;
             Some(match &*name {
-                JWT_KEYS_SETTING => format!("{name} holds other keys there"),
+                JWT_KEYS_SETTING => format!("{name} contains different keys there"),
                 _ => format!("{name} is \"{own}\" here and \"{there}\" there"),
             })
         };
@@ -190,6 +191,6 @@ mod tests {
             access.differences.lock()["b"].found.clone()
         };
         assert_eq!(differences(&[("c", "y"), ("d", "x")]), [""; 0]);
-        assert_eq!(differences(&[("c", "y")]), ["jwt.keys holds other keys there"]);
+        assert_eq!(differences(&[("c", "y")]), ["jwt.keys contains different keys there"]);
     }
 }

@@ -84,7 +84,7 @@ impl AppUpgradeState {
             (&self.program, self.inheritance.as_ref().filter(|inheritance| inheritance.can_roll_back()))
         {
             let error = inheritance.exec_predecessor(program, why);
-            tracing::error!("the former program could not resume: {error}");
+            tracing::error!("the previous binary could not resume: {error}");
         }
     }
 }

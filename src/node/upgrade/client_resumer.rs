@@ -152,7 +152,7 @@ pub(super) async fn serve_with_connection_slot<F: Future<Output = io::Result<()>
 }
 
 pub(super) fn log_dropped_connection(error: &dyn std::error::Error) {
-    tracing::info!(%error, "the connection of a client could not be kept, and is closed. The client reconnects");
+    tracing::info!(%error, "a client connection could not be kept and was closed. The client will reconnect");
 }
 
 /// Builds the request that reopens a client's session, and lists the namespaces that the client is in.

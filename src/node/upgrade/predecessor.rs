@@ -213,8 +213,8 @@ impl<'a> NodePausedForUpgrade<'a> {
         if self.closed_count > UNPACED_CLOSES_MAX {
             tracing::warn!(
                 connections = self.closed_count,
-                "an upgrade in place cannot keep these connections, and closes them all at once. The usual causes are TLS that ends \
-                 at moim, and Rust handlers. A rolling restart moves such clients gradually"
+                "an upgrade in place cannot keep these connections, and closes them all at once. The usual causes are \
+                 TLS terminated by moim, and Rust handlers. A rolling restart moves such clients gradually"
             );
         }
         let proxied = async {
@@ -279,8 +279,8 @@ impl Drop for NodePausedForUpgrade<'_> {
 
 /// Waits for work of the application until `deadline`. Work that is already done succeeds even after the deadline.
 async fn wait_for_app_work(deadline: Instant, work: impl Future) -> Result<(), UpgradeRefused> {
-    let why = "handlers or requests of this program are still running; try again later, or restart the node, which waits for \
-               them up to drain.deadline";
+    let why = "this app's handlers or requests are still running; try again later, or restart the node, which waits \
+        for them up to drain.deadline";
     timeout_at(deadline, work).await.map(drop).map_err(|_| UpgradeRefused::NotNow(why.to_owned()))
 }
 
@@ -291,7 +291,7 @@ fn upgrade_too_slow_error() -> UpgradeRefused {
 fn ensure_ready_for_upgrade(node: &Node) -> Result<(), UpgradeRefused> {
     // The next process could not know that these clients have to reconnect.
     if node.upgrade.has_leaving_clients() {
-        let why = "clients still reconnect after its last upgrade; try again when they have left";
+        let why = "clients are still reconnecting after its last upgrade; try again when they have left";
         return Err(UpgradeRefused::NotNow(why.to_owned()));
     }
     match node.health.not_ready_reasons().into_iter().next() {

@@ -97,7 +97,7 @@ impl ProgramCapabilities {
     /// Checks that the program understands the data of the cluster's `level`.
     fn check_level(&self, level: Option<Level>) -> Result<(), UpgradeRefused> {
         let Some(level) = level.filter(|level| !self.levels.contains(*level)) else { return Ok(()) };
-        let why = format!("is a version that does not understand this cluster's data any more (level {level})");
+        let why = format!("is a version that can no longer read this cluster's data (level {level})");
         Err(UpgradeRefused::NotNow(why))
     }
 
@@ -196,7 +196,7 @@ impl UpgradableProgram {
         notify_systemd_reloading();
         let run = |program: &Path| self.command(program, &[format!("{TAKE_OVER_FLAG}={}", record.as_raw_fd())]).exec();
         let error = run(&self.path);
-        eprintln!("moim: {} cannot be run: {error}; the former program resumes", self.path.display());
+        eprintln!("moim: {} cannot be run: {error}; the previous binary resumes", self.path.display());
         run(Path::new("/proc/self/exe"))
     }
 
@@ -259,7 +259,7 @@ pub(super) fn parse_program_capabilities(
     let stderr = String::from_utf8_lossy(&output.stderr);
     match (output.status.success(), serde_json::from_slice::<ProgramCapabilities>(&output.stdout)) {
         (true, Ok(capabilities)) => capabilities.check_level(level).map(|()| capabilities),
-        (true, Err(_)) => Err(UpgradeRefused::NotNow("is not moim, or not a whole one".to_owned())),
+        (true, Err(_)) => Err(UpgradeRefused::NotNow("is not moim, or is incomplete".to_owned())),
         // Versions without the upgrade in place print this.
         (false, _) if stderr.contains(&format!("unexpected argument '{TAKE_OVER_CHECK_FLAG}'")) => {
             Err(incompatible_version_error())

@@ -197,7 +197,7 @@ pub(crate) async fn resume_inherited_clients(
     if is_ready {
         tracing::info!(clients = inner.client_count(), "upgrading in place: the clients are resumed");
     } else {
-        tracing::warn!("this node does not find its cluster. Its clients are disconnected, and recover on other nodes");
+        tracing::warn!("this node cannot find its cluster. Its clients are disconnected, and recover on other nodes");
         inner.drop_clients();
     }
     let changes = inner.changed_settings(node);
@@ -286,7 +286,9 @@ impl InheritedStateInner {
 fn log_outcome(UpgradeClientImpact { kept, closed, leaving, changed, silence_ms, failed }: &UpgradeClientImpact) {
     match failed {
         None => tracing::info!(kept, closed, silence_ms, "upgraded in place"),
-        Some(why) => tracing::warn!(kept, closed, silence_ms, "not upgraded, this program continues: {why}"),
+        Some(why) => {
+            tracing::warn!(kept, closed, silence_ms, "not upgraded, continuing with the current binary: {why}")
+        }
     }
     if *leaving > 0 || !changed.is_empty() {
         tracing::info!(settings = changed.join(","), "clients have to reconnect, because settings have changed");

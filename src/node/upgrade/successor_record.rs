@@ -95,7 +95,7 @@ impl UpgradeRecord {
         match record.version {
             UPGRADE_RECORD_VERSION => Ok(record),
             other => Err(io::Error::other(format!(
-                "the record has version {other}, and this program knows {UPGRADE_RECORD_VERSION}"
+                "the record has version {other}, and this binary supports {UPGRADE_RECORD_VERSION}"
             ))),
         }
     }
@@ -171,7 +171,7 @@ pub fn adopt_inherited_socket(fd: RawFd) -> io::Result<OwnedFd> {
 /// inherit it.
 fn adopt_inherited_fd(fd: RawFd, kind: &str) -> io::Result<OwnedFd> {
     if !descriptor_target(fd)?.to_string_lossy().contains(kind) {
-        return Err(io::Error::other(format!("descriptor {fd} is not what the process before this one left")));
+        return Err(io::Error::other(format!("descriptor {fd} was not left by the previous process")));
     }
     // SAFETY: The descriptor is open, as the link shows. Nothing else in this process owns it: it was open before the
     // program began, and a record names each descriptor once.

@@ -56,7 +56,8 @@ impl SuccessorSettings {
             |why: &str| UpgradeRefused::Settings(format!("with its new settings this node could not continue: {why}"));
         if !is_same_folder(&self.data, &node.config.data) {
             return Err(refused(&format!(
-                "--data is now {}, and this node's data is in {}. To move it, stop the node, move the folder and start it",
+                "--data is now {}, and this node's data is in {}. To move it, stop the node, move the directory and \
+                 start it",
                 self.data.display(),
                 node.config.data.display()
             )));
@@ -80,7 +81,7 @@ impl SuccessorSettings {
     fn check_name(&self, node: &Node) -> Result<(), String> {
         let Some(name) = self.written.get("name").filter(|name| **name != node.config.name) else { return Ok(()) };
         match node.store.read(|state| state.nodes()).iter().any(|other| other.live && other.info.name == *name) {
-            true => Err(format!("another node that is up has the name {name}; choose another --name")),
+            true => Err(format!("another running node is named {name}; choose another --name")),
             false => Ok(()),
         }
     }

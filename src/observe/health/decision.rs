@@ -249,8 +249,9 @@ fn not_ready_without_vote(
     let is_last = up < voters.len() && up <= majority(voters.len());
     (replaced.is_some() || is_last).then(|| {
         format!(
-            "this new node has no vote yet, and {up} of {} voters run: if one more is stopped now, nobody is served. Wait until \
-             this node votes, or have it replace the lost one (moim node replace)",
+            "this new node is not a voter yet, and {up} of {} voters are running: if one more is stopped now, the \
+             cluster becomes unavailable. Wait until this node is a voter, or have it replace the lost one (moim node \
+             replace)",
             voters.len()
         )
     })
@@ -265,8 +266,8 @@ fn not_ready_starting_text(why: &str) -> String {
 
 fn not_ready_isolated_text(silent: Option<Duration>, refused: Option<&str>) -> String {
     let heard = match silent {
-        Some(silent) => format!("no leader with a quorum was heard for {} ms", silent.as_millis()),
-        None => "no leader with a quorum was heard yet".to_owned(),
+        Some(silent) => format!("no contact with a leader that has a quorum for {} ms", silent.as_millis()),
+        None => "no contact yet with a leader that has a quorum".to_owned(),
     };
     match refused {
         Some(why) => format!("{heard}; {why}"),
@@ -276,8 +277,8 @@ fn not_ready_isolated_text(silent: Option<Duration>, refused: Option<&str>) -> S
 
 fn not_ready_log_stuck_text(time: Duration) -> String {
     format!(
-        "a leader is heard, but nothing that this node proposes has got into the log for {} ms: see that it can connect to the \
-         peer addresses of the other nodes, and not only they to its own",
+        "this node hears from a leader, but none of its proposals has reached the log for {} ms: check that it can \
+         make outgoing connections to the other nodes' peer addresses",
         time.as_millis()
     )
 }
@@ -289,8 +290,8 @@ fn not_ready_diverged_text(index: u64) -> String {
 fn not_ready_clock_skew_text(off_ms: i64) -> String {
     let (seconds, side) = (off_ms.unsigned_abs() / 1000, if off_ms > 0 { "ahead of" } else { "behind" });
     format!(
-        "this node's wall clock is {seconds} s {side} the median of the voters, {} s are allowed: set it, and see that it is \
-         kept (chrony, ntpd); then the node is ready again by itself",
+        "this node's wall clock is {seconds} s {side} the median of the voters, and the limit is {} s: correct it and \
+         keep it synchronised (chrony, ntpd); then the node is ready again automatically",
         CLOCK_SKEW_MAX_MS / 1000
     )
 }

@@ -45,7 +45,7 @@ impl PeerAdapter {
         }
         chat_room.map_or(Ok(()), |room| {
             Err(self.report_broadcast_failure(&format!(
-                "{room:?} is a room of the chat, and no handler has put a socket into a room of that name. \
+                "{room:?} is a chat room, and no handler has put a socket into a room of that name. \
                  Namespace::send_to_room reaches its members"
             )))
         })

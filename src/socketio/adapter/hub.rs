@@ -71,7 +71,7 @@ impl Hub {
     /// Sets the handlers of events from other nodes. May be called once.
     pub fn on_server_side(&self, handlers: ServerSideEmitHandlers) {
         if self.0.server_side.set(handlers).is_err() {
-            tracing::error!("second handlers of server-side events were ignored (a bug)");
+            tracing::error!("duplicate server-side event handlers were ignored (a bug)");
         }
     }
 

@@ -199,7 +199,8 @@ impl Router {
         if bytes > EVENT_QUEUE_BYTES_MAX || bytes > 0 && self.tables.backlog_bytes > self.settings.backlog {
             if CLIENT_LOG_THROTTLE.is_due("backlog") {
                 tracing::warn!(
-                    "too many events wait for a worker, so their clients reconnect. Start more workers, or see workers.backlog"
+                    "too many events are waiting for a worker, so their clients reconnect. Start more workers, or see \
+                     workers.backlog"
                 );
             }
             self.totals.backlog_full += 1;
@@ -322,7 +323,8 @@ impl Router {
             if waited >= WAITING_WARNING_DELAY.min(self.settings.timeout) && CLIENT_LOG_THROTTLE.is_due("waiting") {
                 tracing::warn!(
                     clients,
-                    "no worker is ready, so clients wait, and reconnect after workers.timeout. Start your program, and check that it reaches this node's admin port"
+                    "no worker is ready, so clients wait, and reconnect after workers.timeout. Start your app, and \
+                     check that it reaches this node's admin port"
                 );
             }
             if waited >= self.settings.timeout {

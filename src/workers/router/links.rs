@@ -37,7 +37,7 @@ impl Router {
     /// Opens a link, or resumes a paused one. `applied` is the worker's sequence number in the state.
     pub fn open_link(&mut self, hello: Hello, applied: u64) -> Result<Arc<LinkSignals>, LinkRefusal> {
         if self.is_pausing {
-            tracing::info!(worker = hello.name, "a worker connects during the pause of an upgrade, and has to retry");
+            tracing::info!(worker = hello.name, "a worker connected during the pause of an upgrade, and has to retry");
             return Err(LinkRefusal::Pausing);
         }
         let (worker, confirmed) = (hello.worker, hello.confirmed);
@@ -46,7 +46,7 @@ impl Router {
         let resumed = hello.resume && known.is_some_and(|link| link.is_paused);
         if !resumed {
             self.check_program(&hello, &hello.program).map_err(LinkRefusal::OtherProgram)?;
-            self.close_link(worker, "the worker has connected again");
+            self.close_link(worker, "the worker has reconnected");
             tracing::info!(worker = hello.name, "a worker has connected");
         }
         // The state may be ahead of the player, so it only counts if the player has seen nothing of this worker.
@@ -92,7 +92,7 @@ impl Router {
             return Ok(());
         };
         if REFUSAL_LOG_THROTTLE.is_due(&why) {
-            tracing::warn!(worker = hello.name, "a worker is refused, because {why}");
+            tracing::warn!(worker = hello.name, "a worker was refused because {why}");
         }
         Err(why)
     }
@@ -122,7 +122,7 @@ impl Router {
         match clients.len() {
             0 => tracing::info!(worker = link.hello.name, "a worker has disconnected: {why}"),
             clients => {
-                tracing::warn!(worker = link.hello.name, clients, "a worker is lost, and its clients reconnect: {why}")
+                tracing::warn!(worker = link.hello.name, clients, "a worker was lost, and its clients reconnect: {why}")
             }
         }
         self.close_clients_of_lost_worker(&link, clients, why);
@@ -175,7 +175,7 @@ impl Router {
     /// Runs the frequent checks.
     pub fn tick(&mut self) {
         self.tables.links.values_mut().for_each(|link| link.confirm(1));
-        self.close_links_where("too many messages wait on its link", Link::is_overloaded);
+        self.close_links_where("too many messages are queued on its link", Link::is_overloaded);
         self.assign_waiting_clients();
         if !self.has_announced_stop && self.node.is_stopping() {
             self.has_announced_stop = true;
@@ -185,7 +185,9 @@ impl Router {
 
     /// Sends the heartbeat, and runs the checks that visit every client.
     pub fn heartbeat(&mut self) {
-        self.close_links_where("it sends no heartbeat", |link| link.heard_at.elapsed() > WORKER_SILENCE_TIMEOUT);
+        self.close_links_where("it stopped sending heartbeats", |link| {
+            link.heard_at.elapsed() > WORKER_SILENCE_TIMEOUT
+        });
         self.close_links_where("it has not returned after an upgrade in place", |link| {
             link.awaited_since.is_some_and(|since| since.elapsed() > LINK_PAUSE_TIMEOUT)
         });

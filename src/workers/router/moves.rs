@@ -113,8 +113,8 @@ impl Router {
         }
         let moves_sockets = self.tables.links.get(&worker).is_some_and(|link| link.hello.moves_sockets());
         let why = unmovable.as_deref().unwrap_or(match moves_sockets {
-            true => "the program closed its connection",
-            false => "its worker does not have the option handover",
+            true => "the app closed its connection",
+            false => "its worker does not use the handover option",
         });
         self.abort_move(id, worker, false);
         if !self.end_move_with_reconnect(id, why) && self.is_stopping(worker) {
@@ -128,8 +128,8 @@ impl Router {
         let worker = link.hello.worker;
         let was_stopping = link.phase == WorkerPhase::Stopping;
         let why = match was_stopping {
-            true => format!("its worker was lost before the end of its stop: {cause}"),
-            false => format!("its worker was lost without a stop: {cause}"),
+            true => format!("its worker was lost before it finished shutting down: {cause}"),
+            false => format!("its worker was lost without a graceful shutdown: {cause}"),
         };
         let mut is_recorded = was_stopping;
         for id in clients {

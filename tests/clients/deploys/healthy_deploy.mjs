@@ -10,6 +10,6 @@ export async function healthyDeploy({ deployment, traffic }, method, options) {
   const command = await deployment.deploy(method, options).exits(EXIT.done);
   assert.deepEqual((await deployment.untouchedSince(before)).map(({ name }) => name), [], command.transcript);
   await traffic.served(traffic.residents.length);
-  for (const [node, length] of logged) assert.equal(node.log().slice(length).match(/.*ends the quorum.*/)?.[0], undefined);
+  for (const [node, length] of logged) assert.equal(node.log().slice(length).match(/.*(ends|loses) the quorum.*/)?.[0], undefined);
   return command;
 }

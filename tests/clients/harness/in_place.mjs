@@ -32,7 +32,8 @@ export function logOf(node) {
   return (text) => eventually(text, () => node.log().slice(before).includes(text), { every: 1 });
 }
 export const AT_REST = "waiting until the answers to all clients are written";
-export const LEFT = "the new program takes over the clients";
+/// The beginning that this line has in all releases.
+export const LEFT = "upgrading in place: the new ";
 
 /// Fails if the client was ever disconnected.
 export const stayed = (client) => assert.deepEqual([client.outages, client.readies.length, client.finals], [[], 1, []], client.user);

@@ -52,7 +52,7 @@ export async function released({ cluster, chat, hit, others }) {
 export const stalled = (cause) => (context) => Promise.all([stallIsReported(context.cluster, context.hit[0], cause), released(context)]);
 
 export async function reportedDown({ cluster, hit: [{ name }], others }) {
-  const line = new RegExp(`(?=.*${name}).*counts as down`);
+  const line = new RegExp(`(?=.*${name}).*is considered down`);
   await eventually(`a log says that ${name} is down`, () => others.some((node) => line.test(node.log())), { every: POLL_INTERVAL });
   const { code, stdout, stderr } = await cluster.command(others, "status", "--check-all");
   assert.equal(code, 1, `moim status --check-all: ${stdout}${stderr}`);

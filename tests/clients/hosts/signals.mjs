@@ -4,7 +4,7 @@ import { REFUSED } from "./host.mjs";
 
 const POLL_INTERVAL = 500;
 /// Phrases of the logs that a report quotes.
-const PHRASES = ["counts as down", "ends the quorum", "went back", "a copy", "ALARM"];
+const PHRASES = ["is considered down", "loses the quorum", "went back", "a copy", "ALARM"];
 
 /// Causes for which a node's `moim_stall_seconds` is above zero.
 export async function stallCauses(node) {

@@ -107,7 +107,7 @@ for (const method of METHODS) {
       const { stdout } = await deployment.deploy(method).exits(EXIT.done);
       const { version: newVersion } = await deployment.row(first);
       assert.notEqual(newVersion, oldVersion, "the program under test has the version of the release");
-      assert.deepEqual(stdout.match(/^\S+(?= stayed behind: )/gm), [forgotten.name], stdout);
+      assert.deepEqual(stdout.match(/^\S+(?= was not upgraded: )/gm), [forgotten.name], stdout);
 
       const again = await deployment.deploy(method, { flags: ["--json"] }).exits(EXIT.done);
       assert.deepEqual(JSON.parse(again.stdout).versions, { node1: newVersion, node2: oldVersion, node3: newVersion });

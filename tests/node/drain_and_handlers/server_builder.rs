@@ -82,7 +82,7 @@ async fn startup_errors_explain_the_fix() {
     let data = tempfile::tempdir().expect("a folder");
     let why = |config: Config| Server::builder(config).build().err().map(|error| format!("{error:?}"));
     let unknown = why(Config { auth: None, ..minimal_config(&data) }).expect("nobody is known");
-    assert!(unknown.starts_with("the settings do not say how users are known. Set `auth`"), "{unknown}");
+    assert!(unknown.starts_with("the settings do not say how to authenticate users. Set `auth`"), "{unknown}");
 
     let server = Server::builder(minimal_config(&data)).build().expect("nothing is missing");
     let taken = server.addresses();

@@ -160,11 +160,11 @@ impl AddressClaimMonitor {
     /// Yields to a claim, for the life of this process.
     pub fn stop_serving(&self, claim: &str) {
         let why = format!(
-            "{claim}, and this node has founded a cluster of its own: there would be two chats, so it serves nobody. Stop it. \
-             If {folder} is the wrong data folder or its disk is not mounted, correct that and start it. If its data is lost, \
-             move that folder away, start it with --join and the peer addresses of that cluster, and run \"moim node replace \
-             {name}\" there once it has caught up. If this node belongs alone, remove the member from that cluster, delete \
-             {file} and start it",
+            "{claim}, and this node has founded a cluster of its own: this would cause a split brain, so it serves no \
+             clients. Stop it. If {folder} is the wrong data directory or its disk is not mounted, correct that and \
+             start it. If its data is lost, move that directory aside, start it with --join and the peer addresses of \
+             that cluster, and run \"moim node replace {name}\" there once it has caught up. If this node should run \
+             alone, remove the member from that cluster, delete {file} and start it",
             folder = self.local.dir().display(),
             name = self.local.peer.name,
             file = self.claim_file().display(),
@@ -179,15 +179,15 @@ impl AddressClaimMonitor {
         let file = self.claim_file();
         let stored = self.tasks.spawn_blocking(move || disk::write_atomically(&file, claim.as_bytes())).await;
         if let Err(error) = stored.unwrap_or_else(|e| Err(Error::fatal(e))) {
-            tracing::warn!("the next start of this node will not know of that cluster: {}", error.why());
+            tracing::warn!("this node will not remember that cluster after a restart: {}", error.why());
         }
     }
 
     fn warn(&self, claim: &str) {
         let warning = format!(
-            "{claim}. This node keeps serving its own cluster. If it should be that member, start it with that member's data \
-             folder, or with an empty one and --join if that data is lost. If it belongs here, remove the member from that \
-             cluster (moim node remove), or stop that cluster's nodes if it was given up"
+            "{claim}. This node keeps serving its own cluster. If it should be that member, start it with that \
+             member's data directory, or with an empty one and --join if that data is lost. If it belongs here, \
+             remove the member from that cluster (moim node remove), or stop that cluster's nodes if it was abandoned"
         );
         if self.warning.send_replace(Some(warning.clone())).is_none() {
             tracing::warn!("{warning}");

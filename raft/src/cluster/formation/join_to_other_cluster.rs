@@ -111,8 +111,8 @@ impl Formation {
     fn apply_join_decision(&self, sample: &Sample, decision: &Decision) {
         if decision.logs_refusals {
             tracing::warn!(
-                "--join leads to a node that refuses this one: {}. This node stays in its cluster {}; to have it in another \
-                 one, start it with an empty data folder, else correct --join",
+                "--join leads to a node that refuses this one: {}. This node stays in its cluster {}; to move it to \
+                 another one, start it with an empty data directory; otherwise correct --join",
                 sample.refusals.join("; "),
                 sample.cluster
             );

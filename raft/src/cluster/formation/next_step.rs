@@ -41,7 +41,7 @@ pub(super) fn next_formation_step(me: &ProbeResponse, seen: &FormationProbeResul
         }
         (Some(cluster), None) if me.formed && me.cluster.as_ref() != Some(cluster) => {
             return FormationStep::Wait(format!(
-                "this node belongs to another cluster than {cluster}, to which --join leads"
+                "this node belongs to a different cluster from {cluster}, to which --join leads"
             ));
         }
         (Some(cluster), None) => return FormationStep::Join { cluster: cluster.clone() },
@@ -93,7 +93,7 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
     let known = found + seen.missing.len();
     if known >= 2 * expect && !seen.missing.is_empty() {
         return FormationStep::Wait(formation_wait_message(
-            &format!("all {known} nodes, because {expect} of them are no majority"),
+            &format!("all {known} nodes, because {expect} of them are not a majority"),
             seen,
         ));
     }
@@ -115,8 +115,8 @@ pub(super) fn waiting_for_founder_message(cluster: &str, founder: NodeId, seen: 
     match seen.nodes.get(&founder) {
         Some(node) => format!("waiting for {} to form cluster {cluster}", node.peer),
         None => format!(
-            "{} (this node has agreed to its cluster {cluster}; if the data of that node is permanently lost, empty this node's \
-             data folder, which holds nothing yet)",
+            "{} (this node has agreed to its cluster {cluster}; if the data of that node is permanently lost, empty \
+             this node's data directory, which holds nothing yet)",
             formation_wait_message(&format!("the founder, node {founder:016x}"), seen)
         ),
     }
@@ -266,7 +266,7 @@ mod tests {
                 [formed_probe_response(4, "two")],
                 0
             ))
-            .contains("another cluster")
+            .contains("a different cluster")
         );
         assert!(
             unwrap_wait_reason(formation_step_for_probes(

@@ -94,7 +94,7 @@ pub(super) fn plan_membership_change(
     change: &MembershipChange,
 ) -> Result<Option<MembershipStep>, String> {
     if view.is_joint() {
-        return Err("another change is half done, and is being finished; try again when it is".to_owned());
+        return Err("another change is still being completed; try again when it is done".to_owned());
     }
     match change {
         MembershipChange::Promote { node } => view.plan_promote(*node),
@@ -118,12 +118,12 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
     {
         return Some(match view.is_up(voter) {
             true => format!(
-                "a voter that is up has the name {name} too (id {voter}): stop one of the two processes, or name it otherwise"
+                "a running voter is also named {name} (id {voter}): stop one of the two processes, or rename it"
             ),
             false => format!(
-                "the name {name} is that of a voter that is down (id {voter}); this node replaces it when it has been \
-                 down for {} s (now {} s), or at once with \"moim node replace {name}\". If the disk of {name} was only not \
-                 mounted, stop this node, mount the disk and start it again",
+                "the name {name} belongs to a voter that is down (id {voter}); this node replaces it when it has been \
+                 down for {} s (now {} s), or at once with \"moim node replace {name}\". If the disk of {name} was \
+                 just not mounted, stop this node, mount the disk and start it again",
                 view.replace_after.as_secs(),
                 view.members[&voter].silent_for.as_secs()
             ),
@@ -134,10 +134,10 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
     }
     let (voters, expected) = (view.voters().len() as u64, view.expected_voters.unwrap_or(0));
     Some(match voters < expected || view.voter_with_same_name(id).is_some() {
-        true => "it becomes a voter now".to_owned(),
+        true => "it is being promoted to voter".to_owned(),
         false => format!(
-            "there are {voters} voters and {expected} were expected; \"moim node promote {name}\" makes it one more, and so does \
-             a larger --expect"
+            "there are {voters} voters and {expected} were expected; \"moim node promote {name}\" adds it as a voter, \
+             as does a larger --expect"
         ),
     })
 }
@@ -153,7 +153,7 @@ pub(super) fn check_node_name_free(view: &MembershipView, id: NodeId, name: &str
     };
     match view.members.iter().find(has_it) {
         Some((other, _)) => Err(format!(
-            "a node that is up has the name {name} (id {other}): stop one of the two, or give this one another --name"
+            "a running node is already named {name} (id {other}): stop one of the two, or give this one another --name"
         )),
         None => Ok(()),
     }
@@ -162,9 +162,9 @@ pub(super) fn check_node_name_free(view: &MembershipView, id: NodeId, name: &str
 /// Remark on a node that has lost an entry which it had acknowledged.
 pub(super) fn lost_log_entry_remark(index: u64) -> String {
     format!(
-        "its log went back: it does not have entry {index} any more, which it had acknowledged. Was an old copy of its data \
-         folder put back? Stop it, move the folder aside, start with an empty one, and let the \
-         new node replace the old one (\"moim node replace\")"
+        "its log was rolled back: it no longer has entry {index}, which it had acknowledged. Was an old copy of its \
+         data directory restored? Stop it, move the directory aside, start with an empty one, and let the new node \
+         replace the old one (\"moim node replace\")"
     )
 }
 
@@ -203,15 +203,17 @@ impl MembershipView {
             return Err(format!("{name} was removed"));
         }
         if !self.is_up(id) {
-            return Err(format!("{name} has not been heard of for {} s", seen.silent_for.as_secs()));
+            return Err(format!("{name} has not been heard from for {} s", seen.silent_for.as_secs()));
         }
         if !seen.started {
-            return Err(format!("{name} has not started in the cluster yet; it can have a vote when it has caught up"));
+            return Err(format!(
+                "{name} has not started in the cluster yet; it can become a voter once it has caught up"
+            ));
         }
         match seen.lag {
             _ if seen.caught_up => Ok(()),
             Some(lag) if lag < CAUGHT_UP_LAG_MAX => Err(format!(
-                "{name} has caught up; it can have a vote when it has kept up for {} s",
+                "{name} has caught up; it can become a voter once it has kept up for {} s",
                 LEARNER_PROMOTION_DELAY.as_secs()
             )),
             Some(lag) => Err(format!("{name} is catching up, {lag} entries are missing")),
@@ -225,20 +227,23 @@ impl MembershipView {
         let stays = |id: &&NodeId| self.is_up(**id) && draining != Some(**id);
         let (up, need) = (voters.iter().filter(stays).count(), majority(voters.len()));
         if voters.is_empty() {
-            return Err(format!("{} is the only voter: the cluster would end with it", self.member_name(without)));
+            return Err(format!(
+                "{} is the only voter: removing it would destroy the cluster",
+                self.member_name(without)
+            ));
         }
         if let Some(draining) = draining.filter(|id| up + 1 == need && self.is_up(*id)) {
             return Err(format!(
-                "without {}, {} would be needed, and it is being drained: restart it, or take it back into service with \
-                 \"moim undrain {1}\", first",
+                "without {}, {} would be needed, but it is being drained: first restart it, or put it back into \
+                 service with \"moim undrain {1}\"",
                 self.member_name(without),
                 self.member_name(draining)
             ));
         }
         if up < need {
             return Err(format!(
-                "without {}, {up} of {} voters would be up, and {need} are needed: bring the others back, or remove those \
-                 that are dead, first",
+                "without {}, {up} of {} voters would be up, and {need} are needed: first bring the others back, or \
+                 remove the dead ones",
                 self.member_name(without),
                 voters.len()
             ));
@@ -308,7 +313,7 @@ impl MembershipView {
         if let Some(voter) = self.voter_with_same_name(id) {
             let name = self.member_name(id);
             return Err(format!(
-                "a voter has the name {name} too (id {voter}): \"moim node replace {name}\" replaces it by this node"
+                "a voter is also named {name} (id {voter}): \"moim node replace {name}\" replaces it with this node"
             ));
         }
         Ok(Some(MembershipStep::Promote(id)))
@@ -331,23 +336,23 @@ impl MembershipView {
             return Ok(None);
         }
         if !self.members.contains_key(&old) {
-            return Err("there is no such node to be replaced".to_owned());
+            return Err("there is no such node to replace".to_owned());
         }
         if self.is_voter(new) {
             return Err(format!(
-                "{} is a voter already: remove {} instead",
+                "{} is already a voter: remove {} instead",
                 self.member_name(new),
                 self.member_name(old)
             ));
         }
         self.check_promotable(new)?;
         if !self.is_voter(old) {
-            return Err(format!("{} is no voter: remove it instead", self.member_name(old)));
+            return Err(format!("{} is not a voter: remove it instead", self.member_name(old)));
         }
         let same_name = self.member_name(old) == self.member_name(new);
         if same_name && self.is_up(old) && !self.removed.contains(&old) {
             return Err(format!(
-                "{} (id {old}) is up: stop one of the two processes of this name first",
+                "{} (id {old}) is up: stop one of the two processes with this name first",
                 self.member_name(old)
             ));
         }

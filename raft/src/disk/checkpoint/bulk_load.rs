@@ -38,7 +38,7 @@ pub fn load_snapshot_into_sled(
     let mut loader = SledBulkLoader::new(path, heartbeat)?;
     reader.for_each(|key, value| {
         if key.first().is_none_or(|table| *table == APPLIED_POINT_KEY[0]) {
-            return Err(Error::refused("a snapshot with a key of no table"));
+            return Err(Error::refused("a snapshot contains a key that belongs to no table"));
         }
         loader.push(key, value)
     })?;
@@ -161,5 +161,5 @@ fn open_sled_without_watchdog(path: &Path, heartbeat: &SledCallHeartbeat) -> Res
 }
 
 fn sled_not_reopened_error() -> Error {
-    Error::fatal("the files of a checkpoint were not opened again")
+    Error::fatal("the checkpoint files were not reopened")
 }

@@ -63,7 +63,7 @@ pub fn flush_and_repair(
                 resize_leaf(db, &low_key, reader)?;
             }
             file.invalidate(slot)?;
-            tracing::debug!(slot, "writing a leaf again, because sled has damaged it");
+            tracing::debug!(slot, "rewriting a leaf, because sled has damaged it");
         }
     }
     Err(io::Error::other(format!("sled has damaged a leaf in each of {REPAIR_FLUSHES_MAX} flushes")))

@@ -56,7 +56,7 @@ pub fn open_linked_copy(current: &SledDirectory) -> Result<SledDirectory> {
         }
         // The copy is leaked, because closing it could write to slots that `current` uses.
         LeakGuard::leak(copy.db);
-        Err(Error::refused(format!("{} holds another point", path.display())))
+        Err(Error::refused(format!("{} is at a different log position", path.display())))
     };
     open().inspect_err(|_| _ = disk::remove_dir_if_exists(&path))
 }

@@ -216,7 +216,7 @@ pub fn load_sled_dir(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledD
     let read = heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(|| SledPoint::read(&db, io))));
     match read.unwrap_or_else(|panic| resume_unwind(panic))? {
         Some(point) => Ok(SledDirectory::new(db.disarm(), path.to_path_buf(), point)),
-        None => Err(Error::refused(format!("{} holds pairs of an unknown point", path.display()))),
+        None => Err(Error::refused(format!("{} holds pairs from an unknown log position", path.display()))),
     }
 }
 
@@ -227,7 +227,7 @@ fn classify_sled_open_error(path: &Path, error: &io::Error) -> Error {
     let failed = sled_error("open", path, error);
     match error.kind() {
         StorageFull | QuotaExceeded | PermissionDenied | ReadOnlyFilesystem => Error::fatal(format!(
-            "{}. Make room, or let this user write there, then start this node again: nothing in it is lost",
+            "{}. Free up space, or let this user write there, then start this node again: no data is lost",
             failed.why()
         )),
         _ => Error::refused(failed.why()),

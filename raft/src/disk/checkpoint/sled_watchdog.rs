@@ -89,8 +89,8 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
     while let Err(RecvTimeoutError::Timeout) = closed.recv_timeout(poll_interval) {
         for slow_for in warning_timers.iter_mut().filter_map(|timer| timer.poll_timeout_once(poll_interval)) {
             tracing::warn!(
-                "the checkpoint in {} has been unresponsive for {slow_for:?}. Keep this node running: it continues if the machine is \
-                 only slow, and exits by itself if the checkpoint is damaged",
+                "the checkpoint in {} has been unresponsive for {slow_for:?}. Keep this node running: it continues if \
+                 the machine is only slow, and exits automatically if the checkpoint is damaged",
                 dir.display()
             );
         }

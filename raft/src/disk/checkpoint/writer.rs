@@ -37,7 +37,7 @@ use crate::{
 
 /// Advice for a disk that failed.
 const DISK_FAILURE_ADVICE: &str =
-    "Make room or repair the disk, then start this node again: what it has acknowledged is kept";
+    "Free up space or repair the disk, then start this node again: acknowledged writes are safe";
 
 /// Interval at which an idle thread checks the memory that reads have taken.
 const READ_MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -328,7 +328,7 @@ impl CheckpointWriter {
             let path = built.path.clone();
             drop(built);
             disk::remove_dir_if_exists(&path)?;
-            return Err(Error::refused("the snapshot is of another point than its offer said"));
+            return Err(Error::refused("the snapshot's log position differs from the one offered"));
         }
         let kept = self.snapshots.add_received(file, &point)?;
         fail::point("install-before-current")?;

@@ -74,7 +74,7 @@ impl DataFolder {
     /// Unlocks the folder, once nothing in this process writes to it any more. Dropping does the same.
     pub fn unlock(&self) {
         if let Err(e) = self.lock.unlock() {
-            tracing::warn!("the lock of {} ends with this process only: {e}", self.path.display());
+            tracing::warn!("the lock on {} is held until this process exits: {e}", self.path.display());
         }
     }
 }
@@ -109,7 +109,7 @@ pub(crate) fn data_folder_age(dir: &Path) -> Option<Duration> {
 }
 
 fn folder_in_use_message(dir: &Path) -> String {
-    format!("another process is using the data folder {}; each node needs its own folder", dir.display())
+    format!("another process is using the data directory {}; each node needs its own directory", dir.display())
 }
 
 /// Checks that a new node may be made in a folder, and writes nothing.
@@ -127,8 +127,8 @@ pub(crate) fn check_folder_empty(path: &Path) -> Result<()> {
         false => found.clone(),
     };
     Err(Error::refused(format!(
-        "{} is not empty: it holds {what}. Name a folder that is empty or is not there yet, or move this one away, \
-         to another disk if space is short",
+        "{} is not empty: it contains {what}. Choose a directory that is empty or does not exist yet, or move this one \
+         aside, to another disk if space is short",
         path.display()
     )))
 }
@@ -143,7 +143,7 @@ pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Resul
         false => Ok(()),
         true if has_node => data_folder_replacement::discard_staged_successor(path),
         true => Err(Error::refused(format!(
-            "a backup was being restored into {} and that was not finished: restore it again, or delete {}",
+            "a restore into {} did not finish: run it again, or delete {}",
             path.display(),
             unfinished.display()
         ))),
@@ -173,7 +173,7 @@ fn refuse_foreign_folder(dir: &Path) -> Result<()> {
     }
     if let Some(other) = names.iter().find(|name| !is_ours(name)) {
         return Err(Error::refused(format!(
-            "{} is no data folder: it holds {other}. Name one that is empty or is not there yet",
+            "{} is not a data directory: it contains {other}. Choose one that is empty or does not exist yet",
             dir.display()
         )));
     }
@@ -190,8 +190,9 @@ fn folder_has_files(dir: &Path) -> bool {
 /// bound by the votes in this folder.
 fn missing_identity_error(dir: &Path, left: &Path) -> Error {
     Error::refused(format!(
-        "the data folder {} has lost its file {IDENTITY_FILE}, which says whose it is; {} is still there. Put the file back; or move the \
-         whole folder aside and start with an empty one: then the node joins its cluster (--join) as a new one",
+        "the data directory {} has lost its {IDENTITY_FILE} file, which identifies the node; {} is still there. Put \
+         the file back; or move the whole directory aside and start with an empty one: then the node joins its \
+         cluster (--join) as a new one",
         dir.display(),
         left.display()
     ))

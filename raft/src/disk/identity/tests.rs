@@ -69,7 +69,10 @@ fn an_old_copy_of_the_folder_is_refused_unless_the_marker_is_deleted() {
     let new = read_identity_file(&dir);
     fs::write(dir.join(IDENTITY_FILE), &old).unwrap();
     let why = Identity::open(&dir).unwrap_err().to_string();
-    assert!(why.starts_with("refused: the data folder") && why.contains("started 1 times, the node 2 times"), "{why}");
+    assert!(
+        why.starts_with("refused: the data directory") && why.contains("started 1 times, the node 2 times"),
+        "{why}"
+    );
     assert!(why.contains("moim node replace") && why.contains("n1.cluster"), "{why}");
     assert_eq!(read_identity_file(&dir), old, "it is left as it was");
     fs::write(dir.join(IDENTITY_FILE), &new).unwrap();
@@ -166,7 +169,7 @@ fn folder_with_data_but_no_identity_file_is_refused() {
         fs::remove_file(dir.join(IDENTITY_FILE)).unwrap();
         fs::write(&inside, "").unwrap();
         let why = Identity::open(&dir).unwrap_err().to_string();
-        assert!(why.starts_with("refused") && why.contains("lost its file identity") && why.contains(name), "{why}");
+        assert!(why.starts_with("refused") && why.contains("lost its identity file") && why.contains(name), "{why}");
         assert!(why.contains("Put the file back") && !dir.join(IDENTITY_FILE).exists(), "{why}");
         fs::remove_file(inside).unwrap();
     }

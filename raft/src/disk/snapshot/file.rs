@@ -196,7 +196,7 @@ impl SnapshotReader {
                     sum.add(key, value);
                     each(offset, key, value)
                 })
-                .map_err(|e| e.unwrap_or_else(|| damaged("a row is cut")))?,
+                .map_err(|e| e.unwrap_or_else(|| damaged("a row is truncated")))?,
                 SnapshotPart::End { pairs, hash } => break KvChecksum { pairs, hash },
                 SnapshotPart::Header(_) => return Err(damaged("two headers")),
             }
@@ -218,7 +218,7 @@ impl SnapshotReader {
 pub fn verify_snapshot(path: &Path, last: Option<WireLogId>) -> Result<()> {
     let reader = SnapshotReader::open(path)?;
     if reader.point().applied != last {
-        return Err(Error::refused("the snapshot is of another point than its offer said"));
+        return Err(Error::refused("the snapshot's log position differs from the one offered"));
     }
     reader.for_each(|_, _| Ok(()))
 }

@@ -87,7 +87,7 @@ impl TableCursor<'_> {
         }
         let mut rest = &self.unread_rows[..];
         let value = take_row(&mut rest, &mut self.key)
-            .ok_or_else(|| Error::refused(format!("{} has changed while it was read", self.tables.path.display())))?;
+            .ok_or_else(|| Error::refused(format!("{} changed while it was being read", self.tables.path.display())))?;
         self.value = self.unread_rows.slice_ref(value);
         self.unread_rows.advance(self.unread_rows.len() - rest.len());
         if self.key.first() > Some(&self.table) {

@@ -27,7 +27,7 @@ impl DiskResource {
     pub fn describe_ample_threshold(self) -> String {
         match self {
             Self::Bytes => format!("{} GiB are left", AMPLE_FREE_BYTES >> 30),
-            Self::Files => format!("{AMPLE_FREE_INODES} more files can be made"),
+            Self::Files => format!("{AMPLE_FREE_INODES} more files can be created"),
         }
     }
 }

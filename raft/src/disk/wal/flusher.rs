@@ -119,8 +119,8 @@ impl WalFlusher {
 
     fn record_failure(&self, what: &str, error: &io::Error) -> LogFailure {
         let failure = LogFailure::from(format!(
-            "the log in {} cannot be {what}: {error}. Make room or repair the disk, then start this node again: what it has \
-             acknowledged is kept",
+            "the log in {} cannot be {what}: {error}. Free up space or repair the disk, then start this node again: \
+             acknowledged writes are safe",
             self.dir.display()
         ));
         tracing::error!("{failure}");

@@ -62,7 +62,7 @@ pub fn read_wal_records<T>(
                     return Err(lost(format!("{} is damaged", extent.place)));
                 };
                 let record =
-                    WalRecord::read(kind, body)?.ok_or_else(|| lost(format!("{} is no entry", extent.place)))?;
+                    WalRecord::read(kind, body)?.ok_or_else(|| lost(format!("{} is not an entry", extent.place)))?;
                 out.push(decode(record)?);
             }
         }

@@ -94,7 +94,7 @@ impl<'a> WalRecord<'a> {
             RECORD_KIND_TRUNCATE => number().map(|(next, _)| Self::Truncate { next })?,
             RECORD_KIND_PURGE => number().map(|(first, body)| Self::Purge { first, body })?,
             RECORD_KIND_COMMITTED => Self::Committed(body.into()),
-            _ => return Err(Error::refused(format!("a record of kind {kind}, which only a later version knows"))),
+            _ => return Err(Error::refused(format!("a record of kind {kind}, which only a later version supports"))),
         }))
     }
 }

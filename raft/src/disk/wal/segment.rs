@@ -73,7 +73,7 @@ impl SegmentHeader {
                 Ok(Some(Self { number, previous_len: u64_at(20), span, salt: u64_at(44) }))
             }
             other => {
-                Err(Error::refused(format!("segment {number} has format {other}, which only a later version knows")))
+                Err(Error::refused(format!("segment {number} has format {other}, which only a later version supports")))
             }
         }
     }

@@ -34,7 +34,7 @@ pub async fn accept(local: &LocalNode, stream: TcpStream) -> Result<(PeerStream,
         let remote = handshake_as_listener(local, &mut stream).await?;
         Ok((stream, remote))
     });
-    handshake.await.unwrap_or_else(|_| Err(Error::unavailable("no handshake in time")))
+    handshake.await.unwrap_or_else(|_| Err(Error::unavailable("the handshake timed out")))
 }
 
 /// Begins TLS if the other side does.
@@ -68,7 +68,7 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
         let is_alone = successor.is_alone;
         let proof = proofs.prove(recovered_cluster_notice::successor_proof_role(is_alone), Some(&mine))?;
         send_handshake_step(stream, &HandshakeStep::Heir { proof, is_alone }).await?;
-        return Err(Error::refused(format!("{} belongs to a cluster that was given up for this one", theirs.name)));
+        return Err(Error::refused(format!("{} belongs to a cluster that was replaced by this one", theirs.name)));
     }
     let is_proved = proved.is_ok();
     if is_proved {

@@ -110,7 +110,7 @@ async fn handshake_as_dialer(
     let mut hellos = HelloExchange::start(local, &mut stream, lane, wanted).await?;
     if hellos.should_redial_with_tls(local, &stream) {
         let blocked = |e: Error| {
-            let why = "both nodes know TLS, but something between them does not let TLS through";
+            let why = "both nodes support TLS, but something between them blocks it";
             Error::refused(format!("{why}: {}", e.why()))
         };
         stream = local.tls_config()?.connect(connect_tcp(addr).await?).await.map_err(blocked)?;
@@ -125,7 +125,7 @@ async fn handshake_as_dialer(
 async fn connect_tcp(addr: &str) -> Result<TcpStream> {
     let connected = resolver::connect(addr).await.map_err(|e| match e.kind() {
         io::ErrorKind::ConnectionRefused => Error::unavailable(format!("{addr} does not answer")),
-        _ => Error::unavailable(format!("{addr} is not reached: {e}")),
+        _ => Error::unavailable(format!("{addr} is unreachable: {e}")),
     })?;
     connected.set_nodelay(true).map_err(Error::unavailable)?;
     Ok(connected)

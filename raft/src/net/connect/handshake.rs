@@ -177,8 +177,7 @@ pub(super) fn refuse_plain_if_tls_expected(
         return Ok(());
     }
     Err(Error::refused(format!(
-        "{} takes encrypted connections only: {} needs a newer version of moim, or something between them does not let TLS \
-         through",
+        "{} accepts encrypted connections only: {} needs a newer version of moim, or something between them blocks TLS",
         mine.name, theirs.name
     )))
 }
@@ -194,7 +193,7 @@ pub(super) fn check_hellos_compatible(
     if let Some(wanted) = wanted
         && *wanted != reached
     {
-        return Err(Error::refused(format!("node {wanted:016x} is wanted, but node {reached:016x} is here")));
+        return Err(Error::refused(format!("expected node {wanted:016x}, but reached node {reached:016x}")));
     }
     if mine.cluster == theirs.cluster || theirs.cluster.is_none() || mine.cluster.is_none() {
         check_cluster_level_known(theirs, mine)?;

@@ -43,8 +43,8 @@ pub(super) fn explain_cluster_mismatch(local: &LocalNode, theirs: &Hello, why: &
     let Some(view) = local.cluster_view().filter(|_| here != there) else { return why.to_owned() };
     if view.succeeds(&there).is_some() {
         return format!(
-            "cluster {there} was restored from a backup as cluster {here}, to which {} belongs: move this node's data folder \
-             away and start it again, then it joins that one",
+            "cluster {there} was restored from a backup as cluster {here}, to which {} belongs: move this node's data \
+             directory aside and start it again to join the new cluster",
             local.peer.name
         );
     }
@@ -63,13 +63,13 @@ pub(super) fn yield_to_successor_cluster(local: &LocalNode, successor: &Hello, i
     }
     if is_alone && has_quorum {
         return Error::refused(format!(
-            "{recovered}, though it has its majority: there would be two chats. Stop {}, move its data folder away and start \
-             it again",
+            "{recovered}, although the old cluster still has a majority: this would cause a split brain. Stop {}, move \
+             its data directory aside and start it again",
             successor.name
         ));
     }
     let why = format!(
-        "{recovered}, while this node was away. Move its data folder away and start it again: then it joins cluster {new}"
+        "{recovered}, while this node was away. Move its data directory aside and start it again to join cluster {new}"
     );
     local.mark_superseded(&why);
     Error::refused(why)

@@ -27,5 +27,5 @@ impl AddressClaims {
 
 /// The refusal of a `node` that has yielded. Peers, clients and backends get it, so it has no paths.
 pub fn yielded_refusal(node: &str) -> String {
-    format!("{node} serves nobody, because another cluster has a member at its address")
+    format!("{node} serves no clients, because another cluster has a member at its address")
 }

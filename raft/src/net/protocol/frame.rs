@@ -62,7 +62,7 @@ pub async fn read_peer_frame<T: DeserializeOwned>(
         return Err(Error::refused("this is not a frame"));
     }
     if len > max {
-        return Err(Error::refused(format!("a frame of {len} bytes is over the bound of {max}")));
+        return Err(Error::refused(format!("a frame of {len} bytes exceeds the limit of {max}")));
     }
     let mut whole = vec![0; ENVELOPE_HEADER_BYTES + len];
     whole[..ENVELOPE_HEADER_BYTES].copy_from_slice(&header);

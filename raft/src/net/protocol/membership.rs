@@ -38,5 +38,5 @@ pub struct Member {
 }
 
 /// Message that a removed node receives and reports.
-pub(crate) const NODE_REMOVED_MESSAGE: &str = "this node was removed from its cluster, and its id is never used again: to bring the machine back as a new \
-     node, move its data folder away and start it again";
+pub(crate) const NODE_REMOVED_MESSAGE: &str = "this node was removed from its cluster, and its id is never used again: \
+    to bring the machine back as a new node, move its data directory aside and start it again";

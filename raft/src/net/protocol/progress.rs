@@ -81,12 +81,13 @@ impl fmt::Display for Stall {
         match self.cause {
             StallCause::Disk => write!(
                 f,
-                "this node's disk is stalled: a sync takes {seconds} s or more. Check the volume, and other programs that write to it"
+                "this node's disk is stalled: a sync takes {seconds} s or more. Check the volume, and other processes \
+                 that write to it"
             ),
             StallCause::Link => write!(
                 f,
-                "this node's link to {peers} is stalled: no progress for {seconds} s. If the other end runs, check firewalls in \
-                 both directions, packet loss and the MTU"
+                "this node's link to {peers} is stalled: no progress for {seconds} s. If the other end is running, \
+                 check firewalls in both directions, packet loss and the MTU"
             ),
             StallCause::Apply => write!(
                 f,

@@ -318,7 +318,7 @@ impl PeerClient {
     /// follower gets no more entries, because openraft counts the missing ones as replicated on it.
     fn report_lost_entry(&mut self, index: u64) -> RPCError<TypeConfig> {
         self.follower_acks.record_lost_entry(self.target, index);
-        let why = format!("it does not have entry {index} any more, which it had acknowledged: its log went back");
+        let why = format!("it no longer has entry {index}, which it had acknowledged: its log was rolled back");
         if self.should_log_wrong_peer() {
             tracing::error!(node = format!("{:016x}", self.target), addr = self.addr, "{why}");
         }

@@ -205,7 +205,7 @@ impl SnapshotReceiver {
             mine.is_some()
         });
         let outcome = match mine {
-            None => Err(Error::refused("a newer leader sends a snapshot")),
+            None => Err(Error::refused("a newer leader is sending a snapshot")),
             Some(mine) => {
                 self.receive_and_install(stream, dir, consensus, mine, SnapshotOffer { vote, meta, len }).await
             }
@@ -235,7 +235,7 @@ impl SnapshotReceiver {
         // The disk needs free space for twice the size: the file, and the checkpoint that is built from it beside the
         // present one. An installation that fails would end the node.
         check_free_space(dir, len.saturating_mul(2))
-            .map_err(|e| Error::refused(format!("a snapshot is not accepted: {}", e.why())))?;
+            .map_err(|e| Error::refused(format!("a snapshot was not accepted: {}", e.why())))?;
         let incoming = IncomingSnapshot::open(dir, &meta, len)?;
         let meta = meta.try_into()?;
         tokio::select! {
@@ -335,7 +335,7 @@ fn snapshot_file_error(what: &str, path: &Path, error: &io::Error) -> Error {
 }
 
 fn snapshot_stalled_error(within: Duration) -> Error {
-    Error::unavailable(format!("the snapshot transfer stood still for {within:?}"))
+    Error::unavailable(format!("the snapshot transfer stalled for {within:?}"))
 }
 
 fn snapshot_protocol_error() -> Error {

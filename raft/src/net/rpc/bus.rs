@@ -96,7 +96,7 @@ impl Bus {
         };
         if let Some(BusPeerQueue { peer, .. }) = recipient_peers(&peers, to).find(|peer| is_behind(&peer.backlog)) {
             let why = format!(
-                "{} MiB of earlier events wait for the node {}; send more slowly",
+                "{} MiB of earlier events are queued for node {}; send more slowly",
                 BUS_BACKLOG_BYTES_MAX >> 20,
                 peer.name
             );
@@ -142,7 +142,7 @@ fn recipient_peers(peers: &BTreeMap<NodeId, BusPeerQueue>, to: Option<NodeId>) -
 
 fn check_frame_size(frame: &Bytes, max: usize) -> Result<()> {
     match frame.len() {
-        bytes if bytes > max => Err(Error::refused(format!("it has {bytes} bytes, and nodes forward at most {max}"))),
+        bytes if bytes > max => Err(Error::refused(format!("it is {bytes} bytes, and nodes forward at most {max}"))),
         _ => Ok(()),
     }
 }

@@ -145,7 +145,7 @@ impl Link {
             (closed.clone().drop_guard(), Arc::clone(&pending), Arc::clone(&ended));
         tasks.spawn(async move {
             if let Err(e) = dispatch_link_responses(read, &reader_pending).await {
-                tracing::debug!("a peer connection ends: {e}");
+                tracing::debug!("a peer connection ended: {e}");
             }
             ended_flag.store(true, Ordering::Release);
             drop(guard);

@@ -80,7 +80,7 @@ impl OnDemandLinkState {
         }
         match self.dialing.join_next().await {
             Some(Ok(dialed)) => Ok(Arc::clone(self.link.insert(Arc::new(dialed?)))),
-            _ => Err(Error::unavailable(format!("dialing {addr} was given up"))),
+            _ => Err(Error::unavailable(format!("dialing {addr} was abandoned"))),
         }
     }
 }

@@ -78,11 +78,11 @@ impl Certificates {
         };
         let shown = match chain.map(|chain| verify_chain(&authorities, &names, chain)) {
             Some(Ok(())) => return Ok(()),
-            Some(Err(why)) => format!("that of {other} {why}"),
-            None => format!("{other} shows none"),
+            Some(Err(why)) => format!("the certificate of {other} {why}"),
+            None => format!("{other} presents none"),
         };
         Err(Error::refused(format!(
-            "{own} demands a certificate of an authority in its peer-tls.ca, but {shown}: start {other} with such a \
+            "{own} requires a certificate signed by a CA in its peer-tls.ca, but {shown}: start {other} with such a \
              certificate (--peer-tls-cert and --peer-tls-key)"
         )))
     }
@@ -104,12 +104,12 @@ fn verify_chain(
     let is_named = signed.map_err(|error| match error {
         // Two authorities may have the same name. Only the signature differs then.
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
-            "is of another authority".to_owned()
+            "is signed by a different CA".to_owned()
         }
         rustls::Error::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
             "has expired".to_owned()
         }
-        error => format!("is not for servers, not of X.509 version 3, or the authority's own ({error})"),
+        error => format!("is not a server certificate, is not X.509 version 3, or is the CA's own ({error})"),
     })?;
     if is_named { Ok(()) } else { Err("has none of the names in peer-tls.names".to_owned()) }
 }

@@ -72,8 +72,8 @@ impl Secret {
     pub fn check_strength(&self) -> Result<()> {
         if self.accepted_values().iter().any(|secret| is_certificate_or_public_key(secret)) {
             return Err(Error::refused(
-                "the cluster's secret is a certificate or a public key, which everybody may know. \
-                 \"(umask 077; moim token secret > FILE)\" makes a secret, for --cluster-secret-file of every node",
+                "the cluster's secret is a certificate or a public key, which is not secret. \"(umask 077; moim token \
+                 secret > FILE)\" generates a secret for every node's --cluster-secret-file",
             ));
         }
         let shortest = self.accepted_values().iter().map(Vec::len).min().unwrap_or_default();
@@ -81,8 +81,9 @@ impl Secret {
             return Ok(());
         }
         Err(Error::refused(format!(
-            "the cluster's secret has {shortest} characters, which can be guessed; {SECRET_LENGTH_MIN} are the least for a new \
-             cluster. \"(umask 077; moim token secret > FILE)\" makes one, for --cluster-secret-file of every node"
+            "the cluster's secret has {shortest} characters and can be guessed; a new cluster requires at least \
+             {SECRET_LENGTH_MIN}. \"(umask 077; moim token secret > FILE)\" generates one for every node's \
+             --cluster-secret-file"
         )))
     }
 
@@ -103,7 +104,7 @@ impl Secret {
 
     /// Reloads the secrets when their files change, and at once on SIGHUP. Returns if there are no files.
     pub(crate) async fn watch_files(self) {
-        let explain = |e: Error| format!("{}. The cluster secrets that were read before stay in use", e.why());
+        let explain = |e: Error| format!("{}. The previous cluster secrets stay in use", e.why());
         if !self.watcher.files().is_empty() {
             FileWatcher::clone(&self.watcher)
                 .run(|contents| self.reload(contents).map_err(explain), |error| tracing::warn!("{error}"))
@@ -162,8 +163,8 @@ fn warn_of_extra_secret_text(files: &[PathBuf], secrets: &[Vec<u8>]) {
         let text = user_file::text(secret).unwrap_or_default();
         if !text.is_empty() && !secret_encodings(user_file::extract_bare_secret(&text).as_bytes()).contains(secret) {
             tracing::warn!(
-                "--cluster-secret-file {}: it holds more than the secret, such as a name or a comment. All of it counts as the \
-                 secret, so the files of all nodes must be the same",
+                "--cluster-secret-file {}: it contains more than the secret, such as a name or a comment. All of it \
+                 counts as the secret, so the files of all nodes must be the same",
                 redacted_path(file)
             );
         }
@@ -216,7 +217,7 @@ mod tests {
             format!("-----BEGIN\n{}", "hunter2".repeat(5)),
         ] {
             let why = Secret::open(vec![given.into()]).unwrap_err();
-            assert!(!why.why().contains("hunter") && why.why().contains("write it into a file"), "{why}");
+            assert!(!why.why().contains("hunter") && why.why().contains("put it in a file"), "{why}");
         }
         let temp = tempfile::tempdir().unwrap();
         for missing in [temp.path().join("no-folder").join("and-no-file-with-a-secret"), "secret".into()] {

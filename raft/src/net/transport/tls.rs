@@ -84,7 +84,7 @@ impl PeerTlsConfig {
         let name = ServerName::try_from(SELF_SIGNED_CERT_NAME).map_err(Error::fatal)?;
         let stream = self.connector.connect(name, stream).await;
         let stream =
-            stream.map_err(|e| Error::unavailable(format!("TLS failed ({e}): an old version may run there")))?;
+            stream.map_err(|e| Error::unavailable(format!("TLS failed ({e}): an old version may be running there")))?;
         Ok(PeerStream::Tls(Box::new(stream.into())))
     }
 

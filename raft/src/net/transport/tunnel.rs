@@ -50,7 +50,7 @@ pub(in crate::net) async fn loopback_pair() -> Result<(TcpStream, TcpStream)> {
             }
         }
     };
-    connected.await.map_err(|e: std::io::Error| Error::unavailable(format!("no connection within this machine: {e}")))
+    connected.await.map_err(|e: std::io::Error| Error::unavailable(format!("cannot open a local connection: {e}")))
 }
 
 /// Reason why [`pump`] has returned.

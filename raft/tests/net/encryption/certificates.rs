@@ -80,7 +80,7 @@ async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
     let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
     a.local.certificates.set(Some(authority.issue_certificate(2100)), Some(authority.1.clone())).unwrap();
     let cases = [
-        (TestCertAuthority::new().issue_certificate(2100), "is of another authority", Lane::Raft),
+        (TestCertAuthority::new().issue_certificate(2100), "is signed by a different CA", Lane::Raft),
         (authority.issue_certificate(2001), "has expired", Lane::Beat),
     ];
     // Each case uses another lane, because a node that was refused backs off on that lane.
@@ -132,6 +132,6 @@ async fn the_authority_can_be_changed_and_a_node_keeps_no_certificate_that_other
         dial(&b.local, &a.addr, Lane::Raft, Some(a.id)).await.unwrap();
     }
     let why = refusal_reason(a.local.certificates.set(Some(old.issue_certificate(2100)), Some(new.1.clone())));
-    assert!(why.contains("is of another authority"), "{why}");
+    assert!(why.contains("is signed by a different CA"), "{why}");
     dial(&a.local, &b.addr, Lane::Call, Some(b.id)).await.unwrap();
 }

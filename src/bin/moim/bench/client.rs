@@ -65,7 +65,7 @@ impl ServerUrl {
 /// Returns a message for the user that explains what is wrong.
 pub fn parse_url(text: &str) -> Result<ServerUrl, String> {
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("ws://")).unwrap_or(text);
-    let wrong = || format!("{text:?} is not a URL like http://127.0.0.1:3000 (TLS is not spoken here)");
+    let wrong = || format!("{text:?} is not a URL like http://127.0.0.1:3000 (TLS is not supported)");
     let (host, port) = rest.trim_end_matches('/').rsplit_once(':').ok_or_else(wrong)?;
     let port = port.parse().map_err(|_| wrong())?;
     if host.is_empty() || host.contains('/') { Err(wrong()) } else { Ok(ServerUrl { host: host.to_owned(), port }) }

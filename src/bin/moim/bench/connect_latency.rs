@@ -21,10 +21,10 @@ const MEMORY_SETTLE_DELAY: Duration = Duration::from_secs(2);
 pub struct ConnectBench {
     #[command(flatten)]
     pub common: CommonBenchArgs,
-    /// Connections, all of them kept open to the end
+    /// Number of connections, all kept open until the end
     #[arg(long, default_value_t = 1000, value_parser = parse_positive::<usize>)]
     sockets: usize,
-    /// Connects a second, which do not wait for each other [default: one after another]
+    /// Connections to open per second, concurrently [default: one after another]
     #[arg(long, value_parser = parse_positive::<u32>)]
     rate: Option<u32>,
 }

@@ -19,12 +19,12 @@ pub struct FanoutBench {
     /// Members of the room
     #[arg(long, default_value_t = 300, value_parser = parse_positive::<usize>)]
     sockets: usize,
-    /// Messages a second; 0 counts as 1
+    /// Messages per second; 0 counts as 1
     #[arg(long, default_value_t = 400)]
     rate: u64,
     #[arg(long, default_value_t = 10, value_parser = parse_run_seconds)]
     seconds: u64,
-    /// Characters of a message's text
+    /// Message length in characters
     #[arg(long, default_value_t = 100, value_parser = text_length_parser())]
     text: usize,
 }

@@ -36,7 +36,7 @@ const BENCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// Parses a number of sockets, seconds or the like. Zero is refused, because there would be nothing to measure.
 fn parse_positive<T: FromStr<Err = ParseIntError> + PartialOrd + From<u8>>(text: &str) -> Result<T, String> {
     let number: T = text.parse().map_err(|error: ParseIntError| error.to_string())?;
-    if number >= T::from(1) { Ok(number) } else { Err("it is at least 1".to_owned()) }
+    if number >= T::from(1) { Ok(number) } else { Err("it must be at least 1".to_owned()) }
 }
 
 /// Parses the duration of a run. It is capped at 136 years, so that the end of the run does not overflow an `Instant`.
@@ -57,7 +57,7 @@ pub struct BenchCommand {
 
 #[derive(Subcommand)]
 enum BenchKind {
-    /// Connect one after another, or at a rate: time to `ready`, memory of an idle connection
+    /// Connect sequentially or at a fixed rate: time to `ready`, memory per idle connection
     Connect(connect_latency::ConnectBench),
     /// One room: messages at a steady rate to all of its members
     Fanout(fanout::FanoutBench),
@@ -65,9 +65,9 @@ enum BenchKind {
     Ramp(ramp::RampBench),
     /// Join and leave, one request at a time on each socket
     Rooms(join_leave::JoinLeaveBench),
-    /// Cut all connections at once and come back at once
+    /// Drop all connections at once and reconnect immediately
     Storm(reconnect_storm::ReconnectStormBench),
-    /// Clients that come back again and again while node after node is restarted
+    /// Keep clients chatting and reconnecting while the nodes restart one by one
     RollingRestart(rolling_restart::RollingRestartBench),
 }
 
@@ -77,22 +77,22 @@ struct CommonBenchArgs {
     /// Servers to connect to; sockets are assigned to them round-robin
     #[arg(long, value_name = "URL,…", value_delimiter = ',', default_value = "http://127.0.0.1:3000", value_parser = client::parse_url)]
     url: Vec<client::ServerUrl>,
-    /// Path at which the sockets connect, if a balancer sends only the nodes' setting path to them
+    /// Socket.IO path to connect to, if the load balancer forwards only the nodes' configured path
     #[arg(long, default_value = SOCKET_IO_PATH, value_parser = url_path::parse)]
     path: String,
     /// The namespace
     #[arg(long, default_value = "/")]
     ns: String,
-    /// The key that tokens are signed with, for servers with --auth jwt: each user gets a token
+    /// Key for signing each user's token, for servers with --auth jwt
     #[arg(long, value_name = "FILE", value_parser = tokens::TokenSigner::open)]
     token_key: Option<tokens::TokenSigner>,
-    /// Audience of the tokens, if nodes have jwt.audience
+    /// Token audience, if the nodes set jwt.audience
     #[arg(long, value_name = "NAME", requires = "token_key")]
     token_audience: Option<String>,
-    /// Issuer of the tokens, if nodes have jwt.issuer
+    /// Token issuer, if the nodes set jwt.issuer
     #[arg(long, value_name = "NAME", requires = "token_key")]
     token_issuer: Option<String>,
-    /// Processes whose CPU and memory count, besides those that listen at the URLs on this machine
+    /// Processes to include in the CPU and memory figures, besides the local ones listening at the URLs
     #[arg(long, value_name = "PID,…", value_delimiter = ',')]
     pid: Vec<u32>,
     /// Print the figures as JSON

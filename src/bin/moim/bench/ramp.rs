@@ -19,22 +19,23 @@ pub struct RampBench {
     /// Number of rooms
     #[arg(long, default_value_t = 200, value_parser = parse_positive::<usize>)]
     rooms: usize,
-    /// Members of each room; all of them send
+    /// Members per room; all of them send
     #[arg(long, default_value_t = 5, value_parser = parse_positive::<usize>)]
     members: usize,
-    /// Messages a second in the first step, in all rooms together; the rate doubles every three steps
+    /// Total messages per second in the first step; the rate doubles every three steps
     #[arg(long, default_value_t = 1000, value_parser = parse_positive::<u64>)]
     rate: u64,
     /// Duration of a step
     #[arg(long, default_value_t = 3, value_parser = parse_run_seconds)]
     seconds: u64,
-    /// Largest number of steps
+    /// Maximum number of steps
     #[arg(long, default_value_t = 30, value_parser = parse_positive::<u32>)]
     steps: u32,
-    /// Largest p99 of a rate that counts as sustained; two slower steps in a row end the run, as a missing message does
+    /// Highest p99 at which a rate counts as sustained; the run ends after two slower steps in a row, or a missing
+    /// message
     #[arg(long, value_name = "MS", default_value_t = 250, value_parser = parse_positive::<u64>)]
     p99_ms: u64,
-    /// Characters of a message's text
+    /// Message length in characters
     #[arg(long, default_value_t = 100, value_parser = text_length_parser())]
     text: usize,
 }
@@ -50,7 +51,7 @@ impl RampBench {
         report.add("sockets", sockets as f64);
         let mut search = SaturationSearch::new(Duration::from_millis(self.p99_ms));
         for rate in (0..self.steps).map(|step| rate_of_step(rate, step)) {
-            print_progress(&format!("{rate} messages a second"));
+            print_progress(&format!("{rate} messages per second"));
             let outcome = MessageLoad { rate, ..load }.run(&mut clients, &servers).await?;
             report.add_percentiles(&format!("at_{rate}_"), &outcome.latency);
             report.add(format!("at_{rate}_missing"), outcome.missing as f64);

@@ -21,7 +21,7 @@ pub struct ReconnectStormBench {
     pub common: CommonBenchArgs,
     #[arg(long, default_value_t = 1000, value_parser = parse_positive::<usize>)]
     sockets: usize,
-    /// Number of rounds; the figures are of all rounds together
+    /// Number of rounds; the figures cover all of them
     #[arg(long, default_value_t = 3, value_parser = parse_positive::<usize>)]
     rounds: usize,
     /// Send a message to each room before each round: Socket.IO on Node.js only recovers clients that have an offset

@@ -87,7 +87,7 @@ impl BenchFigures {
         let found = self.figures.iter().find(|(known, _)| known == name).map(|(_, value)| *value);
         found.ok_or_else(|| {
             let names: Vec<&str> = self.figures.iter().map(|(name, _)| name.as_str()).collect();
-            CliError::Usage(format!("there is no figure {name} here; there are {}", names.join(", ")))
+            CliError::Usage(format!("there is no figure {name} here; choose from {}", names.join(", ")))
         })
     }
 }

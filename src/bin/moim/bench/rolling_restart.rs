@@ -41,10 +41,10 @@ pub struct RollingRestartBench {
     pub common: CommonBenchArgs,
     #[command(flatten)]
     admin: AdminConnectionArgs,
-    /// Shell command that restarts one node; {name} stands for its name [default: you restart them yourself meanwhile]
+    /// Shell command that restarts one node; {name} stands for its name [default: you restart the nodes yourself]
     #[arg(long, value_name = "CMD")]
     restart: Option<String>,
-    /// Upgrade the nodes in place; if --restart is given too, both ways are measured one after the other
+    /// Upgrade the nodes in place; with --restart, measure both methods in turn
     #[arg(long)]
     in_place: bool,
     /// Seconds to run if you restart the nodes yourself
@@ -52,7 +52,7 @@ pub struct RollingRestartBench {
     seconds: u64,
     #[arg(long, default_value_t = 300, value_parser = parse_positive::<usize>)]
     sockets: usize,
-    /// Messages a second, in all rooms together; 0 counts as 1
+    /// Total messages per second; 0 counts as 1
     #[arg(long, default_value_t = 100)]
     rate: u64,
 }
@@ -86,7 +86,7 @@ impl RollingRestartBench {
         match admin.get_json_if_found::<IgnoredAny>(&path).await? {
             Some(_) => Ok(admin),
             None => Err(CliError::Unsafe(format!(
-                "the cluster at {admin} does not have the bench's clients; let --url and --admin name the same cluster"
+                "the cluster at {admin} does not have the bench's clients; point --url and --admin at the same cluster"
             ))),
         }
     }

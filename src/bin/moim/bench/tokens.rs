@@ -22,7 +22,7 @@ impl TokenSigner {
         let key = key_file::parse_key_file(&user_file::read(path.as_ref())?)?
             .into_iter()
             .find(|key| token::create(key, &json!({})).is_some());
-        key.map(|key| Self(Arc::new(key))).ok_or_else(|| "it takes a secret, or a private key as PEM".to_owned())
+        key.map(|key| Self(Arc::new(key))).ok_or_else(|| "expected a secret or a PEM private key".to_owned())
     }
 
     pub fn sign_token(&self, user: &str, audience: Option<&str>, issuer: Option<&str>) -> String {

@@ -269,7 +269,7 @@ impl AdminClient {
     ) -> Result<T, CliError> {
         if status == StatusCode::NOT_FOUND {
             return Err(CliError::Usage(
-                error_response_field(&body, "message").unwrap_or(format!("{address} knows no {method} {path}")),
+                error_response_field(&body, "message").unwrap_or(format!("{address} does not support {method} {path}")),
             ));
         }
         check_http_status(status, &body, || format!("{address} responds to {method} {path}"))?;

@@ -32,20 +32,22 @@ const PROGRESS_REDRAW_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
 #[command(after_help = "\
-It holds rooms, members, messages, reactions, read marks, blocks and bans as of now, from the whole cluster. The chat keeps running.
+A backup contains the cluster's current rooms, members, messages, reactions, read marks, blocks and bans. The chat \
+keeps running.
 
 Examples:
   moim backup chat.backup --admin 127.0.0.1:3101
-  moim backup --keep 7 /mnt/backups                   a new file in that folder
+  moim backup --keep 7 /mnt/backups                   a new file in that directory
   moim backup - | gzip > chat.backup.gz
-  moim restore chat.backup --data /var/lib/moim/node  a new cluster begins with it")]
+  moim restore chat.backup --data /var/lib/moim/node  create a new cluster from it")]
 pub struct BackupCommand {
-    /// File to write, or - for standard output; an earlier backup of that name is replaced once the new one is complete
+    /// File to write, or - for standard output; an earlier backup of that name is replaced once the new one is
+    /// complete. A symbolic link is followed and kept
     file: PathBuf,
-    /// Take FILE as a folder: add a backup to it, and then delete all but the last N backups of this cluster
+    /// Treat FILE as a directory: add a backup to it, then delete all but this cluster's last N backups
     #[arg(long, value_name = "N", conflicts_with = "stale", value_parser = parse_keep_count)]
     keep: Option<NonZeroUsize>,
-    /// Take what the node has, although it has no quorum: the newest messages may be missing
+    /// Back up one node's data even without a quorum; the latest messages may be missing
     #[arg(long)]
     stale: bool,
     #[command(flatten)]
@@ -57,7 +59,7 @@ impl BackupCommand {
         let (admin, name) = (self.admin.open_client().await?, output_name(&self.file).display());
         if self.keep.is_none() && self.file != Path::new(STANDARD_STREAM_ARGUMENT) && self.file.is_dir() {
             return Err(CliError::Usage(format!(
-                "{name} is a folder; name a file, or add --keep N to keep the last N backups in it"
+                "{name} is a directory; specify a file, or add --keep N to keep the last N backups in it"
             )));
         }
         let folder = self.keep.map(|keep| BackupFolder::open(&self.file, keep)).transpose()?;
@@ -74,7 +76,7 @@ impl BackupCommand {
         output.commit().map_err(|error| CliError::failed(format!("cannot write {name}: {error}")))?;
         let size = output.draft().metadata().map_or(0, |file| file.len());
         output.print_summary(&format!(
-            "{name} has {}, up to position {} of cluster {}: {}, from {from}.\n{}{}",
+            "{name} contains {}, up to position {} of cluster {}: {}, from {from}.\n{}{}",
             describe_backup_contents(&about.counts),
             about.position,
             about.cluster,
@@ -94,7 +96,7 @@ impl BackupCommand {
 }
 
 fn parse_keep_count(text: &str) -> Result<NonZeroUsize, &'static str> {
-    text.parse().map_err(|_| "name the number of backups to keep, at least 1")
+    text.parse().map_err(|_| "specify the number of backups to keep, at least 1")
 }
 
 /// Tells the cluster that it has a new backup. A failure is only a warning, because the backup itself is complete.
@@ -108,7 +110,7 @@ async fn report_stored_backup(admin: &mut AdminClient) {
 
 /// Refuses to replace a file that is no backup.
 fn refuse_non_backup(file: &Path) -> io::Result<()> {
-    Backup::open(file).map(drop).map_err(|_| io::Error::other("it exists and is no backup, so name another file"))
+    Backup::open(file).map(drop).map_err(|_| io::Error::other("it exists and is not a backup, so choose another file"))
 }
 
 /// Writes a backup into a file that messages call `name`. Returns the address of the node.
@@ -145,7 +147,7 @@ struct DownloadProgressLine {
 impl DownloadProgressLine {
     fn begin() -> Self {
         let progress = Self { is_visible: io::stderr().is_terminal(), bytes: 0, last_update: Instant::now() };
-        progress.show("the node writes a snapshot …");
+        progress.show("the node is writing a snapshot …");
         progress
     }
 
@@ -186,8 +188,8 @@ pub fn stale_backup_warning(about: &BackupHeader) -> &'static str {
 fn omitted_sessions_text(counts: &BackupCounts) -> String {
     match counts.sessions {
         0 => String::new(),
-        1 => "1 session is not in it: after a restore its client gets a new one.\n".to_owned(),
-        sessions => format!("{sessions} sessions are not in it: after a restore their clients get new ones.\n"),
+        1 => "1 session is not included: after a restore its client gets a new one.\n".to_owned(),
+        sessions => format!("{sessions} sessions are not included: after a restore their clients get new ones.\n"),
     }
 }
 

@@ -20,7 +20,7 @@ const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Args)]
 #[command(after_help = "Example:\n  moim compact --admin 127.0.0.1:3101")]
 pub struct CompactCommand {
-    /// Begin no compaction, but wait for the last one
+    /// Wait for the last compaction instead of starting a new one
     #[arg(long)]
     status: bool,
     #[command(flatten)]
@@ -61,7 +61,7 @@ impl CompactCommand {
             false => admin.send_change_request(Method::POST, "/v1/compact", None).await?,
         };
         if report.position == 0 {
-            return Err(CliError::failed("this cluster has had no compaction yet; run \"moim compact\""));
+            return Err(CliError::failed("this cluster has never been compacted; run \"moim compact\""));
         }
         let mut shown = String::new();
         while let Some(running) = Some(report.names(|state| state == "running")).filter(|names| !names.is_empty()) {
@@ -79,14 +79,17 @@ impl CompactCommand {
         print_stdout(&format_table(["NODE", "COMPACTION"], &report.nodes.iter().map(row).collect::<Vec<_>>()));
         if !report.done {
             return Err(CliError::failed(format!(
-                "deleted data may still be on {}. A node compacts by itself as soon as it can; check with \"moim compact --status\"",
+                "deleted data may still be on {}. A node compacts automatically as soon as it can; check with \"moim \
+                 compact --status\"",
                 report.names(|state| state != "done")
             )));
         }
         if let Some(warning) = report.warning {
             return Err(CliError::failed(sanitize_for_terminal(warning)));
         }
-        print_wrapped("What was deleted before this compaction has left all nodes. Earlier backups still have it.\n");
+        print_wrapped(
+            "Data deleted before this compaction has been removed from all nodes. Earlier backups still contain it.\n",
+        );
         Ok(())
     }
 }

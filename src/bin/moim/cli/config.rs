@@ -19,11 +19,11 @@ pub struct ConfigCommand {
 
 #[derive(Subcommand)]
 enum ConfigSubcommand {
-    /// Read everything as "moim serve" would, report what is wrong, and say who can read what
+    /// Load the settings as "moim serve" would, report errors, and summarise who can access what
     Check(SettingsArgs),
-    /// Show every setting in force and the source of its value
+    /// Show each setting's effective value and its source
     Show(SettingsArgs),
-    /// Write a commented file with every default to standard output
+    /// Print a commented settings file with all defaults
     Init,
 }
 
@@ -65,7 +65,7 @@ impl ConfigCommand {
 /// because TOML needs them first.
 fn default_config_toml() -> String {
     let mut text =
-        String::from("# moim's settings with their defaults. Flags and MOIM_ variables win over this file.\n");
+        String::from("# moim's settings with their defaults. Flags and MOIM_ variables override this file.\n");
     let mut section = "";
     for key in FULL_KEYS {
         let (of, name) = key.name.split_once('.').unwrap_or(("", key.name));

@@ -37,7 +37,7 @@ pub async fn check_all_nodes(
     allows_refusals: bool,
 ) -> Result<(), CliError> {
     if before.as_ref().is_some_and(|before| before.cluster != poller.latest().cluster) {
-        return Err(CliError::Usage("--since has the status of another cluster".to_owned()));
+        return Err(CliError::Usage("--since contains the status of another cluster".to_owned()));
     }
     poller.prefer_newer_version().await;
     wait_for_links(&mut poller).await?;
@@ -72,7 +72,7 @@ pub fn missing_votes(cluster: &ClusterStatus) -> Option<String> {
     let needed = learners.iter().zip(voters.len()..).take_while(|(_, voters)| !can_spare_voter(*voters));
     let commands: Vec<_> = needed.map(|(node, _)| format!("\"moim node promote {}\"", node.name)).collect();
     Some(format!(
-        "the cluster has {} nodes but only {}, so stopping a voter ends all writes: run {}",
+        "the cluster has {} nodes but only {}, so stopping a voter blocks all writes: run {}",
         cluster.nodes.len(),
         pluralize(voters.len() as u64, "voter"),
         commands.join(" and ")

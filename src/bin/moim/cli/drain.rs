@@ -48,7 +48,8 @@ impl DrainCommand {
         let node = find_node(poller.latest(), name)?.clone();
         request_drain(&admin, name).await?;
         print_wrapped(&format!(
-            "{name} is draining: its clients move to the others. \"moim undrain {name}\" takes it back.\n"
+            "{name} is draining: its clients are moving to the other nodes. \"moim undrain {name}\" puts it back into \
+             service.\n"
         ));
         wait_until_drained(&mut poller, &node, self.timeout.map(Duration::from_secs)).await?;
         print_wrapped(&match poller.latest().node_by_id(&node.id).and_then(|node| node.relayed) {
@@ -113,5 +114,5 @@ fn find_node<'a>(cluster: &'a ClusterStatus, name: &str) -> Result<&'a NodeStatu
         return Ok(node);
     }
     let names: Vec<&str> = cluster.nodes.iter().map(|node| node.name.as_str()).collect();
-    Err(CliError::Usage(format!("there is no node \"{name}\"; there are {}", names.join(", "))))
+    Err(CliError::Usage(format!("there is no node \"{name}\"; the nodes are {}", names.join(", "))))
 }

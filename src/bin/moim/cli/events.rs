@@ -27,7 +27,7 @@ Examples:
 pub struct EventsCommand {
     #[command(flatten)]
     admin: AdminConnectionArgs,
-    /// Continue with new events, also when a node restarts
+    /// Keep streaming new events, even across node restarts
     #[arg(long, short)]
     follow: bool,
     /// Only these types, such as message or joined,left

@@ -54,7 +54,7 @@ pub fn open_input(argument: &Path) -> io::Result<BufReader<File>> {
         None => open_stream(argument, File::options().read(true), Duration::MAX)?,
     };
     match file.is_terminal() {
-        true => Err(io::Error::other("it is a terminal, so name a file, or pipe one in")),
+        true => Err(io::Error::other("it is a terminal, so specify a file, or pipe one in")),
         false => Ok(BufReader::new(file)),
     }
 }
@@ -65,13 +65,15 @@ pub fn refuse_compressed(input: &mut impl BufRead) -> io::Result<()> {
     let Some((_, unpack)) = COMPRESSION_FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) else {
         return Ok(());
     };
-    Err(io::Error::other(format!("it is compressed, so unpack it first, or pipe \"{unpack} FILE\" in and name -")))
+    Err(io::Error::other(format!(
+        "it is compressed, so unpack it first, or pipe \"{unpack} FILE\" in and pass - as the file"
+    )))
 }
 
 /// Creates a file without a name, which disappears with the process.
 pub fn temporary_file() -> io::Result<File> {
     tempfile::tempfile().map_err(|error| {
-        io::Error::other(format!("a stream needs a temporary file: {error}; name a writable folder in TMPDIR"))
+        io::Error::other(format!("a stream needs a temporary file: {error}; set TMPDIR to a writable directory"))
     })
 }
 
@@ -105,7 +107,7 @@ impl Output {
             Ok(found) if is_stream(&found, &path) => {
                 return Self::for_stream(open_stream(argument, File::options().write(true), PIPE_READER_TIMEOUT)?);
             }
-            Ok(found) if !found.is_file() => return Err(io::Error::other("it is no file and no pipe")),
+            Ok(found) if !found.is_file() => return Err(io::Error::other("it is neither a file nor a pipe")),
             Ok(found) if found.len() > 0 => check_replaceable(&path)?,
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(_) | Err(_) => {}
@@ -118,7 +120,9 @@ impl Output {
 
     fn for_stream(stream: File) -> io::Result<Self> {
         if stream.is_terminal() {
-            return Err(io::Error::other("it is a terminal, so name a file, or pipe the output into a program"));
+            return Err(io::Error::other(
+                "it is a terminal, so specify a file, or pipe the output into another command",
+            ));
         }
         if stream.metadata().is_ok_and(|found| found.is_file() && found.len() > 0) {
             return Err(io::Error::other("it is a file that is not empty, so redirect with > instead of >>"));
@@ -238,8 +242,9 @@ fn open_stream(path: &Path, options: &OpenOptions, timeout: Duration) -> io::Res
     let (pipe, options) = (path.to_owned(), options.clone());
     thread::Builder::new().spawn(move || sender.send(options.open(pipe)))?;
     let opened = opened.recv_timeout(PIPE_NOTICE_DELAY).or_else(|_| {
-        print_error(&format!("waiting for a program to open the other end of the pipe {}", path.display()));
+        print_error(&format!("waiting for a process to open the other end of the pipe {}", path.display()));
         opened.recv_timeout(timeout.saturating_sub(PIPE_NOTICE_DELAY))
     });
-    opened.map_err(|_| io::Error::other("no program has opened the pipe, so start that program first"))?
+    opened
+        .map_err(|_| io::Error::other("no process has opened the other end of the pipe, so start that process first"))?
 }

@@ -26,13 +26,13 @@ pub struct PageArgs {
     /// The namespace
     #[arg(long, value_name = "NAMESPACE", default_value = "/")]
     pub ns: String,
-    /// Largest number of rows, up to 1000
+    /// Maximum number of rows, up to 1000
     #[arg(long, value_name = "NUMBER", default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1000))]
     limit: u16,
     /// Continue the list after this name
     #[arg(long, value_name = "NAME", allow_hyphen_values = true)]
     after: Option<String>,
-    /// Print the response of the admin port
+    /// Print the admin API's JSON response
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]

@@ -56,7 +56,7 @@ use moim::config::Problem;
 use output::{fail_on_stdout_error, format_table, print_error, print_wrapped, try_write_stdout};
 
 #[derive(Parser)]
-#[command(name = "moim", version = moim::VERSION, about = "A Socket.IO chat server that is deployed without downtime", after_help = HELP_EXAMPLES, max_term_width = 100)]
+#[command(name = "moim", version = moim::VERSION, about = "A Socket.IO chat server with zero-downtime deploys", after_help = HELP_EXAMPLES, max_term_width = 100)]
 struct Cli {
     #[command(subcommand)]
     command: MoimCommand,
@@ -64,7 +64,7 @@ struct Cli {
 
 const HELP_EXAMPLES: &str = "\
 Examples: moim dev (three nodes to try), moim serve --auth open (one node)
-Exit codes: 0 done, 1 failed, 2 wrong usage or settings, 3 refused as unsafe";
+Exit codes: 0 done, 1 failed, 2 bad usage or settings, 3 refused as unsafe";
 
 #[derive(Subcommand)]
 enum MoimCommand {
@@ -72,23 +72,23 @@ enum MoimCommand {
     Dev(crate::dev::DevClusterCommand),
     /// Run one node
     Serve(serve::ServeCommand),
-    /// Show the nodes of a cluster
+    /// Show the status of each node
     Status(status::StatusCommand),
-    /// Show what happens in a cluster
+    /// Show or follow cluster events
     Events(events::EventsCommand),
     /// Take a node out of service without stopping it
     Drain(drain::DrainCommand),
     /// Put a drained node back into service
     Undrain(drain::UndrainCommand),
-    /// Replace a node's program while its clients stay connected
+    /// Replace a node's binary while clients stay connected
     Upgrade(upgrade::UpgradeCommand),
     /// Show, add, promote, replace or remove nodes
     Node(node_membership::NodeMembershipCommand),
     /// List rooms, or show one with its messages
     Room(room::RoomCommand),
-    /// Show, ban or erase users, or put them into rooms
+    /// Show, ban or erase users, or add them to rooms
     User(user::UserAdminCommand),
-    /// Restart node after node and measure what clients saw
+    /// Restart the nodes one by one and report client impact
     RollingRestart(rolling_restart::RollingRestartCommand),
     /// Apply a lower history limit without waiting
     Retention(retention::RetentionCommand),
@@ -96,23 +96,23 @@ enum MoimCommand {
     Compact(compact::CompactCommand),
     /// Save rooms, members and messages to a file
     Backup(backup::BackupCommand),
-    /// Begin a new cluster with a backup
+    /// Create a new cluster from a backup
     Restore(restore::RestoreCommand),
     /// Write the chat, or the data of one user, as JSON Lines
     Export(export::ExportCommand),
     /// Import an export, or the messages of another chat
     Import(import::ImportCommand),
-    /// Show the backlog of the webhook, or skip an event
+    /// Show the webhook backlog, or skip an event
     Webhook(webhook::WebhookCommand),
-    /// Make and check the tokens of clients
+    /// Create secrets and tokens, or check a client token
     Token(token::TokenCommand),
-    /// Write the npm package for your own Socket.IO program
+    /// Write the npm package for your Socket.IO app
     Worker(worker::WorkerCommand),
     /// Measure a running cluster with real connections
     Bench(crate::bench::BenchCommand),
-    /// Check, show or write a configuration
+    /// Check, show or generate a configuration
     Config(config::ConfigCommand),
-    /// Check that the node with these settings is live, or ready
+    /// Check that the local node is live or ready
     #[command(hide = true)]
     Probe(probe::ProbeCommand),
     /// Write shell completions to standard output
@@ -194,7 +194,7 @@ pub fn main() -> ExitCode {
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
-            print_error(&format!("cannot start: {error}; see the limits on threads and open files of this user"));
+            print_error(&format!("cannot start: {error}; see this user's thread and open file limits"));
             return ExitCode::from(1);
         }
     };

@@ -37,7 +37,7 @@ Examples:
   moim node add node4 --voter
   moim node replace node2        an empty disk replaces the lost one
   moim node remove node3
-  moim node recover --data DIR   the majority is lost permanently, and this disk is left")]
+  moim node recover --data DIR   after permanently losing the majority")]
 pub struct NodeMembershipCommand {
     #[command(subcommand)]
     what: NodeSubcommand,
@@ -45,29 +45,29 @@ pub struct NodeMembershipCommand {
 
 #[derive(Subcommand)]
 enum NodeSubcommand {
-    /// Show the nodes, their votes, and the reason why a learner has none
+    /// List voters and learners, and why each learner is not a voter
     List {
         #[command(flatten)]
         admin: AdminConnectionArgs,
-        /// Print the node's response, as JSON
+        /// Print the node's response as JSON
         #[arg(long)]
         json: bool,
     },
     /// Show how to start a new node, and wait until it has joined
     Add {
-        /// The name that it will have
+        /// The new node's name
         #[arg(value_parser = parse_node_name)]
         name: String,
         #[command(flatten)]
         admin: AdminConnectionArgs,
-        /// Give it a vote, also beyond the expected number of voters
+        /// Make it a voter, even beyond the expected number of voters
         #[arg(long)]
         voter: bool,
         /// Seconds to wait for it
         #[arg(long, value_name = "SECONDS", default_value_t = 300)]
         wait: u64,
     },
-    /// Give a learner a vote
+    /// Promote a learner to voter
     Promote {
         /// The node's name, or its id
         #[arg(value_parser = parse_node_name)]
@@ -75,7 +75,7 @@ enum NodeSubcommand {
         #[command(flatten)]
         admin: AdminConnectionArgs,
     },
-    /// Give the vote of a node to another; the old one is removed permanently
+    /// Transfer a node's vote to another node, and permanently remove the old one
     Replace {
         /// Node that loses its vote: name or id
         #[arg(value_parser = parse_node_name)]
@@ -94,7 +94,7 @@ enum NodeSubcommand {
         #[command(flatten)]
         admin: AdminConnectionArgs,
     },
-    /// Begin a new cluster with the last disk that is left of one
+    /// Create a new cluster from the last surviving node's data
     Recover(RecoverClusterCommand),
 }
 
@@ -157,7 +157,7 @@ fn render_node_table(nodes: &NodeList) -> String {
         text += &format!("{} ({}): {note}\n", node.name, node.role);
     }
     text + &match nodes.voters {
-        0 => "this node is in no cluster yet; \"moim status\" says what it waits for\n".to_owned(),
+        0 => "this node has not joined a cluster yet; \"moim status\" shows what it is waiting for\n".to_owned(),
         // There is no quorum now, so the number of voters that may fail is not shown.
         _ if !nodes.nodes.iter().any(|node| node.leader) => NO_LEADER_TABLE_NOTE.to_owned(),
         _ => format!("{}\n", voter_summary(nodes)),
@@ -175,7 +175,7 @@ fn voter_summary(nodes: &NodeList) -> String {
     };
     let may_fail = match nodes.voters.saturating_sub(majority(nodes.voters) + missing.len()) {
         0 => format!("{reason}none of {whom} may fail"),
-        some => format!("{reason}{some} of {whom} may fail at a time"),
+        some => format!("{reason}can tolerate losing {some} of {whom}"),
     };
     let voters = if nodes.voters == 1 { "1 voter".to_owned() } else { format!("{} voters", nodes.voters) };
     match nodes.expected.filter(|expected| *expected != nodes.voters as u64) {
@@ -210,20 +210,19 @@ async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) 
     let known: Vec<String> = before.nodes.iter().map(|node| node.id.clone()).collect();
     if before.nodes.iter().any(|node| node.name == name && node.up == Some(true)) {
         return Err(CliError::Usage(format!(
-            "there is a node {name} already, and it is up; \"moim node promote {name}\" gives a learner a vote"
+            "a node named {name} is already running; \"moim node promote {name}\" makes a learner a voter"
         )));
     }
     let join: Vec<&str> = before.nodes.iter().map(|node| node.peer.as_str()).collect();
     print_wrapped(&format!(
-        "Start it where it is to run, with an empty data folder and the cluster's secret:\n\n  \
-         moim serve --name {name} --join {} --peer ADDR --cluster-secret-file FILE --auth …\n\n\
-         Waiting for it, for {} s.\n",
+        "Start it on its machine, with an empty data directory and the cluster's secret:\n\n  moim serve --name {name} \
+         --join {} --peer ADDR --cluster-secret-file FILE --auth …\n\nWaiting up to {} s for it.\n",
         join.join(","),
         wait.as_secs()
     ));
     let deadline = Instant::now() + wait;
     let (mut joined, mut reported) = (None, Instant::now());
-    let mut why = format!("{name} has not joined; its log says what it waits for");
+    let mut why = format!("{name} has not joined; its log says what it is waiting for");
     loop {
         let now = fetch_node_list(admin).await?;
         if let Some(node) = find_added_node(&now, name, &known) {
@@ -248,11 +247,11 @@ async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) 
             }
         }
         if Instant::now() >= deadline {
-            return Err(CliError::failed(format!("{why}. \"moim node list\" shows where it stands")));
+            return Err(CliError::failed(format!("{why}. \"moim node list\" shows its state")));
         }
         if reported.elapsed() >= WAIT_REASON_PRINT_INTERVAL {
             reported = Instant::now();
-            print_wrapped(&format!("Still waiting, for {} s: {why}.\n", (deadline - reported).as_secs()));
+            print_wrapped(&format!("Still waiting, for up to {} s: {why}.\n", (deadline - reported).as_secs()));
         }
         sleep(NODE_LIST_POLL_INTERVAL).await;
     }
@@ -271,7 +270,7 @@ async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), Cl
     let is_old = |node: &&ListedNode| node.id != changed.id && (node.id == old || node.name == old);
     let gone = before.nodes.iter().find(is_old).map(|node| node.id.clone()).unwrap_or_default();
     print_wrapped(&format!(
-        "{} (id {}) votes instead of {old}, which is removed for good: {}.\n",
+        "{} (id {}) is now a voter in place of {old}, which was permanently removed: {}.\n",
         changed.name,
         changed.id,
         voter_summary(&mark_node_as_voter(drop_node_from_list(before, &gone), &changed.id))
@@ -294,8 +293,8 @@ async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
     }
     let removed = removed?;
     print_wrapped(&format!(
-        "{} (id {}) is removed for good: {}.\nIf its process still runs it ends by itself. With an empty data folder the \
-         machine can come back as a new node.\n",
+        "{} (id {}) was permanently removed: {}.\nIf its process is still running, it will exit. With an empty data \
+         directory the machine can come back as a new node.\n",
         removed.name,
         removed.id,
         voter_summary(&drop_node_from_list(before, &removed.id))
@@ -310,12 +309,12 @@ async fn drain_node_and_wait(admin: &AdminClient, name: &str) -> bool {
     let Some(node) = poller.latest().nodes.iter().find(|node| node.name == name).cloned() else { return false };
     let Some(first @ 1..) = node.sockets else { return false };
     if let Err(why) = request_drain(admin, name).await {
-        print_wrapped(&format!("The {first} clients of {name} are not moved first: {why}\n"));
+        print_wrapped(&format!("The {first} clients of {name} could not be moved first: {why}\n"));
         return false;
     }
     print_wrapped(&format!("Moving {first} clients of {name} to the others.\n"));
     if let Err(why) = wait_until_drained(&mut poller, &node, None).await {
-        print_wrapped(&format!("Its remaining clients are not moved first: {why}\n"));
+        print_wrapped(&format!("Its remaining clients could not be moved first: {why}\n"));
     }
     true
 }
@@ -323,7 +322,7 @@ async fn drain_node_and_wait(admin: &AdminClient, name: &str) -> bool {
 /// Parses a node's name on the command line. An empty one is refused, although it means the default in the settings.
 pub fn parse_node_name(text: &str) -> Result<String, String> {
     match text {
-        "" => Err("a node's name is not empty".to_owned()),
+        "" => Err("a node name cannot be empty".to_owned()),
         _ => value::name::parse(text),
     }
 }
@@ -376,12 +375,12 @@ b (learner): it waits
         );
         let unled = nodes.nodes.iter().map(|node| ListedNode { leader: false, ..node.clone() }).collect();
         let text = render_node_table(&NodeList { nodes: unled, ..nodes });
-        assert!(text.contains("\nthere is no leader with a quorum now: ") && !text.contains("may fail"), "{text}");
+        assert!(text.contains("\nthere is no leader with a quorum now: ") && !text.contains("3 voters"), "{text}");
         let text = render_node_table(&NodeList { expected: None, voters: 0, nodes: Vec::new() });
-        assert!(text.contains("\nthis node is in no cluster yet") && !text.contains("leader"), "{text}");
+        assert!(text.contains("\nthis node has not joined a cluster yet") && !text.contains("leader"), "{text}");
         let sum = |voters, expected| super::voter_summary(&NodeList { expected, voters, nodes: Vec::new() });
         assert_eq!(sum(2, Some(3)), "2 voters, 3 were expected; none of them may fail");
-        assert_eq!(sum(5, None), "5 voters; 2 of them may fail at a time");
+        assert_eq!(sum(5, None), "5 voters; can tolerate losing 2 of them");
         assert_eq!(sum(1, Some(1)), "1 voter; none of them may fail");
     }
 }

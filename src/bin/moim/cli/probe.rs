@@ -20,10 +20,10 @@ pub struct ProbeCommand {
     /// The node's settings file
     #[arg(long, short, value_name = "FILE", env = "MOIM_CONFIG")]
     config: Option<String>,
-    /// The node's setting admin
+    /// The node's admin address
     #[arg(long, value_name = "ADDR", env = "MOIM_ADMIN")]
     admin: Option<String>,
-    /// The node's setting client
+    /// The node's client address
     #[arg(long, value_name = "ADDR", env = "MOIM_CLIENT")]
     client: Option<String>,
 }

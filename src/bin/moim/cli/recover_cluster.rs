@@ -16,19 +16,19 @@ use super::{
 #[derive(Args)]
 #[command(after_help = "\
 For a cluster that has lost its majority permanently: most of its disks are gone.
-The manual's page is \"Recover from a lost majority\".
+See \"Recover from a lost majority\" in the manual.
 
-Steps, on the machine that is left:
+Steps, on the surviving machine:
   moim backup last.backup --stale
   systemctl stop moim
   moim node recover --data /var/lib/moim/node          shows what it would do
   moim node recover --data /var/lib/moim/node --force  cannot be undone
   systemctl start moim")]
 pub struct RecoverClusterCommand {
-    /// Data folder of the node, which must be stopped
+    /// Data directory of the node, which must be stopped
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The other voters are lost permanently
+    /// Confirm that the other voters are permanently lost
     #[arg(long)]
     force: bool,
 }
@@ -57,28 +57,28 @@ impl RecoverClusterCommand {
         let voters: Vec<&OldClusterPeer> = up.iter().filter(|other| other.voter).collect();
         if !voters.is_empty() {
             return Err(CliError::Unsafe(format!(
-                "{} is up, and votes. If most voters can come back, start them: nothing is lost then. If not, choose the node \
-                 with the newest entry, and stop the others permanently first",
+                "{} is up and is a voter. If most voters can come back, start them, and nothing is lost. If not, \
+                 choose the node with the newest entry, and stop the others permanently first",
                 format_node_names(&voters)
             )));
         }
         if !self.force {
             return Err(CliError::Unsafe(
-                "nothing was changed. If a majority of the voters can ever come back, start them instead: nothing is lost then. \
-                 If their disks are gone, repeat the command with --force"
+                "nothing was changed. If a majority of the voters can ever come back, start them instead, and nothing \
+                 is lost. If their disks are gone, repeat the command with --force"
                     .to_owned(),
             ));
         }
         let others = format_node_names(&node.others.iter().collect::<Vec<_>>());
         let recovered = node.recover().await?;
         print_stdout(&format!(
-            "This node alone is the new cluster {} now, with {}.\n\
-             Start it as before. Clients get new sessions, in the same rooms.\n",
+            "This node is now the only member of the new cluster {}, with {}.\nStart it as before. Clients get new \
+             sessions, in the same rooms.\n",
             recovered.cluster,
             describe_backup_contents(&recovered.counts),
         ));
         print_stdout(&format!(
-            "Empty the data folders of {others} before you start them: then they join this cluster.\n"
+            "Empty the data directories of {others} before you start them, so that they join this cluster.\n"
         ));
         Ok(())
     }
@@ -96,8 +96,8 @@ fn describe_surviving_node(node: &SurvivingNode, up: &[OldClusterPeer]) -> Strin
     };
     let rows: Vec<_> = node.others.iter().map(row).collect();
     format!(
-        "{}'s newest entry of cluster {} is number {index}, from {age} ago.\n\
-         Messages that the others acknowledged after that are lost.\n{}",
+        "{}'s newest entry in cluster {} is number {index}, from {age} ago.\nMessages that the others acknowledged \
+         after that are lost.\n{}",
         node.me.name,
         node.cluster,
         format_table(["OTHER NODE", "ROLE", "UP", "PEER"], &rows)

@@ -22,18 +22,18 @@ use super::{
 
 #[derive(Args)]
 #[command(after_help = "\
-The other nodes are started with empty folders, and join this one.
+Start the other nodes with empty data directories, and they join this one.
 
 Examples:
   gzip -dc chat.backup.gz | moim restore - --data /var/lib/moim/node
   moim restore chat.backup --data /var/lib/moim/node --join a:3200,b:3200")]
 pub struct RestoreCommand {
-    /// File that "moim backup" has written, or - for standard input
+    /// File written by "moim backup", or - for standard input
     file: PathBuf,
-    /// Folder to make: empty, or not there yet
+    /// Data directory to restore into; must be empty or not exist yet
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Peer addresses of the cluster that the backup replaces; refuse while one of its nodes is up
+    /// Peer addresses of the cluster being replaced; the restore is refused while any of its nodes is up
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     join: Vec<String>,
 }
@@ -51,10 +51,9 @@ impl RestoreCommand {
         #[expect(clippy::disallowed_methods, reason = "the age is only shown")]
         let age = wall_clock().saturating_sub(about.made_at) / 1000;
         print_stdout(&format!(
-            "{data} has {} of cluster {}, as they were {} ago.\n\
-             It is the first node of the new cluster {}. Start it with\n\n  \
-             moim serve --data {argument} …\n\n\
-             and the others with empty folders, so that they join it. Clients get new sessions, in the same rooms.\n{}",
+            "{data} contains {} from cluster {}, as they were {} ago.\nIt is the first node of the new cluster {}. \
+             Start it with\n\n  moim serve --data {argument} …\n\nand the others with empty directories, so that they \
+             join it. Clients get new sessions, in the same rooms.\n{}",
             describe_backup_contents(&about.counts),
             about.cluster,
             format_duration(age),
@@ -86,7 +85,7 @@ pub fn open_backup(file: &Path) -> Result<Backup, CliError> {
 pub fn warn_of_unknown_name(address: &str) {
     if resolver::host_and_port(address).is_ok_and(|(host, _)| host.is_unknown_name()) {
         print_error(&format!(
-            "warning: the name of {address} does not exist. Make sure that no node runs under another one"
+            "warning: the host name in {address} does not exist. Make sure that no node is running under another name"
         ));
     }
 }

@@ -9,7 +9,7 @@ use super::{CliError, admin_client::AdminConnectionArgs, output::sanitize_for_te
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  moim status             shows which limits fall, and when
+  moim status             shows which limits will fall, and when
   moim retention apply    deletes the messages beyond them now")]
 pub struct RetentionCommand {
     #[command(subcommand)]
@@ -18,7 +18,7 @@ pub struct RetentionCommand {
 
 #[derive(Subcommand)]
 enum RetentionAction {
-    /// Apply the lower limits that wait for history.grace; this cannot be undone
+    /// Apply lower limits without waiting for history.grace; this cannot be undone
     Apply(AdminConnectionArgs),
 }
 
@@ -43,7 +43,7 @@ impl RetentionCommand {
             print_wrapped(&(sanitize_for_terminal(format!("{setting} has fallen from {from} to {to}.")) + "\n"));
         }
         print_wrapped(if limits.is_empty() {
-            "Nothing has changed: no lower limit is waiting. A limit falls only when every voter has a lower value.\n"
+            "Nothing has changed: no lower limit is pending. A limit falls only when every voter has a lower value.\n"
         } else {
             "Any messages beyond the limits are deleted now.\n"
         });

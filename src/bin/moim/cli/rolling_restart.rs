@@ -56,26 +56,26 @@ Examples:
 pub struct RollingRestartCommand {
     #[command(flatten)]
     admin: AdminConnectionArgs,
-    /// Shell command that restarts one node; {name} stands for its name. Only a cluster of "moim dev" needs none
+    /// Shell command that restarts one node; {name} stands for its name. Not needed for "moim dev"
     #[arg(long, value_name = "CMD")]
     restart: Option<String>,
     /// Upgrade the nodes in place, so that their clients stay connected; a node that cannot do that is restarted by CMD
     #[arg(long)]
     in_place: bool,
-    /// Print only the plan, and touch no node
+    /// Print the plan without touching any node
     #[arg(long)]
     dry_run: bool,
-    /// Seconds that each of these may take: a drain, CMD, and the return of the node [default: 90, but a drain may take as long as
+    /// Timeout for each step: the drain, CMD, and the node's return [default: 90, but a drain may take as long as
     /// clients keep moving]
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
     timeout: Option<u64>,
-    /// Seconds for which each restarted node is watched before the next one is touched
+    /// Seconds to watch each restarted node before moving on to the next
     #[arg(long, value_name = "SECONDS", default_value_t = DEFAULT_WATCH_SECONDS)]
     watch: u64,
-    /// Continue although clients are refused or do not return, because that is intended
+    /// Continue even if clients are refused or do not reconnect
     #[arg(long)]
     allow_refusals: bool,
-    /// Print the report as JSON, also after a failure, and the progress to standard error
+    /// Print the report as JSON, even after a failure; progress goes to standard error
     #[arg(long)]
     json: bool,
 }
@@ -145,7 +145,7 @@ const RESTART_USAGE: &str = "\
 give the command that restarts a node; {name} stands for its name
   --restart 'ssh {name} systemctl restart moim'    (machines with systemd)
   --restart 'scripts/cluster.sh restart {name}'    (scripts/cluster.sh)
-or --in-place, where the new program has replaced the old one on disk already.
+or --in-place, where the new binary has replaced the old one on disk already.
 A running \"moim dev\" needs neither";
 
 /// Checks that the deploy has a way to restart a node. Only the nodes of `moim dev` are restarted without a command from the
@@ -160,7 +160,7 @@ fn complete_methods(admin: &AdminClient, options: &mut DeployOptions) -> Result<
         None if *in_place || options.is_dry_run => {}
         Some(command) if command.contains("{name}") => {}
         Some(command) if !command.trim().is_empty() => print_error(
-            "--restart has no {name}, so the same command runs for each node: it has to find out itself which node is drained",
+            "--restart has no {name}, so the same command runs for each node: it has to work out which node is drained",
         ),
         _ => return Err(CliError::Usage(RESTART_USAGE.into())),
     }
@@ -296,8 +296,8 @@ fn check_spare_voter(cluster: &ClusterStatus) -> Result<(), CliError> {
         return Err(CliError::Unsafe(why));
     }
     Err(CliError::Unsafe(format!(
-        "of {voters} voters none can be spared, not even for a moment; upgrade them with --in-place, or restart them by hand: \
-         their clients come back when they are there"
+        "with {voters} voters, stopping any of them loses the quorum; upgrade them with --in-place, or restart them by \
+         hand: their clients reconnect once they are back"
     )))
 }
 

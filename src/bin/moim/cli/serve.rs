@@ -22,8 +22,8 @@ use super::{CliError, log_setup, print_stdout, setting_flags::SettingsArgs};
 
 #[derive(Args)]
 #[command(after_help = "\
-Each setting can be a flag, a variable (--drain-window is MOIM_DRAIN_WINDOW) or a key of the file (window in [drain]); \
-the first of these wins. --help lists all settings. SIGTERM moves the clients away and stops.
+Each setting can be a flag, a variable (--drain-window is MOIM_DRAIN_WINDOW) or a key in the file (window in \
+[drain]), in that order of precedence. --help lists all settings. SIGTERM drains and stops the node.
 
 Examples:
   moim serve --auth open
@@ -41,7 +41,7 @@ pub struct ServeCommand {
     /// Settings of the predecessor process, instead of the current ones
     #[arg(long, hide = true, value_name = "FD")]
     take_over_settings: Option<RawFd>,
-    /// Only check the settings, and write the format versions that this program can take over
+    /// Only check the settings, and write the format versions that this binary can take over
     #[arg(long, hide = true)]
     take_over_check: bool,
 }
@@ -66,7 +66,7 @@ impl ServeCommand {
         // Flushes the buffered log lines before the former program replaces this one.
         drop(log);
         let error = legacy.roll_back(&failure.to_string());
-        Err(CliError::failed(format!("{failure}; the former program could not resume: {error}")))
+        Err(CliError::failed(format!("{failure}; the previous binary could not resume: {error}")))
     }
 
     /// Runs the node. Sets `format` and `log` as soon as the settings are known.
@@ -96,7 +96,7 @@ impl ServeCommand {
                 // Flushes the buffered log lines before the new program replaces this one.
                 drop(log.take());
                 return Err(CliError::failed(format!(
-                    "the new program could not be started: {}",
+                    "the new binary could not be started: {}",
                     leaving.exec_successor()
                 )));
             }

@@ -53,8 +53,8 @@ impl SettingsArgs {
             .map_err(|problem| settings_problem_to_error(problem, is_missing))?;
         if config.auth.is_none() && config.has_chat() {
             return Err(CliError::Usage(format!(
-                "choose how users are known: --auth open believes every client (for development), \
-                 --auth jwt checks signed tokens, --auth hook calls your backend{unread}"
+                "choose how to authenticate users: --auth open trusts every client (for development), --auth jwt \
+                 checks signed tokens, --auth hook calls your backend{unread}"
             )));
         }
         moim::node::check_config_and_files(&config)
@@ -81,7 +81,7 @@ impl Args for SettingsArgs {
             .short('c')
             .value_name("FILE")
             .value_parser(clap::value_parser!(PathBuf))
-            .help("TOML file; flags and MOIM_… variables win over it");
+            .help("TOML file; flags and MOIM_… variables override it");
         FULL_KEYS.iter().fold(command.arg(file), |command, key| command.arg(clap_arg_for_setting(key)))
     }
 
@@ -95,7 +95,7 @@ fn clap_arg_for_setting(key: &'static FullKey) -> Arg {
     let default = if key.default.is_empty() { String::new() } else { format!(" [default: {}]", key.default) };
     let heading = match key.name.split_once('.') {
         None => "Main settings",
-        Some(_) => "Further settings",
+        Some(_) => "Other settings",
     };
     let arg = Arg::new(key.name)
         .long(key.flag())

@@ -33,31 +33,31 @@ const STATUS_WATCH_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  moim status --watch                 the node of this machine, or \"moim dev\"
+  moim status --watch                 the local node, or \"moim dev\"
   moim status --admin a:3100,b:3100 --json | jq '.nodes[].lag'
   moim status --check && deploy       exit code 1 without a quorum
-  moim status --check-all && restart  exit code 1 unless all nodes are well
+  moim status --check-all && restart  exit code 1 unless all nodes are healthy
   moim status --json > before.json    and after each step of a rollout:
   moim status --check-all --since before.json")]
 pub struct StatusCommand {
     #[command(flatten)]
     admin: AdminConnectionArgs,
-    /// Print the node's response, as JSON
+    /// Print the node's response as JSON
     #[arg(long)]
     json: bool,
-    /// Show it again every second, until Ctrl-C
+    /// Refresh every second until Ctrl-C
     #[arg(long, conflicts_with = "json")]
     watch: bool,
-    /// Write nothing if there is a quorum
+    /// Succeed silently if there is a quorum
     #[arg(long, conflicts_with_all = ["json", "watch"])]
     check: bool,
-    /// Write nothing if every node is ready and caught up, and serves its clients
+    /// Succeed silently if every node is ready, caught up and serving its clients
     #[arg(long, conflicts_with_all = ["json", "watch"])]
     check_all: bool,
-    /// With --check-all: compare with this earlier output of --json, so that only what is new counts
+    /// With --check-all: report only problems that are new since this saved --json output
     #[arg(long, value_name = "FILE", requires = "check_all")]
     since: Option<PathBuf>,
-    /// With --check-all: accept that clients are refused or do not return
+    /// With --check-all: pass even if clients are refused or do not reconnect
     #[arg(long, requires = "check_all")]
     allow_refusals: bool,
 }
@@ -153,7 +153,7 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
             text += &format!("{} is not ready: {why}\n", node.name);
         }
         if let Some(note) = &node.note {
-            text += &format!("{} has no vote: {note}\n", node.name);
+            text += &format!("{} is not a voter: {note}\n", node.name);
         }
         for warning in node.warnings.iter().flatten() {
             text += &format!("{}: {warning}\n", node.name);
@@ -264,7 +264,7 @@ node2  voter            no     -    -        -        -        1d 1h
 n3     learner          ?      -    -        -        -        -
 node2 is not ready: no leader; behind
 n3 is not ready: no answer
-n3 has no vote: it is catching up
+n3 is not a voter: it is catching up
 last minute on node1: 1 client admitted, 4 refused (expired 1, issuer 3); 0 events accepted
 term 3, applied 90
 ";
@@ -277,7 +277,7 @@ term 3, applied 90
         );
         let cut_off = ClusterStatus { node: "node2".to_owned(), ..unled };
         assert!(
-            render_status_table(&cut_off).contains("\nthis node hears none of the others: "),
+            render_status_table(&cut_off).contains("\nthis node cannot reach any of the others: "),
             "{}",
             render_status_table(&cut_off)
         );

@@ -35,50 +35,51 @@ pub struct TokenCommand {
 
 #[derive(Subcommand)]
 enum TokenSubcommand {
-    /// Write a token for a user to standard output
+    /// Print a signed token for a user
     Create(CreateTokenCommand),
-    /// Show the user of a token, or the reason why it is refused
+    /// Show a token's user, or why the token is refused
     Check(CheckTokenCommand),
-    /// Write a new token for the admin port to standard output, and beneath it its line for admin-tokens-file
+    /// Print a new admin token, followed by its line for admin-tokens-file
     Admin(AdminTokenCommand),
-    /// Write a new secret to standard output: for tokens, --cluster-secret-file or --backend-secret-file
+    /// Print a new secret for --jwt-keys, --cluster-secret-file or --backend-secret-file
     Secret,
 }
 
 #[derive(Args)]
 struct CreateTokenCommand {
-    /// The secret that nodes have in jwt.keys, or the private key to a public one there, as PEM
+    /// Signing key: a secret from jwt.keys, or the PEM private key matching a public key there
     #[arg(long, value_name = "FILE")]
     key: PathBuf,
     /// Name of the user
     #[arg(long, value_name = "NAME", value_parser = parse_user)]
     user: User,
-    /// Time for which the token is valid
+    /// Token lifetime
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_ttl)]
     ttl: Duration,
-    /// Issuer (iss), if nodes have jwt.issuer
+    /// Issuer (iss), if the nodes set jwt.issuer
     #[arg(long, value_name = "NAME")]
     issuer: Option<String>,
-    /// Audience (aud), if nodes have jwt.audience
+    /// Audience (aud), if the nodes set jwt.audience
     #[arg(long, value_name = "NAME")]
     audience: Option<String>,
-    /// Rooms that it may read and write; "*" stands for any characters [default: rights.rooms of the nodes]
+    /// Rooms the user may read and write; "*" is a wildcard [default: the nodes' rights.rooms]
     #[arg(long, value_name = "PATTERN,…", value_delimiter = ',')]
     rooms: Option<Vec<String>>,
-    /// Rooms that it may only read; without --rooms, the token writes nowhere [default: rights.read of the nodes]
+    /// Rooms the user may only read; without --rooms, the token grants no write access [default: the nodes'
+    /// rights.read]
     #[arg(long, value_name = "PATTERN,…", value_delimiter = ',')]
     read: Option<Vec<String>>,
-    /// Write nowhere, not even in direct conversations
+    /// Deny all writes, including direct messages
     #[arg(long, alias = "read-only")]
     readonly: bool,
-    /// Namespaces that it may connect to [default: rights.namespaces of the nodes]
+    /// Namespaces the user may connect to [default: the nodes' rights.namespaces]
     #[arg(long, value_name = "PATTERN,…", value_delimiter = ',')]
     namespaces: Option<Vec<String>>,
 }
 
 #[derive(Args)]
 struct CheckTokenCommand {
-    /// A file with the key, as nodes have it in jwt.keys
+    /// Key file, as in jwt.keys
     #[arg(long, value_name = "FILE")]
     key: PathBuf,
     /// Accepted issuers, as in jwt.issuer
@@ -93,11 +94,11 @@ struct CheckTokenCommand {
 
 #[derive(Args)]
 struct AdminTokenCommand {
-    /// Rights of the token: metrics (only /metrics), monitor (also the status of nodes), read (also rooms, users and
-    /// messages), backend (also changes of these), operate (everything), or worker (only the link of a worker)
+    /// The token's role: metrics (only /metrics), monitor (also node status), read (also rooms, users and messages),
+    /// backend (also changes to them), operate (everything), or worker (only worker connections)
     #[arg(long, value_name = "metrics|monitor|read|backend|operate|worker")]
     role: Role,
-    /// Name of its user, for the log [default: the role]
+    /// Name of the token's holder, for the log [default: the role]
     #[arg(long, value_name = "NAME", value_parser = parse_node_name)]
     name: Option<String>,
 }
@@ -144,7 +145,7 @@ impl CreateTokenCommand {
         let token =
             read_token_keys(&self.key)?.iter().find_map(|key| token::create(key, &claims)).ok_or_else(|| {
                 CliError::Usage(format!(
-                    "--key {} holds no key that can sign: it takes the private half, as PEM, or a secret",
+                    "--key {} contains no signing key: expected a PEM private key or a secret",
                     self.key.display()
                 ))
             })?;
@@ -168,7 +169,7 @@ impl CheckTokenCommand {
         let identity = identity.map_err(|why| CliError::failed(format!("refused: {why}")))?;
         let left = Duration::from_secs(identity.expires.unwrap_or_default().saturating_sub(now).as_secs());
         print_stdout(&format!(
-            "The token lets {} in for another {}.{}\n",
+            "The token authenticates {} for another {}.{}\n",
             identity.user.as_str(),
             value::duration::show(&left),
             if identity.rights.is_read_only() { " It is read-only." } else { "" }
@@ -189,7 +190,8 @@ impl AdminTokenCommand {
 /// Makes 32 random bytes, as hexadecimal text.
 fn random_secret() -> Result<String, CliError> {
     let mut bytes = [0; 32];
-    getrandom::fill(&mut bytes).map_err(|error| CliError::failed(format!("no random numbers: {error}")))?;
+    getrandom::fill(&mut bytes)
+        .map_err(|error| CliError::failed(format!("cannot generate random numbers: {error}")))?;
     Ok(bytes.map(|byte| format!("{byte:02x}")).concat())
 }
 
@@ -203,9 +205,9 @@ fn read_token_keys(path: &Path) -> Result<Vec<TokenKey>, CliError> {
 fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = value::duration::parse(text)?;
     let is_possible = (1..=TOKEN_TTL_SECONDS_MAX).contains(&ttl.as_secs());
-    is_possible.then_some(ttl).ok_or_else(|| "a token is valid for 1s to 36500d".to_owned())
+    is_possible.then_some(ttl).ok_or_else(|| "the token lifetime must be between 1s and 36500d".to_owned())
 }
 
 fn parse_user(name: &str) -> Result<User, String> {
-    User::new(name).ok_or_else(|| "a user's name is 1 to 128 bytes of UTF-8 without control characters".to_owned())
+    User::new(name).ok_or_else(|| "a user name must be 1 to 128 bytes of UTF-8 without control characters".to_owned())
 }

@@ -28,13 +28,13 @@ const IRREVERSIBLE_WARNING_DELAY: Duration = Duration::from_secs(3);
 
 #[derive(Args)]
 #[command(after_help = "\
-Replace the old program on disk with the new one first. It is checked before anything is stopped.
+Install the new binary over the old one first. It is checked before anything is stopped.
 
 Examples:
-  moim upgrade                                 the node of this machine
+  moim upgrade                                 the local node
   moim upgrade node2 --admin a:3100,b:3100,c:3100")]
 pub struct UpgradeCommand {
-    /// The node's name [default: the node at the address of --admin, if that is one]
+    /// The node's name [default: the node at --admin, if that is a single address]
     #[arg(value_parser = parse_node_name)]
     node: Option<String>,
     #[command(flatten)]
@@ -79,7 +79,8 @@ async fn upgrade_and_describe(mut poller: ClusterPoller, node: &NodeStatus) -> R
     match new_problems_of_node(&mut poller, before, &node.id).await? {
         None => Ok(line),
         Some(why) => Err(CliError::failed(format!(
-            "{line}. But it has a new problem ({why}). Remove the cause or restore the former settings, and upgrade it again"
+            "{line}. But it has a new problem ({why}). Remove the cause or restore the previous settings, and upgrade \
+             it again"
         ))),
     }
 }
@@ -109,10 +110,9 @@ fn choose_node_to_upgrade<'a>(
         (None, [node]) => Ok(node),
         (None, _) => named(&cluster.node)
             .filter(|_| has_one_address)
-            .ok_or_else(|| CliError::Usage(format!("name the node: moim upgrade NAME; there are {}", names()))),
-        (Some(name), _) => {
-            named(name).ok_or_else(|| CliError::Usage(format!("there is no node \"{name}\"; there are {}", names())))
-        }
+            .ok_or_else(|| CliError::Usage(format!("specify a node: moim upgrade NAME; the nodes are {}", names()))),
+        (Some(name), _) => named(name)
+            .ok_or_else(|| CliError::Usage(format!("there is no node \"{name}\"; the nodes are {}", names()))),
     }
 }
 
@@ -157,7 +157,8 @@ pub async fn upgrade_node(
             (Some(now), _) if now.incarnation > node.incarnation => match now.upgraded {
                 Some(ref upgraded @ UpgradeClientImpact { failed: Some(ref why), .. }) => {
                     return Err(CliError::Unsafe(format!(
-                        "{name}: the new program could not start, and the former one continues with its settings: {why} ({})",
+                        "{name}: the new binary could not start, and the previous one continues with its settings: \
+                         {why} ({})",
                         describe_upgrade_outcome(upgraded)
                     )));
                 }
@@ -172,7 +173,8 @@ pub async fn upgrade_node(
         }
         if ready_since.is_some_and(|since: Instant| since.elapsed() > UPGRADE_OUTCOME_TIMEOUT) {
             return Err(CliError::failed(format!(
-                "{name} is ready again, but its process was started anew: its clients have reconnected. See its log for the reason"
+                "{name} is ready again, but its process was restarted: its clients have reconnected. See its log for \
+                 the reason"
             )));
         }
         if progress_at.elapsed() > timeout && ready_since.is_none() {
@@ -180,10 +182,10 @@ pub async fn upgrade_node(
             return Err(CliError::failed(match seen {
                 Ok(now) => format!(
                     "{name} is not ready {seconds} s after its process was replaced ({}): see its log, and start it if it is down",
-                    node_readiness(&now).err().unwrap_or_else(|| "its old process still runs".to_owned())
+                    node_readiness(&now).err().unwrap_or_else(|| "its old process is still running".to_owned())
                 ),
                 Err(why) => format!(
-                    "{name} cannot be reached {seconds} s after its process was replaced, and may well run: {why}"
+                    "{name} cannot be reached {seconds} s after its process was replaced, but may be running: {why}"
                 ),
             }));
         }
@@ -215,8 +217,8 @@ fn no_rollback_warning(cluster: &ClusterStatus, id: &str, next_level: Option<Lev
     let NodeStatus { name, max_level, .. } = last.first()?;
     ((*max_level)? <= level && level < next).then(|| {
         format!(
-            "{name}: the last node with the older version. Once it runs the new one, no node can go back to the older one \
-             (level {level} becomes {next}). Ctrl-C stops here"
+            "{name}: the last node with the older version. Once it runs the new one, no node can go back to the older \
+             one (level {level} becomes {next}). Press Ctrl-C to cancel"
         )
     })
 }

@@ -14,7 +14,7 @@ pub fn with_tip(mut error: Error, command: &str) -> Error {
             Some("'moim dev' runs a cluster on this machine, and 'moim serve' one node".to_owned())
         }
         "stop" | "down" => Some("Ctrl-C or SIGTERM stops a node; 'moim drain' only takes it out of service".to_owned()),
-        "restart" => Some("'moim rolling-restart' restarts node after node".to_owned()),
+        "restart" => Some("'moim rolling-restart' restarts the nodes one by one".to_owned()),
         "serve" | "config" => invalid(ContextKind::InvalidArg)
             .and_then(|flag| keys::flag_for_synonym(&flag))
             .map(|flag| format!("did you mean '{flag}'?")),

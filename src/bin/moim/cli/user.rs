@@ -35,7 +35,7 @@ enum UserSubcommand {
     Show {
         /// The user's name
         name: String,
-        /// Print the response of the admin port
+        /// Print the admin API's JSON response
         #[arg(long)]
         json: bool,
         #[command(flatten)]
@@ -45,35 +45,35 @@ enum UserSubcommand {
     Ban {
         /// The user's name
         name: String,
-        /// Time until the ban ends by itself, such as 1h [default: it does not]
+        /// Duration of the ban, such as 1h [default: permanent]
         #[arg(long = "for", value_name = "TIME")]
         time: Option<String>,
-        /// Reason that is sent to the user
+        /// Reason to send to the user
         #[arg(long, value_name = "TEXT", default_value = "")]
         reason: String,
         #[command(flatten)]
         admin: AdminConnectionArgs,
     },
-    /// End a ban
+    /// Lift a ban
     Unban {
         /// The user's name
         name: String,
         #[command(flatten)]
         admin: AdminConnectionArgs,
     },
-    /// End all sessions of a user
+    /// End all of a user's sessions
     Disconnect {
         /// The user's name
         name: String,
-        /// Only cut the connections: the clients come back, and miss nothing
+        /// Only close the connections; the clients reconnect and miss nothing
         #[arg(long)]
         reconnect: bool,
         #[command(flatten)]
         admin: AdminConnectionArgs,
     },
-    /// Make a user a member of a room
+    /// Add a user to a room
     Join(RoomMembershipArgs),
-    /// Take a user out of a room
+    /// Remove a user from a room
     Leave(RoomMembershipArgs),
     /// Delete a user's messages, reactions, memberships and sessions in all namespaces. This cannot be undone
     #[command(alias = "delete")]
@@ -140,9 +140,11 @@ impl UserAdminCommand {
                     post_user_action(&admin.open_client_for_change().await?, &name, "disconnect", &body).await?;
                 let sessions = pluralize(changed.sessions, "session");
                 match reconnect {
-                    true => format!("{name}: {sessions} cut off. The clients come back by themselves."),
+                    true => format!("{name}: {sessions} disconnected. The clients reconnect automatically."),
                     false => {
-                        format!("{name}: {sessions} ended. The clients stay away until their pages connect again.")
+                        format!(
+                            "{name}: {sessions} ended. The clients stay disconnected until their pages connect again."
+                        )
                     }
                 }
             }
@@ -154,7 +156,7 @@ impl UserAdminCommand {
             }
             UserSubcommand::Leave(RoomMembershipArgs { name, room, ns, admin }) => {
                 change_room_membership(&admin.open_client_for_change().await?, &name, "leave", &room, &ns).await?;
-                format!("{name} is not in {room} any more.")
+                format!("{name} is no longer in {room}.")
             }
         };
         summary.lines().for_each(|line| print_stdout(&format!("{}\n", sanitize_for_terminal(line))));
@@ -171,7 +173,8 @@ async fn erase_user(admin: &AdminClient, name: &str) -> Result<String, CliError>
     }
     let Erased { sessions, rooms, messages } = admin.delete_in_steps(&path_of("user", name)?).await?;
     Ok(format!(
-        "{name} is erased: {}, {} and {}.\nThe texts leave the nodes' disks within an hour, or now with \"moim compact\". Backups keep them.",
+        "{name} is erased: {}, {} and {}.\nThe message texts are removed from the nodes' disks within an hour, or now \
+         with \"moim compact\". Backups still contain them.",
         pluralize(messages, "message"),
         pluralize(rooms, "membership"),
         pluralize(sessions, "session"),

@@ -27,7 +27,7 @@ enum WebhookAction {
     Skip {
         /// Id of the event, from "moim status" or "moim webhook show"
         id: String,
-        /// Skip the gap with this id; the backend never learns that it lacks events
+        /// Skip the gap with this id; the backend never learns that it missed events
         #[arg(long)]
         gap: bool,
         #[command(flatten)]
@@ -60,9 +60,10 @@ impl WebhookCommand {
                     admin.send_change_request(Method::POST, "/v1/webhook/skip", Some(&body)).await?;
                 print_wrapped(match (outcome.skipped, gap) {
                     (true, false) => "The event was skipped. The backend gets a gap in its place.\n",
-                    (true, true) => "The gap was skipped. The backend does not learn that it lacks events.\n",
+                    (true, true) => "The gap was skipped. The backend will not learn that it missed events.\n",
                     (false, _) => {
-                        "Nothing was skipped: the event is not in the backlog any more. \"moim webhook show\" has the oldest one.\n"
+                        "Nothing was skipped: the event is no longer in the backlog. \"moim webhook show\" shows the \
+                         oldest one.\n"
                     }
                 });
             }

@@ -14,7 +14,7 @@ use crate::npm_package::{NPM_TARBALL_NAME, build_npm_tarball};
 #[command(after_help = "\
 Examples:
   moim worker package vendor    then: npm install ./vendor/moim-*.tgz
-  moim dev --worker .           try your program behind three nodes")]
+  moim dev --worker .           try your app behind three nodes")]
 pub struct WorkerCommand {
     #[command(subcommand)]
     action: WorkerAction,
@@ -22,9 +22,9 @@ pub struct WorkerCommand {
 
 #[derive(Subcommand)]
 enum WorkerAction {
-    /// Write the npm package "moim" as a tarball
+    /// Write the "moim" npm package as a tarball
     Package {
-        /// Folder for the tarball; it is created if it is missing
+        /// Directory for the tarball; created if missing
         #[arg(value_name = "DIR")]
         folder: PathBuf,
     },
@@ -35,7 +35,7 @@ impl WorkerCommand {
         let WorkerAction::Package { folder } = self.action;
         if folder.is_file() {
             return Err(CliError::Usage(format!(
-                "{} is a file; name a folder for {NPM_TARBALL_NAME}",
+                "{} is a file; specify a directory for {NPM_TARBALL_NAME}",
                 folder.display()
             )));
         }
@@ -44,8 +44,8 @@ impl WorkerCommand {
         let shown = file.display().to_string();
         fs::create_dir_all(&folder)
             .and_then(|()| fs::write(&file, build_npm_tarball()?))
-            .map_err(|error| CliError::failed(format!("cannot write {shown}: {error}; choose another folder")))?;
-        print_stdout(&format!("Wrote {shown}. Add it to your program:\n  npm install {}\n", shell_quote(&shown)));
+            .map_err(|error| CliError::failed(format!("cannot write {shown}: {error}; choose another directory")))?;
+        print_stdout(&format!("Wrote {shown}. Add it to your app:\n  npm install {}\n", shell_quote(&shown)));
         Ok(())
     }
 }

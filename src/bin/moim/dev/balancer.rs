@@ -130,7 +130,7 @@ async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Re
     if let Some(program) = balancer.program.as_ref().filter(|program| !program.except.matches(request.uri())) {
         let address = program.address().await;
         return balancer.forward_to_program(address, request).await.unwrap_or_else(|| {
-            let why = "The program does not respond. The terminal of \"moim dev\" says why.";
+            let why = "The app is not responding. See the \"moim dev\" terminal for the reason.";
             (StatusCode::SERVICE_UNAVAILABLE, [(REFRESH, "1")], why).into_response()
         });
     }

@@ -55,7 +55,7 @@ const DEV_CLUSTER_READY_TIMEOUT: Duration = Duration::from_secs(30);
 #[command(after_help = "\
 Examples:
   moim dev                          three nodes; open http://127.0.0.1:3000
-  moim dev --worker server.js       your Socket.IO program, deployed as you save
+  moim dev --worker server.js       your Socket.IO app, deployed as you save
   moim dev --worker . --deploy-every 5s
                                     see what deploys do to its clients
   moim dev --nodes 5 --port 4000    clients at 4001…, admin at 4101…, peers at 4201…
@@ -64,16 +64,16 @@ pub struct DevClusterCommand {
     /// Number of nodes
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u16).range(1..=NODES_MAX as i64))]
     nodes: u16,
-    /// The balancer's port; node N has this + N, its admin listener 100 more, its peer listener 200 more
+    /// Load balancer port; node N uses PORT+N for clients, PORT+100+N for admin and PORT+200+N for peers
     #[arg(long, default_value_t = 3000, value_parser = clap::value_parser!(u16).range(1..=65_000))]
     port: u16,
-    /// Run this Socket.IO program instead of the chat, and deploy it when a source file changes: a script, or a folder with a
-    /// package.json. It must listen on $PORT. Missing packages are installed
+    /// Run this Socket.IO app (a script, or a directory with a package.json) instead of the chat, and redeploy it when
+    /// a source file changes. It must listen on $PORT. Missing packages are installed
     #[arg(long, value_name = "PATH")]
     worker: Option<PathBuf>,
     #[command(flatten)]
     deploy: DeployOptions,
-    /// Path at which clients connect, if your program gives Socket.IO the option path
+    /// Path that clients connect to, if your app sets Socket.IO's path option
     #[arg(long, value_name = "URL_PATH", env = "MOIM_PATH", default_value = SOCKET_IO_PATH, value_parser = url_path::parse)]
     path: String,
 }
@@ -92,8 +92,10 @@ impl DevClusterCommand {
             bind_loopback_port(port).await?;
         }
         let folder = tempfile::Builder::new().prefix(registry::DEV_FOLDER_PREFIX).tempdir();
-        let folder = folder.map_err(|error| CliError::failed(format!("no temporary folder: {error}; see TMPDIR")))?;
-        let program = program_path().map_err(|error| CliError::failed(format!("this program is gone: {error}")))?;
+        let folder = folder
+            .map_err(|error| CliError::failed(format!("cannot create a temporary directory: {error}; see TMPDIR")))?;
+        let program =
+            program_path().map_err(|error| CliError::failed(format!("cannot find the moim binary: {error}")))?;
         let nodes = self.plan_nodes(folder.path(), &program);
         let _registration = registry::register(folder.path(), &admin_addresses(&nodes))
             .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", folder.path().display())))?;
@@ -191,7 +193,7 @@ impl StopSignals {
 async fn bind_loopback_port(port: u16) -> Result<TcpListener, CliError> {
     TcpListener::bind(("127.0.0.1", port)).await.map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => CliError::failed(format!(
-            "port {port} is in use; stop what listens there (another \"moim dev\"?) or choose others with --port"
+            "port {port} is in use; stop the process using it (another \"moim dev\"?) or choose another with --port"
         )),
         _ => CliError::failed(format!("cannot listen on 127.0.0.1:{port}: {error}")),
     })
@@ -287,9 +289,10 @@ fn dev_worker_instructions(nodes: &[DevNode], worker: &DevWorker, port: u16, fol
     let (sources, folder) = (worker.folder().display(), folder.display());
     let deploys = match worker.deploy_interval().as_ref().map(duration::show) {
         Some(interval) => format!(
-            "The program is deployed every {interval}. Use it meanwhile, or run its end-to-end tests.\nEach deploy starts it anew from {sources}."
+            "The app is deployed every {interval}. Use it meanwhile, or run its end-to-end tests.\nEach deploy \
+             restarts it from {sources}."
         ),
-        None => format!("Then change a source file in {sources}.\nSaving it deploys the program."),
+        None => format!("Then change a source file in {sources}.\nSaving it deploys the app."),
     };
     let enter = if has_enter { " Enter deploys it too." } else { "" };
     let dashboard = nodes.first().map_or(0, |node| node.admin_port);
@@ -300,7 +303,7 @@ The nodes are ready. Open http://127.0.0.1:{port} in two tabs.
 {deploys}{enter}
 
 Dashboard: http://127.0.0.1:{dashboard}
-Logs of the nodes: {folder}/*.log. Ctrl-C stops everything.
+Node logs: {folder}/*.log. Ctrl-C stops everything.
 
 "
     )
@@ -323,9 +326,9 @@ async fn dev_cluster_instructions(
     let can_upgrade = check_system_support().is_ok();
     let rolling = if can_restart { format!("  {program} rolling-restart{admin}\n") } else { String::new() };
     let enter = if has_enter && can_upgrade {
-        "Enter upgrades all nodes in place: after a build they run the new program, and no tab reconnects.\n"
+        "Enter upgrades all nodes in place: after a build they run the new binary, and no tab reconnects.\n"
     } else if has_enter && can_restart {
-        "Enter restarts the nodes one by one: after a build they run the new program, and each tab recovers.\n"
+        "Enter restarts the nodes one by one: after a build they run the new binary, and each tab recovers.\n"
     } else {
         ""
     };
@@ -354,6 +357,6 @@ fn remove_dev_data_folder(folder: TempDir, keep: bool) {
     if keep {
         let _ = folder.keep();
     } else if let Err(error) = folder.close() {
-        print_stdout(&format!("The temporary folder could not be removed: {error}\n"));
+        print_stdout(&format!("The temporary directory could not be removed: {error}\n"));
     }
 }

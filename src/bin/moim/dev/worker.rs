@@ -46,10 +46,10 @@ const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Args, Clone, Copy)]
 pub struct DeployOptions {
-    /// With --worker: deploy the program this long after the end of each deploy, such as 5s, and not when a file changes
+    /// With --worker: redeploy this long after each deploy ends, such as 5s, instead of on file changes
     #[arg(long, value_name = "DURATION", requires = "worker", value_parser = parse_deploy_interval)]
     deploy_every: Option<Duration>,
-    /// With --worker: stop the old process before the new one starts, if only one instance of the program may run
+    /// With --worker: stop the old process before the new one starts, if only one instance of the app may run
     #[arg(long, requires = "worker")]
     stop_first: bool,
 }
@@ -215,7 +215,7 @@ impl DevWorker {
     /// Adds the clients of a process that has ended to the totals, and describes them in whole lines.
     async fn count_clients_of(&mut self, name: &str) -> String {
         let Some(stops) = self.wait_for_moves(name).await else {
-            return "The nodes do not report what has happened to its clients.\n".to_owned();
+            return "The nodes did not report what happened to its clients.\n".to_owned();
         };
         let mut clients = ClientCounts::default();
         for stop in stops {
@@ -277,7 +277,7 @@ impl DevWorker {
             wait_for_phase(&self.admin, &old.name, None).await;
         };
         if timeout(WORKER_STOP_TIMEOUT, exit).await.is_err() {
-            print_stdout(&format!("{} has not exited after SIGTERM, and is killed.\n", old.name));
+            print_stdout(&format!("{} did not exit after SIGTERM; killing it.\n", old.name));
         }
         self.predecessor = self.stopping.take().map(|process| process.name);
     }

@@ -33,7 +33,7 @@ pub async fn read_event_stream(
         let frame = frame.map_err(|error| error.to_string())?;
         buffer.extend_from_slice(frame.data_ref().map_or(&[], |data| &**data));
         if buffer.len() > SSE_EVENT_BYTES_MAX {
-            return Err("it sends an event without an end".to_owned());
+            return Err("it sent an unterminated event".to_owned());
         }
         dispatch_buffered_sse_events(&mut buffer, &mut on_event);
     }

@@ -39,7 +39,7 @@ pub fn read_tls_config(file: &str) -> Result<Arc<ClientConfig>, String> {
     let given = given.map_err(|error| error.to_string())?;
     let mut roots = RootCertStore::empty();
     if roots.add_parsable_certificates(given.iter().cloned()).0 == 0 {
-        return Err("it holds no certificate in PEM, which begins with -----BEGIN CERTIFICATE-----".to_owned());
+        return Err("it contains no PEM certificate, which begins with -----BEGIN CERTIFICATE-----".to_owned());
     }
     let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
     let verifier = Arc::new(PinnedCertVerifier { pinned: given, webpki: signed.map_err(|error| error.to_string())? });

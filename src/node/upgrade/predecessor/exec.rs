@@ -94,7 +94,7 @@ impl NodePausedForUpgrade<'_> {
             }
             false => DetachedProxyState::default(),
         };
-        tracing::info!(clients = kept, "upgrading in place: the new program takes over the clients");
+        tracing::info!(clients = kept, "upgrading in place: the new binary is taking over the clients");
         let (played, online) = stopped.unwrap_or_default();
         let record = Box::new(UpgradeRecord {
             version: successor_record::UPGRADE_RECORD_VERSION,

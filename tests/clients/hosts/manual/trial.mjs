@@ -72,7 +72,7 @@ async function install(site, { hasPackage }) {
   assertKeptSession(ada);
   ada.close();
   await assertRoomIsPrivate(site);
-  assert.match(await guide.next("moim backup"), /^first\.backup has 1 room, 1 membership, 1 message, 0 bans/m);
+  assert.match(await guide.next("moim backup"), /^first\.backup contains 1 room, 1 membership, 1 message, 0 bans/m);
   assert.match(await guide.next("moim-backup.timer"), /^moim-000001-.*\.backup$/m);
   guide.assertFinished();
 }
@@ -81,12 +81,12 @@ async function restoreBackup(site) {
   const page = site.open("backup.md");
   const ada = await site.client("a", ADA);
   const kept = await ada.ok("message", { room, text: "kept", mid: "1" });
-  assert.match(await page.next("moim backup"), /^chat\.backup has 1 room, 1 membership, 2 messages, 0 bans/m);
-  assert.match(await page.next("--admin-token-file"), /^chat\.backup has 1 room, 1 membership, 2 messages, 0 bans/m);
+  assert.match(await page.next("moim backup"), /^chat\.backup contains 1 room, 1 membership, 2 messages, 0 bans/m);
+  assert.match(await page.next("--admin-token-file"), /^chat\.backup contains 1 room, 1 membership, 2 messages, 0 bans/m);
   const lost = await ada.ok("message", { room, text: "too late" });
 
   await page.next("systemctl stop");
-  assert.match(await page.next("moim restore"), /has 1 room, 1 membership, 2 messages, 0 bans/);
+  assert.match(await page.next("moim restore"), /contains 1 room, 1 membership, 2 messages, 0 bans/);
   assert.equal(await site.machines.a.run("find /var/lib/moim ! -user moim"), "");
   await site.ready("a");
   const ready = await ada.waitReady(2);
@@ -114,7 +114,7 @@ async function recoverLostMajority(site) {
   const old = (await site.admin("a", "/v1/cluster")).cluster;
   await Promise.all([b.crash(), c.crash()]);
 
-  assert.match(await page.next("--stale"), /^last\.backup has 1 room, 1 membership, 2 messages, 0 bans/m);
+  assert.match(await page.next("--stale"), /^last\.backup contains 1 room, 1 membership, 2 messages, 0 bans/m);
   const plan = await page.next("moim node recover", { code: 3 });
   assert.match(plan, /nothing was changed/);
   assert.match(plan, /^b +voter +no/m);
@@ -153,7 +153,7 @@ async function changeNodes(site) {
   await page.next("systemctl enable");
   await site.learns("b");
   assert.match(await page.next("moim node list"), /^b +learner/m);
-  assert.match(await page.next("moim node replace", { mayBeEarly: true }), /votes instead of b/);
+  assert.match(await page.next("moim node replace", { mayBeEarly: true }), /is now a voter in place of b/);
   await site.allVote();
   assertListsVoters(await site.machines.b.run("moim status"));
   const ada = await site.client("b", ADA);

@@ -266,7 +266,7 @@ async function restore() {
   await shell(copy);
 
   for (const step of printedCommands("backup.md", "Restore in Kubernetes")) await shell(step);
-  await until("three nodes vote", async () => (await moim("node list")).includes("3 voters; 1 of them may fail"));
+  await until("three nodes vote", async () => (await moim("node list")).includes("3 voters; can tolerate losing 1 of them"));
   await clusterIsHealthy();
   await client.ok("message", { room, text: "after it" });
   assert.deepEqual((await client.ok("history", { room })).messages.map(({ text }) => text), ["kept", "after it"]);

@@ -157,16 +157,16 @@ fn resolve_cluster_conflict(
 
 fn split_brain_message(cluster: &str, why: &str) -> String {
     format!(
-        "this node is alone in its cluster {cluster}, and --join leads to another one ({why}): there would be two chats. Choose \
-         the node whose data you want to keep. Stop the others, move their data folders away and start them again: they join \
-         it. If this node belongs alone, start it without --join"
+        "this node is alone in its cluster {cluster}, and --join leads to another one ({why}): this would cause a \
+         split brain. Choose the node whose data you want to keep. Stop the others, move their data directories aside \
+         and start them again so that they join it. If this node should run alone, start it without --join"
     )
 }
 
 fn foreign_newcomer_warning(cluster: &str, why: &str) -> String {
     format!(
-        "this node keeps serving its clients in cluster {cluster}, and --join leads to a node of another one ({why}). Choose \
-         the cluster whose data you want to keep. Stop the nodes of the other one, move their data folders away and start them \
-         again: they join it"
+        "this node keeps serving its clients in cluster {cluster}, and --join leads to a node in another cluster \
+         ({why}). Choose the cluster whose data you want to keep. Stop the nodes of the other one, move their data \
+         directories aside and start them again so that they join it"
     )
 }

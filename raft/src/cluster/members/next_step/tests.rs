@@ -78,7 +78,7 @@ fn a_joint_configuration_is_left_before_anything_else() {
     view.add_member(4, "n4");
     view.voter_sets.push(BTreeSet::from([1, 2, 4]));
     assert_eq!(next_membership_step(&view), Some(MembershipStep::LeaveJoint));
-    assert!(plan_removal(&view, 3).unwrap_err().contains("half done"));
+    assert!(plan_removal(&view, 3).unwrap_err().contains("still being completed"));
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
     let cases: [NotPromotableCase; 4] = [
         (|seen| (seen.lag, seen.caught_up) = (Some(5000), false), "5000 entries are missing"),
         (|seen| (seen.lag, seen.caught_up) = (Some(0), false), "kept up for 3 s"),
-        (|seen| (seen.up, seen.silent_for) = (false, Duration::from_secs(3)), "not been heard of for 3 s"),
+        (|seen| (seen.up, seen.silent_for) = (false, Duration::from_secs(3)), "not been heard from for 3 s"),
         (|seen| seen.started = false, "not started"),
     ];
     for (change, why) in cases {
@@ -123,7 +123,7 @@ fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request()
     let mut view = view_with_three_voters();
     view.add_member(9, "n3");
     assert_eq!(next_membership_step(&view), None);
-    assert!(learner_no_vote_reason(&view, 9).unwrap().contains("a voter that is up has the name n3 too (id 3)"));
+    assert!(learner_no_vote_reason(&view, 9).unwrap().contains("a running voter is also named n3 (id 3)"));
     assert!(plan_replacement(&view, 3, 9).unwrap_err().contains("stop one of the two"));
     view.set_down(3, DEAD_NODE_REPLACE_DELAY / 2);
     assert_eq!(next_membership_step(&view), None, "it may only be restarting");
@@ -137,7 +137,7 @@ fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request()
     );
     view.set_down(3, DEAD_NODE_REPLACE_DELAY);
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Replace { old: 3, new: 9 }));
-    assert_eq!(learner_no_vote_reason(&view, 9).unwrap(), "it becomes a voter now");
+    assert_eq!(learner_no_vote_reason(&view, 9).unwrap(), "it is being promoted to voter");
     view.members.get_mut(&9).unwrap().caught_up = false;
     assert_eq!(next_membership_step(&view), None);
     assert!(plan_replacement(&view, 3, 9).unwrap_err().contains("kept up for 3 s"));
@@ -158,7 +158,7 @@ fn a_learner_of_a_voters_name_is_never_a_second_voter() {
 fn a_node_name_is_free_when_no_live_node_has_it() {
     let mut view = view_with_three_voters();
     assert!(check_node_name_free(&view, 9, "n4").is_ok() && check_node_name_free(&view, 3, "n3").is_ok());
-    assert!(check_node_name_free(&view, 9, "n3").unwrap_err().contains("has the name n3 (id 3)"));
+    assert!(check_node_name_free(&view, 9, "n3").unwrap_err().contains("is already named n3 (id 3)"));
     view.set_down(3, Duration::from_millis(900));
     assert!(check_node_name_free(&view, 9, "n3").is_err(), "a new leader has had no responses yet");
     view.set_down(3, Duration::from_secs(1));

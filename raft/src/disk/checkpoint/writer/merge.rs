@@ -77,7 +77,7 @@ impl CheckpointWriter {
         while rows.peek().is_some() {
             written += self.current.flush(&self.reader, &self.health.write_heartbeat)?;
             if self.is_stopping() {
-                tracing::info!("the stop interrupts a merge of the checkpoint; the next start repeats it");
+                tracing::info!("shutdown interrupted a checkpoint merge; the next start repeats it");
                 self.current.journal.add_to_memtable(&Vec::from_iter(memtable::encode_blocks(changes.iter())));
                 self.publish_journal();
                 return Ok(());

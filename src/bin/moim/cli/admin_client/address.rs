@@ -45,7 +45,7 @@ fn normalize_admin_address(address: &str) -> Result<String, CliError> {
 
 fn invalid_address_error(text: &str) -> CliError {
     CliError::Usage(format!(
-        "the admin address \"{text}\" is no HOST:PORT, such as {}; see --admin",
+        "the admin address \"{text}\" is not in the form HOST:PORT, such as {}; see --admin",
         default_admin_address()
     ))
 }

@@ -24,19 +24,19 @@ use crate::{
 /// Options to reach the admin port: addresses, token and trusted certificates.
 #[derive(Args, Clone, Default)]
 pub struct AdminConnectionArgs {
-    /// Admin addresses of nodes; the first that responds is used [env: MOIM_NODES, MOIM_ADMIN] [default: the node of this
-    /// machine, or else a running "moim dev"]
+    /// Node admin addresses; the first that responds is used [env: MOIM_NODES, MOIM_ADMIN] [default: the local node, or
+    /// else a running "moim dev"]
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     admin: Vec<String>,
-    /// Settings of the node of this machine, which have its admin address [env: MOIM_CONFIG] [default: /etc/moim/moim.toml]
+    /// Settings file to read the local node's admin address from [env: MOIM_CONFIG] [default: /etc/moim/moim.toml]
     #[arg(long, value_name = "FILE", conflicts_with = "admin")]
     config: Option<PathBuf>,
-    /// File with your token, where nodes have admin-tokens-file [env: MOIM_ADMIN_TOKEN_FILE, or the token in MOIM_TOKEN]
-    /// [default for the node of this machine: admin.token beside its settings]
+    /// File containing your token, if the nodes set admin-tokens-file [env: MOIM_ADMIN_TOKEN_FILE, or the token in
+    /// MOIM_TOKEN] [default for the local node: admin.token next to its settings file]
     #[arg(long, value_name = "FILE", visible_alias = "token-file")]
     admin_token_file: Option<PathBuf>,
-    /// Certificates in PEM to trust for https://HOST:PORT, and no others [env: MOIM_ADMIN_CA] [default: the system's, or
-    /// admin-ca.pem beside the settings]
+    /// Trust only these PEM certificates for https://HOST:PORT [env: MOIM_ADMIN_CA] [default: the system's, or
+    /// admin-ca.pem next to the settings file]
     #[arg(long, value_name = "FILE", visible_alias = "ca-file", value_parser = trusted_certs::read_tls_config)]
     admin_ca: Option<Arc<ClientConfig>>,
 }
@@ -91,7 +91,7 @@ impl AdminConnectionArgs {
         };
         self.trust_certificates(certificates_file)?;
         let local_node = |url: String| {
-            say(Purpose::Display, format!("using the node of this machine at {url}"));
+            say(Purpose::Display, format!("using the local node at {url}"));
             for dev in running_dev_clusters() {
                 say(Purpose::Display, format!("to use \"moim dev\" instead, add --admin {}", dev.first_address()));
             }
@@ -106,7 +106,7 @@ impl AdminConnectionArgs {
             Target::LocalNode(node, listener) => local_node(node.responding_url(listener, authorization.clone()).await),
             Target::DefaultAddress => local_node(default_admin_address().to_string()),
             Target::Dev(dev) => {
-                say(Purpose::Read, format!("using the cluster of \"moim dev\" at {}", dev.first_address()));
+                say(Purpose::Read, format!("using the \"moim dev\" cluster at {}", dev.first_address()));
                 dev.admin_addresses
             }
         };
@@ -157,7 +157,7 @@ impl AdminConnectionArgs {
 fn read_local_token(file: &Path) -> Result<String, CliError> {
     read_admin_token_file(file).map_err(|why| {
         CliError::Usage(format!(
-            "{}: {why}. For this node, use sudo, or name a token with --admin-token-file",
+            "{}: {why}. For this node, use sudo, or pass a token with --admin-token-file",
             file.display()
         ))
     })
@@ -178,7 +178,8 @@ fn read_admin_token_file(file: &Path) -> Result<String, String> {
 
 fn bearer_header(token: &str) -> Result<HeaderValue, CliError> {
     let value = HeaderValue::from_str(&format!("Bearer {}", user_file::extract_bare_secret(token)));
-    let mut value = value.map_err(|_| CliError::Usage("a token has no spaces and no control characters".to_owned()))?;
+    let mut value =
+        value.map_err(|_| CliError::Usage("a token cannot contain spaces or control characters".to_owned()))?;
     value.set_sensitive(true);
     Ok(value)
 }

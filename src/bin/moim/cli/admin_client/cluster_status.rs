@@ -12,12 +12,12 @@ use crate::cli::{output::sanitize_for_terminal, pluralize};
 /// A node counts as caught up if it is fewer log entries behind than this.
 pub const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 100;
 /// Text below a table of nodes if none of them is the leader.
-pub const NO_LEADER_TABLE_NOTE: &str = "there is no leader with a quorum now: nothing is written, and no node changed, until more voters are back. If \
-     their disks are lost for ever: \"moim node recover --help\"\n";
+pub const NO_LEADER_TABLE_NOTE: &str = "there is no leader with a quorum now: writes and membership changes are \
+    blocked until more voters are back. If their disks are permanently lost: \"moim node recover --help\"\n";
 /// Text below a table of nodes if the responding node has no contact with any other.
-pub const ISOLATED_NODE_TABLE_NOTE: &str = "this node hears none of the others: they are down, or it is cut off and they continue \
-                                without it. Try another one (--admin HOST:PORT). If their disks are lost for ever: \
-                                \"moim node recover --help\"\n";
+pub const ISOLATED_NODE_TABLE_NOTE: &str = "this node cannot reach any of the others: they are down, or it is cut off \
+    and they continue without it. Try another one (--admin HOST:PORT). If their disks are permanently lost: \"moim \
+    node recover --help\"\n";
 
 /// Reason why nothing can be written, as far as the responding node knows; `None` if there is a leader with a quorum.
 pub fn no_quorum_reason(cluster: &ClusterStatus) -> Option<&'static str> {
@@ -60,8 +60,7 @@ pub fn node_readiness(node: &NodeStatus) -> Result<(), String> {
 pub fn describe_upgrade_outcome(
     UpgradeClientImpact { kept, closed, changed, silence_ms, .. }: &UpgradeClientImpact,
 ) -> String {
-    let cause =
-        if changed.is_empty() { String::new() } else { format!(" for the change of {}", changed.join(" and ")) };
+    let cause = if changed.is_empty() { String::new() } else { format!(" due to changed {}", changed.join(" and ")) };
     let kept = pluralize(*kept as u64, "connection");
     sanitize_for_terminal(format!("{kept} kept, {closed} closed{cause}, silent for {silence_ms} ms"))
 }

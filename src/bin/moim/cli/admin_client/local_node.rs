@@ -44,9 +44,8 @@ impl LocalNode {
     /// # Errors
     /// `Usage` if the file cannot be read, or describes a node of another machine.
     pub fn read(settings_file: &Path) -> Result<Self, CliError> {
-        let unusable = |why: String| {
-            CliError::Usage(format!("{why}. To do without that file, name a node with --admin HOST:PORT"))
-        };
+        let unusable =
+            |why: String| CliError::Usage(format!("{why}. To bypass that file, specify a node with --admin HOST:PORT"));
         let config =
             Settings::read_some(settings_file, &READ_SETTINGS).map_err(|problem| unusable(problem.to_string()))?;
         let ip = config.admin.ip();
@@ -108,7 +107,8 @@ impl LocalNode {
                     return default.to_string();
                 }
                 print_error(&format!(
-                    "a node listens at {default}, not at {}. To use it, add --admin {default}, and --admin-token-file if it has tokens",
+                    "a node is listening at {default}, not at {}. To use it, add --admin {default}, and \
+                     --admin-token-file if it has tokens",
                     self.address()
                 ));
             }

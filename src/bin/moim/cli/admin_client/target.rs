@@ -139,7 +139,8 @@ impl Machine {
                 if self.is_default_in_use && address.port() != default.port() =>
             {
                 return Err(format!(
-                    "two nodes run on this machine; choose --config {INSTALLED_SETTINGS_FILE} or --admin {default}"
+                    "two nodes are running on this machine; choose --config {INSTALLED_SETTINGS_FILE} or --admin \
+                     {default}"
                 ));
             }
             InstalledSettings::Usable { address, .. } => {
@@ -153,7 +154,7 @@ impl Machine {
             [] => Ok(node),
             [_] => Ok(Choice::Dev),
             several => {
-                Err(format!("\"moim dev\" runs more than once; choose --admin {}", several.join(" or --admin ")))
+                Err(format!("more than one \"moim dev\" is running; choose --admin {}", several.join(" or --admin ")))
             }
         }
     }
@@ -235,7 +236,12 @@ mod tests {
 
     #[test]
     fn only_listeners_at_two_ports_are_two_nodes() {
-        assert!(with_default_in_use(node_up("127.0.0.1:3110")).choose(READ).unwrap_err().starts_with("two nodes run"));
+        assert!(
+            with_default_in_use(node_up("127.0.0.1:3110"))
+                .choose(READ)
+                .unwrap_err()
+                .starts_with("two nodes are running")
+        );
         for settings in [node_up("127.0.0.1:3100"), node_up("127.0.0.2:3100"), node_down("127.0.0.1:3110")] {
             assert_eq!(with_default_in_use(settings).choose(READ), Ok(Choice::InstalledNode));
         }

@@ -40,9 +40,9 @@ impl BackupFolder {
     pub fn open(path: &Path, keep: NonZeroUsize) -> Result<Self, CliError> {
         let name = path.display();
         if path == STANDARD_STREAM_ARGUMENT || (path.exists() && !path.is_dir()) {
-            return Err(CliError::Usage(format!("--keep needs a folder, and {name} is no folder")));
+            return Err(CliError::Usage(format!("--keep needs a directory, but {name} is not one")));
         }
-        let unusable = |error| CliError::failed(format!("cannot use the folder {name}: {error}"));
+        let unusable = |error| CliError::failed(format!("cannot use the directory {name}: {error}"));
         if let Err(error) = DirBuilder::new().mode(0o700).create(path)
             && !path.is_dir()
         {
@@ -90,7 +90,9 @@ impl BackupFolder {
         }
         if !foreign.is_empty() {
             let count = pluralize(foreign.len() as u64, "backup");
-            print_stdout(&format!("The folder also has {count} of other clusters, which --keep never deletes.\n"));
+            print_stdout(&format!(
+                "The directory also contains {count} from other clusters, which --keep never deletes.\n"
+            ));
         }
         Ok(())
     }

@@ -102,7 +102,7 @@ fn unreached(history: &History, now: &ClusterStatus, node: &NodeStatus) -> Optio
     let is_left_out = had_balancer && others().any(|other| other.has_balancer)
         || node.client != before.client && others().any(|other| has_admitted_within(other, uptime));
     let why = format!(
-        "the balancer does not reach {} at {}: check the address, TLS and proxy-protocol there",
+        "the balancer cannot reach {} at {}: check the address, TLS and proxy-protocol there",
         node.name,
         node.client.as_deref()?
     );

@@ -58,7 +58,7 @@ fn fault(node: &NodeStatus, topic: &str, why: String, grace: Duration) -> Object
 }
 
 fn unplanned_restart(history: &History, node: &NodeStatus) -> Option<Objection> {
-    let why = format!("{} has started again, and this deploy has not asked for that: see its log", node.name);
+    let why = format!("{} restarted unexpectedly during this deploy: see its log", node.name);
     (node.incarnation? > history.expected_incarnation(node)?).then(|| fault(node, "restart", why, Duration::ZERO))
 }
 
@@ -69,7 +69,7 @@ fn unavailability(now: &ClusterStatus, node: &NodeStatus, step: Step) -> Option<
         _ if node.is_down() => (format!("{name} is down"), DOWN_GRACE),
         _ if is_drained && step.node == Some(&node.id) && node.ready.is_some() => return None,
         (Err(why), _) if node.draining == Some(true) => {
-            (format!("{name}: {why}; \"moim undrain {name}\" ends that"), TRANSIENT_GRACE)
+            (format!("{name}: {why}; \"moim undrain {name}\" puts it back into service"), TRANSIENT_GRACE)
         }
         (Err(why), _) if !node.is_operational() => (format!("{name}: {why}"), TRANSIENT_GRACE),
         (_, Some(stall)) => (format!("{name} is stalled ({})", stall.cause), TRANSIENT_GRACE),
@@ -81,7 +81,7 @@ fn unavailability(now: &ClusterStatus, node: &NodeStatus, step: Step) -> Option<
     };
     let next = step.node.and_then(|id| now.node_by_id(id)).filter(|_| !matches!(step.phase, Phase::Watch | Phase::End));
     let why = match next.filter(|next| next.id != node.id && node.is_voter() && ends_quorum(now, next)) {
-        Some(next) => format!("{why}, so a stop of {} would end the quorum", next.name),
+        Some(next) => format!("{why}, so stopping {} would lose the quorum", next.name),
         None => why,
     };
     Some(fault(node, if node.is_down() { "down" } else { "unavailable" }, why, grace))

@@ -22,8 +22,8 @@ impl Deploy {
         let before = &step.node;
         let Ok(cluster) = self.poller.poll().await else {
             return format!(
-                "No node can be reached from here, so the state of {} is not known: run \"moim status\" with its present admin \
-                 address, and with https:// and --admin-ca if that has TLS now",
+                "No node can be reached from here, so the state of {} is not known: run \"moim status\" with its \
+                 current admin address, and with https:// and --admin-ca if that has TLS now",
                 before.name
             );
         };
@@ -38,8 +38,8 @@ impl Deploy {
                 Err(CliError::Unsafe(why)) if step.is_stopped => format!("{name} is not in service: {why}"),
                 Err(_) if now.ready.is_none() && step.is_stopped => not_in_service(name),
                 Err(_) => format!(
-                    "{name} is still draining, as far as this command knows: restart it by hand, or take it back into service with \
-                     \"moim undrain {name} --admin {admin}\""
+                    "{name} is still draining, as far as this command knows: restart it by hand, or put it back into \
+                     service with \"moim undrain {name} --admin {admin}\""
                 ),
             };
         }
@@ -49,7 +49,7 @@ impl Deploy {
             }
             Ok(()) => format!("{name} is in service"),
             Err(_) if now.is_operational() => format!("{name} keeps its clients, and leaves new ones to the others"),
-            Err(why) if now.ready.is_some() => format!("{name} runs, but is not ready: {why}"),
+            Err(why) if now.ready.is_some() => format!("{name} is running but is not ready: {why}"),
             Err(_) => not_in_service(name),
         }
     }
@@ -70,7 +70,8 @@ impl Deploy {
         sentences.push(match restarted.is_empty() {
             true => "Remove the cause, and run this command again".to_owned(),
             false => {
-                "Remove the cause, or restore the former settings and program to go back, and run this command again"
+                "Remove the cause, or restore the previous settings and binary to roll back, and run this command \
+                 again"
                     .to_owned()
             }
         });

@@ -22,7 +22,7 @@ use crate::cli::{
 use crate::http_request::trusted_certs::cli_tls_config;
 
 /// Reason why a node that responds without a plan has none.
-const NO_PLAN_TEXT: &str = "a node of an earlier version cannot tell what changes";
+const NO_PLAN_TEXT: &str = "a node running an earlier version cannot report what will change";
 
 #[derive(Serialize)]
 pub struct DeployPlan {
@@ -126,7 +126,7 @@ fn level_warning(cluster: &ClusterStatus, nodes: &[PlannedNode]) -> Option<Strin
     let (level, next) = (cluster.level?, nodes.iter().map(|node| node.next.max_level.unwrap_or(KNOWN.max)).min()?);
     let condition = match nodes.iter().all(|node| node.next.max_level.is_some()) {
         true => String::new(),
-        false => format!("if the new program is {}, ", moim::VERSION),
+        false => format!("if the new binary is {}, ", moim::VERSION),
     };
     let step = if nodes.len() == 1 { "this step" } else { "the last step" };
     (next > level).then(|| {
@@ -150,18 +150,20 @@ fn mixed_versions_warning(nodes: &[PlannedNode]) -> Option<String> {
     let new = nodes.iter().find(is_new)?.next.version.as_ref()?;
     let behind = nodes.iter().filter(|node| node.next.version.as_ref().is_some_and(|next| next != new));
     let names: Vec<_> = behind.map(|node| node.node.as_str()).collect();
-    (!names.is_empty()).then(|| format!("the program on the disk of {} is not {new}", names.join(" and ")))
+    (!names.is_empty()).then(|| format!("the binary on the disk of {} is not {new}", names.join(" and ")))
 }
 
 fn admin_tls_warning(nodes: &[PlannedNode]) -> Option<String> {
     let mut changes = nodes.iter().flat_map(|node| &node.next.changes);
     let is_switched_on = changes.any(|change| change.setting == "admin-tls.cert" && change.from.as_deref() == Some(""));
-    let why = "the admin ports get TLS: add --admin-ca FILE unless this machine trusts their certificate, or this command loses them";
+    let why = "the admin ports are switching to TLS: add --admin-ca FILE unless this machine trusts their certificate, \
+        or this command will lose contact with them";
     (is_switched_on && cli_tls_config().is_none()).then(|| why.to_owned())
 }
 
 fn blind_gate_warning(cluster: &ClusterStatus) -> Option<String> {
-    let why = "nodes of an earlier version report no refusals, so a wrong setting may pass: change settings in a later deploy";
+    let why = "nodes running an earlier version do not report refusals, so a wrong setting may go unnoticed: change \
+        settings in a later deploy";
     cluster.nodes.iter().all(|node| node.service.is_none()).then(|| why.to_owned())
 }
 
@@ -175,13 +177,13 @@ impl fmt::Display for DeployPlan {
         for PlannedNode { node, version, next, .. } in &self.nodes {
             let version = version.as_deref().unwrap_or("?");
             lines.push(match next.version.as_deref() {
-                Some(same) if same == version && next.is_other_build => format!("  {node}: {version}, another build"),
+                Some(same) if same == version && next.is_other_build => format!("  {node}: {version}, different build"),
                 Some(same) if same == version && next.changes.is_empty() => format!("  {node}: {version}, unchanged"),
-                Some(same) if same == version => format!("  {node}: {version}, with other settings"),
+                Some(same) if same == version => format!("  {node}: {version}, with changed settings"),
                 other => format!("  {node}: {version} -> {}", other.unwrap_or("?")),
             });
             let restart =
-                next.needs_restart.as_ref().filter(|_| self.in_place).map(|why| format!("it is restarted: {why}"));
+                next.needs_restart.as_ref().filter(|_| self.in_place).map(|why| format!("it will be restarted: {why}"));
             let stays_open = self.in_place && next.needs_restart.is_none();
             let describe = |change| describe_change(change) + if stays_open { effect_note(change) } else { "" };
             let notes = next.changes.iter().map(describe).chain(restart.or_else(|| next.unknown.clone()));
@@ -204,7 +206,7 @@ fn effect_note(change: &SettingChange) -> &'static str {
 
 fn describe_change(SettingChange { setting, from, to, .. }: &SettingChange) -> String {
     let (Some(from), Some(to)) = (from, to) else {
-        return format!("{setting} is set, which only the new version knows");
+        return format!("{setting} is set, which only the new version supports");
     };
     let concerns_balancer = match setting.as_str() {
         "client" | "proxy-protocol" => true,
@@ -212,7 +214,7 @@ fn describe_change(SettingChange { setting, from, to, .. }: &SettingChange) -> S
         _ => false,
     };
     let note = match () {
-        () if concerns_balancer => " (the balancer must know this)",
+        () if concerns_balancer => " (update the load balancer)",
         () if from == to && is_cluster_limit(setting) => " (the cluster keeps its value)",
         () if from == to => " (the hidden part changes)",
         () => "",
@@ -246,12 +248,12 @@ mod tests {
         ]);
         let expected = r#"plan: upgrade 3 nodes in place
   a: 1 -> 2
-    client: "0.0.0.0:1" -> "0.0.0.0:2" (the balancer must know this) (clients reconnect)
-    later is set, which only the new version knows (clients may reconnect)
+    client: "0.0.0.0:1" -> "0.0.0.0:2" (update the load balancer) (clients reconnect)
+    later is set, which only the new version supports (clients may reconnect)
   b: 1 -> 2
-    it is restarted: too old
+    it will be restarted: too old
   c: 1, unchanged
-  warning: the program on the disk of c is not 2"#;
+  warning: the binary on the disk of c is not 2"#;
         assert_eq!(plan_text(3, plans), expected);
     }
 
@@ -261,7 +263,7 @@ mod tests {
             plan_text(3, json!([{ "max_level": 4 }]))
                 .contains("warning: this step cannot be undone: format level 3 becomes 4")
         );
-        assert!(plan_text(3, json!([{}])).contains("warning: if the new program is"));
+        assert!(plan_text(3, json!([{}])).contains("warning: if the new binary is"));
         assert!(!plan_text(KNOWN.max, json!([{}])).contains("warning"));
     }
 }

@@ -80,11 +80,11 @@ impl fmt::Display for NodeRestartReport {
         if let Some(upgraded) = in_place {
             f.write_str(&describe_upgrade_outcome(upgraded))?;
         } else if moves.moved == 0 && self.moved() > 0 {
-            write!(f, "{} moved (all of workers without recovery, not tracked)", pluralize(self.moved(), "client"))?;
+            write!(f, "{} moved (all on workers without recovery, not tracked)", pluralize(self.moved(), "client"))?;
         } else {
             write!(f, "{} moved", pluralize(self.moved(), "client"))?;
             if unrecovered.moved_without_recovery > 0 {
-                write!(f, " ({} of workers without recovery, not tracked)", unrecovered.moved_without_recovery)?;
+                write!(f, " ({} on workers without recovery, not tracked)", unrecovered.moved_without_recovery)?;
             }
             write!(f, ", {} reconnected, ", moves.recovered)?;
             match (moves.lost, moves.away()) {
@@ -138,7 +138,7 @@ impl fmt::Display for NodeVersions {
             writeln!(f, "versions: {}", all.join(", "))?;
         }
         for (name, version) in self.versions.iter().filter(|(name, _)| self.behind.contains(name)) {
-            writeln!(f, "{name} stayed behind: it still runs {version}. Install the new program there")?;
+            writeln!(f, "{name} was not upgraded: it still runs {version}. Install the new binary there")?;
         }
         Ok(())
     }
@@ -224,7 +224,7 @@ mod tests {
         let all = sum_restart_reports("all", &[NodeRestartReport { unrecovered, ..report(moves([3, 3, 0], &[])) }]);
         assert_eq!(
             all.to_string(),
-            "all: 7 clients moved (4 of workers without recovery, not tracked), 3 reconnected, 0 lost, no gaps, 2 replays refused, \
+            "all: 7 clients moved (4 on workers without recovery, not tracked), 3 reconnected, 0 lost, no gaps, 2 replays refused, \
              took 1.0 s"
         );
         let json = all.totals_json();
@@ -234,7 +234,7 @@ mod tests {
         let untracked = NodeRestartReport { unrecovered, ..report(ClientMoves::default()) };
         assert_eq!(
             untracked.to_string(),
-            "a: 4 clients moved (all of workers without recovery, not tracked), took 1.0 s"
+            "a: 4 clients moved (all on workers without recovery, not tracked), took 1.0 s"
         );
     }
 
@@ -277,10 +277,10 @@ mod tests {
         assert_eq!(text(["1"; 3], ["2"; 3], &all), "versions: a 2, b 2, c 2\n");
         assert!(
             text(["1"; 3], ["2", "1", "2"], &all)
-                .ends_with("c 2\nb stayed behind: it still runs 1. Install the new program there\n")
+                .ends_with("c 2\nb was not upgraded: it still runs 1. Install the new binary there\n")
         );
-        assert!(text(["2", "1", "2"], ["2", "1", "2"], &all).contains("\nb stayed behind"), "it was behind before");
-        assert!(!text(["1"; 3], ["2", "1", "1"], &all[..1]).contains("behind"), "the deploy has stopped");
+        assert!(text(["2", "1", "2"], ["2", "1", "2"], &all).contains("\nb was not upgraded"), "it was behind before");
+        assert!(!text(["1"; 3], ["2", "1", "1"], &all[..1]).contains("not upgraded"), "the deploy has stopped");
     }
 
     #[test]

@@ -88,7 +88,7 @@ impl Deploy {
         self.done.push(id);
         if node.client != step.node.client {
             let address = node.client.as_deref().unwrap_or_default();
-            self.say(&format!("{}: now serves clients at {address}, which the balancer must know", node.name));
+            self.say(&format!("{}: now serves clients at {address}; update the load balancer", node.name));
         }
         let watched = self.watch(step).await;
         let report =
@@ -111,7 +111,7 @@ impl Deploy {
                 Ok(Some(upgraded))
             }
             Err(CliError::NeedsRestart(why)) if self.options.methods.command.is_some() => {
-                self.say(&format!("{why}; it is restarted instead"));
+                self.say(&format!("{why}; restarting it instead"));
                 check_spare_voter(self.poller.latest()).map(|()| None)
             }
             Err(failure) => Err(self.find_cause(step, Phase::BeforeUpgrade, failure).await),
@@ -156,7 +156,7 @@ impl Deploy {
             let last = match self.poller.poll().await.map(|cluster| cluster.node_by_id(&before.id)) {
                 Ok(Some(node)) if is_back(node) => return Ok(()),
                 Ok(Some(node)) if node.ready.is_some() && node.incarnation == before.incarnation => {
-                    "its old process still runs: check that --restart restarts this node".to_owned()
+                    "its old process is still running: check that --restart restarts this node".to_owned()
                 }
                 Ok(Some(node)) => node_readiness(node).err().unwrap_or_else(|| "it is behind".to_owned()),
                 Ok(None) => "it is no longer in the cluster".to_owned(),
@@ -164,7 +164,7 @@ impl Deploy {
             };
             if began.elapsed() >= self.options.timeout {
                 let seconds = self.options.timeout.as_secs();
-                return Err(CliError::failed(format!("it was not seen ready again within {seconds} s ({last})")));
+                return Err(CliError::failed(format!("it did not become ready again within {seconds} s ({last})")));
             }
             sleep(STATUS_POLL_INTERVAL).await;
         }
@@ -213,7 +213,7 @@ impl Deploy {
                         Verdict::Continue => open_at = Instant::now(),
                         Verdict::Wait(_) if is_done && phase == Phase::Draining => return Ok(()),
                         Verdict::Wait(why) if open_at.elapsed() >= self.options.timeout.max(GATE_TIMEOUT) => {
-                            return Err(CliError::failed(format!("the cluster does not become stable ({why})")));
+                            return Err(CliError::failed(format!("the cluster did not become stable ({why})")));
                         }
                         Verdict::Wait(why) if !has_said_why && open_at.elapsed() >= WAIT_NOTICE_DELAY => {
                             has_said_why = true;

@@ -32,9 +32,9 @@ pub async fn run_shell_command(command: &str, time: Duration, keeps_stdout_clean
     };
     let why = match timeout(time, run).await {
         Ok(Ok(status)) if status.success() => return Ok(()),
-        Ok(Ok(status)) => format!("ended with {status}"),
+        Ok(Ok(status)) => format!("exited with {status}"),
         Ok(Err(error)) => format!("could not be run: {error}"),
-        Err(_) => format!("was ended, because it still ran after {} s (--timeout)", time.as_secs()),
+        Err(_) => format!("was killed because it was still running after {} s (--timeout)", time.as_secs()),
     };
     Err(CliError::failed(format!("`{command}` {why}")))
 }

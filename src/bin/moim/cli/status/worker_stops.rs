@@ -68,8 +68,8 @@ impl ClientCounts {
         };
         let waiting = match self.moving {
             0 => String::new(),
-            1 => ", 1 still waits".to_owned(),
-            count => format!(", {count} still wait"),
+            1 => ", 1 still waiting".to_owned(),
+            count => format!(", {count} still waiting"),
         };
         let reconnected: u64 = self.reconnected.values().sum();
         format!("{} moved{gap}{waiting}, {reconnected} reconnected", pluralize(self.moved, "client"))
@@ -129,7 +129,7 @@ mod tests {
         let one = WorkerStop { moved: 3, moving: 1, ..stop(1, 0, &[("a", 2), ("b", 1)]) };
         let two = WorkerStop { moved: 2, moved_with_gap: 2, ..stop(1, 0, &[("b", 2)]) };
         let stops = last_deploy(&[&report(&[], &[one]), &report(&[], &[two])]);
-        assert_eq!(stops[0].clients.summary(), "5 clients moved (2 with a gap), 1 still waits, 5 reconnected");
+        assert_eq!(stops[0].clients.summary(), "5 clients moved (2 with a gap), 1 still waiting, 5 reconnected");
         assert_eq!(stops[0].clients.reason_lines(), "  3 reconnected because b\n  2 reconnected because a\n");
     }
 

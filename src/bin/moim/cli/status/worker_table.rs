@@ -45,7 +45,7 @@ fn render_last_deploy(reports: &[&WorkersStatus]) -> String {
         )
     };
     let stops: String = last_deploy(reports).into_iter().map(describe).collect();
-    if stops.is_empty() { stops } else { format!("\nlast deploy of workers:\n{stops}") }
+    if stops.is_empty() { stops } else { format!("\nlast worker deploy:\n{stops}") }
 }
 
 /// The row of one worker, from its link to each node.
@@ -112,7 +112,7 @@ WORKER  PHASE  NODES  CLIENTS  HANDOVER   RECOVERY
 a       ready  1/1    0        yes        no
 b       ready  1/1    0        version 2  no
 
-last deploy of workers:
+last worker deploy:
 old stopped 1m 15s ago: 1 client moved, 2 still wait, 3 reconnected
   3 reconnected because of x
 ";

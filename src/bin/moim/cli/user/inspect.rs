@@ -76,7 +76,8 @@ pub async fn show_user(admin: &AdminClient, name: &str) -> Result<(), CliError> 
     let path = path_of("user", name)?;
     let missing = || {
         CliError::failed(
-            "this user has no session, room or ban, though rooms may still have its messages; see \"moim user list\"",
+            "this user has no session, room or ban, though rooms may still contain their messages; see \"moim user \
+             list\"",
         )
     };
     let UserDetails { user, online, banned, namespaces } = admin.get_json_if_found(&path).await?.ok_or_else(missing)?;

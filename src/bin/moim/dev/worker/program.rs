@@ -41,7 +41,8 @@ struct PackageScripts {
 impl WorkerProgram {
     /// `path` is a script, or a folder with a `package.json`.
     pub fn find(path: &Path) -> Result<Self, String> {
-        let explain = |why: &str| format!("{}: {why}; name a script, or a folder with a package.json", path.display());
+        let explain =
+            |why: &str| format!("{}: {why}; specify a script, or a directory with a package.json", path.display());
         let path = path.canonicalize().map_err(|error| explain(&error.to_string()))?;
         let package_folder = path.ancestors().find(|folder| folder.join("package.json").is_file());
         if path.is_dir() && package_folder != Some(&path) {
@@ -56,7 +57,7 @@ impl WorkerProgram {
                 let names = package.main.as_deref().into_iter().chain(["server.js", "index.js"]);
                 let file = names.map(|name| folder.join(name)).find(|file| file.exists());
                 let why =
-                    || format!("{} has no \"start\" script and no \"main\" file; name the script", folder.display());
+                    || format!("{} has no \"start\" script and no \"main\" file; specify the script", folder.display());
                 EntryPoint::File(file.ok_or_else(why)?)
             }
         };
