@@ -157,7 +157,7 @@ mod tests {
             (access.has_differences(), access.warnings().concat())
         };
         let warning = "b does not admit the same clients as this node: rights.rooms is \"*\" here and \"lobby\" there. \
-                       Give all nodes the same";
+                       Give all nodes the same settings";
         assert_eq!(compare("lobby"), (Some(true), String::new()));
         assert_eq!(compare("lobby"), (Some(true), warning.to_owned()));
         assert_eq!(compare("*"), (Some(false), String::new()));
