@@ -330,7 +330,7 @@ async fn node_add_prints_the_command_and_waits_for_the_voter() {
     let mut c = MembershipTestCluster::start().await;
     let leader = c.leader().await;
     let (code, _, error) = c.run_node_command(leader, &["add", "node1"]).await;
-    assert!(code == Some(2) && error.contains("node1 already"), "{code:?} {error}");
+    assert!(code == Some(2) && error.contains("node1 is already running"), "{code:?} {error}");
     let (code, out, error) = c.run_node_command(leader, &["add", "node4", "--wait", "0"]).await;
     assert_eq!(code, Some(1), "{error}");
     assert!(out.contains("moim serve --name node4 --join ") && c.peers.iter().all(|peer| out.contains(peer)), "{out}");

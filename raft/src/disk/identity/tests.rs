@@ -143,7 +143,7 @@ fn foreign_folder_is_refused_and_left_unchanged() {
     fs::set_permissions(temp.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(temp.path().join("letter"), "dear").unwrap();
     let why = Identity::open(temp.path()).unwrap_err().to_string();
-    assert!(why.starts_with("refused") && why.contains("it holds letter"), "{why}");
+    assert!(why.starts_with("refused") && why.contains("it contains letter"), "{why}");
     assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
     assert_eq!(fs::metadata(temp.path()).unwrap().permissions().mode() & 0o777, 0o755);
     // These names come from the root of a disk, and from a first start that was interrupted.

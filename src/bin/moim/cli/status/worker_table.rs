@@ -113,7 +113,7 @@ a       ready  1/1    0        yes        no
 b       ready  1/1    0        version 2  no
 
 last worker deploy:
-old stopped 1m 15s ago: 1 client moved, 2 still wait, 3 reconnected
+old stopped 1m 15s ago: 1 client moved, 2 still waiting, 3 reconnected
   3 reconnected because of x
 ";
         assert_eq!(render(&links, Some(stops)), expected);
