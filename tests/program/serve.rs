@@ -51,7 +51,7 @@ fn serve_exits_1_on_transient_errors() {
 /// The exit code shows a supervisor that a retry does not help. It differs from that for a wrong flag.
 #[test]
 fn serve_exits_3_on_a_data_folder_that_it_must_not_use() {
-    for (file, why) in [("identity", "cannot be used"), ("letter", "it holds letter")] {
+    for (file, why) in [("identity", "cannot be used"), ("letter", "it contains letter")] {
         let data = tempfile::tempdir().expect("a folder");
         std::fs::write(data.path().join(file), "dear").expect("written");
         let mut command =
@@ -371,7 +371,7 @@ fn final_error_is_logged_as_json_in_json_log_format() {
     let data = tempfile::tempdir().expect("a folder");
     std::fs::write(data.path().join("letter"), "dear").expect("written");
     let any = ["--client", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--log-format", "json"];
-    for (auth, code, why) in [("open", 3, "it holds letter"), ("jwt", 2, "--jwt-keys")] {
+    for (auth, code, why) in [("open", 3, "it contains letter"), ("jwt", 2, "--jwt-keys")] {
         let mut command = moim_command(&[&["serve", "--auth", auth][..], &any].concat());
         command.arg("--data").arg(data.path());
         let (found, text) = run_for_exit_code_and_stderr(command);
