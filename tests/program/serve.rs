@@ -37,7 +37,7 @@ fn serve_exits_1_on_transient_errors() {
         (&["--client", "203.0.113.5:3000"], "does not have that address"),
         (&["--cluster-secret-file", "nowhere"], "nowhere"),
         (&["--config", "nowhere.toml"], "nowhere.toml"),
-        (&[], "another process is using the data folder"),
+        (&[], "another process is using the data directory"),
     ];
     for (args, why) in cases {
         let mut command =
@@ -54,7 +54,7 @@ fn serve_exits_1_on_transient_errors() {
 /// The exit code shows a supervisor that a retry does not help. It differs from that for a wrong flag.
 #[test]
 fn serve_exits_3_on_a_data_folder_that_it_must_not_use() {
-    for (file, why) in [("identity", "cannot be used"), ("letter", "it holds letter")] {
+    for (file, why) in [("identity", "cannot be used"), ("letter", "it contains letter")] {
         let data = tempfile::tempdir().expect("a folder");
         std::fs::write(data.path().join(file), "dear").expect("written");
         let (code, error) = run_for_exit_code_and_stderr(serve_command(data.path()));
@@ -121,7 +121,7 @@ fn node_stays_in_its_cluster_and_warns_if_join_names_another() {
     let other = NodeProcessWithLog::start(&b, "127.0.0.1:0", &["--name", "b", "--join", &free]);
     let warning = other.wait_for_log("--join leads to a node that refuses this one");
     assert!(warning.contains("WARN") && warning.contains(theirs) && warning.contains(ours), "{warning}");
-    assert!(warning.contains(&free) && warning.contains("an empty data folder"), "{warning}");
+    assert!(warning.contains(&free) && warning.contains("an empty data directory"), "{warning}");
     other.stop();
     one.stop();
 }
@@ -186,7 +186,7 @@ fn unwritable_marker_is_refused_before_anything_is_written() {
     let (code, error) = run_for_exit_code_and_stderr(copied);
     assert!(code == Some(3) && error.lines().count() == 1, "{code:?} {error}");
     let (marker, better) = (folder.path().join("moim.cluster"), data.join("n1"));
-    assert!(error.contains(&format!("goes its marker {}", marker.display())), "{error}");
+    assert!(error.contains(&format!("needs the marker file {}", marker.display())), "{error}");
     assert!(error.contains(&format!("--data {}", better.display())), "{error}");
     assert_eq!(std::fs::read_dir(&data).expect("a folder").count(), 0);
 
@@ -458,7 +458,7 @@ fn final_error_is_logged_as_json_in_json_log_format() {
     let data = tempfile::tempdir().expect("a folder");
     std::fs::write(data.path().join("letter"), "dear").expect("written");
     let any = ["--client", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--log-format", "json"];
-    for (auth, code, why) in [("open", 3, "it holds letter"), ("jwt", 2, "--jwt-keys")] {
+    for (auth, code, why) in [("open", 3, "it contains letter"), ("jwt", 2, "--jwt-keys")] {
         let mut command = moim_command(&[&["serve", "--auth", auth][..], &any].concat());
         command.arg("--data").arg(data.path());
         let (found, text) = run_for_exit_code_and_stderr(command);

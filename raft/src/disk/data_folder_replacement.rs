@@ -79,7 +79,7 @@ pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Res
     }
     if let Some(successor) = StoredIdentity::read_from(&ready)? {
         let ClusterBinding::Settled { cluster, .. } = &successor.belongs else {
-            return Err(Error::refused(format!("{} is of no cluster: delete it", ready.display())));
+            return Err(Error::refused(format!("{} belongs to no cluster: delete it", ready.display())));
         };
         // The marker is changed first: if it were not, a copy of the old folder could start again.
         marker.fence_old_nodes(StoredIdentity::read_from(dir).ok().flatten().map(|old| old.node), cluster)?;

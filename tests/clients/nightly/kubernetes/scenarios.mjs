@@ -1,6 +1,7 @@
 // What operators do with the shipped files, and what must happen. Each scenario starts with an empty Kubernetes cluster.
 import assert from "node:assert/strict";
 import { fileURLToPath } from "node:url";
+import { codeTitled } from "../../harness/manual.mjs";
 import { run } from "../../hosts/command.mjs";
 import { connect, everyoneIsServed, finishChat, startChat, startVisitors } from "./clients.mjs";
 import { addArgument, editManifest, moim, post, printedCommands, readFile, setImageTag, shell, writeManifest } from "./operator.mjs";
@@ -9,9 +10,11 @@ import { allAvailable, allReady, assertPolicyHoldsRollout, evict, oneIsUnavailab
 /// The release over which the manifest must apply.
 export const RELEASE = "48a3ec7";
 
-const [INSTALL] = printedCommands("containers.md", "Kubernetes");
-const [DEPLOY] = printedCommands("containers.md", "Deploy a change");
-const [UNDO, DELETE_FIRST_POD] = printedCommands("containers.md", "If a rollout is stuck");
+const GUIDE = ["operate/containers.md"];
+const INSTALL = codeTitled(GUIDE, "Install");
+const DEPLOY = codeTitled(GUIDE, "Deploy");
+const UNDO = codeTitled(GUIDE, "Roll back");
+const DELETE_FIRST_POD = codeTitled(GUIDE, "Replace a pod");
 const APPLY = "kubectl apply -f kubernetes.yaml";
 const RESTART = "kubectl rollout restart statefulset/moim";
 /// So many readiness probes outlast the minute over which a node counts refusals, and minReadySeconds after it.
@@ -263,7 +266,7 @@ async function restore() {
   await shell(copy);
 
   for (const step of printedCommands("backup.md", "Restore in Kubernetes")) await shell(step);
-  await until("three nodes vote", async () => (await moim("node list")).includes("3 voters; 1 of them may fail"));
+  await until("three nodes vote", async () => (await moim("node list")).includes("3 voters; can tolerate losing 1 of them"));
   await clusterIsHealthy();
   await client.ok("message", { room, text: "after it" });
   assert.deepEqual((await client.ok("history", { room })).messages.map(({ text }) => text), ["kept", "after it"]);
