@@ -25,7 +25,7 @@ const DROPS_MAX = 5;
 // Limits of the server.
 const REQUEST_BYTES_MAX = 999_000;
 const SUMMARY_BYTES_MAX = 1024;
-const CHANGES_PER_PAGE_MAX = 1000;
+const PAGE_SIZE_MAX = 1000;
 const NAMES_PER_QUERY_MAX = 100;
 const UNREAD_MAX = 100;
 
@@ -123,7 +123,7 @@ class OpenHistory {
   /** @type {Message[]} */ messages = [];
   /** @type {Receipt[]} */ receipts = [];
   /** @type {Problem | null} */ error = null;
-  /** The request that makes `messages` complete. @type {"newest" | "changes" | null} */ needs = "newest";
+  /** The request that makes `messages` complete. @type {"newest" | "changes" | "reload" | "long reload" | null} */ needs = "newest";
   needsReceipts = true;
   needsOlder = false;
   loaded = false;
@@ -166,6 +166,14 @@ class OpenHistory {
     this.messages = [...byId.values()].sort((a, b) => compareIds(a.id, b.id));
   }
 
+  /** Replaces all messages with the last `count` of the newest page. @param {{ messages: Message[], more: boolean, position?: Id }} page */
+  reset({ messages: all, more, position = "" }, count = all.length) {
+    const known = new Map(this.messages.map((message) => [message.id, message]));
+    const messages = all.slice(-count).map((message) => reuseEqual(known.get(message.id), message));
+    const oldest = more || messages.length < all.length ? messages[0].id : "";
+    Object.assign(this, { messages, oldest, since: position, loadedAt: position, needs: null, loaded: true });
+  }
+
   /** @param {Id} id @param {(message: Message) => Message[]} replace */
   replace(id, replace) {
     this.messages = this.messages.flatMap((message) => (message.id === id ? replace(message) : message));
@@ -181,13 +189,18 @@ class OpenHistory {
   messageQuery(limit) {
     /** @type {(range: object, apply: Query["apply"]) => Query} */
     const query = (range, apply) => ({ event: "history", payload: { ...this.address, ...range }, apply, refuse: (error) => this.clear(error) });
-    if (this.needs === "newest") {
-      return query({ limit, position: true }, ({ messages, more, position = "" }) => {
-        Object.assign(this, { messages, oldest: more ? messages[0].id : "", since: position, loadedAt: position, needs: null, loaded: true });
+    if (this.needs === "newest") return query({ limit, position: true }, (page) => this.reset(page));
+    if (this.needs === "reload" || this.needs === "long reload") {
+      // The page should reach back to `oldest`, so that a reader keeps their scroll position.
+      const size = this.needs === "reload" ? Math.min(this.messages.length + limit, PAGE_SIZE_MAX) : PAGE_SIZE_MAX;
+      return query({ limit: size, position: true }, (page) => {
+        const count = page.messages.filter((/** @type {Message} */ { id }) => id >= this.oldest).length;
+        if (page.more && count === size && size < PAGE_SIZE_MAX) this.needs = "long reload";
+        else this.reset(page, Math.max(count, limit));
       });
     }
     if (this.needs === "changes") {
-      return query({ since: this.since || null, limit: CHANGES_PER_PAGE_MAX }, ({ messages, deleted, expired, next, more, trimmed }) => {
+      return query({ since: this.since || null, limit: PAGE_SIZE_MAX }, ({ messages, deleted, expired, next, more, trimmed }) => {
         this.needs = trimmed || more || !next ? "newest" : null;
         if (this.needs) return;
         this.merge(messages);
@@ -315,7 +328,7 @@ export function createStore(socket, { pageSize = 50 } = {}) {
 
   // ---- events
 
-  /** @type {Partial<ServerEvents> & { disconnect: (reason: string) => void, connect_error: (error: Error) => void }} */
+  /** @type {Partial<ServerEvents> & { disconnect: (reason: string) => void, connect_error: (error: Error & { data?: any }) => void }} */
   const handlers = {
     ready(ready) {
       if (user !== null && user !== ready.user) {
@@ -334,6 +347,8 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       } else {
         mutedRooms.clear();
         restorePreviews();
+        // The cluster may have been restored from a backup, and `since` does not report the changes that this has undone.
+        for (const history of histories.values()) history.needs = "reload";
       }
       if (!ready.recovered || errors.list) return refresh();
       // A replay has no expiries, and does not say whether the new token has other rights.
@@ -349,8 +364,9 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       [connected, isQueryOutdated] = [false, true];
       if (reason === "io server disconnect") errors.socket = refusal("unavailable", "the server has disconnected this client").error;
     },
-    connect_error({ message }) {
-      errors.socket = socket.active ? null : refusal("unavailable", `the server has refused the connection: ${message}`).error;
+    connect_error({ message, data }) {
+      const reason = typeof data?.reason === "string" ? `${message} (${data.reason})` : message;
+      errors.socket = socket.active ? null : refusal("unavailable", `the server has refused the connection: ${reason}`).error;
     },
     message(message) {
       const { room, id } = message;

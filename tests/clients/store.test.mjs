@@ -6,7 +6,7 @@ import { writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { createStore } from "../../src/chat/moim-store.mjs";
 import { Backend } from "./harness/backend.mjs";
-import { CAN_ALL, updated } from "./harness/chat.mjs";
+import { CAN_ALL, follow, updated } from "./harness/chat.mjs";
 import { adminOf, moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
@@ -272,6 +272,45 @@ test("messages that expire in an idle room leave a store and a cache", withClust
   await away(absent, () => present.next("moim:expired", ({ id }) => id === acks[1].id));
   for (const { store } of [present, absent]) assert.deepEqual([textsOf(store, room), store.getSnapshot().rooms[0].unread], [[2], 1]);
   assert.deepEqual((await updated(writer, room, cache)).map(({ text }) => text), [2]);
+}));
+
+test("after a restore, an open history and the manual's cache show what the server has, as far back as before", withCluster({ nodes: 1, settings: CAN_ALL }, async ({ cluster, cluster: { nodes: [node] } }) => {
+  const room = "restored";
+  const ada = await device(node.url, [room]);
+  const cache = { messages: new Map() };
+  follow(ada.socket, room, cache);
+  await updated(ada, room, cache);
+  const acks = await Promise.all(range(20).map((text) => ada.store.send({ room, text })));
+  ada.store.trim(room, 12);
+  const before = ada.store.getHistory(room).messages;
+  await ada.ok("delete", { room, id: acks[0].id });
+  for (const remove of [false, true]) await ada.ok("react", { room, id: acks[1].id, emoji: "👍", remove });
+  const cached = await updated(ada, room, cache);
+  assert.equal(sent(ada, "history").filter((packet) => packet.includes('"since":null')).length, 1, "live changes alone cause no reload");
+  const backup = join(cluster.folder, "backup");
+  await moim(["backup", backup, ...adminOf(node)]);
+  await ada.ok("edit", { room, id: acks[8].id, text: "undone" });
+  await ada.ok("react", { room, id: acks[17].id, emoji: "👍" });
+  await ada.ok("delete", { room, id: acks[18].id });
+  await ada.next("moim:deleted", ({ id }) => id === acks[18].id);
+  await away(ada, async () => {
+    await node.kill9();
+    node.data += "-restored";
+    await moim(["restore", backup, "--data", node.data]);
+    node.start();
+    await cluster.ready(node);
+  });
+  const { messages, hasOlder } = ada.store.getHistory(room);
+  assert.deepEqual([messages, hasOlder], [before, true]);
+  assert.equal(messages[1], before[1], "an unchanged message keeps its identity");
+  assert.deepEqual(await updated(ada, room, cache), cached);
+
+  ada.socket.disconnect();
+  const bob = await device(node.url, [room]);
+  await Promise.all(range(40).slice(20).map((text) => bob.store.send({ room, text })));
+  ada.socket.connect();
+  await settled(ada.store);
+  assert.deepEqual(textsOf(ada.store, room), range(40).slice(8));
 }));
 
 test("refresh finds imported messages, which have no event", withCluster({ nodes: 1 }, async ({ cluster: { nodes: [node] } }) => {

@@ -12,8 +12,8 @@ export async function refusalOf(client, event, payload) {
   return answer.error.code;
 }
 
-const loop = codeOf("chat/cache.md", "js").find((code) => code.includes("function update"));
-const { update } = await import(`data:text/javascript,${encodeURIComponent(loop)}`);
+const code = codeOf("chat/cache.md", "js").filter((block) => block.startsWith("// room-cache.mjs")).join("\n");
+export const { follow, update } = await import(`data:text/javascript,${encodeURIComponent(code)}`);
 
 /// Runs the manual's loop that makes a cache right, with pages of `limit` messages. Returns the cache's messages in order.
 export async function updated(client, room, cache, limit = 3) {
