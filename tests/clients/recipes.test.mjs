@@ -251,6 +251,27 @@ test("a picture by its link, and a component in a private room", withCluster({ n
     assert.deepEqual(ada.events("moim:error"), []);
   });
 
+  await step("the component does not bring a removed member back, after a recovery or in a new session", async () => {
+    const [{ StrictMode, createElement }, { createRoot }, { Room }] = await Promise.all([import("react"), import("react-dom/client"), import(file("room.js"))]);
+    const dan = await Client.ready(node.url, { user: "dan" });
+    const store = (await import(file("moim-store.mjs"))).createStore(dan.socket);
+    const main = globalThis.document.createElement("main");
+    const root = createRoot(main);
+    await store.request("join", "lobby");
+    await store.send({ room: "lobby", text: "as a member" });
+    root.render(createElement(StrictMode, null, createElement(Room, { store, room: "lobby" })));
+    await eventually("the room", () => main.textContent.includes("as a member"));
+    await http(node.admin, "/v1/users/dan/leave", { method: "POST", body: { room: "lobby" } });
+    await eventually("the removal", () => main.textContent === "join the room first");
+    for (const reconnect of [() => dan.dropTransport(), () => dan.socket.disconnect().connect()]) {
+      reconnect();
+      await dan.waitReady(dan.readies.length + 1);
+      await store.settled();
+      assert.deepEqual([store.getSnapshot().rooms, main.textContent], [[], "join the room first"]);
+    }
+    root.unmount();
+  });
+
   await step("a logout closes the store, and the next login sees nothing of the former user", async () => {
     const { logIn } = await import(file("login.js"));
     const former = logIn(node.url, { user: "ada" });
