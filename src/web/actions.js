@@ -56,7 +56,8 @@ $("text").addEventListener("keydown", (event) => event.key === "Escape" && !even
 /// The original of a reply: a message, `null` if it is gone, or `undefined` while it is being read.
 function original(id) {
   const room = current;
-  const { messages, hasOlder } = room.history;
+  const { messages, hasOlder, loaded } = room.history;
+  if (!loaded && messages.length === 0) return undefined;
   if (!hasOlder || id >= messages[0]?.id) return messages.findLast((message) => message.id === id) ?? null;
   if (room.quoted.has(id)) return room.quoted.get(id);
   room.quoted.set(id, undefined);

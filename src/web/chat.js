@@ -6,7 +6,6 @@ const store = createStore(socket, { pageSize: 100 });
 
 // Later scripts register handlers too.
 addEventListener("DOMContentLoaded", () => {
-  restoreOutbox();
   store.subscribe(draw);
   socket.connect();
 });
@@ -38,9 +37,11 @@ function draw() {
 // ---- the connection
 
 socket.on("ready", (ready) => {
+  if (owner !== null && !isSamePerson(owner, ready.user)) return reloadForNextUser();
   const from = node;
   node = ready.node;
-  if (ready.user !== user) become(ready.user);
+  become(ready.user);
+  if (owner === null) claimPage(ready.user);
   connections += 1;
   can = new Set(ready.can);
   if (from !== null) moved(from, performance.now() - lostAt, ready.recovered);
@@ -51,6 +52,9 @@ socket.on("ready", (ready) => {
 
 socket.on("disconnect", () => {
   lostAt ??= performance.now();
+  for (const room of rooms.values()) room.isPresenceKnown = false;
+  drawMembers();
+  if (connections > 1) drawResult();
   // A stock client does not reconnect after a ban or an operator's disconnect.
   if (socket.active) showState("reconnecting", "wait");
   else showState("disconnected; reload the page", "bad");
@@ -65,6 +69,8 @@ socket.on("moim:drain", () => {
 socket.on("connect_error", (error) => {
   // Only a final refusal ends the client's own attempts.
   if (socket.active) return showState("reconnecting", "wait");
+  // The login behind a cookie has ended.
+  if (owner !== null && error.message === "unauthorized" && !hasToken()) return reloadForNextUser();
   const reason = error.data?.reason ?? error.message;
   showState(`refused: ${reason}`, "bad");
   if (isAboutToken(reason)) askForToken(`The server says: ${reason}`);
@@ -97,6 +103,11 @@ function start() {
 }
 
 function moved(from, gap, isRecovered) {
+  if (!isRecovered) {
+    result.newSessions += 1;
+    for (const room of rooms.values()) room.forgetSession();
+    if ($("actions").open) $("actions").close();
+  }
   current?.addNote(`${from === node ? `back on ${node}` : `moved from ${from} to ${node}`} in ${duration(gap)}`);
   result[from === node ? "returns" : "moves"] += 1;
   result.longestGap = Math.max(result.longestGap, gap);

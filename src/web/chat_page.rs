@@ -7,7 +7,7 @@ use axum::response::Response;
 use super::{chat_client_files::CLIENT_STORE, inlined_page::InlinedHtmlPage};
 
 /// Styles and scripts, in the order in which `index.html` names them.
-const CHAT_PAGE_ASSETS: [(&str, &str); 18] = [
+const CHAT_PAGE_ASSETS: [(&str, &str); 19] = [
     ("base.css", include_str!("base.css")),
     ("chat.css", include_str!("chat.css")),
     ("socket.io.min.js", include_str!("socket.io.min.js")),
@@ -16,6 +16,7 @@ const CHAT_PAGE_ASSETS: [(&str, &str); 18] = [
     ("message_focus.js", include_str!("message_focus.js")),
     ("user.js", include_str!("user.js")),
     ("token.js", include_str!("token.js")),
+    ("saved_state.js", include_str!("saved_state.js")),
     ("room.js", include_str!("room.js")),
     ("requests.js", include_str!("requests.js")),
     ("rooms.js", include_str!("rooms.js")),

@@ -30,13 +30,13 @@ socket.on("left", (event) => event.user === user && lossChecks.delete(rooms.get(
 async function finishLossCheck() {
   const connection = connections;
   for (const [room, { known, heard, isRecovered }] of lossChecks) {
-    const history = await readIds(room, known[0] ?? LOWEST_ID);
+    const last = known.at(-1) ?? LOWEST_ID;
+    // A new session has no replay to check. It can only tell whether messages have expired before this tab saw them.
+    const history = await readIds(room, isRecovered ? (known[0] ?? LOWEST_ID) : last);
     if (connection !== connections || !socket.connected) return;
     if (!lossChecks.delete(room) || !history) continue;
     const { ids, isTrimmed } = history;
-    const last = known.at(-1) ?? LOWEST_ID;
-    // If the last known message is still there, none after it has expired.
-    if (!isRecovered && isTrimmed && !ids.includes(last)) result.isCut = room.hasExpired = true;
+    if (!isRecovered && isTrimmed) result.isCut = room.hasExpired = true;
     const gone = known.slice(1).filter((id) => !ids.includes(id) && (!isTrimmed || id > ids[0]));
     if (isRecovered) lostMessages += [...gone, ...ids.filter((id) => id > last)].filter((id) => !heard.has(id)).length;
   }

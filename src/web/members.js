@@ -15,33 +15,36 @@ function refreshMembers(after = 100) {
   membersTimer = setTimeout(async () => {
     membersDue = Infinity;
     if (current && !current.isDraft && socket.connected && !document.hidden) await readMembers(current);
-    refreshMembers(2000 + 100 * (current?.members.length ?? 0));
+    refreshMembers(2000 + 100 * (current?.members?.length ?? 0));
   }, after);
 }
 
-function readMembers(room) {
-  return ask("users", { room: room.name, limit: 100, nodes: true }, ({ users, next }) => {
+async function readMembers(room) {
+  const { ok } = await ask("users", { room: room.name, limit: 100, nodes: true }, ({ users, next }) => {
     room.members = users.sort((a, b) => Number(b.online) - Number(a.online) || a.user.localeCompare(b.user));
     room.hasMoreMembers = next !== undefined;
-    if (room === current) drawMembers();
   });
+  room.isPresenceKnown = ok && socket.connected;
+  if (room === current) drawMembers();
 }
 
 function drawMembers() {
-  const { members, hasMoreMembers } = current ?? { members: [] };
+  const { members, hasMoreMembers, isPresenceKnown } = current ?? {};
   const known = new Map([...$("members").querySelectorAll("bdi")].map((name) => [name.textContent, name.closest("li")]));
-  const items = members.map(({ user: name, online, nodes = [], info, seen }) => {
+  const items = (members ?? []).map(({ user: name, online, nodes = [], info, seen }) => {
     const item = known.get(name) ?? memberItem(name);
-    item.className = online ? "online" : "";
+    item.className = isPresenceKnown && online ? "online" : "";
     item.firstChild.disabled = name === user || !can.has("direct");
-    setText(item.children[1], online ? ", online" : "");
+    setText(item.children[1], isPresenceKnown && online ? ", online" : "");
     setText(item.children[2], asText(info?.name ?? (typeof info === "string" ? info : "")));
-    setText(item.children[3], online ? nodes.join(", ") : seen ? `seen ${clock(seen)}` : "offline");
+    const presence = online ? nodes.join(", ") : seen ? `seen ${clock(seen)}` : "offline";
+    setText(item.children[3], isPresenceKnown ? presence : "");
     return item;
   });
   if (hasMoreMembers) items.push(element("li", "", "and more"));
   sync($("members"), items);
-  setText($("people"), hasMoreMembers ? `${members.length}+ members` : count(members.length, "member"));
+  if (!members) setText($("people"), "members");
+  else setText($("people"), hasMoreMembers ? `${members.length}+ members` : count(members.length, "member"));
 }
 
 function memberItem(name) {

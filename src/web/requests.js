@@ -59,15 +59,7 @@ function watchOutbox(outbox) {
     if (outbox.length > 0) slowTimer = setTimeout(() => { isSlow = true; drawConnection(); }, SLOW_AFTER);
   }
   savedOutbox = outbox;
-  kept.set("outbox", outbox);
-}
-
-/// Queues the changes from before a reload again.
-function restoreOutbox() {
-  for (const { event, payload } of kept.get("outbox", [])) {
-    if (event === "join") join(payload);
-    else change(event, payload);
-  }
+  save("outbox", outbox);
 }
 
 /// A refusal as a sentence. The server's words for `forbidden` are meant for programmers.
@@ -83,7 +75,7 @@ function explain(event, payload, { code, message }) {
 }
 
 /// Puts a refused text back into the input field, behind the text that was written there since.
-function giveBack({ room, to, text }) {
+function giveBack({ room, to = null, text }) {
   const from = rooms.get(room) ?? (to ? (conversationWith(to) ?? draftConversation(to)) : current);
   if (!from) return;
   const draft = unsentText(from);

@@ -5,17 +5,26 @@
 const result = {
   moves: 0, // to another node
   returns: 0, // to the same node
+  newSessions: 0, // moves and returns without a recovery
   longestGap: 0, // ms without a connection
   missed: null, // messages; null while they are being counted
   isCut: false, // Some messages that were written meanwhile are not kept any more.
 };
 
+/// What is known about lost messages. Only an unbroken series of recoveries can show that there are none.
+function describeLoss({ newSessions, missed, isCut }) {
+  if (isCut) return { text: "some messages lost: the server no longer stores them", className: "bad" };
+  if (missed) return { text: `${newSessions ? "at least " : ""}${count(missed, "message")} lost`, className: "bad" };
+  if (newSessions || !socket.connected) return { text: "", className: "wait" };
+  return missed === null ? { text: "counting messages", className: "wait" } : { text: "0 messages lost", className: "good" };
+}
+
 function drawResult() {
-  const { moves, returns, longestGap, missed, isCut } = result;
-  const lost = isCut ? "some messages lost: the server no longer stores them" : missed === null ? "counting messages" : `${count(missed, "message")} lost`;
-  const parts = [moves && count(moves, "move"), returns && count(returns, "reconnection"), lost, `longest gap ${duration(longestGap)}`];
-  setText($("result"), parts.filter(Boolean).join(", "));
-  $("result").className = isCut || missed ? "bad" : "good";
+  const { moves, returns, newSessions, longestGap } = result;
+  const { text, className } = describeLoss(result);
+  const counts = [moves && count(moves, "move"), returns && count(returns, "reconnection"), newSessions && count(newSessions, "new session")];
+  setText($("result"), [...counts, text, `longest gap ${duration(longestGap)}`].filter(Boolean).join(", "));
+  $("result").className = className;
   $("restarts").hidden = false;
 }
 

@@ -14,7 +14,10 @@ class Room {
     this.name = name;
     this.draft = draft;
     this.item = null; // its place in the list of rooms
-    this.members = [];
+    /// Null until the server has listed them.
+    this.members = null;
+    /// False if `members` may be out of date about who is online.
+    this.isPresenceKnown = false;
     /// The other user of a direct conversation; `null` if that user was deleted.
     this.with = undefined;
     /// True for a conversation whose room is not known. Its name is one that no room can have.
@@ -88,6 +91,11 @@ class Room {
 
   #push(note) {
     this.notes = [...this.notes.slice(1 - NOTES_MAX), note];
+  }
+
+  /// Drops what an earlier session has learned, because a restore from a backup may have undone it.
+  forgetSession() {
+    Object.assign(this, { notes: [], hasExpired: undefined, leftMessages: null });
   }
 
   /// Forgets the older half of a long room.

@@ -6,13 +6,7 @@ const rooms = new Map(); // name → Room
 const joining = new Set(); // names of rooms that are shown although the store does not list them yet
 let current = null; // the open room
 let roomsFrame = null;
-const drafts = kept.get("drafts", {}); // room → unsent text from before a reload
-
-onpagehide = () => {
-  write(null);
-  if (current) current.draft = $("text").value;
-  kept.set("drafts", Object.fromEntries([...rooms.values()].map(({ name, draft }) => [name, draft])));
-};
+const drafts = new Map(); // room → unsent text from before a reload, until the room is known
 
 /// Opens the room that the page's address names: `#lobby`, or `#@ada` for a conversation.
 function openAddress(hash = location.hash) {
@@ -42,7 +36,8 @@ async function join(name) {
 
 function know(name) {
   if (!rooms.has(name)) {
-    rooms.set(name, new Room(name, drafts[name]));
+    rooms.set(name, new Room(name, drafts.get(name)));
+    drafts.delete(name);
     drawRooms();
   }
   return rooms.get(name);
@@ -92,6 +87,7 @@ function openRoom(room) {
   // A text that was written while no room was open is kept for this one.
   const early = current ? "" : $("text").value;
   if (current) current.draft = $("text").value;
+  if (room !== current) for (const name of typing.keys()) stopTyping(name);
   current = room;
   $("text").value = [room?.draft, early].filter(Boolean).join("\n");
   if (room) {
@@ -109,7 +105,9 @@ function openRoom(room) {
 }
 
 function drawAddress() {
+  if (isReloading) return;
   history.replaceState(null, "", `#${current?.with ? "@" : ""}${encodeURIComponent(current?.with ?? current?.name ?? "")}`);
+  save("address", location.hash);
   $("another").hash = current?.with ? "" : location.hash;
 }
 

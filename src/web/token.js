@@ -5,6 +5,8 @@
 /// Data that the socket sends when it connects, with the present token.
 const credentials = (give) => give({ user, token: kept.get("token", undefined) });
 
+const hasToken = () => kept.get("token", undefined) !== undefined;
+
 /// Asks for a token, and shows why the server has refused the last one.
 function askForToken(problem = "") {
   $("token").value = "";
@@ -19,9 +21,15 @@ $("entry").onsubmit = (event) => {
   if (!token) return askForToken("Paste a token first.");
   $("entry").close();
   kept.set("token", token);
-  // A connected socket connects again, as the user that the token names.
-  socket.disconnect().connect();
+  if (owner === null) {
+    if (location.hash === saved.address) history.replaceState(null, "", location.pathname);
+    clearSavedState();
+    socket.disconnect().connect();
+  } else {
+    kept.set("isTokenNew", true);
+    reloadForNextUser();
+  }
 };
 
 /// True if a final refusal is about a token: then the page asks for another one.
-const isAboutToken = (reason) => reason === "no token" || kept.get("token", undefined) !== undefined;
+const isAboutToken = (reason) => reason === "no token" || hasToken();

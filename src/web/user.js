@@ -34,9 +34,9 @@ function makeUpName() {
 
 const wantedName = new URLSearchParams(location.search).get("user")?.trim();
 const wantedNameProblem = wantedName === undefined ? null : nameProblem(wantedName);
-let user = (!wantedNameProblem && wantedName) || sessionStorage.getItem("user") || makeUpName();
+const formerName = sessionStorage.getItem("user");
+let user = (!wantedNameProblem && wantedName) || formerName || makeUpName();
 sessionStorage.setItem("user", user);
-$("user").textContent = user;
 
 /// Asks for another name, and shows the problem with this one.
 function askForName(name, problem = "") {
@@ -50,11 +50,10 @@ if (wantedNameProblem) askForName(wantedName, wantedNameProblem);
 /// Takes over the name under which the server knows this user.
 function become(name) {
   user = name;
-  sessionStorage.setItem("user", user);
   $("user").textContent = user;
 }
 
-$("user").onclick = () => (kept.get("token", undefined) === undefined ? askForName(user) : askForToken());
+$("user").onclick = () => (hasToken() ? askForToken() : askForName(user));
 $("name-cancel").onclick = () => $("naming").close();
 $("naming").onsubmit = (event) => {
   event.preventDefault();
@@ -69,11 +68,15 @@ $("naming").onsubmit = (event) => {
 function rename(name) {
   const names = [...rooms.values()].filter((room) => room.with === undefined).map((room) => room.name);
   const joins = names.map((room) => ({ event: "join", payload: room }));
+  const isMadeUp = kept.get("madeUpName") === user;
   // A name that was made up for this tab leaves its rooms. A chosen one stays in them, because other tabs may have it too.
-  if (kept.get("madeUpName") === user) for (const room of names) socket.emit("leave", room);
-  socket.disconnect();
+  if (isMadeUp) for (const room of names) socket.emit("leave", room);
+  const address = current?.with === undefined ? location.hash : "";
+  reloadForNextUser();
+  // Unsent texts of a chosen name are that user's, so the next one does not inherit them.
+  if (!isMadeUp) clearSavedState();
   sessionStorage.setItem("user", name);
-  kept.set("outbox", [...joins, ...store.getSnapshot().outbox]);
-  history.replaceState(null, "", location.pathname + location.hash);
-  location.reload();
+  kept.set("owner", name);
+  kept.set("address", address);
+  kept.set("outbox", [...joins, ...(isMadeUp ? store.getSnapshot().outbox : [])]);
 }

@@ -107,7 +107,7 @@ test("the chat page", { skip }, withCluster({ settings }, async ({ cluster, step
     };
     await away(numbers(0, 250));
     assert.deepEqual(await tab.texts(), ["before", ...numbers(0, 250)]);
-    await tab.shows("#result", /0 messages lost/);
+    await tab.shows("#result", /, 1 new session, longest gap/);
     await away(numbers(250, 1000));
     await eventually("the oldest message, after scrolling up", async () => {
       await tab.page.$eval("#messages", (list) => (list.scrollTop = 0));

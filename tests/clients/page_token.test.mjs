@@ -55,7 +55,7 @@ test("with a token", withCluster({ nodes: 1, auth: "jwt", settings }, async ({ c
 
   await step("a token that ends is asked for again, and the page goes on", async () => {
     await page.click("#user");
-    await enter(chatToken("bob", { exp: Date.now() / 1000 + 3 }));
+    await enter(chatToken("bob", { exp: Date.now() / 1000 + 8 }));
     await shows("#user", /^bob$/);
     await shows("#token-problem", /token expired/);
     await enter(chatToken("bob"));
