@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use super::inlined_page::InlinedHtmlPage;
 
 /// Styles and scripts, in the order in which `dashboard/index.html` names them.
-const DASHBOARD_ASSETS: [(&str, &str); 16] = [
+const DASHBOARD_ASSETS: [(&str, &str); 21] = [
     ("base.css", include_str!("base.css")),
     ("dashboard.css", include_str!("dashboard/dashboard.css")),
     ("dom.js", include_str!("dom.js")),
@@ -20,7 +20,12 @@ const DASHBOARD_ASSETS: [(&str, &str); 16] = [
     ("deploy.js", include_str!("dashboard/deploy.js")),
     ("chat_figures.js", include_str!("dashboard/chat_figures.js")),
     ("messages.js", include_str!("dashboard/messages.js")),
-    ("search.js", include_str!("dashboard/search.js")),
+    ("route.js", include_str!("dashboard/route.js")),
+    ("render.js", include_str!("dashboard/render.js")),
+    ("tables.js", include_str!("dashboard/tables.js")),
+    ("lists.js", include_str!("dashboard/lists.js")),
+    ("details.js", include_str!("dashboard/details.js")),
+    ("browser.js", include_str!("dashboard/browser.js")),
     ("dashboard.js", include_str!("dashboard/dashboard.js")),
 ];
 

@@ -7,6 +7,7 @@ import { CHROMIUM, startBrowser } from "./harness/browser.mjs";
 import { moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
+import { openDashboard } from "./harness/dashboard.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { Haproxy } from "./harness/haproxy.mjs";
 import { Load } from "./harness/load.mjs";
@@ -19,18 +20,6 @@ import { eventually } from "./harness/wait.mjs";
 const skip = CHROMIUM ? false : "needs chromium";
 const CLIENTS = 24;
 const OLD_RELEASE = "a7cd9a8";
-
-/// The dashboard of a node, and every error in its console.
-async function open(browser, address, options) {
-  const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, ...options });
-  const page = await context.newPage();
-  const errors = [];
-  page.on("console", (message) => message.type() === "error" && errors.push(`${message.text()} ${message.location().url}`));
-  page.on("pageerror", (error) => errors.push(error.stack));
-  await page.goto(`http://${address}/`);
-  const shows = (selector, wanted) => eventually(`${selector} shows ${wanted}`, async () => wanted.test(await page.textContent(selector)));
-  return { page, errors, shows };
-}
 
 test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async ({ cluster, step, cleanup }) => {
   const browser = await startBrowser();
@@ -50,7 +39,7 @@ test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async 
     cleanup(() => haproxy.close());
     load = await Load.start({ urls: [haproxy.url], clients: CLIENTS, rooms: 6, rate: 20, helper: true });
     cleanup(() => load.close());
-    const { page, errors, shows } = await open(browser, admin(cluster.nodes[0]));
+    const { page, errors, shows } = await openDashboard(browser, admin(cluster.nodes[0]));
     await shows("#state", /^3 of 3 ready$/);
     await shows("#total", new RegExp(`^${CLIENTS}$`));
     const report = JSON.parse(await rollingRestart(cluster, "--json"));
@@ -77,14 +66,14 @@ test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async 
   });
 
   await step("a page that has seen none of these restarts lists each of them", async () => {
-    const { page, shows } = await open(browser, admin(cluster.nodes[0]));
+    const { page, shows } = await openDashboard(browser, admin(cluster.nodes[0]));
     await shows("#happenings", /(has restarted.*){4}/);
     assert.equal(await page.locator("#happenings li", { hasText: "has restarted" }).count(), 4);
     await page.close();
   });
 
   await step("problems with which a node still works are shown", async () => {
-    const { page, shows } = await open(browser, admin(cluster.nodes[0]));
+    const { page, shows } = await openDashboard(browser, admin(cluster.nodes[0]));
     await shows("#state", /^3 of 3 ready$/);
     const node = (name, ...warnings) => ({ name, ready: true, why: [], warnings });
     const troubled = { leader: "a", nodes: [node("a", "it is full"), node("b", "it is full", "its certificate expires in 3 days"), node("c")] };
@@ -122,11 +111,11 @@ test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async 
   await step("a direct conversation has the names of its users", async () => {
     const ada = await Client.ready(cluster.nodes[0].url, { user: "ada" });
     await ada.ok("message", { to: "<b>bob", text: "hello" });
-    const { page, errors, shows } = await open(browser, admin(cluster.nodes[0]));
+    const { page, errors, shows } = await openDashboard(browser, admin(cluster.nodes[0]));
     await shows("#found", /(<b>bob ↔ ada|ada ↔ <b>bob) \(direct\)/);
     await page.getByText("Users", { exact: true }).click();
-    await page.getByRole("button", { name: "ada", exact: true }).click();
-    await shows("#found .details", /<b>bob.*\(direct\)/);
+    await page.getByRole("link", { name: "ada", exact: true }).click();
+    await shows("#found.details", /<b>bob.*\(direct\)/);
     assert.deepEqual(errors, []);
   });
 
@@ -134,16 +123,16 @@ test("the dashboard", { skip }, withCluster({ settings: { can: "all" } }, async 
     const user = `<img src=x onerror="alert(1)"> ${unique("user")}`;
     const client = await Client.ready(cluster.nodes[0].url, { user });
     await client.ok("join", `<b>${user}`);
-    const { page, errors, shows } = await open(browser, admin(cluster.nodes[1]));
+    const { page, errors, shows } = await openDashboard(browser, admin(cluster.nodes[1]));
     await shows("#state", /^3 of 3 ready$/);
-    await page.getByRole("button", { name: `<b>${user}` }).click();
+    await page.getByRole("link", { name: `<b>${user}` }).click();
     await page.getByRole("button", { name: "Send a message…" }).click();
     await page.fill("#confirm-input", "back in a minute");
     await page.click("#confirm-do");
     await client.next("message", (message) => message.user === null && message.text === "back in a minute");
     await page.getByText("Users", { exact: true }).click();
     await page.fill("#query", user.slice(0, 20));
-    await page.getByRole("button", { name: user }).click();
+    await page.getByRole("link", { name: user }).click();
     await page.getByRole("button", { name: "Disconnect…" }).click();
     await shows("#confirm-title", /^Disconnect <img/);
     assert.ok(client.socket.connected, "nothing happens before it is confirmed");
@@ -161,7 +150,7 @@ test("the dashboard shows the chat", { skip }, withBackend({ nodes: 1 }, async (
   const ada = await Client.ready(node.url, { user: "<b>ada" });
   await ada.ok("join", room);
   backend.events = () => [503];
-  const { page, errors, shows } = await open(browser, `127.0.0.1:${node.admin}`, { viewport: { width: 390, height: 844 } });
+  const { page, errors, shows } = await openDashboard(browser, `127.0.0.1:${node.admin}`, { viewport: { width: 390, height: 844 } });
 
   await step("its figures", async () => {
     await eventually("a rate and a latency", async () => {
@@ -175,7 +164,7 @@ test("the dashboard shows the chat", { skip }, withBackend({ nodes: 1 }, async (
   await step("a room's messages as text, a page at a time, and one is deleted", async () => {
     const { id } = await ada.ok("message", { room, text: markup });
     for (let n = 0; n < 20; n++) await ada.ok("message", { room, text: { n } });
-    await page.getByRole("button", { name: room, exact: true }).click();
+    await page.getByRole("link", { name: room, exact: true }).click();
     await shows(".messages", /^<b>ada .*\{"n":0\}.*\{"n":19\}/);
     await page.getByRole("button", { name: "Older messages" }).click();
     await page.locator(".messages li", { hasText: markup }).getByRole("button").click();
@@ -204,16 +193,17 @@ test("the dashboard shows the chat", { skip }, withBackend({ nodes: 1 }, async (
     node.start();
     await Client.ready(node.url, { user: ada.user });
     for (const [nth, [role, buttons]] of Object.entries(roles).entries()) {
-      const tab = await open(browser, `127.0.0.1:${node.admin}`);
+      const tab = await openDashboard(browser, `127.0.0.1:${node.admin}`);
       await tab.page.fill("#token", tokens[nth][0]);
       await tab.page.press("#token", "Enter");
       await tab.shows("#chat", /room1/);
       assert.equal(await tab.page.isVisible("#find"), role !== "monitor");
-      if (role !== "monitor") {
-        await tab.page.getByRole("button", { name: room, exact: true }).click();
-        await tab.shows(".messages", /ada/);
-      }
       const offered = await tab.page.getByRole("button").allTextContents();
+      if (role !== "monitor") {
+        await tab.page.getByRole("link", { name: room, exact: true }).click();
+        await tab.shows(".messages", /ada/);
+        offered.push(...(await tab.page.getByRole("button").allTextContents()));
+      }
       assert.deepEqual(roles.operate.filter((name) => offered.includes(name)), buttons, role);
       assert.deepEqual(tab.errors.filter((error) => !error.includes("status of 401")), []);
       await tab.page.close();
@@ -228,7 +218,7 @@ test("the rate is unknown while a node of an earlier release serves clients", { 
   await cluster.allReady();
   const browser = await startBrowser();
   cleanup(() => browser.close());
-  const { shows } = await open(browser, `127.0.0.1:${current.admin}`);
+  const { shows } = await openDashboard(browser, `127.0.0.1:${current.admin}`);
   await shows("#chat-rate dd", /^\D+$/);
   await old.kill9();
   await shows("#chat-rate dd", /^0$/);

@@ -10,6 +10,8 @@ const LABEL_WIDTH = 90;
 const COLOURS = 9;
 const SILENT_MAX = 2000;
 const UPGRADE_MAX = 15_000;
+/// A longer time between two samples is left blank.
+const SAMPLE_GAP_MAX = 5000;
 
 /// Names of all nodes that were seen. Each keeps its colour, also while it is away.
 const seen = [];
@@ -26,6 +28,13 @@ function shape(tag, attributes, text) {
 }
 
 const sumOf = (sockets) => [...sockets.values()].reduce((sum, each) => sum + each, 0);
+
+/** Round values for the vertical axis, from 0 to at least `max`. @param {number} max */
+function scaleTicks(max) {
+  const magnitude = 10 ** Math.max(Math.floor(Math.log10(max / 4)), 0);
+  const step = [1, 2, 5, 10].map((factor) => factor * magnitude).find((each) => each * 4 >= max);
+  return Array.from({ length: Math.ceil(max / step) + 1 }, (_, nth) => nth * step);
+}
 
 class Band {
   /// Each sample has a time and the number of sockets of each node, by name.
@@ -64,14 +73,16 @@ class Band {
   draw() {
     const { clientWidth: width, clientHeight: height } = this.svg;
     if (!width || !this.samples.length) return;
-    const now = this.samples.at(-1).at;
+    const now = latest ? this.samples.at(-1).at : Date.now();
     const sums = this.samples.map(({ sockets }) => sumOf(sockets));
-    const top = Math.max(...sums, 1) * 1.18;
+    const ticks = scaleTicks(Math.max(...sums, 1));
+    const top = ticks.at(-1) * 1.1;
+    const left = formatNumber(ticks.at(-1)).length * 8 + 8;
     const span = Math.min(Math.max(now - this.samples[0].at, SPAN_MIN), SPAN_MAX);
-    const x = (at) => width - ((now - at) / span) * width;
+    const x = (at) => width - Math.min((now - at) / span, 1) * (width - left);
     const y = (value) => height - 18 - (value / top) * (height - 18);
     const step = STEPS.find((seconds) => span / seconds < 5000) ?? STEPS.at(-1);
-    const parts = [1, 2, 3, 4].map((nth) => nth * step).filter((ago) => x(now - ago * 1000) > 30).map((ago) =>
+    const parts = [1, 2, 3, 4].map((nth) => nth * step).filter((ago) => x(now - ago * 1000) > left + 30).map((ago) =>
       shape("text", { x: x(now - ago * 1000), y: height - 4, class: "axis", "text-anchor": "middle" }, ago < 60 ? `${ago} s ago` : `${ago / 60} min ago`));
     let lower = this.samples.map(() => 0);
     for (const name of [...seen].sort()) {
@@ -82,8 +93,18 @@ class Band {
       const beneath = this.samples.map((_, i) => i).filter((i) => x(this.samples[i + 1]?.at ?? now) >= width - LABEL_WIDTH);
       const [from, to] = [Math.min(...beneath.map((i) => y(lower[i]))), Math.max(...beneath.map((i) => y(upper[i])))];
       const text = `${name}  ${upper.at(-1) - lower.at(-1)}`;
-      if (x(this.samples[0].at) <= width - LABEL_WIDTH && from - to > 16) parts.push(shape("text", { x: width - 8, y: (from + to) / 2 + 4, class: "label", "text-anchor": "end" }, text));
+      if (latest && x(this.samples[0].at) <= width - LABEL_WIDTH && from - to > 16) parts.push(shape("text", { x: width - 8, y: (from + to) / 2 + 4, class: "label", "text-anchor": "end" }, text));
       lower = upper;
+    }
+    for (const [i, { at }] of this.samples.entries()) {
+      const until = this.samples[i + 1]?.at ?? now;
+      if (until - at <= SAMPLE_GAP_MAX) continue;
+      parts.push(shape("rect", { x: x(at), width: x(until) - x(at), height: y(0), class: "gap" }));
+      if (x(until) - x(at) > 50) parts.push(shape("text", { x: (x(at) + x(until)) / 2, y: y(0) - 8, "text-anchor": "middle" }, "no data"));
+    }
+    for (const tick of ticks) {
+      parts.push(shape("line", { x1: left, x2: width, y1: y(tick), y2: y(tick), class: "grid" }));
+      parts.push(shape("text", { x: left - 6, y: y(tick) + 4, class: "scale", "text-anchor": "end" }, formatNumber(tick)));
     }
     for (const { at, kind } of happenings) {
       if (at < now - span) continue;

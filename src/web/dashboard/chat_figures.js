@@ -33,16 +33,22 @@ function backlogFigure({ events, bytes, bytes_max: max, age_ms: age }) {
   return [count(events, "event"), `webhook backlog${details}`, age >= BACKLOG_LATE_MS || bytes > max / 2 ? "bad" : ""];
 }
 
+/** Qualifies a sum that lacks some nodes. @param {{ ready: boolean | null }[]} nodes */
+const partialSuffix = (nodes) => (nodes.some(({ ready }) => ready === null) ? " on responding nodes" : "");
+
 /** Each figure as its value, its label and its class. Nodes of an older version report none. */
-function chatFigures({ nodes, chat }) {
+function chatFigures(cluster) {
+  const { nodes } = cluster;
+  // A node that has not joined yet reports its own empty state.
+  const chat = cluster.not_member ? null : cluster.chat;
   const traffic = nodes.map(({ vitals }) => vitals?.messages).filter(Boolean);
-  const isComplete = nodes.every(({ ready, vitals }) => !ready || vitals?.messages);
+  const isComplete = traffic.length > 0 && nodes.every(({ ready, vitals }) => !ready || vitals?.messages);
   const active = traffic.filter((each) => each.ack_p50_ms !== null);
   // Percentiles cannot be added up, so the slowest node stands for all.
   const slowest = (percentile) => formatLatency(Math.max(...active.map((each) => each[percentile])));
   const total = (number) => (number == null ? unknown : formatNumber(number));
   return {
-    rate: [total(isComplete ? traffic.reduce((sum, each) => sum + each.per_second, 0) : null), "messages per second"],
+    rate: [total(isComplete ? traffic.reduce((sum, each) => sum + each.per_second, 0) : null), `messages per second${partialSuffix(nodes)}`],
     acks: active.length > 0 ? [slowest("ack_p50_ms"), `ack latency; 99 % within ${slowest("ack_p99_ms")}`] : [unknown, "ack latency"],
     rooms: [total(chat?.rooms), chat?.rooms === 1 ? "room" : "rooms"],
     users: [total(chat?.users), chat?.users === 1 ? "user" : "users"],

@@ -2,11 +2,6 @@
 
 // Changes: a button opens a dialog that describes the change, which is made only when the operator confirms it.
 
-/// True if the operator's role allows changes of nodes. The page offers only actions that the nodes would accept.
-let mayChange = false;
-/// The same for changes of the chat.
-let mayModerate = false;
-
 /// A button that asks before it acts. `run` gets the text that was entered, where `input` asks for one, and returns a sentence
 /// on what was done.
 function action(label, { title, text, input = false, run }) {
@@ -31,11 +26,16 @@ function confirmed({ label, title, text, input, run }) {
     try {
       setText($("said"), await run($("confirm-input").value));
       $("confirm").close();
-      search.refresh();
+      browser.refresh();
     } catch (error) {
       setText($("confirm-problem"), error.message);
     }
     $("confirm-do").disabled = false;
+  };
+  const opener = document.activeElement;
+  // A refresh may remove the button while the dialog is open.
+  $("confirm").onclose = () => {
+    if (!opener.isConnected && !document.activeElement.closest("main")) $("find-title").focus({ preventScroll: true });
   };
   $("confirm").showModal();
 }

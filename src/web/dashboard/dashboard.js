@@ -1,7 +1,8 @@
 "use strict";
 
 const LOOK_EVERY = 400;
-const SEARCH_EVERY = 5000;
+/** How long the last status stays on the page while a request is pending. It allows for one failover. */
+const STALE_AFTER = ANSWER_WITHIN + 1500;
 const ROLE_LIMITS = {
   monitor: "your token cannot view rooms and users",
   read: "your token is read-only",
@@ -9,7 +10,8 @@ const ROLE_LIMITS = {
 };
 
 const band = new Band($("band"));
-let last = null; // the last answer to /v1/cluster
+/** The current response to `/v1/cluster`, or null while there is none. */
+let latest = null;
 
 /// Adds the state of the nodes at one moment.
 function note(nodes, at) {
@@ -28,11 +30,16 @@ async function recall() {
   for (const { ago, nodes } of longest) note(nodes, now - ago);
 }
 
+/** Stores the status, and refreshes the lists and details if they depend on what has changed. */
+function setLatest(cluster) {
+  const summary = () => JSON.stringify(latest && [latest.role, latest.leader, latest.nodes.map(({ ready }) => ready)]);
+  const previous = summary();
+  latest = cluster;
+  if (summary() !== previous) browser.refresh();
+  drawNodes();
+}
+
 function draw(cluster) {
-  mayChange = cluster.role === "operate";
-  mayModerate = mayChange || cluster.role === "backend";
-  $("find").hidden = cluster.role === "monitor";
-  last = cluster;
   // The node that holds the drain token was stopped as planned, or is upgraded in place. It is expected back.
   for (const node of cluster.nodes) node.restarts = node.name === cluster.drain?.node && !node.ready && !node.draining;
   note(cluster.nodes, Date.now());
@@ -43,22 +50,39 @@ function draw(cluster) {
   $("state").className = ready === cluster.nodes.length ? "good" : ready && cluster.leader ? "wait" : "bad";
   setText($("facts"), facts(cluster));
   setText($("total"), String(band.sum));
-  setText($("total").nextElementSibling, band.sum === 1 ? "connected client" : "connected clients");
+  setText($("total").nextElementSibling, `connected ${band.sum === 1 ? "client" : "clients"}${partialSuffix(cluster.nodes)}`);
   drawChatFigures(cluster);
-  drawNodes(cluster.nodes);
   drawWorkers(cluster.nodes);
   drawDeploy(cluster);
   drawProblems(cluster);
+  setLatest(cluster);
 }
 
-function facts({ nodes, role }) {
+/** Removes everything that describes the present. @param {string} reason */
+function drawUnknown(reason) {
+  const lastSample = band.samples.at(-1);
+  setText($("state"), reason);
+  $("state").className = "bad";
+  setText($("facts"), lastSample ? `last update: ${eventTime(lastSample.at)}` : "");
+  setText($("total"), unknown);
+  setText($("total").nextElementSibling, "connected clients");
+  band.draw();
+  drawChatFigures({ nodes: [], chat: null });
+  drawWorkers([]);
+  $("deploy").hidden = true;
+  $("problems").replaceChildren();
+  setLatest(null);
+}
+
+function facts({ node: reporter, nodes, role, leader }) {
   const voters = nodes.filter((node) => node.role === "voter");
   const up = voters.filter((node) => node.ready !== null).length;
   const spare = up - Math.floor(voters.length / 2) - 1;
   const failures = count(spare, up < voters.length ? "more failure" : "failure");
   const blind = nodes.length > 1 && !source.isSafe;
   return [
-    !nodes.some(isSteady) ? "no client can connect" : spare > 0 ? `tolerates ${failures}` : "cannot tolerate a failure",
+    !nodes.some(isSteady) ? "no client can connect" : leader && spare > 0 ? `tolerates ${failures}` : "cannot tolerate a failure",
+    ...(leader ? [] : [`as seen by ${reporter}`]),
     ...(role in ROLE_LIMITS ? [ROLE_LIMITS[role]] : []),
     ...(blind ? ["opened at an address that the cluster does not know, so this page stops when its node does"] : []),
   ].join(" · ");
@@ -67,38 +91,25 @@ function facts({ nodes, role }) {
 const pause = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 
 async function watch() {
-  let hasNewToken = false;
   for (;;) {
     try {
-      const cluster = await source.read("/v1/cluster");
+      const overdue = setTimeout(() => latest && drawUnknown("waiting for a response"), STALE_AFTER);
+      const cluster = await source.read("/v1/cluster").finally(() => clearTimeout(overdue));
       source.learn(cluster.nodes);
-      if (!last) await recall();
+      if (!cluster.leader && !cluster.nodes.some(isSteady)) source.seekMajority();
+      if (band.samples.length === 0) await recall();
       draw(cluster);
-      if (hasNewToken && !$("find").hidden) search.begin();
-      hasNewToken = false;
     } catch (error) {
-      if (error.status === 401 || (error.status === 403 && source.token)) {
+      const needsToken = error.status === 401 || (error.status === 403 && source.token);
+      drawUnknown(needsToken ? "token required" : describeFailure(error));
+      if (needsToken) {
         await askForToken(!source.token ? "" : error.status === 401 ? "This token is not recognized." : `${error.message}.`);
-        hasNewToken = true;
         continue;
       }
-      setText($("state"), error instanceof Refused ? error.message : "no node is responding");
-      $("state").className = "bad";
     }
     await pause(LOOK_EVERY);
   }
 }
 
-async function keepFound() {
-  for (;;) {
-    // Details that are open stay as they are: somebody reads them, or is about to press a button.
-    if (last && !document.hidden && !$("find").hidden && search.opened === null) {
-      await search.learnNamespaces().catch(() => {}); // The page's header shows the error.
-      await search.refresh();
-    }
-    await pause(last ? SEARCH_EVERY : LOOK_EVERY);
-  }
-}
-
+browser.open();
 watch();
-keepFound();

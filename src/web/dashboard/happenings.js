@@ -2,8 +2,9 @@
 
 // Changes of the nodes: marks in the band, and a list beside it.
 
-const HAPPENINGS_MAX = 50;
+const HAPPENINGS_MAX = 1000;
 const SECONDS = new Intl.DateTimeFormat([], { hour: "2-digit", minute: "2-digit", second: "2-digit", hourCycle: "h23" });
+const eventTime = (at) => (Date.now() - at < 12 * 3_600_000 ? SECONDS : WHEN).format(at);
 
 /// Newest first. Each has a time, a node's name, a kind (a class in the style sheet) and a text.
 const happenings = [];
@@ -12,10 +13,11 @@ let lastLeader = null;
 const listedStarts = new Map(); // node's id → its last incarnation that is listed
 
 function happen(node, kind, text, at) {
-  const time = element("time", "", (Date.now() - at < 12 * 3_600_000 ? SECONDS : WHEN).format(at));
-  const item = element("li", kind, time, " ", element("span", `swatch ${colourOf(node)}`), element("bdi", "", node), ` ${text}`);
+  const time = element("time", "", eventTime(at));
+  const item = element("li", kind, time, " ", element("span", `swatch ${colourOf(node)}`), link("node", node), ` ${text}`);
   happenings.unshift({ at, node, kind, text, item });
-  happenings.sort((a, b) => b.at - a.at).splice(HAPPENINGS_MAX);
+  const dropped = happenings.sort((a, b) => b.at - a.at).splice(HAPPENINGS_MAX);
+  $("happenings-cut").hidden = dropped.length === 0;
   sync($("happenings"), happenings.map((each) => each.item));
 }
 

@@ -9,6 +9,7 @@ const SLOW_SYNC = 250;
 const RESTART_MAX = 60_000;
 const NAMES = new Intl.ListFormat("en");
 const restarting = new Map(); // node's name → when its planned restart was first seen
+const isExpectedBack = ({ name, restarts }) => restarts && Date.now() - restarting.get(name) < RESTART_MAX;
 
 /// Sentences with their class. Nodes that have the same problem share one.
 function problemsOf(cluster) {
@@ -24,7 +25,7 @@ function problemsOf(cluster) {
     const { name, ready, why, note, vitals, warnings } = node;
     if (!node.restarts) restarting.delete(name);
     else if (!restarting.has(name)) restarting.set(name, Date.now());
-    if (node.restarts && Date.now() - restarting.get(name) < RESTART_MAX) continue;
+    if (isExpectedBack(node)) continue;
     if (ready === null) add("bad", name, node.restarts ? [" was stopped, and has not come back", " were stopped, and have not come back"] : [" is not responding", " are not responding"]);
     else if (!ready && !node.draining) add("bad", name, [" is not ready: ", " are not ready: "], why.join("; "));
     if (note) add("wait", name, [" has no vote: ", " have no vote: "], note);

@@ -13,12 +13,29 @@ class Refused extends Error {
   }
 }
 
+/** @param {Error} error */
+const describeFailure = (error) => (error instanceof Refused ? error.message : "no node is responding");
+
+/** @param {Error} error */
+function nullIfNotFound(error) {
+  if (error instanceof Refused && error.status === 404) return null;
+  throw error;
+}
+
+const path = (strings, ...names) => String.raw({ raw: strings }, ...names.map(encodeURIComponent));
+
+/// The path of a room, user or session, up to the query's first key. Browsers remove the names `.` and `..` from a path.
+function resourcePath(kind, name, rest = "") {
+  return /^\.\.?$/.test(name) ? path`/v1/${kind}/-` + `${rest}?name=${name}&` : path`/v1/${kind}/${name}` + `${rest}?`;
+}
+
 class Source {
   /// Address of the node that is asked.
   address = location.host;
   /// Nodes that this page may ask.
   nodes = [];
   token = sessionStorage.getItem("admin-token");
+  #isSeeking = false;
 
   /// Takes the addresses of the nodes from an answer to `/v1/cluster`, and leaves a node that is about to stop: a request to a
   /// closed port would be an error in the browser's console.
@@ -30,6 +47,16 @@ class Source {
     this.nodes = known;
     const here = known.find(({ admin }) => admin === this.address);
     if (here && !isSteady(here)) this.address = known.find(isSteady)?.admin ?? this.address;
+  }
+
+  /// Switches to a node that has a leader, if there is one. A partitioned node reports all the others as down.
+  async seekMajority() {
+    if (this.#isSeeking) return;
+    this.#isSeeking = true;
+    await Promise.allSettled(this.nodes.filter(({ ready }) => ready === null).map(async ({ admin }) => {
+      if ((await this.ask(admin, "/v1/cluster")).leader) this.address = admin;
+    }));
+    this.#isSeeking = false;
   }
 
   /// Nodes give numbers as their addresses on this machine. A page that was opened by the name `localhost` moves there.
@@ -50,7 +77,7 @@ class Source {
     for (const address of [this.address, ...others]) {
       try {
         const answer = await this.ask(address, path);
-        this.address = address;
+        if (failure) this.address = address;
         return answer;
       } catch (error) {
         if (error instanceof Refused && error.status !== 503) throw error;

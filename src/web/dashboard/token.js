@@ -2,6 +2,11 @@
 
 // The operator's token, if the cluster asks for one. It is kept for this tab, and sent in a header.
 
+// The page offers only what the token's role allows.
+const mayRead = () => latest?.role !== "monitor";
+const mayModerate = () => ["backend", "operate"].includes(latest?.role);
+const mayChange = () => latest?.role === "operate";
+
 /// Asks for a token. Resolves to it.
 function askForToken(problem) {
   $("token").value = "";

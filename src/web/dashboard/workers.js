@@ -61,11 +61,6 @@ function stopItems({ name, age_ms: age, moving, moved, moved_with_gap: withGap, 
   ];
 }
 
-/// Makes `items` the children of `list`. A child that has not changed stays, so that its text can be selected.
-function syncChanged(list, items) {
-  sync(list, items.map((item, nth) => (item.isEqualNode(list.children[nth]) ? list.children[nth] : item)));
-}
-
 function drawWorkers(nodes) {
   const reports = nodes.flatMap((node) => node.workers ?? []);
   const workers = workersOf(reports);
@@ -74,12 +69,12 @@ function drawWorkers(nodes) {
   $("workers").hidden = reports.length === 0;
   $("worker-table").hidden = workers.length === 0;
   setText($("worker-facts"), [
-    `${workers.length || "none"} connected`,
+    `${workers.length || "none"} connected${partialSuffix(nodes)}`,
     `${count(sum((report) => report.waiting_clients), "client")} waiting`,
     `${sum(({ totals }) => totals.moved)} moved and ${reconnected} reconnected since the nodes started`,
   ].join(" · "));
-  syncChanged($("worker-table").tBodies[0], workers.map((worker) => workerRow(worker, nodes.length)));
+  render($("worker-table").tBodies[0], workers.map((worker) => workerRow(worker, nodes.length)));
   const stops = lastStopsOf(reports);
   $("worker-deploy").hidden = stops.length === 0;
-  syncChanged($("worker-stops"), stops.flatMap(stopItems));
+  render($("worker-stops"), stops.flatMap(stopItems));
 }
