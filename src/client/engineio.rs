@@ -19,6 +19,7 @@
 //! and to the application's decision on a handshake (`cross_origin`).
 
 pub(crate) mod cross_origin;
+pub(crate) mod handshake_check;
 pub(crate) mod inherited_sessions;
 mod long_poll;
 mod polling_requests;
@@ -45,6 +46,7 @@ use tower::Service;
 
 use self::{
     cross_origin::{CorsCheck, is_cross_origin_handshake},
+    handshake_check::{HandshakeCheck, HandshakeRefusal},
     post_body::{POST_TIMEOUTS, PostError},
 };
 use super::{
@@ -85,6 +87,7 @@ pub struct EngineIoRouter<S> {
     pub(super) max_payload: usize,
     pub(super) close_session: CloseSessionFn,
     cors_check: Option<CorsCheck>,
+    handshake_check: Option<HandshakeCheck>,
 }
 
 impl<S, B> EngineIoRouter<S>
@@ -100,11 +103,32 @@ where
     pub fn new(inner: S, pages: Router, transports: Transports, proxy: Proxy, max_payload: usize) -> Self {
         let closing = inner.clone();
         let hangup = Arc::new(move |sid| post_close_packet(closing.clone(), sid));
-        Self { inner, pages, transports, proxy, max_payload, close_session: hangup, cors_check: None }
+        Self {
+            inner,
+            pages,
+            transports,
+            proxy,
+            max_payload,
+            close_session: hangup,
+            cors_check: None,
+            handshake_check: None,
+        }
     }
 
     pub(crate) fn with_cors_check(self, cors_check: Option<CorsCheck>) -> Self {
         Self { cors_check, ..self }
+    }
+
+    pub(crate) fn with_handshake_check(self, handshake_check: Option<HandshakeCheck>) -> Self {
+        Self { handshake_check, ..self }
+    }
+
+    async fn check_handshake(&self, parts: &mut Parts, client: SocketAddr) -> Result<(), HandshakeRefusal> {
+        let Some(check) = &self.handshake_check else { return Ok(()) };
+        if let Some(ticket) = check(parts, client).await? {
+            parts.extensions.insert(ticket);
+        }
+        Ok(())
     }
 
     async fn respond<R>(mut self, request: Request<R>) -> Response<Body>
@@ -137,7 +161,7 @@ where
                 }
                 deep_copy_request_head(&mut parts);
                 return match websocket {
-                    true => self.open_websocket(parts, &connection, client),
+                    true => self.open_websocket(parts, &connection, client).await,
                     false => self.open_polling(parts, client).await,
                 };
             }
@@ -225,7 +249,10 @@ where
 
     /// Accepts a WebSocket that opens a session. socketioxide gets it after the handshake: if it did the handshake
     /// itself, its task would reserve memory for two more copies of the request.
-    fn open_websocket(self, mut parts: Parts, connection: &Connection, client: SocketAddr) -> Response<Body> {
+    async fn open_websocket(self, mut parts: Parts, connection: &Connection, client: SocketAddr) -> Response<Body> {
+        if let Err(refusal) = self.check_handshake(&mut parts, client).await {
+            return refusal.into_response();
+        }
         let Some((response, upgrade)) = accept_websocket(&mut parts, connection) else {
             return ENGINEIO_BAD_REQUEST_ERROR.response();
         };
@@ -257,6 +284,15 @@ where
         if let Some(decision) = cors {
             parts.extensions.insert(decision);
         }
+        let with_cors = |mut response: Response<Body>| {
+            if let Some(decision) = cors {
+                response.extensions_mut().insert(decision);
+            }
+            response
+        };
+        if let Err(refusal) = self.check_handshake(&mut parts, client).await {
+            return with_cors(refusal.into_response());
+        }
         let transport =
             self.transports.open(InitialTransport::Polling, client, self.max_payload, self.close_session.clone());
         transport.set_pending_session_permit(permit);
@@ -273,11 +309,7 @@ where
         };
         transport.register_polling_ids(PollingIds { secret, internal });
         let length = open.len();
-        let mut response = long_poll::uncached_text_response(Body::from(open), length);
-        if let Some(decision) = cors {
-            response.extensions_mut().insert(decision);
-        }
-        response
+        with_cors(long_poll::uncached_text_response(Body::from(open), length))
     }
 
     /// Rejects a WebSocket for a transient reason, in a way that makes the client retry.

@@ -88,7 +88,7 @@ pub(super) fn is_engineio_path(uri: &Uri) -> bool {
     uri.path().strip_prefix(SOCKET_IO_PATH).is_some_and(|rest| rest.is_empty() || rest == "/")
 }
 
-pub(super) fn query_param<'a>(uri: &'a Uri, key: &str) -> Option<&'a str> {
+pub(crate) fn query_param<'a>(uri: &'a Uri, key: &str) -> Option<&'a str> {
     let pairs = uri.query()?.split('&').filter_map(|pair| pair.split_once('='));
     pairs.filter(|(k, _)| *k == key).map(|(_, value)| value).next()
 }

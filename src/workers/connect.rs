@@ -98,7 +98,8 @@ impl Workers {
         self.sessions.throttle_connect(request.as_ref().map(|request| pid_hash(&request.pid))).await?;
         let encode = |is_polling| self.encode_request(socket.req_parts(), transport.client_address(), is_polling);
         let sid = Sid::from_random(random_bytes());
-        let id = self.router().add_socket(&ns, sid, transport, encode);
+        let ticket = socket.req_parts().extensions.get().copied();
+        let id = self.router().add_socket(&ns, sid, transport, ticket, encode);
         let recovery_ms = self.wait_for(|router| router.worker_of(id).map(|worker| worker.recovery_ms)).await;
 
         let mut recovered = None;
@@ -176,7 +177,7 @@ impl Workers {
         self.count_refusal()
     }
 
-    fn count_refusal(&self) -> ConnectRefusal {
+    pub(super) fn count_refusal(&self) -> ConnectRefusal {
         self.sessions.metrics.count_refused_connection("not_admitted");
         self.sessions.metrics.outcomes.count_refused_client(ClientCause::Application);
         ConnectRefusal::NotAdmitted(REFUSAL_MESSAGE.to_owned(), None)

@@ -1,4 +1,4 @@
-//! A client's first request, as its worker gets it, and the worker's decision on the origin of that request.
+//! A client's first request, as its worker gets it, and the worker's decisions on that request and its origin.
 
 use std::{net::SocketAddr, sync::Arc, time::Duration};
 
@@ -8,10 +8,18 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::Workers;
-use crate::client::engineio::cross_origin::{CorsCheck, CorsDecision, is_cross_origin_handshake};
+use crate::client::{
+    engineio::{
+        cross_origin::{CorsCheck, CorsDecision, is_cross_origin_handshake},
+        handshake_check::{HandshakeCheck, HandshakeTicket},
+    },
+    request::query_param,
+};
 
 /// Timeout for a worker's decision. The page may then read the handshake, and the worker decides at its CONNECT.
 const CORS_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for a worker's middleware. The handshake then succeeds, and the worker can still refuse the CONNECT.
+const HANDSHAKE_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Workers {
     /// The check of handshakes, if the program's `cors` decides for the whole port. Beside the chat, which allows every origin,
@@ -24,6 +32,26 @@ impl Workers {
             async move { timeout(CORS_CHECK_TIMEOUT, decision?).await.ok()?.ok()? }.boxed()
         };
         (self.is_enabled() && self.program_decides_origins && !has_other_namespaces).then(|| Arc::new(check) as _)
+    }
+
+    /// Lets the program refuse handshakes, unless they may be meant for the chat: a handshake names no namespace.
+    pub fn handshake_check(self: &Arc<Self>, shares_connections: bool) -> Option<HandshakeCheck> {
+        _ = self.shares_connections.set(shares_connections);
+        let workers = self.clone();
+        let check = move |request: &Parts, address| {
+            let is_polling = query_param(&request.uri, "transport") != Some("websocket");
+            let pending =
+                workers.router().request_handshake_check(|| workers.encode_request(request, address, is_polling));
+            let workers = workers.clone();
+            async move {
+                let Some((ticket, refusal)) = pending else { return Ok(None) };
+                let Ok(Ok(refusal)) = timeout(HANDSHAKE_CHECK_TIMEOUT, refusal).await else { return Ok(Some(ticket)) };
+                workers.count_refusal();
+                Err(refusal)
+            }
+            .boxed()
+        };
+        (self.is_enabled() && !shares_connections).then(|| Arc::new(check) as _)
     }
 
     /// The bytes of headers are read as Latin-1, as Node.js does.
@@ -41,6 +69,8 @@ impl Workers {
             "transport": if is_polling { "polling" } else { "websocket" },
             "cross_origin": self.program_decides_origins && is_cross_origin_handshake(request),
             "cors_checked": request.extensions.get::<CorsDecision>().is_some(),
+            "ticket": request.extensions.get::<HandshakeTicket>().map(|ticket| ticket.0),
+            "shared": self.shares_connections.get(),
         });
         request.to_string()
     }

@@ -1,7 +1,7 @@
 //! The state of this node's link to one worker. It outlives the connection in an upgrade in place.
 
 use std::{
-    collections::VecDeque,
+    collections::{HashMap, VecDeque},
     mem,
     sync::Arc,
     time::{Duration, Instant},
@@ -9,7 +9,7 @@ use std::{
 
 use moim_raft::command::WorkerId;
 use serde::{Deserialize, Serialize};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -17,6 +17,7 @@ use super::{
     message::{Hello, NodeMessage, RequestId, WorkerMessage},
     status::WorkerPhase,
 };
+use crate::client::engineio::handshake_check::HandshakeRefusal;
 
 /// Timeout for a worker to confirm a pause, and to resume its link afterwards. Its clients reconnect otherwise.
 pub const LINK_PAUSE_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,6 +33,13 @@ const MESSAGE_BASE_BYTES: usize = 256;
 pub struct LinkSignals {
     pub has_output: Notify,
     pub closed: CancellationToken,
+}
+
+/// A handshake that the worker was asked to check, and whose CONNECT has not arrived yet.
+pub struct PendingHandshake {
+    pub since: Instant,
+    /// Dropping this lets the handshake succeed.
+    pub refusal: Option<oneshot::Sender<HandshakeRefusal>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -62,6 +70,11 @@ pub struct Link {
     pub heard_at: Instant,
     #[serde(skip)]
     pub signals: Arc<LinkSignals>,
+    /// As stated in the worker's last heartbeat.
+    #[serde(skip)]
+    pub checks_handshakes: bool,
+    #[serde(skip)]
+    pub handshakes: HashMap<RequestId, PendingHandshake>,
     #[serde(skip)]
     output: Vec<u8>,
     /// Messages of the worker that wait at a barrier.
@@ -88,6 +101,8 @@ impl Link {
             opened_at: Instant::now(),
             heard_at: Instant::now(),
             signals: Arc::default(),
+            checks_handshakes: false,
+            handshakes: HashMap::new(),
             output: Vec::new(),
             input: VecDeque::new(),
             input_bytes: 0,
@@ -156,6 +171,7 @@ impl Link {
         if self.held.is_none() {
             self.send(&NodeMessage::Pause);
             self.held = Some(Vec::new());
+            self.handshakes.clear();
         }
     }
 

@@ -6,7 +6,7 @@ use moim_raft::command::{Generation, Sid, WorkerId};
 use serde::{Deserialize, Serialize};
 
 use super::program::Program;
-use crate::client::engineio::cross_origin::CorsDecision;
+use crate::client::engineio::{cross_origin::CorsDecision, handshake_check::HandshakeRefusal};
 
 /// Value of the header `Upgrade`. A change that an earlier peer cannot ignore needs a new number.
 pub const WORKER_PROTOCOL: &str = "moim-worker/1";
@@ -60,6 +60,8 @@ pub enum Feature {
     EmptyAcks,
     /// The worker, or the node, knows the messages of a move in two phases.
     Commit,
+    /// The worker delivers a `server_event` once, even if its sender repeats it through another node.
+    Deduplicate,
 }
 
 impl Feature {
@@ -68,6 +70,7 @@ impl Feature {
             Self::Cors => "cors",
             Self::EmptyAcks => "empty_acks",
             Self::Commit => "commit",
+            Self::Deduplicate => "deduplicate",
         }
     }
 }
@@ -93,6 +96,12 @@ pub struct Selection {
     pub own: Vec<OwnSocket>,
 }
 
+/// True if the `rooms` of a broadcast are the ids of its receivers, as for `io.local`. The marker is a reserved name in `except`,
+/// so that it passes through the log, and older nodes ignore it.
+pub fn selects_by_sid(except: &[String]) -> bool {
+    except.first().is_some_and(|name| name == "\0sids")
+}
+
 #[derive(Deserialize)]
 pub struct OwnSocket {
     pub sid: Sid,
@@ -103,7 +112,11 @@ pub struct OwnSocket {
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 pub enum WorkerMessage {
-    Heartbeat,
+    Heartbeat {
+        /// True if the worker wants `check_handshake`. Its program can add middleware at any time.
+        #[serde(default)]
+        checks_handshakes: bool,
+    },
     Propose {
         sequence: u64,
         confirmed: u64,
@@ -117,6 +130,10 @@ pub enum WorkerMessage {
         id: RequestId,
         #[serde(flatten)]
         decision: Option<CorsDecision>,
+    },
+    HandshakeChecked {
+        id: RequestId,
+        refusal: Option<HandshakeRefusal>,
     },
     Sync {
         id: RequestId,
@@ -191,6 +208,7 @@ pub enum WorkerMessage {
         id: Option<RequestId>,
         #[serde(default)]
         calls: CallNumber,
+        serial: Option<u64>,
     },
     ServerAck {
         worker: WorkerId,
@@ -328,10 +346,14 @@ pub enum NodeMessage<'a> {
         worker: WorkerId,
         id: Option<RequestId>,
         calls: CallNumber,
+        serial: Option<u64>,
     },
     Replaced {
         sid: &'a Sid,
         generation: Generation,
+    },
+    CheckHandshake {
+        id: RequestId,
     },
     CheckCors {
         id: RequestId,
@@ -380,6 +402,8 @@ pub struct ListedWorker {
     pub handover_version: Option<String>,
     /// True if the worker can take a client in two phases now.
     pub successor: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub deduplicates: bool,
 }
 
 #[derive(Serialize)]

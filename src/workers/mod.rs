@@ -39,7 +39,11 @@ pub mod status;
 mod stop_log;
 mod upgrade;
 
-use std::{mem, sync::Arc, time::Duration};
+use std::{
+    mem,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use moim_raft::{
     command::{Effect, Position},
@@ -72,6 +76,8 @@ pub(crate) struct Workers {
     is_client_port_encrypted: bool,
     /// True if the setting `origins` is not given.
     program_decides_origins: bool,
+    /// True if the client port also serves the chat or Rust handlers. Set when that port is built.
+    shares_connections: OnceLock<bool>,
     router: Mutex<Router>,
     changed: Arc<Notify>,
     /// Sockets that socketioxide has ended. They are queued, because the router itself may have caused that under its lock.
@@ -90,6 +96,7 @@ impl Workers {
             timeout: config.workers.timeout,
             is_client_port_encrypted: config.tls.cert.is_some(),
             program_decides_origins,
+            shares_connections: OnceLock::new(),
             changed,
             ended: Mutex::default(),
             has_ended: Notify::new(),

@@ -15,7 +15,10 @@ use moim_raft::{
 use serde::Deserialize;
 use sha2::{Digest, Sha256};
 
-use super::{Workers, message::SocketId};
+use super::{
+    Workers,
+    message::{SocketId, selects_by_sid},
+};
 use crate::{
     client::Transport,
     session::{
@@ -122,8 +125,10 @@ impl Recovery for WorkerRecovery<'_> {
             return Err(ReplayRefusalReason::TooLong.into());
         }
         let sessions = &self.workers.sessions;
-        let (Replay { broadcasts, skipped, .. }, _) =
+        let (Replay { mut broadcasts, skipped, .. }, _) =
             sessions.store.read(|state| sessions.read_replay(state, seat, offset, false))?;
+        let sid = seat.holder.sid.to_string();
+        broadcasts.retain(|(_, broadcast)| !selects_by_sid(&broadcast.except) || broadcast.rooms.contains(&sid));
         // An empty broadcast is the placeholder for one that is too large for the log.
         if broadcasts.iter().any(|(_, broadcast)| broadcast.json.is_empty()) {
             return Err(ReplayRefusalReason::TooLong.into());

@@ -4,6 +4,7 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `links` | opens and closes links, and runs the periodic checks |
+//! | `handshakes` | lets a worker check a client's first request |
 //! | `clients` | assigns clients to workers, and queues their events |
 //! | `moves` | the stop of a worker, and the moves of its clients |
 //! | `sockets`, `seats` | the life of a socket, from its CONNECT to its end; the queue of its packets |
@@ -14,6 +15,7 @@
 
 mod clients;
 mod dispatch;
+mod handshakes;
 mod links;
 mod moves;
 mod play;

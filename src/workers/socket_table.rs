@@ -91,6 +91,9 @@ impl Socket {
 pub struct SocketTable {
     sockets: HashMap<SocketId, Socket>,
     namespaces: SocketRoomIndex<SocketId>,
+    /// The sockets that have left the room of their sid, so that the index does not find them by it.
+    #[serde(default)]
+    outside_own_room: BTreeSet<SocketId>,
 }
 
 impl SocketTable {
@@ -127,6 +130,7 @@ impl SocketTable {
     }
 
     pub fn unsubscribe(&mut self, id: SocketId) {
+        self.outside_own_room.remove(&id);
         if let Some(socket) = self.sockets.get_mut(&id) {
             self.namespaces.unsubscribe(&socket.ns, &id, &mut socket.rooms);
         }
@@ -135,8 +139,23 @@ impl SocketTable {
     /// Joins or leaves rooms. Does nothing for a socket that is not subscribed.
     pub fn change_rooms(&mut self, id: SocketId, rooms: &[String], join: bool) {
         if let Some(socket) = self.sockets.get_mut(&id) {
+            let was_in_own_room = socket.rooms().contains(socket.sid.as_str());
             self.namespaces.change_rooms(&socket.ns, &id, &mut socket.rooms, rooms, join);
+            if socket.rooms().contains(socket.sid.as_str()) {
+                self.outside_own_room.remove(&id);
+            } else if was_in_own_room {
+                self.outside_own_room.insert(id);
+            }
         }
+    }
+
+    /// The subscribed sockets with these sids, whichever rooms they are in.
+    pub fn with_sids(&self, ns: &str, sids: &[String]) -> Vec<SocketId> {
+        let wanted = BTreeSet::from_iter(sids.iter().map(String::as_str));
+        let is_wanted = |socket: &Socket| socket.ns == ns && wanted.contains(socket.sid.as_str());
+        let mut candidates = self.outside_own_room.clone();
+        candidates.extend(self.in_rooms(ns, sids));
+        candidates.into_iter().filter(|id| self.get(*id).is_some_and(is_wanted)).collect()
     }
 
     /// The sockets in one of these rooms, oldest first. No rooms stand for the whole namespace.

@@ -205,6 +205,7 @@ fn client_port_service(node: &Node, app: Option<Router>) -> (ClientPortService, 
     let (transports, hub) = (node.sessions.transports.clone(), node.sessions.hub.clone());
     let (service, io) = service::build_client_port_service(&settings, transports, node.proxy.clone(), pages, hub);
     let has_other_namespaces = node.config.has_chat() || !node.chat.team.is_empty();
+    let service = service.with_handshake_check(node.workers.handshake_check(has_other_namespaces));
     (service.with_cors_check(node.workers.cors_check(has_other_namespaces)), io)
 }
 

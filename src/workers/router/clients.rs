@@ -142,17 +142,21 @@ impl Router {
         while let Some(worker) = self.least_loaded_worker()
             && let Some(id) = self.tables.waiting.pop_first()
         {
-            let Some(client) = self.tables.clients.get_mut(&id) else { continue };
-            let before = mem::replace(&mut client.assignment, Assignment::Active(worker));
-            let Assignment::Waiting { state, moved, .. } = before else { continue };
-            self.attach_client(id, worker, state, moved);
-            // The package of a released version does not report that it has restored a client.
-            if self.tables.links.get(&worker).is_some_and(|link| !link.hello.has(Feature::Commit)) {
-                self.end_move(id, MoveOutcome::Moved { gap: true });
-            }
-            self.flush_inbox(id);
-            self.changed.notify_waiters();
+            self.assign_client(id, worker);
         }
+    }
+
+    pub(super) fn assign_client(&mut self, id: ClientId, worker: WorkerId) {
+        let Some(client) = self.tables.clients.get_mut(&id) else { return };
+        let before = mem::replace(&mut client.assignment, Assignment::Active(worker));
+        let Assignment::Waiting { state, moved, .. } = before else { return };
+        self.attach_client(id, worker, state, moved);
+        // The package of a released version does not report that it has restored a client.
+        if self.tables.links.get(&worker).is_some_and(|link| !link.hello.has(Feature::Commit)) {
+            self.end_move(id, MoveOutcome::Moved { gap: true });
+        }
+        self.flush_inbox(id);
+        self.changed.notify_waiters();
     }
 
     /// Sends `attach` to the worker that the client is assigned to. `state` is its first request, or a snapshot if it has `moved`.

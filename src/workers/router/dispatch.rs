@@ -18,7 +18,8 @@ use crate::{
 impl Router {
     /// Handles a message. Proposals pass a barrier, because it may be waiting for them. So do those that have no order.
     pub fn receive(&mut self, worker: WorkerId, message: WorkerMessage, payload: Payload) {
-        if let WorkerMessage::Heartbeat | WorkerMessage::Cors { .. } | WorkerMessage::Propose { .. } = message {
+        use WorkerMessage::*;
+        if let Heartbeat { .. } | Cors { .. } | HandshakeChecked { .. } | Propose { .. } = message {
             return self.dispatch(worker, message, payload);
         }
         self.with_link(worker, |link| link.push_input(message, payload));
@@ -37,7 +38,10 @@ impl Router {
         let encode =
             |offset: Option<String>| EncodedEvent::broadcast(&payload.json, &payload.attachments, offset.as_deref());
         match message {
-            Heartbeat => self.with_link(worker, |link| link.heard_at = Instant::now()),
+            Heartbeat { checks_handshakes } => self.with_link(worker, |link| {
+                link.heard_at = Instant::now();
+                link.checks_handshakes = checks_handshakes;
+            }),
             Propose { sequence, confirmed, operation } => self.propose(worker, sequence, confirmed, operation, payload),
             Barrier { .. } => {}
             Ready(program) => self.mark_ready(worker, program),
@@ -46,6 +50,7 @@ impl Router {
                     _ = waiting.send(decision);
                 }
             }
+            HandshakeChecked { id, refusal } => self.finish_handshake_check(worker, id, refusal),
             Sync { id } => {
                 self.with_link(worker, |link| link.syncs.push(id));
                 self.respond_to_syncs();
@@ -98,7 +103,7 @@ impl Router {
             DisconnectSockets { to, close, call } => {
                 self.disconnect_selected(Call { worker, number: call }, &to, close)
             }
-            ServerEvent { ns, id, calls } => self.relay_server_event(worker, &ns, id, calls, &payload),
+            ServerEvent { ns, id, calls, serial } => self.relay_server_event(worker, &ns, id, calls, serial, &payload),
             ServerAck { worker: sender, id } => self.relay_server_ack(worker, sender, id, &payload),
 
             Stopping { id } => {

@@ -149,10 +149,13 @@ impl Router {
         output
     }
 
-    /// The ready worker with the fewest clients.
+    /// The ready worker with the fewest clients, including those that are still in their handshake.
     pub(super) fn least_loaded_worker(&self) -> Option<WorkerId> {
         let ready = self.tables.links.values().filter(|link| link.current_phase() == WorkerPhase::Ready);
-        ready.filter(|link| self.has_linked_peers(link)).min_by_key(|link| link.clients).map(|link| link.hello.worker)
+        ready
+            .filter(|link| self.has_linked_peers(link))
+            .min_by_key(|link| link.clients + link.handshakes.len())
+            .map(|link| link.hello.worker)
     }
 
     /// True if the workers that other nodes have listed to this worker have a link here too, or had their time.
@@ -191,6 +194,7 @@ impl Router {
         });
         self.send_status();
         self.cors_checks.retain(|_, waiting| !waiting.is_closed());
+        self.expire_handshakes();
         self.expire_waiting_clients();
         self.report_transport_upgrades();
         self.end_orphaned_sockets();
@@ -209,6 +213,7 @@ impl Router {
                 move_version: hello.move_version.clone(),
                 handover_version: hello.handover_version.clone(),
                 successor: self.is_successor(link),
+                deduplicates: hello.has(Feature::Deduplicate),
             })
             .collect();
         let (leader, stopping) = (self.node.is_leader(), self.has_announced_stop);

@@ -6,7 +6,7 @@ use moim_raft::command::{AttachedSession, Broadcast, Effect, Position, SessionEp
 
 use super::{Router, sockets::FIRST_GENERATION};
 use crate::workers::{
-    message::{EndReason, NodeMessage, SocketId},
+    message::{EndReason, NodeMessage, SocketId, selects_by_sid},
     status::WorkerPhase,
 };
 
@@ -132,7 +132,11 @@ impl Router {
     }
 
     fn play_broadcast(&mut self, ns: &str, broadcast: &Broadcast) {
-        let ids = self.tables.sockets.in_rooms(ns, &broadcast.rooms);
+        let ids = if selects_by_sid(&broadcast.except) {
+            self.tables.sockets.with_sids(ns, &broadcast.rooms)
+        } else {
+            self.tables.sockets.in_rooms(ns, &broadcast.rooms)
+        };
         // An empty broadcast is the placeholder for one that is too large for the log.
         if ids.is_empty() || broadcast.json.is_empty() {
             return;

@@ -10,12 +10,15 @@ use moim_raft::command::{SessionEpoch, WorkerId};
 
 use super::Router;
 use crate::workers::{
-    message::{Call, EndReason, NodeMessage, OwnSocket, Selection, SocketId},
+    message::{Call, EndReason, NodeMessage, OwnSocket, Selection, SocketId, selects_by_sid},
     socket_table::Socket,
 };
 
 impl Router {
     pub(super) fn select(&self, Selection { ns, rooms, except, own }: &Selection) -> Vec<SocketId> {
+        if selects_by_sid(except) {
+            return self.tables.sockets.with_sids(ns, rooms);
+        }
         let own_sids = BTreeSet::from_iter(own.iter().map(|socket| socket.sid.as_str()));
         let except = BTreeSet::from_iter(except.iter().filter(|room| !own_sids.contains(room.as_str())).cloned());
         let is_selected = |socket: &Socket| !socket.is_in_any(&except) && !own_sids.contains(socket.sid.as_str());

@@ -21,9 +21,10 @@ impl Router {
         ns: &str,
         id: Option<RequestId>,
         calls: CallNumber,
+        serial: Option<u64>,
         payload: &Payload,
     ) {
-        let frame = encode_frame(&NodeMessage::ServerEvent { ns, worker: sender, id, calls }, payload);
+        let frame = encode_frame(&NodeMessage::ServerEvent { ns, worker: sender, id, calls, serial }, payload);
         let mut count = 0;
         for link in self.tables.links.values_mut().filter(|link| link.hello.worker != sender && !link.hello.emit_only) {
             link.send_frame(&frame);

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 
 use super::Router;
 use crate::{
-    client::Transport,
+    client::{Transport, engineio::handshake_check::HandshakeTicket},
     socketio::{EncodedEvent, adapter::PacketType},
     workarounds::acks_as_events::REWRITTEN_ACK_IDS,
     workers::{
@@ -31,6 +31,7 @@ impl Router {
         ns: &Namespace,
         sid: Sid,
         transport: &Transport,
+        ticket: Option<HandshakeTicket>,
         request: impl FnOnce(bool) -> String,
     ) -> SocketId {
         let is_polling = !transport.is_websocket();
@@ -40,6 +41,11 @@ impl Router {
         self.tables.sockets.insert(id, Socket::new(client, ns.as_str(), sid));
         self.replace_seat(id, Position(0), None);
         self.tables.clients.entry(client).and_modify(|client| client.sockets.push(id));
+        if let Some(worker) = ticket.and_then(|ticket| self.redeem_ticket(ticket))
+            && self.tables.waiting.remove(&client)
+        {
+            self.assign_client(client, worker);
+        }
         self.assign_waiting_clients();
         id
     }

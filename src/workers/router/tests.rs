@@ -149,7 +149,7 @@ impl RouterRunner {
 
     fn connect(&mut self, name: &str) -> SocketId {
         let (transport, ns) = (self.transports.open_for_test(), Namespace::new("/").expect("a name"));
-        let socket = self.router.add_socket(&ns, sid_of(name), &transport, |_| String::new());
+        let socket = self.router.add_socket(&ns, sid_of(name), &transport, None, |_| String::new());
         self.clients
             .insert(name.to_owned(), ScriptClient { transport, socket, verdict: None, seat: None, drained: None });
         socket
