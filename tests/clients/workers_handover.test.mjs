@@ -255,7 +255,7 @@ const CASES = {
     ["handler disconnects", "the program disconnected it on the new worker", RELEASED],
     ["restore disconnects", "the program disconnected it on the new worker", RELEASED],
     ["restore declines", "handover.restore declined it", RELEASED],
-    ["restore declines without onRelease", "handover.restore declined it", DISCONNECTED],
+    ["restore declines without onRelease", "handover.restore declined it", NEITHER],
     ["restore throws", 'handover.restore threw "no database"', RELEASED],
   ],
   "if the set-up changes the moved state": [
@@ -303,7 +303,10 @@ const CASES = {
   ],
 };
 const CASES_AFTER_A_GAP = [
-  ["middleware refuses", "a middleware refused it on the new worker", NEITHER],
+  ["middleware refuses", "a middleware refused it on the new worker", DISCONNECTED],
+  ["engine refuses", REFUSED, DISCONNECTED],
+  ["allowRequest refuses", REFUSED, DISCONNECTED],
+  ["middleware hangs", `${SET_UP} did not finish on the new worker within 10 s`, DISCONNECTED],
   ["handler disconnects", "the program disconnected it on the new worker", DISCONNECTED],
   ["restore declines", "handover.restore declined it", DISCONNECTED],
   ["listener is lost", 'lacks a listener for "news"', DISCONNECTED],

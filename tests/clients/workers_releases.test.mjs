@@ -82,6 +82,27 @@ for (const first of ["nodes", "package"]) {
   }));
 }
 
+for (const part of ["nodes", "package"]) {
+  test(`refusals, io.local and serverSideEmit work with the ${part} of a release`, { skip }, withWorkers({ nodes: 1, auth: null, start: false }, async ({ app, cluster }) => {
+    const released = await startRelease(cluster);
+    const config = part === "package" ? { package: unpackPackage(released, cluster.folder) } : {};
+    if (part === "package") await upgradeToThisVersion(cluster.nodes[0]);
+    const worker = await app.start("refusals", { ...config, isExpired: true });
+    const refused = app.client("/app", { query: { by: "allowRequest" } });
+    await refused.refused();
+    app.setFlag(worker.name);
+    await refused.connected();
+
+    await app.reset();
+    await app.start("cluster_calls", { recovery: {} });
+    const client = await app.connect();
+    const peer = await app.start("cluster_calls", { ...config, recovery: {} });
+    assert.deepEqual(await client.request("calls"), { sockets: 1, ids: 1, workers: [peer.name], acks: [] });
+    await client.request("emit", client.id);
+    assert.deepEqual([await client.received("heard", 2), peer.lines("note")], [["local", "all"], ["first", "second"]]);
+  }));
+}
+
 test("handover has a gap on the nodes of a release, and none after their upgrade in place", { skip }, withWorkers({ nodes: 1, start: false }, async ({ app, cluster }) => {
   await startRelease(cluster);
   let worker = await app.start("handover", { recovery: {} });

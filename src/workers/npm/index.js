@@ -12,12 +12,14 @@
 //     departures, departure       a move on the old worker: all clients, and one
 //     arrival, batch              a move on the new worker: one client, and those that arrive together
 //     snapshot, batch_plan        what passes between the two; how many clients leave at once
+//     stand_in                    the disconnect handlers of a socket that neither worker has
 //     method                      the interface of the next two folders
 //   handover/, move/              the two ways to save and rebuild a socket, each named after its option
 //   clients/
 //     client, binding, dispatch   one connection, one of its sockets, and one of its events
 //     connection                  the Engine.IO connection, as socket.io sees it
 //     admission, generations      whether the program lets a client in; whether a connection has been replaced
+//     handshakes                  the admission of a client before its node responds to it
 //     socket_release              the end of a socket that another worker has
 //     internals                   every private member of socket.io that the package uses
 //   messaging/

@@ -2,15 +2,16 @@
 "use strict";
 
 const { randomInt } = require("node:crypto");
-const { checkCors } = require("./clients/admission");
+const { checkCors, hasAdmissionChecks } = require("./clients/admission");
 const { Client } = require("./clients/client");
 const { Generations } = require("./clients/generations");
+const { Handshakes } = require("./clients/handshakes");
 const { Internals } = require("./clients/internals");
 const { within } = require("./common/wait");
 const { createAdapter } = require("./messaging/adapter");
 const { Outbox } = require("./messaging/outbox");
 const { Selections } = require("./messaging/selections");
-const { receiveServerEvent } = require("./messaging/server_events");
+const { ServerEvents } = require("./messaging/server_events");
 const { Cluster } = require("./nodes/cluster");
 const { encodeFrame } = require("./nodes/frame");
 const { Startup } = require("./start/startup");
@@ -31,6 +32,10 @@ class Worker {
   /** Sockets by their sid. @type {Map<string, import("./clients/binding").Binding>} */
   bindings = new Map();
   generations = new Generations();
+  handshakes = new Handshakes(this);
+  serverEvents = new ServerEvents(this);
+  /** By the id of the event. @type {Map<number, (args: unknown[]) => void>} */
+  ackListeners = new Map();
   /** Number of handlers that run and of broadcasts that wait for acks. */
   unfinished = 0;
   /** Number of those handlers that clean up after a socket. */
@@ -43,8 +48,6 @@ class Worker {
   isReady = false;
   #heartbeats = 0;
   #selections = new Selections(this);
-  /** @type {Map<number, (args: unknown[]) => void>} */
-  #ackListeners = new Map();
   /** The last batch of moved clients. New clients wait for it too. @type {Batch | undefined} */
   #batch;
 
@@ -90,6 +93,7 @@ class Worker {
 
   /** @param {import("./messaging/outbox").Target} target */
   sendReady(target) {
+    this.outbox.send(target, this.#heartbeatMessage);
     this.outbox.send(target, { type: "ready", ...this.startup.identity() });
   }
 
@@ -99,7 +103,7 @@ class Worker {
     const peers = this.cluster.workers.map(({ id }) => id);
     const { confirmed } = this.outbox.producer;
     const switches = { emit_only: emitOnly, handover_version: handover?.version, move_version: move?.version, recovery_ms: this.#recoveryMs };
-    return { type: "hello", worker: this.id, name, ...this.startup.identity(), ...switches, features: ["cors", "empty_acks", "commit"], confirmed, peers };
+    return { type: "hello", worker: this.id, name, ...this.startup.identity(), ...switches, features: ["cors", "empty_acks", "commit", "deduplicate"], confirmed, peers };
   }
 
   /** @param {Link} link @param {Message} message @param {Payload} payload */
@@ -127,13 +131,15 @@ class Worker {
       case "attach":
         return this.#attach(new Client(this, link, message.client), message, payload.json);
       case "ack":
-        return this.#ackListeners.get(message.id)?.(internals.decode(payload, "ACK") ?? []);
+        return this.ackListeners.get(message.id)?.(internals.decode(payload, "ACK") ?? []);
       case "server_event":
         this.serverEventCount++;
         this.#selections.skipUpTo(message.worker, message.calls ?? 0);
-        return receiveServerEvent(this, link, message, payload);
+        return this.serverEvents.receive(link, message, payload);
       case "replaced":
         return this.#endReplacedConnection(message.sid, message.generation);
+      case "check_handshake":
+        return void this.handshakes.check(link, message.id, JSON.parse(payload.json));
       case "check_cors":
         return checkCors(this, JSON.parse(payload.json), (cors) => link.send(encodeFrame({ type: "cors", id: message.id, ...cors })));
       case "change_rooms":
@@ -157,35 +163,36 @@ class Worker {
   }
 
   /**
-   * Sends an event that wants acks. Resolves to the number of those that are missing after the timeout.
-   * @param {import("./messaging/outbox").Target} target @param {Message} message @param {unknown[]} data @param {number} timeoutMs
-   * @param {(...args: unknown[]) => void} onAck @param {(count: number) => void} [onCount]
-   * @returns {Promise<number | "all">}
+   * Broadcasts an event that wants acks, and passes them on until the timeout.
+   * @param {Message} message @param {unknown[]} data @param {number} timeoutMs
+   * @param {(...args: unknown[]) => void} onAck @param {(count: number) => void} onCount
    */
-  collectAcks(target, message, data, timeoutMs, onAck, onCount) {
+  collectAcks(message, data, timeoutMs, onAck, onCount) {
     const id = this.outbox.nextId();
-    const counts = this.outbox.request(target, { ...message, id }, this.internals.encode(data));
+    const counts = this.outbox.request("all", { ...message, id }, this.internals.encode(data));
     let received = 0;
     /** @type {number | undefined} */
     let expected;
     const complete = new Promise((resolve) => {
-      this.#ackListeners.set(id, (args) => {
+      this.ackListeners.set(id, (args) => {
         if (++received === expected) resolve(undefined);
         onAck(...args);
       });
       void counts.then((all) => {
-        if (all.length === 0) return;
-        expected = all.reduce((sum, count) => sum + count);
+        expected = all.reduce((sum, count) => sum + count, 0);
         if (received >= expected) resolve(undefined);
-        onCount?.(expected);
+        onCount(expected);
       });
     });
     this.unfinished++;
-    return within(complete, timeoutMs).then(() => {
+    void within(complete, timeoutMs).then(() => {
       this.unfinished--;
-      this.#ackListeners.delete(id);
-      return expected === undefined ? "all" : expected - received;
+      this.ackListeners.delete(id);
     });
+  }
+
+  get #heartbeatMessage() {
+    return { type: "heartbeat", checks_handshakes: this.isReady && hasAdmissionChecks(this) };
   }
 
   get #recoveryMs() {
@@ -224,7 +231,9 @@ class Worker {
   }
 
   #heartbeat() {
-    for (const link of this.cluster.links) link.heartbeat();
+    for (const link of this.cluster.links) link.heartbeat(this.#heartbeatMessage);
+    this.handshakes.forgetExpired();
+    this.serverEvents.forgetExpired();
     this.outbox.producer.heartbeat();
     this.outbox.removals.forgetConfirmed();
     this.generations.heartbeat();

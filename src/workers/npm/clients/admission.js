@@ -2,6 +2,7 @@
 "use strict";
 
 const { quote } = require("../common/jobs");
+const { tryJson } = require("../common/values");
 const { buildRequest, buildResponse } = require("./connection");
 
 /** @import { IncomingMessage } from "node:http" */
@@ -9,6 +10,10 @@ const { buildRequest, buildResponse } = require("./connection");
 /** @import { Worker } from "../worker" */
 /** @typedef {Record<string, unknown>} Headers Headers of a response, with names in lower case. */
 /** @typedef {{ origin: boolean, credentials: boolean }} Cors Whether a browser lets the page read a response, and whether it may send credentials. */
+/**
+ * The response to a refused handshake. `isDenial` is true if the program denied access, as opposed to failing to decide.
+ * @typedef {{ status: number, body: string, isDenial?: boolean }} Refusal
+ */
 
 /** The arguments of the engine's event `connection_error`. */
 const REFUSALS = {
@@ -20,20 +25,17 @@ const REFUSALS = {
 /** Schemes of `Authorization` that a browser adds by itself. */
 const BROWSER_LOGIN = /^(basic|digest|negotiate|ntlm) /i;
 const HEADER_EVENTS = ["initial_headers", "headers"];
+const BODY_BYTES_MAX = 16 << 10;
 
-/** Runs the engine's middleware. @param {Worker} worker @param {IncomingMessage} request @param {(isAllowed: boolean, headers: Headers) => void} done */
-function runMiddleware({ internals }, request, done) {
-  let isDecided = false;
-  const decide = (/** @type {boolean} */ isAllowed) => {
-    if (isDecided) return;
-    isDecided = true;
-    done(isAllowed, response.getHeaders());
-  };
-  const response = buildResponse(request, () => decide(false));
-  internals.applyMiddleware(request, response, (error) => {
-    if (error) internals.effectiveEngine.emit("connection_error", { req: request, ...REFUSALS.middleware, context: { name: "MIDDLEWARE_FAILURE" } });
-    decide(!error);
-  });
+/** True if the program may refuse a handshake for a reason other than its origin. @param {Worker} worker */
+function hasAdmissionChecks({ internals }) {
+  const { allowRequest, transports } = internals.effectiveEngine.opts;
+  return Boolean(allowRequest) || internals.hasEngineMiddleware() || !["polling", "websocket"].every((name) => transports.includes(name));
+}
+
+/** @param {unknown} body */
+function toText(body) {
+  return typeof body === "string" || body instanceof Uint8Array ? Buffer.from(body).toString("utf8", 0, BODY_BYTES_MAX) : "";
 }
 
 /** The headers that the engine's listeners add to a handshake. @param {Worker} worker @param {IncomingMessage} request @returns {Headers} */
@@ -92,30 +94,62 @@ function passesCors(worker, { cross_origin, cors_checked }, request, headers) {
   return !cross_origin;
 }
 
-/** @param {Worker} worker @param {ClientRequest} first @param {any} request @param {(isAllowed: boolean) => void} done */
+/** @param {Worker} worker @param {ClientRequest} first @param {any} request @param {(refusal?: Refusal) => void} done Called once. */
 function admit(worker, first, request, done) {
-  const engine = worker.internals.effectiveEngine;
-  const refuse = (/** @type {keyof typeof REFUSALS} */ kind, /** @type {object} */ context) => {
-    engine.emit("connection_error", { req: request, ...REFUSALS[kind], context });
-    done(false);
-  };
-  runMiddleware(worker, request, (isAllowed, ofMiddleware) => {
+  const { internals, settings } = worker;
+  const engine = internals.effectiveEngine;
+  const { transport } = request._query;
+  let isDecided = false;
+  /** A middleware that ends the response refuses the client. @type {(body: unknown) => void} */
+  let onEnd = (body) => respond(response.statusCode, body, [401, 403].includes(response.statusCode));
+  const response = buildResponse(request, (body) => onEnd(body));
+
+  /** @param {Refusal} [refusal] */
+  function decide(refusal) {
+    if (isDecided) return;
+    isDecided = true;
+    done(refusal);
+  }
+
+  /** @param {number} status @param {unknown} body @param {boolean} isDenial */
+  function respond(status, body, isDenial) {
+    const mayRead = !first.cross_origin || readCors(request, response.getHeaders(), hasCredentials(request)).origin;
+    const keepsStatus = transport === "polling" && Number.isInteger(status) && status >= 400 && status < 600;
+    decide({ status: keepsStatus ? status : 400, body: mayRead ? toText(body) : "", isDenial });
+  }
+
+  /** @param {keyof typeof REFUSALS} kind @param {Record<string, unknown>} context */
+  function refuse(kind, context) {
+    const { code, message } = REFUSALS[kind];
+    const isForbidden = kind === "allowRequest";
+    engine.emit("connection_error", { req: request, code, message, context });
+    respond(isForbidden ? 403 : 400, tryJson({ code, message: context.message || message }), isForbidden && !(context.message instanceof Error));
+  }
+
+  /** Completes the response as Engine.IO does. Session middleware sets its cookie in `writeHead`, and stores the session in `end`. */
+  function accept() {
+    if (!response.headersSent) response.writeHead(200);
+    const headers = { ...response.getHeaders(), ...collectHeaders(worker, request) };
+    if (headers["set-cookie"]) settings.warn("a cookie set during a Socket.IO handshake does not reach the client. Set it in an HTTP route instead");
+    if (!passesCors(worker, first, request, headers)) return respond(403, "", false);
+    if (transport !== "polling") return decide();
+    onEnd = () => decide();
+    response.end();
+  }
+
+  internals.applyMiddleware(request, response, (error) => {
     const { transports, allowRequest } = engine.opts;
-    const { transport } = request._query;
-    const checkHeaders = () => {
-      const headers = { ...ofMiddleware, ...collectHeaders(worker, request) };
-      if (headers["set-cookie"]) worker.settings.warn("a cookie that the program sets in a Socket.IO handshake does not reach the client. Set it in a route of the program");
-      done(passesCors(worker, first, request, headers));
-    };
-    if (!isAllowed) return done(false);
+    if (error) return refuse("middleware", { name: "MIDDLEWARE_FAILURE" });
+    if (isDecided) return;
     if (!transports.includes(transport)) {
-      worker.settings.warn(`a client is refused, because the option transports does not have ${quote(transport)}`);
+      settings.warn(`a client was refused, because the transports option does not include ${quote(transport)}`);
       return refuse("transport", { transport });
     }
-    if (!allowRequest) return checkHeaders();
-    allowRequest(request, (/** @type {unknown} */ message, /** @type {boolean} */ isAllowed) => (isAllowed ? checkHeaders() : refuse("allowRequest", { message })));
+    if (!allowRequest) return accept();
+    allowRequest(request, (/** @type {unknown} */ message, /** @type {boolean} */ isAllowed) => (isAllowed ? accept() : refuse("allowRequest", { message })));
   });
 }
 
 exports.admit = admit;
 exports.checkCors = checkCors;
+exports.hasAdmissionChecks = hasAdmissionChecks;

@@ -2,7 +2,6 @@
 "use strict";
 
 const { after, quote } = require("../common/jobs");
-const { emitEvent } = require("../common/listeners");
 const { canonicalName, decodeRoom, encodeRooms, objectNames } = require("../common/rooms");
 const { deserialize, encodeData, tryJson } = require("../common/values");
 const { Dispatch } = require("./dispatch");
@@ -26,6 +25,7 @@ const DATA_BYTES_MAX = 256 << 10;
 const SMALL_DATA_CHARS = 4096;
 /** Time for which a new socket counts as busy. Its `connection` handler may have begun work without returning a promise. */
 const NEW_SOCKET_BUSY_MS = 1000;
+const EXPIRY_ADVICE = ". If its token has expired, keep the user in socket.data, and skip the check if socket.moved";
 const CLEAN_UP_EVENTS = new Set(["disconnecting", "disconnect", "onRelease"]);
 
 class Binding {
@@ -44,6 +44,10 @@ class Binding {
   savedData = "{}";
   /** True while the node is not told of joins and leaves, because the set-up may still be refused. */
   defersRooms;
+  /** True once the socket has passed its middleware. */
+  hasConnected = false;
+  /** The owner and the key of each property that the socket had then. @type {string[][]} */
+  middlewareProperties = [];
   release = new SocketRelease(this);
   /** The outcome of the event that is being delivered. @type {import("../move/recording").Outcome | undefined} */
   #outcome;
@@ -111,10 +115,13 @@ class Binding {
       socket.join([sid, ...recovered.rooms.map(decodeRoom)]);
     }
     restore?.();
+    this.client.prepareSocket(socket);
   }
 
   accept() {
     const { socket, worker, origin } = this;
+    this.hasConnected = true;
+    if (worker.method) this.middlewareProperties = worker.internals.propertyPathsOf(socket);
     if (this.phase !== "connecting") {
       this.client.jobs.delete(this.#connectJob);
       // The saved properties replace those of the middleware, which may have drawn a new random id.
@@ -148,7 +155,7 @@ class Binding {
 
   /** @param {{ message: string, data?: unknown }} error */
   refuse(error) {
-    if (this.phase === "restoring") return this.client.reject("transport close", `a middleware refused it on the new worker: ${quote(error.message)}`);
+    if (this.phase === "restoring") return this.client.reject("transport close", `a middleware refused it on the new worker: ${quote(error.message)}${error.message === "Invalid namespace" ? "" : EXPIRY_ADVICE}`);
     this.#send({ type: "refuse", retry: false }, { json: JSON.stringify(error) });
     this.end();
   }
@@ -235,13 +242,13 @@ class Binding {
   /** Emits `connect` or `connection` on the socket's namespace. @param {string} name */
   emitConnection(name) {
     const { socket } = this;
-    if (this.phase !== "ended" && socket.nsp.listenerCount(name) > 0) this.call("connection", () => emitEvent(socket.nsp, name, [socket]), true);
+    if (this.phase !== "ended" && socket.nsp.listenerCount(name) > 0) this.call("connection", () => this.client.emitEvent(socket.nsp, name, [socket]), true);
   }
 
   /** Emits an event of socket.io itself on the socket, such as `disconnect`. @param {string} name @param {unknown[]} args */
   emitReserved(name, args) {
     // An `error` without a listener would end the process in socket.io 4.6.0, and a client can cause one.
-    if (this.socket.listenerCount(name) > 0) this.track(name, emitEvent(this.socket, name, args));
+    if (this.socket.listenerCount(name) > 0) this.track(name, this.client.emitEvent(this.socket, name, args));
   }
 
   /** Tells the node of the program's joins and leaves. @param {Iterable<string>} names @param {boolean} join */
@@ -342,7 +349,7 @@ class Binding {
 
   /** @param {string[]} rooms @param {boolean} join */
   #sendRooms(rooms, join) {
-    if (rooms.length === 0) return;
+    if (rooms.length === 0 || this.client.isStandIn) return;
     for (const room of rooms) this.rooms[join ? "add" : "delete"](room);
     if (this.worker.hasRecovery) this.worker.outbox.changeSessionRooms(this.client.link, this.origin, rooms, join);
     else this.#send({ type: "rooms", rooms, join });

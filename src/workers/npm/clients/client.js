@@ -2,7 +2,7 @@
 "use strict";
 
 const { Jobs } = require("../common/jobs");
-const { isolate } = require("../common/listeners");
+const { emitEvent, inRootContext, isolate } = require("../common/listeners");
 const { StepQueue } = require("../common/step_queue");
 const { nextTurn, until } = require("../common/wait");
 const { admit } = require("./admission");
@@ -13,6 +13,8 @@ const { Connection } = require("./connection");
 /** @import { Epoch } from "./generations" */
 
 const MOVE_MESSAGES = new Set(["no_successor", "restored", "committed", "aborted"]);
+/** How long a node's drain waits for an ack that no handler awaits. The client may never send it. */
+const DRAIN_ACK_TIMEOUT_MS = 1000;
 
 class Client {
   /** Sockets by the node's number. @type {Map<number, Binding>} */
@@ -33,7 +35,10 @@ class Client {
   isClosed = false;
   /** True while a timeout runs that a rerun has started. The last worker may have cleared the original. */
   isInRestartedTimeout = false;
+  /** See `transfer/stand_in.js`. */
+  isStandIn = false;
   #isAllowed = false;
+  #isDenied = false;
   #closeReason = "transport close";
   #steps = new StepQueue();
 
@@ -47,18 +52,26 @@ class Client {
 
   /** Opens the connection if the program admits it. @param {import("./connection").ClientRequest} request @param {(isAllowed: boolean) => void} done */
   open(request, done) {
-    const { internals } = this.worker;
-    const connection = (this.connection = new Connection(this, request));
+    const { handshakes, internals } = this.worker;
+    const checked = handshakes.take(this.link, request.ticket);
+    const connection = (this.connection = new Connection(this, request, checked?.request));
     this.request = request;
-    let isDecided = false;
-    const decide = (/** @type {boolean} */ isAllowed) => {
-      if (isDecided) return;
-      isDecided = true;
-      this.#isAllowed = Boolean(isAllowed) && !this.isClosed;
+    const decide = (/** @type {import("./admission").Refusal | undefined} */ refusal) => {
+      this.#isAllowed = !refusal && !this.isClosed;
+      this.#isDenied = Boolean(refusal?.isDenial);
       if (this.#isAllowed) internals.openConnection(connection);
       done(this.#isAllowed);
     };
-    admit(this.worker, request, connection.request, decide);
+    if (checked) void checked.refusal.then(decide);
+    else admit(this.worker, request, connection.request, decide);
+  }
+
+  /** Called for each socket before its middleware. @type {(socket: import("socket.io").Socket) => void} */
+  prepareSocket() {}
+
+  /** Calls the program's listeners for this client. @param {any} emitter @param {string} name @param {unknown[]} args */
+  emitEvent(emitter, name, args) {
+    return emitEvent(emitter, name, args);
   }
 
   /** Makes later messages wait for a step. @param {Promise<unknown> | void} step */
@@ -125,7 +138,10 @@ class Client {
     for (const binding of this.bindings.values()) binding.end();
     if (!this.connection) return;
     this.connection.readyState = "closed";
-    isolate(() => this.connection.emit("close", reason));
+    const emitClose = () => isolate(() => this.connection.emit("close", reason));
+    // A rerun that fails must not mute the `disconnect` handlers.
+    if (this.worker.currentRerun()) inRootContext(emitClose);
+    else emitClose();
   }
 
   forget() {
@@ -163,6 +179,8 @@ class Client {
 
   /** @param {Message} message @param {string} auth */
   async #connect({ socket, ns, sid, generation, session, recovered }, auth) {
+    // The handshake of a shared connection always succeeds, so a denied client would retry forever without backing off.
+    if (this.#isDenied && this.request.shared) return this.send({ type: "refuse", socket, retry: false }, { json: '{"message":"Forbidden"}' });
     if (!this.#isAllowed) return this.send({ type: "refuse", socket, retry: true });
     const { bindings, generations, settings } = this.worker;
     const isReplaced = () => generations.isReplaced({ sid, generation });
@@ -178,7 +196,9 @@ class Client {
 
   async #drain() {
     await nextTurn();
-    const isDone = this.jobs.watchCurrent();
+    const isAcked = this.jobs.watchCurrent((job) => job.isAck);
+    const isDone = this.jobs.watchCurrent((job) => !job.isAck);
+    await until(() => this.isClosed || isAcked(), DRAIN_ACK_TIMEOUT_MS);
     await until(() => this.isClosed || isDone());
     this.send({ type: "drained", client: this.id });
   }

@@ -15,6 +15,8 @@ const { IncomingMessage, ServerResponse } = require("node:http");
  * @property {string} transport
  * @property {boolean} [cross_origin] True if a page of another origin has made the request, and the program's `cors` decides.
  * @property {boolean} [cors_checked] True if the response to the handshake has allowed credentials only if `cors` does.
+ * @property {number} [ticket] Identifies the handshake, if a worker was asked to check it.
+ * @property {boolean} [shared] True if the connection may also carry the chat, so that no worker can refuse its handshake.
  * @property {string} [id] The id of the connection, if the client comes from another worker.
  */
 
@@ -30,13 +32,13 @@ class Connection extends EventEmitter {
   #client;
 
   /** @param {import("./client").Client} client @param {ClientRequest} request */
-  constructor(client, request) {
+  constructor(client, request, incoming = buildRequest(request)) {
     super();
     this.#client = client;
     this.id = request.id ?? randomBytes(15).toString("base64url");
     this.remoteAddress = request.address;
     this.transport = this.#buildTransport(request.transport);
-    this.request = buildRequest(request);
+    this.request = incoming;
     this.server = client.worker.internals.effectiveEngine;
   }
 
@@ -95,10 +97,10 @@ function buildRequest({ url, headers, address, port, secure }) {
   return Object.assign(request, { _query: query });
 }
 
-/** A response for middleware. Nothing of it reaches the client. @param {IncomingMessage} request @param {() => void} onEnd */
+/** A response for middleware. Its headers do not reach the client. @param {IncomingMessage} request @param {(body: unknown) => void} onEnd */
 function buildResponse(request, onEnd) {
   const response = new ServerResponse(request);
-  response.end = () => (onEnd(), response);
+  response.end = (/** @type {unknown} */ body) => (onEnd(body), response);
   Object.assign(request, { res: response });
   return response;
 }

@@ -12,7 +12,7 @@ const { buildRequest } = require("./connection");
 const SUPPORTED_VERSIONS = /^4\.[678]\./;
 const PRIVATE_MEMBERS = {
   server: ["_nsps", "_opts", "_parser", "encoder", "onconnection", "parentNsps"],
-  namespace: ["_createSocket", "_onServerSideEmit", "emitReserved"],
+  namespace: ["_createSocket", "_onServerSideEmit", "emitReserved", "run"],
   socket: ["_events", "_onclose", "_onconnect", "_onerror", "ack", "acks", "emitReserved", "fns", "leaveAll", "notifyOutgoingListeners", "onack", "onevent", "packet", "run"],
   engine: ["_applyMiddlewares", "clients", "handleRequest", "handleUpgrade", "middlewares", "opts"],
 };
@@ -327,7 +327,8 @@ class Internals {
       binding.bind(socket);
       return socket;
     };
-    const { emitReserved } = nsp;
+    const { emitReserved, run } = nsp;
+    nsp.run = (/** @type {object} */ socket, /** @type {() => void} */ done) => (bindings.get(socket)?.client.isStandIn ? done() : run.call(nsp, socket, done));
     nsp.emitReserved = (/** @type {string} */ name, /** @type {object} */ value) => {
       if (!bindings.has(value)) return emitReserved.call(nsp, name, value);
       return bindings.get(value).emitConnection(name);
@@ -354,6 +355,13 @@ class Internals {
       ["socket.handshake", addedProperties(handshake, INNER_PROPERTIES.handshake)],
       ["socket.handshake.auth", Object.entries(handshake.auth ?? {})],
     ];
+  }
+
+  /** The owner and the key of all these properties, and of those of `socket.data`. @param {any} socket */
+  propertyPathsOf(socket) {
+    const owners = this.innerPropertiesOf(socket);
+    owners.push(["socket", this.propertiesOf(socket)], ["socket.data", Object.entries(socket.data ?? {})]);
+    return owners.flatMap(([owner, properties]) => properties.map(([key]) => [owner, key]));
   }
 
   /** The number of functions that `socket.use` has added. @param {any} socket @returns {number} */

@@ -3,14 +3,14 @@
 
 const { canonicalName, decodeRoom, encodeRoom, encodeRooms, objectNames } = require("../common/rooms");
 const { deserialize } = require("../common/values");
-const { within } = require("../common/wait");
-const { REQUEST_TIMEOUT_MS } = require("./outbox");
 
 /** @import { BroadcastOptions } from "socket.io-adapter" */
 /** @import { Epoch } from "../clients/generations" */
 
 /** Selects no socket. Without any room, it would select all. */
 const NO_SOCKETS = { rooms: new Set([""]), except: new Set([""]) };
+/** In `except`, tells a node that `rooms` lists the ids of the receivers. No room is encoded as this name. */
+const BY_SID = "\0sids";
 
 /** @param {import("../worker").Worker} worker @returns {typeof import("socket.io-adapter").Adapter} */
 function createAdapter(worker) {
@@ -120,7 +120,7 @@ function createAdapter(worker) {
       if (!to) return void report(0);
       this.#notifyOutgoing(packet, options);
       const message = { type: "broadcast", to, volatile: options.flags?.volatile };
-      void worker.collectAcks("all", message, packet.data, options.flags?.timeout ?? 0, onAck, report);
+      worker.collectAcks(message, packet.data, options.flags?.timeout ?? 0, onAck, report);
     }
 
     /** @param {BroadcastOptions} options */
@@ -128,8 +128,8 @@ function createAdapter(worker) {
       const own = this.#ownSockets(options);
       if (options.flags?.local) return own;
       const to = this.#selectOthers(options, own.map(({ id }) => ({ sid: id })));
-      const responses = await within(outbox.request("all", { type: "fetch_sockets", to }), REQUEST_TIMEOUT_MS);
-      if (!responses?.length) throw new Error("timeout reached while waiting for fetchSockets response: a moim node does not respond");
+      const responses = await outbox.query({ type: "fetch_sockets", to });
+      if (responses.length === 0) worker.settings.warn("fetchSockets returned only this worker's sockets, because no node is reachable");
       const others = responses.flat().map(({ sid, rooms, handshake, data }) => {
         const ordered = rooms.includes(sid) ? new Set([sid, ...rooms]) : rooms;
         return { id: sid, rooms: Array.from(ordered, decodeRoom), handshake: JSON.parse(handshake || "{}"), data: deserialize(data) };
@@ -174,21 +174,14 @@ function createAdapter(worker) {
     serverSideEmit(args) {
       const callback = typeof args.at(-1) === "function" ? args.pop() : undefined;
       if (currentRerun()?.mute(args[0], Boolean(callback))) return void callback?.(null, []);
-      const message = { type: "server_event", ns: this.#ns, calls: outbox.awaitCalls() };
-      if (!callback) return outbox.send("any", message, internals.encode(args));
-      /** @type {unknown[]} */
-      const responses = [];
-      // An ack without a value comes from a worker that does not count: see `server_events.js`.
-      void worker.collectAcks("any", message, args, REQUEST_TIMEOUT_MS, (...values) => responses.push(...values)).then((missing) => {
-        callback(missing === 0 ? null : new Error(`timeout reached: missing ${missing} responses`), responses);
-      });
+      worker.serverEvents.send(this.#ns, args, callback);
     }
 
     /** Undefined if no socket is selected. @param {BroadcastOptions} options */
     #select(options) {
       if (!options.flags?.local) return this.#selectOthers(options, []);
       const rooms = this.#ownSockets(options).map(({ id }) => id);
-      return rooms.length > 0 ? { ns: this.#ns, rooms, except: /** @type {string[]} */ ([]) } : undefined;
+      return rooms.length > 0 ? { ns: this.#ns, rooms, except: [BY_SID] } : undefined;
     }
 
     /** Nodes of a released version ignore `own`, so `except` has those sids too. @param {BroadcastOptions} options @param {Epoch[]} own */

@@ -14,10 +14,12 @@ const { Removals } = require("./removals");
 /** @import { Message, Payload } from "../nodes/frame" */
 /** @import { Epoch } from "../clients/generations" */
 /** @import { Link } from "../nodes/link" */
-/** @typedef {Link | "all" | "any"} Target */
+/** @typedef {Link | "all"} Target */
 /** @typedef {{ ns: string, rooms: string[], except: string[], own?: Epoch[] }} Selection `own` has the sockets that the caller has handled itself. */
 
 const REQUEST_TIMEOUT_MS = 5000;
+/** How long a call waits for a node that keeps its link but does not respond, such as one that is cut off from the log. */
+const STALLED_NODE_MS = 15_000;
 /** Largest operation that the log takes, and the size that it adds to each name of a room. */
 const OPERATION_BYTES_MAX = 1_040_000;
 const ROOM_OVERHEAD_BYTES = 32;
@@ -80,6 +82,31 @@ class Outbox {
    */
   request(link, message, payload) {
     return new Promise((resolve) => this.enqueue(() => resolve(Promise.all(this.#request(link, message, payload)).then((all) => all.filter((one) => one !== undefined)))));
+  }
+
+  /** Resolves to the responses of all nodes that are neither lost nor stalled. @param {Message} message @returns {Promise<any[]>} */
+  async query(message) {
+    /** @type {unknown[]} */
+    const responses = await new Promise((resolve) => this.enqueue(() => resolve(Promise.all(this.#cluster.links.map((link) => this.queryNow(link, message))))));
+    return responses.filter((response) => response !== undefined);
+  }
+
+  /** Bypasses the queue of steps. Resolves to undefined if the node is lost or stalled. @param {Link} link @param {Message} message @param {Payload} [payload] */
+  queryNow(link, message, payload) {
+    return within(this.#request(link, message, payload)[0], STALLED_NODE_MS);
+  }
+
+  /** Bypasses the queue of steps. @param {Link} link @param {Message} message @param {Payload} payload */
+  sendNow(link, message, payload) {
+    this.#write(link, encodeFrame(message, payload));
+  }
+
+  /** The link that carries events to the other workers. A node that is about to stop would not return their acks. @param {Link[]} excluded */
+  chooseRelay(excluded) {
+    const links = this.#cluster.links.filter((link) => link.status && !excluded.includes(link));
+    const mostWorkers = Math.max(...links.map(({ status }) => status.workers.length));
+    const best = links.filter(({ status }) => status.workers.length === mostWorkers);
+    return best.find(({ status }) => !status.stopping) ?? best[0];
   }
 
   /** Waits until the nodes have handled all earlier output. @param {number} timeoutMs */
@@ -180,17 +207,9 @@ class Outbox {
     for (const rooms of batches) this.producer.propose({ type: "rooms", sid, generation, rooms, join });
   }
 
-  /** The link that carries events to the other workers. A node that is about to stop would not return their acks. */
-  get #relay() {
-    const best = this.#cluster.bestConnected;
-    if (!best?.status.stopping) return best;
-    return this.#cluster.links.find(({ status }) => status && !status.stopping && status.workers.length >= best.status.workers.length) ?? best;
-  }
-
   /** @param {Target} target */
   #linksOf(target) {
-    if (target === "all") return this.#cluster.links;
-    return [target === "any" ? this.#relay : target].filter(Boolean);
+    return target === "all" ? this.#cluster.links : [target];
   }
 
   /** @param {Target} link @param {Buffer} frame */

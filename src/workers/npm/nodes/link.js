@@ -6,7 +6,7 @@ const { FrameReader, encodeFrame } = require("./frame");
 const { inbox } = require("./inbox");
 
 /** @import { Message, Payload } from "./frame" */
-/** @typedef {{ nodes: { id: string, address: string, live: boolean }[], leader: boolean, stopping?: boolean, workers: { id: number, emit_only: boolean, recovery: boolean, move_version: string | null, handover_version?: string | null, successor?: boolean }[] }} NodeStatus */
+/** @typedef {{ nodes: { id: string, address: string, live: boolean }[], leader: boolean, stopping?: boolean, workers: { id: number, emit_only: boolean, recovery: boolean, move_version: string | null, handover_version?: string | null, successor?: boolean, deduplicates?: boolean }[] }} NodeStatus */
 /** @typedef {{ onMessage(link: Link, message: Message, payload: Payload): void, onClose(link: Link, why: string): void }} LinkListener */
 
 const UNSENT_BYTES_MAX = 256 << 20;
@@ -113,12 +113,13 @@ class Link {
     this.isPaused = true;
   }
 
-  heartbeat() {
+  /** @param {Message} message */
+  heartbeat(message) {
     this.#closeIfStalled();
     this.#heartbeatAt = performance.now();
     if (++this.#silence > (this.isPaused ? PAUSED_HEARTBEATS_MAX : SILENT_HEARTBEATS_MAX)) this.close("the node sends no heartbeat");
     if (this.#bytes + (this.socket?.writableLength ?? 0) > UNSENT_BYTES_MAX) this.close("the node reads too slowly");
-    this.send(encodeFrame({ type: "heartbeat" }));
+    this.send(encodeFrame(message));
   }
 
   /** @param {string} why */

@@ -6,6 +6,7 @@
 "use strict";
 
 const { decodeSnapshot } = require("./snapshot");
+const { disconnectUnrestoredSockets } = require("./stand_in");
 
 /** @import { Client } from "../clients/client" */
 /** @import { Message } from "../nodes/frame" */
@@ -31,12 +32,22 @@ class Arrival {
 
   /** Restores the client, or makes it reconnect. Resolves when its events may be handled. @param {import("./batch").Batch} batch @param {string} text */
   async run(batch, text) {
-    const rebuilt = this.#attempt(async () => {
-      const snapshot = decodeSnapshot(this.#client, text);
-      await this.#client.worker.method.rebuild(this.#client, batch, snapshot, { rooms: this.#attach.rooms, gap: !this.#attach.overlap });
-      return snapshot;
+    const client = this.#client;
+    const facts = { rooms: this.#attach.rooms, gap: !this.#attach.overlap };
+    /** @type {import("./snapshot").Snapshot | undefined} */
+    let snapshot;
+    const rebuilt = this.#attempt(() => {
+      snapshot = decodeSnapshot(client, text);
+      return client.worker.method.rebuild(client, batch, snapshot, facts);
     });
-    await Promise.all([batch.add(rebuilt), rebuilt.then((snapshot) => this.#finish(snapshot))]);
+    const finished = rebuilt.then(async () => {
+      await this.#finish(snapshot);
+      if (!snapshot || !client.isClosed || this.isTentative) return;
+      client.worker.unfinished++;
+      await disconnectUnrestoredSockets(client, snapshot, facts);
+      client.worker.unfinished--;
+    });
+    await Promise.all([batch.add(rebuilt), finished]);
   }
 
   /** @param {Message} message */
@@ -46,11 +57,11 @@ class Arrival {
     this.#client.end("transport close", lost && "the old worker was lost during the move");
   }
 
-  /** A socket without an `onRelease` listener gets `disconnect` even so, because this process would keep its state for ever. */
+  /** Skips the `disconnect` handlers if the old worker runs them. */
   beforeEnd() {
     this.#settle();
     if (!this.isTentative) return;
-    for (const { release } of [...this.#client.bindings.values()]) if (release.hasListener) release.runAfterFailedMove();
+    for (const { release } of [...this.#client.bindings.values()]) release.runAfterFailedMove();
   }
 
   /** @param {import("./snapshot").Snapshot | undefined} snapshot */

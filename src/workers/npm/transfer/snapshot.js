@@ -2,6 +2,7 @@
 "use strict";
 
 const { quote } = require("../common/jobs");
+const { saveForStandIn } = require("./stand_in");
 
 /** @import { Client } from "../clients/client" */
 /**
@@ -13,6 +14,7 @@ const { quote } = require("../common/jobs");
  * @property {boolean} hasRecovery
  * @property {import("../clients/connection").ClientRequest} request
  * @property {any[]} sockets
+ * @property {Record<number, import("./stand_in").SavedProperty[]>} [standIns] By socket. Older versions leave it out.
  */
 /** @typedef {{ option?: "handover" | "move", version?: string, hasRecovery: boolean }} Switches The options on which two workers must agree. */
 
@@ -51,10 +53,11 @@ function checkOtherWorkers(client) {
 }
 
 /** Throws the reason if the client cannot be moved. @param {Client} client @param {unknown[]} sockets */
-function encodeSnapshot({ worker, request, connection }, sockets) {
+function encodeSnapshot({ worker, request, connection, bindings }, sockets) {
   const { option, version, hasRecovery } = ownSwitches(worker);
   const current = Object.assign({}, request, { id: connection.id, transport: connection.transport.name });
-  const text = JSON.stringify({ format: worker.method.format, option, version, hasRecovery, request: current, sockets });
+  const standIns = Object.fromEntries(Array.from(bindings, ([id, binding]) => [id, saveForStandIn(binding)]));
+  const text = JSON.stringify({ format: worker.method.format, option, version, hasRecovery, request: current, sockets, standIns });
   if (text.length > SNAPSHOT_BYTES_MAX) throw new Error("the state of its sockets exceeds 4 MiB");
   return text;
 }

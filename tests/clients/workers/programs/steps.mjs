@@ -4,6 +4,7 @@
 //   namespaces   the namespaces, which all work alike
 //   option       "handover" or "move"
 //   startFlag    a flag for which the program waits before it dials the nodes
+import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { config, createIo, flag, serve } from "../runtime.mjs";
@@ -19,11 +20,19 @@ const stateOf = ({ id, data, rooms }) => ({ data: data.step, rooms: [...rooms].f
 
 for (const namespace of config.namespaces.map((name) => io.of(name))) {
   let broadcasts = 0;
+  // These calls have no `catch`, so a rejection ends the worker. Only a worker that is blocked may cause a timeout.
+  async function callCluster() {
+    namespace.serverSideEmit("roll call", (error) => error && assert.match(error.message, /missing \d+ responses/));
+    await Promise.all([namespace.fetchSockets(), namespace.allSockets()]);
+  }
+  namespace.on("roll call", (ack) => ack());
+  setInterval(callCluster, 1000).unref();
   namespace.on("connection", (socket) => {
     const number = String(++sockets);
     const logEnd = () => console.log("ended", number);
     console.log("began", number);
     socket.on("disconnect", logEnd).onRelease(logEnd);
+    socket.on("disconnect", () => void namespace.fetchSockets());
 
     socket.on("step", (user, step, ack) => {
       console.log("step", `${user}:${step}`);
@@ -41,10 +50,7 @@ for (const namespace of config.namespaces.map((name) => io.of(name))) {
 // `GET /NAMESPACE/SID` has the result of `fetchSockets`. For a socket of another worker, that is what its node knows.
 io.httpServer.on("request", (request, response) => {
   const [, namespace, sid] = request.url.split("/");
-  io.of(namespace).in(sid).fetchSockets().then(
-    (sockets) => response.end(JSON.stringify(sockets.map(stateOf))),
-    (error) => response.writeHead(503).end(error.message),
-  );
+  void io.of(namespace).in(sid).fetchSockets().then((sockets) => response.end(JSON.stringify(sockets.map(stateOf))));
 });
 if (config.startFlag) {
   console.log("waiting");
