@@ -159,9 +159,9 @@ test("a client moves with its declared state", withWorkers({ nodes: 1 }, async (
     const client = await app.connect("/", ofKind("without onRelease"));
     await app.start("handover");
     old.child.kill("SIGTERM");
-    await old.logged("this process still runs after its sockets have moved");
+    await old.logged("this process is still running after its sockets have moved");
     await old.logged("socket.emit had no effect, because the socket had moved");
-    await old.logged("a listener for the room events of an adapter is lost");
+    await old.logged("a listener for the adapter's room events was lost");
     await assertEndings(old, client.id, []);
   });
 }));

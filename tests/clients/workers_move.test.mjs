@@ -216,7 +216,7 @@ const CASES = {
   "an undeclared event adds a listener": { events: [["subscribe"]], reason: '"subscribe" added a listener', atOnce: true },
   "an undeclared event changes data and leaves a room": { events: [["harmless"]] },
   "an undeclared event changes an instance": { events: [["mute"]], reason: '"mute" changed "data.user"', atOnce: true },
-  "an undeclared event changes socket.client": { events: [["sign in"]], reason: '"sign in" changed "client", which does not move. Replace move with the option handover, which runs no event again. Or add the event to move.replay, which repeats all of its writes', atOnce: true },
+  "an undeclared event changes socket.client": { events: [["sign in"]], reason: '"sign in" changed "client", which does not move. Switch from move to handover, which replays no events. Or add the event to move.replay, which repeats all of its writes', atOnce: true },
   "an undeclared event changes the handshake": { events: [["renew"]], reason: '"renew" changed "handshake.auth"', atOnce: true },
   "an undeclared event adds middleware": { events: [["filter"]], reason: '"filter" added a listener', atOnce: true },
   "an undeclared event extends a property": { events: [["create", "message"]], reason: `"create" set the socket's property "channels"`, atOnce: true },

@@ -50,7 +50,7 @@ for (const [title, options] of Object.entries(NODES)) {
         const config = { cors, allowed: origins[0] };
         const [plain, worker] = await Promise.all([app.start("origins", { ...config, plain: true }), app.start("origins", config)]);
         for (const server of [plain, node]) assert.deepEqual([await readsOf(pages[0], server), await readsOf(pages[1], server)], [ofAllowed, ofOther], server.name);
-        await worker.logged(`a page of the origin "${origins[1]}" is refused. If it is yours, allow it in the option cors`);
+        await worker.logged(`a page from the origin "${origins[1]}" is refused. If it is yours, allow it in the cors option`);
       });
     }
     if (!options.settings) await node.logged(/may not connect: if it is yours, allow it in the option cors of your program, or in the setting origins/);
@@ -90,7 +90,7 @@ test("what decides besides the program's cors", withWorkers({ nodes: 1, auth: nu
   await scenario("the option transports keeps out other clients", async () => {
     const worker = await app.start("origins", { transports: ["websocket"] });
     await app.client("/app", { transports: ["polling"] }).refused();
-    await worker.logged('the option transports does not have "polling"');
+    await worker.logged('the transports option does not include "polling"');
     await (await app.connect("/app")).received("secret");
   });
 

@@ -74,7 +74,7 @@ test("the package checks its surroundings", withWorkers({ nodes: 1 }, async ({ a
     class Encoder {
       encode = (packet) => [JSON.stringify(packet)];
     }
-    await assert.rejects(moim(new Server({ parser: { Encoder } }), valid), /Remove the option parser/);
+    await assert.rejects(moim(new Server({ parser: { Encoder } }), valid), /Remove the parser option/);
   });
 
   await scenario("an earlier adapter is replaced, a later one throws, and the program's port refuses clients", async () => {

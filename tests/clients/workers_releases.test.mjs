@@ -66,7 +66,7 @@ for (const first of ["nodes", "package"]) {
         if (first === "nodes") return;
         // The released node may have `origins`, so the page gets in.
         await app.connect("/", { transports: ["polling"], extraHeaders: { origin: "https://other.example" } });
-        await worker.logged('"https://other.example" has connected, although the option cors does not allow it');
+        await worker.logged('"https://other.example" has connected, although the cors option does not allow it');
       },
     };
     for (const part of [first, first === "nodes" ? "package" : "nodes"]) {

@@ -86,7 +86,7 @@ test("a launcher or a process manager stops a worker", withWorkers({ nodes: 1 },
     for (const lacks of ["promiseHooks", "asyncHooks"]) {
       const refused = await app.spawn("stopping", { lacks });
       await refused.exited(1);
-      assert.match(refused.log(), /the option move needs .* Run the program with Node\.js, or replace move with handover/);
+      assert.match(refused.log(), /the move option needs .* Run the program with Node\.js, or replace move with handover/);
     }
   });
 
@@ -215,7 +215,7 @@ test("an emit just before process.exit() reaches the clients", withWorkers({ nod
     await app.connect();
     old.child.kill("SIGTERM");
     await old.exited(7);
-    assert.match(old.log(), /a listener for a signal emits after this worker's clients were disconnected/);
+    assert.match(old.log(), /a signal handler emitted an event after this worker's clients were disconnected/);
   });
 
   await scenario("those that recover", async () => {

@@ -51,7 +51,7 @@ const handles = new WeakMap();
 /** @param {Server} io @param {import("./index").Options} [options] */
 async function moim(io, options = {}) {
   checkServer(io);
-  if (handles.has(io)) throw new Error("moim: this server is a worker already");
+  if (handles.has(io)) throw new Error("moim: this server is already a worker");
   const settings = readOptions(options, process.env);
   if (!settings.enabled) return void handles.set(io, leavePlain(io));
   const method = loadMoveMethod(settings);
@@ -78,7 +78,7 @@ async function stop(io) {
 
 /** @param {Server} io */
 function checkServer(io) {
-  if (typeof io?.of !== "function" || typeof io.attach !== "function") throw new TypeError("moim: the first argument must be the Server of socket.io");
+  if (typeof io?.of !== "function" || typeof io.attach !== "function") throw new TypeError("moim: the first argument must be a socket.io Server");
 }
 
 /** The handle of a server for which moim is switched off. @param {Server} io @returns {Handle} */

@@ -98,7 +98,7 @@ function readMoveOptions(move) {
 /** @param {import("./index").Options} options @param {NodeJS.ProcessEnv} env */
 function readOptions(options, env) {
   validate(options, OPTIONS, "");
-  if (options.handover && options.move) throw new TypeError("moim: the option handover replaces the option move. Remove move");
+  if (options.handover && options.move) throw new TypeError("moim: the handover option replaces the move option. Remove move");
   const token = (options.token ?? env.MOIM_TOKEN ?? "").trim();
   if (/[^!-~]/.test(token)) throw new TypeError('moim: MOIM_TOKEN must be only the token that "moim token admin --role worker" prints');
   return {

@@ -158,7 +158,7 @@ class Worker {
   }
 
   warnOfLateRemoval() {
-    const advice = "To remove a user for certain, call socketsLeave or disconnectSockets";
+    const advice = "To remove a user reliably, call socketsLeave or disconnectSockets";
     this.settings.warn(`socket.leave or socket.disconnect may have had no effect, because the client had just recovered on another connection. ${advice}`);
   }
 

@@ -59,8 +59,8 @@ function hasCredentials({ headers }) {
 
 /** @param {Worker} worker @param {IncomingMessage} request */
 function warnOfRefusedOrigin({ settings }, request) {
-  const option = hasCredentials(request) ? "cors, by its name and with credentials: true" : "cors";
-  settings.warn(`a page of the origin ${quote(request.headers.origin)} is refused. If it is yours, allow it in the option ${option}, or in the nodes' setting origins`);
+  const option = hasCredentials(request) ? "cors option, by name and with credentials: true" : "cors option";
+  settings.warn(`a page from the origin ${quote(request.headers.origin)} is refused. If it is yours, allow it in the ${option}, or in the nodes' origins setting`);
 }
 
 /**
@@ -89,7 +89,7 @@ function passesCors(worker, { cross_origin, cors_checked }, request, headers) {
     warnOfRefusedOrigin(worker, request);
   } else if (request._query.transport === "polling" && origin.split("://")[1] !== host) {
     // A node of a released version does not say whether its setting `origins` has allowed the page.
-    worker.settings.warn(`a page of the origin ${quote(origin)} has connected, although the option cors does not allow it. Set origins on the nodes, or upgrade them`);
+    worker.settings.warn(`a page from the origin ${quote(origin)} has connected, although the cors option does not allow it. Set origins on the nodes, or upgrade them`);
   }
   return !cross_origin;
 }

@@ -128,7 +128,7 @@ class Binding {
       return void origin.restore?.();
     }
     if (socket.id !== origin.sid) {
-      worker.settings.warn("a client is refused, because a middleware has changed socket.id. Join a room with that name instead");
+      worker.settings.warn("a client was refused, because a middleware changed socket.id. Join a room with that name instead");
       this.refuse({ message: "server error" });
       return void process.nextTick(() => worker.internals.closeSocket(socket, "forced close"));
     }
@@ -170,7 +170,7 @@ class Binding {
     // The socket's node ends the session too, unless it dies first.
     this.client.forbidRecovery([this.origin]);
     if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
-    else this.client.close("forced close", "a timeout that began again in the move disconnected it. Replace move with the option handover, or add the event that clears it to move.replay, which repeats its writes");
+    else this.client.close("forced close", "a timeout that the move had restarted disconnected it. Switch from move to handover, or add the event that clears it to move.replay, which repeats its writes");
     return !this.#isGivenAway;
   }
 
@@ -286,7 +286,7 @@ class Binding {
     if (Buffer.byteLength(data) > DATA_BYTES_MAX) data = "";
     if (data === this.savedData) return;
     this.savedData = data;
-    if (!data) this.worker.settings.warn("a socket.data is circular or larger than 256 KiB. Other workers see it empty, and its client cannot recover");
+    if (!data) this.worker.settings.warn("socket.data is circular or larger than 256 KiB. Other workers see it as empty, and its client cannot recover");
     this.#send({ type: "describe", data });
     if (this.worker.hasRecovery) this.worker.outbox.changeSessionData(this.origin, data);
   }

@@ -219,7 +219,7 @@ class Internals {
     const sample = new Socket(stock.sockets, { conn: {}, request: { headers: {}, connection: {} } }, {});
     checkMembers("socket", sample);
     if (io.encoder.encode({ type: PacketType.EVENT, nsp: "/", data: ["a"] })?.[0] !== '2["a"]') {
-      throw new Error("moim: the nodes speak only Socket.IO's default format. Remove the option parser here and in the clients");
+      throw new Error("moim: the nodes speak only Socket.IO's default format. Remove the parser option here and in the clients");
     }
     this.#io = io;
     this.#Server = Server;

@@ -55,7 +55,7 @@ function createAdapter(worker) {
       this.#ns = Buffer.from(nsp.name).toString();
       internals.adoptNamespace(nsp);
       if (nsp.adapter?.eventNames?.().some((name) => String(name).endsWith("-room"))) {
-        worker.settings.warn("a listener for the room events of an adapter is lost, because moim() replaces the adapter. Add it after that call");
+        worker.settings.warn("a listener for the adapter's room events was lost, because moim() replaces the adapter. Add it after that call");
       }
     }
 
@@ -100,7 +100,7 @@ function createAdapter(worker) {
       const rerun = currentRerun();
       if (rerun) return void rerun[receiver?.client === rerun.client ? "mute" : "muteBroadcast"](packet.data[0], packet.id !== undefined);
       if (worker.shutdown?.missesClients) {
-        worker.settings.warn("a listener for a signal emits after this worker's clients were disconnected. To reach them, set signals to [], emit, and then await stop(io)");
+        worker.settings.warn("a signal handler emitted an event after this worker's clients were disconnected. To reach them, set signals to [], emit, and then await stop(io)");
       }
       this.#notifyOutgoing(packet, options);
       // The log takes no event with an ack, and none before the session is open.

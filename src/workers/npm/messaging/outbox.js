@@ -131,7 +131,7 @@ class Outbox {
   /** @param {Selection} to @param {Payload} payload @param {boolean} volatile */
   broadcast(to, payload, volatile) {
     if (this.producer.unconfirmedBytes > UNCONFIRMED_BYTES_MAX) {
-      throw new Error("moim: 256 MiB of events wait for the cluster, so no more can be emitted. See moim status");
+      throw new Error("moim: 256 MiB of events are waiting for the cluster, so no more can be emitted. See moim status");
     }
     this.enqueue(() => {
       if (volatile || !this.usesLog) return this.#write("all", encodeFrame({ type: "broadcast", to, volatile }, payload));

@@ -152,7 +152,7 @@ class ServerEvents {
 function deliver(worker, ns, payload, send) {
   const { internals, settings } = worker;
   const [nsp, args] = [internals.namespace(ns), internals.decode(payload, "ACK")];
-  if (!args) return settings.warn("an event of serverSideEmit was dropped, because socket.io's parser refuses it");
+  if (!args) return settings.warn("a serverSideEmit event was dropped, because socket.io's parser rejected it");
   if (!send) return nsp && internals.deliverServerEvent(nsp, args);
   const hasListener = nsp?.listenerCount(args[0]) > 0;
   if (!nsp || (!hasListener && !worker.isReady)) return send([]);

@@ -15,8 +15,8 @@ const { SetUp, valuesByPath } = require("./state");
 /** @typedef {ReturnType<Guard["snapshot"]>} SocketSnapshot */
 /** @typedef {ReturnType<SetUp["capture"]> & { rooms: string[] }} SocketState */
 
-const REPLAY_ADVICE = "Replace move with the option handover, which runs no event again. Or add the event to move.replay, which repeats all of its writes at each deploy";
-const ADVICE_FOR_PROPERTY = "Replace move with the option handover, or add the event that sets it to move.replay, which repeats all of its writes";
+const REPLAY_ADVICE = "Switch from move to handover, which replays no events. Or add the event to move.replay, which repeats all of its writes at each deploy";
+const ADVICE_FOR_PROPERTY = "Switch from move to handover, or add the event that sets it to move.replay, which repeats all of its writes";
 /** Largest number of rooms that are remembered for a socket. Above that, the rooms of its replay are not compared. */
 const KNOWN_ROOMS_MAX = 1000;
 

@@ -127,7 +127,7 @@ class Rerun {
   /** Drops a broadcast. A timer may send those of other clients too. @param {unknown} event @param {boolean} wantsAck */
   muteBroadcast(event, wantsAck) {
     if (this.client.isInRestartedTimeout) {
-      this.client.worker.settings.warn(`a move has dropped the broadcast ${quote(event)} of a timer. If clients share that timer, their events are lost: replace move with the option handover`);
+      this.client.worker.settings.warn(`a move has dropped the broadcast ${quote(event)} of a timer. If clients share that timer, their events are lost: switch from move to handover`);
     }
     return this.mute(event, wantsAck);
   }

@@ -22,7 +22,7 @@ function hasAsyncHooks() {
 
 function checkRuntime() {
   if (!hasAsyncHooks()) {
-    throw new Error("moim: the option move needs v8.promiseHooks and async_hooks, which this runtime lacks. Run the program with Node.js, or replace move with handover");
+    throw new Error("moim: the move option needs v8.promiseHooks and async_hooks, which this runtime lacks. Run the program with Node.js, or replace move with handover");
   }
 }
 

@@ -141,7 +141,7 @@ class Cluster {
     if (this.#isClosed || known?.socket || !this.#observer.claim(node)) {
       socket.destroy();
       // The address is dialled again, because a name may still resolve to an address that another node has taken over.
-      if ((this.#listed.get(origin)?.id ?? node) !== node) throw new Error(`${origin} leads to another node than the one that advertises it. Check advertise-admin`);
+      if ((this.#listed.get(origin)?.id ?? node) !== node) throw new Error(`${origin} leads to a different node from the one that advertises it. Check advertise-admin`);
       return node;
     }
     if (!known?.isPaused) {
@@ -182,7 +182,7 @@ function dial(origin, lookup, { token, ca }) {
 /** @param {string} [code] */
 function adviceFor(code = "") {
   if (/CERT|SIGNATURE/.test(code)) return "Set MOIM_ADMIN_CA to the authority that signed a certificate for this address";
-  if (/^HPE_|EPROTO|SSL/.test(code)) return "The addresses in MOIM_NODES need https:// exactly if the nodes have admin-tls";
+  if (/^HPE_|EPROTO|SSL/.test(code)) return "The addresses in MOIM_NODES need https:// if and only if the nodes have admin-tls";
   return "Check MOIM_NODES, and the node's admin and advertise-admin";
 }
 

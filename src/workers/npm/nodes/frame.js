@@ -11,7 +11,7 @@ const FRAME_BYTES_MAX = 64 << 20;
 function encodeFrame(message, { json, attachments = [] } = { json: "" }) {
   const parts = [JSON.stringify(message), json, ...attachments];
   const length = parts.reduce((sum, part) => sum + LENGTH_BYTES + Buffer.byteLength(part), 0);
-  if (length > FRAME_BYTES_MAX) throw new RangeError(`moim: an event has ${length} bytes, and the limit is 64 MiB`);
+  if (length > FRAME_BYTES_MAX) throw new RangeError(`moim: an event is ${length} bytes long, but the limit is 64 MiB`);
   const frame = Buffer.allocUnsafe(LENGTH_BYTES + length);
   let at = frame.writeUInt32BE(length);
   for (const part of parts) {

@@ -117,7 +117,7 @@ class Link {
   heartbeat(message) {
     this.#closeIfStalled();
     this.#heartbeatAt = performance.now();
-    if (++this.#silence > (this.isPaused ? PAUSED_HEARTBEATS_MAX : SILENT_HEARTBEATS_MAX)) this.close("the node sends no heartbeat");
+    if (++this.#silence > (this.isPaused ? PAUSED_HEARTBEATS_MAX : SILENT_HEARTBEATS_MAX)) this.close("the node stopped sending heartbeats");
     if (this.#bytes + (this.socket?.writableLength ?? 0) > UNSENT_BYTES_MAX) this.close("the node reads too slowly");
     this.send(encodeFrame(message));
   }

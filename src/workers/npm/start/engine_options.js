@@ -23,7 +23,7 @@ const IGNORED_OPTIONS = {
   allowEIO3: [Boolean, "clients need socket.io 3 or later. Upgrade them, and remove the option"],
   allowUpgrades: [(value) => !value, 'the nodes always offer the upgrade to WebSocket. Give the clients "upgrade: false" instead'],
   connectTimeout: [isNot(45_000), "the nodes wait 45 s. Remove the option"],
-  cookie: [Boolean, "the nodes set no cookie, and need no sticky sessions. Remove the option, and set other cookies in a route of the program"],
+  cookie: [Boolean, "the nodes set no cookie, and need no sticky sessions. Remove the option, and set other cookies in an HTTP route"],
   generateId: [Boolean, "socket.conn.id is always random. Keep your own id in socket.data"],
   httpCompression: [isCustomCompression, "the nodes do not compress responses. Remove the option, or compress at the balancer"],
   httpRequestBodyTimeout: [isNot(30_000), "the nodes have their own timeouts. Remove the option, or set a timeout at the balancer"],
@@ -60,7 +60,7 @@ function* compareOptions(io, given, path, nodes) {
     const value = Number(options[option] ?? byDefault);
     if (value === (nodes[field] ?? byDefault)) continue;
     const difference = nodes[field] === undefined ? "" : `it is ${value}, but the nodes have ${nodes[field]}, so `;
-    yield `the option ${option} has no effect in a worker: ${difference}set ${setting} on the nodes to ${value}${unit}${difference && ", or give the option their value"}`;
+    yield `the option ${option} has no effect in a worker: ${difference}set ${setting} on the nodes to ${value}${unit}${difference && ", or change the option to match"}`;
   }
   for (const [option, [matters, advice]] of Object.entries(IGNORED_OPTIONS)) {
     if ((options[option] ?? null) !== null && matters(options[option])) yield `the option ${option} has no effect in a worker: ${advice}`;

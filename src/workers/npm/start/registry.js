@@ -22,7 +22,7 @@ function findConflict(entry) {
     if (other === entry || !sharesCluster || canShare(own, other.describe())) continue;
     return (
       `this process has another Server${label(other.describe())} for the same cluster, so this one${label(own)} would share its clients. ` +
-      "A cluster serves one program: use a cluster for each, or one Server with namespaces. If both are the same program, give them the same option program and path"
+      "A cluster serves one program: use a cluster for each, or one Server with namespaces. If both are the same program, give them the same program and path options"
     );
   }
   return undefined;

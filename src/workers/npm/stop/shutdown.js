@@ -37,7 +37,7 @@ class Shutdown {
       await this.#flush();
       this.disconnect();
       io.attach = () => {
-        throw new Error("moim: a worker that was closed cannot listen again. Make a new Server");
+        throw new Error("moim: a worker that was closed cannot listen again. Create a new Server");
       };
       return io.engine ? close.call(io, callback) : callback?.();
     };
@@ -104,7 +104,7 @@ class Shutdown {
 
   #flushAtExit = () => {
     const { outbox, settings } = this.#worker;
-    if (!outbox.flushNow()) settings.warn("the process exits before the nodes have all of its output, so its last events may be lost. Call await io.close() first");
+    if (!outbox.flushNow()) settings.warn("the process is exiting before the nodes have received all of its output, so its last events may be lost. Call await io.close() first");
   };
 }
 

@@ -84,7 +84,7 @@ class Departures {
     for (const binding of bindings) binding.release.finish();
     for (const { link, id } of this.#released) link.releasedClients.delete(id);
     if (!bindings.some(({ socket, release }) => !release.hasListener && socket.listenerCount("disconnect") > 0)) return;
-    const warning = "this process still runs after its sockets have moved. They get no disconnect event, so stop their timers and forget them in socket.onRelease";
+    const warning = "this process is still running after its sockets have moved. They get no disconnect event, so stop their timers and forget them in socket.onRelease";
     setTimeout(this.#worker.settings.warn, EXIT_WARNING_MS, warning).unref();
   }
 
