@@ -123,7 +123,7 @@ function admit(worker, first, request, done) {
     const { code, message } = REFUSALS[kind];
     const isForbidden = kind === "allowRequest";
     engine.emit("connection_error", { req: request, code, message, context });
-    respond(isForbidden ? 403 : 400, tryJson({ code, message: context.message || message }), isForbidden && !(context.message instanceof Error));
+    respond(isForbidden ? 403 : 400, tryJson({ code, message: context.message || message }), isForbidden && !context.message);
   }
 
   /** Completes the response as Engine.IO does. Session middleware sets its cookie in `writeHead`, and stores the session in `end`. */

@@ -10,7 +10,7 @@ class User {}
 const refuses = ({ _query }, check) => config.isExpired && _query.by === check && !existsSync(join(config.folder, `${config.name}.flag`));
 const io = createIo({
   allowRequest(request, done) {
-    if (refuses(request, "allowRequest error")) done(new Error("no database"), false);
+    if (refuses(request, "allowRequest error")) done("no database", false);
     else done(null, !refuses(request, "allowRequest"));
   },
 });
