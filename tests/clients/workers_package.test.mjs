@@ -22,7 +22,7 @@ const BAD_OPTIONS = [
   [{ handover: { save: async () => {} } }, /handover\.save must be a function that is not async/],
   [{ handover: { restore: {} } }, /handover\.restore must be a function/],
   [{ handover: { version: NaN } }, /handover\.version must be a string or a number/],
-  [{ handover: true, move: true }, /handover replaces the option move/],
+  [{ handover: true, move: true }, /handover option replaces the move option/],
   [{ handover: { save: 1 }, enabled: false }, /handover\.save must be/],
   [{ move: ["login"] }, /move must be true, false or an object/],
   [{ move: { replays: [] } }, /there is no option move\.replays/],
@@ -48,9 +48,9 @@ test("the package checks its surroundings", withWorkers({ nodes: 1 }, async ({ a
     const io = new Server();
     for (const [options, message] of BAD_OPTIONS) await assert.rejects(moim(io, { ...valid, ...options }), message);
     for (const nodes of [`redis://${valid.nodes}`, `${valid.nodes}/path`]) await assert.rejects(moim(io, { nodes }), /must list admin addresses/);
-    await assert.rejects(moim(io.of("/"), valid), /must be the Server of socket\.io/);
+    await assert.rejects(moim(io.of("/"), valid), /must be a socket\.io Server/);
     await moim(io, valid);
-    await assert.rejects(moim(io, valid), /a worker already/);
+    await assert.rejects(moim(io, valid), /already a worker/);
     await io.close();
   });
 
