@@ -159,9 +159,9 @@ test("a client moves with its declared state", withWorkers({ nodes: 1 }, async (
     const client = await app.connect("/", ofKind("without onRelease"));
     await app.start("handover");
     old.child.kill("SIGTERM");
-    await old.logged("this process still runs after its sockets have moved");
+    await old.logged("this process is still running after its sockets have moved");
     await old.logged("socket.emit had no effect, because the socket had moved");
-    await old.logged("a listener for the room events of an adapter is lost");
+    await old.logged("a listener for the adapter's room events was lost");
     await assertEndings(old, client.id, []);
   });
 }));
@@ -255,7 +255,7 @@ const CASES = {
     ["handler disconnects", "the program disconnected it on the new worker", RELEASED],
     ["restore disconnects", "the program disconnected it on the new worker", RELEASED],
     ["restore declines", "handover.restore declined it", RELEASED],
-    ["restore declines without onRelease", "handover.restore declined it", DISCONNECTED],
+    ["restore declines without onRelease", "handover.restore declined it", NEITHER],
     ["restore throws", 'handover.restore threw "no database"', RELEASED],
   ],
   "if the set-up changes the moved state": [
@@ -303,7 +303,10 @@ const CASES = {
   ],
 };
 const CASES_AFTER_A_GAP = [
-  ["middleware refuses", "a middleware refused it on the new worker", NEITHER],
+  ["middleware refuses", "a middleware refused it on the new worker", DISCONNECTED],
+  ["engine refuses", REFUSED, DISCONNECTED],
+  ["allowRequest refuses", REFUSED, DISCONNECTED],
+  ["middleware hangs", `${SET_UP} did not finish on the new worker within 10 s`, DISCONNECTED],
   ["handler disconnects", "the program disconnected it on the new worker", DISCONNECTED],
   ["restore declines", "handover.restore declined it", DISCONNECTED],
   ["listener is lost", 'lacks a listener for "news"', DISCONNECTED],
