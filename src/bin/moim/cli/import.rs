@@ -19,6 +19,7 @@ mod decode;
 mod dry_run;
 mod extended_json;
 mod external_sort;
+mod extra_fields;
 mod field_map;
 mod json_stream;
 mod lines;
@@ -40,6 +41,7 @@ use moim::admin::{export_format::is_header, import_types::ImportCounts};
 use self::{
     bad_lines::BadLines,
     batches::Batcher,
+    extra_fields::ExtraFields,
     objects::Objects,
     own_export::{CheckedExport, ExportImporter, ExportOptions},
     record::{Location, Record},
@@ -152,6 +154,7 @@ impl ImportSource {
     fn read(&self, mut objects: Objects) -> Result<(RecordSort, RoomTotals), CliError> {
         let (mut records, mut counter) = (RecordSort::new(SORT_BUFFER_BYTES), RoomCounter::new());
         let mut parser = RecordParser::new(&self.options, objects.is_csv());
+        let mut extra_fields = ExtraFields::default();
         let mut location = Location::default();
         let (mut bad_lines, mut progress) = (BadLines::default(), Progress::delayed());
         while !bad_lines.are_too_many()
@@ -160,6 +163,7 @@ impl ImportSource {
             location = location.next(line);
             match text.and_then(|text| parser.parse(location, &text)) {
                 Ok(record) => {
+                    extra_fields.add(record.fields.as_deref().unwrap_or_default());
                     counter.add(&record.room).map_err(sort_error)?;
                     records.push(record.bytes(), record).map_err(sort_error)?;
                 }
@@ -171,14 +175,13 @@ impl ImportSource {
         bad_lines.into_result()?;
         if location.line == 0 {
             print_error(&format!("warning: {} has no messages", input_name(&self.file).display()));
-        } else if let Some(field) = parser.unmatched_field() {
-            let flags: Vec<_> = self.options.map.names(field).map(|name| format!("--map {field}={name}")).collect();
-            return Err(CliError::Usage(format!(
-                "nothing was imported; no line has the name in {}",
-                flags.join(" or ")
-            )));
+        } else if let Err(why) = parser.check_fields_matched() {
+            return Err(CliError::Usage(format!("nothing was imported; {why}")));
         }
         parser.into_warnings().lines().for_each(|warning| print_error(&warning));
+        if let Some(notice) = extra_fields.notice() {
+            print_error(&notice);
+        }
         Ok((records, counter.finish().map_err(sort_error)?))
     }
 

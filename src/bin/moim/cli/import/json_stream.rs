@@ -10,7 +10,7 @@ use moim_raft::user_file::BYTE_ORDER_MARK;
 use super::{
     backslashes,
     decode::{Input, text},
-    objects::{OBJECT_BYTES_MAX, Object, too_large},
+    objects::{OBJECT_BYTES_MAX, Object, SPLIT_ADVICE, too_large},
 };
 
 pub struct JsonStream {
@@ -51,7 +51,7 @@ impl JsonStream {
             bytes.extend_from_slice(&buffer[..length]);
             self.input.consume(length);
             if bytes.len() >= OBJECT_BYTES_MAX {
-                return Err(too_large("the value in line", line, "write one object for each message"));
+                return Err(too_large("the value in line", line, SPLIT_ADVICE));
             }
             if end.is_some() || length == 0 {
                 break;

@@ -6,7 +6,7 @@ use moim_raft::user_file::BYTE_ORDER_MARK;
 
 use super::{
     decode::{Input, text},
-    objects::{OBJECT_BYTES_MAX, Object, too_large},
+    objects::{OBJECT_BYTES_MAX, Object, SPLIT_ADVICE, too_large},
 };
 
 pub struct Lines {
@@ -26,7 +26,7 @@ impl Lines {
             let mut bytes = Vec::new();
             match self.input.by_ref().take(OBJECT_BYTES_MAX as u64).read_until(b'\n', &mut bytes)? {
                 0 => return Ok(None),
-                OBJECT_BYTES_MAX => return Err(too_large("line", self.number, "write one message a line")),
+                OBJECT_BYTES_MAX => return Err(too_large("line", self.number, SPLIT_ADVICE)),
                 _ => {}
             }
             // Files that were concatenated have a mark at the start of each.

@@ -15,6 +15,9 @@ use super::{
 
 /// Longest line, row or element. The largest message fits, even if all of its characters are escaped.
 pub const OBJECT_BYTES_MAX: usize = 16 << 20;
+/// Advice for an oversized JSON value, which is usually a whole chat in one object.
+pub const SPLIT_ADVICE: &str =
+    "write one object per message; to extract a nested array, use \"jq -c .messages[] FILE\"";
 /// Number of bytes from which the format is detected.
 const DETECTION_BYTES: usize = 64 << 10;
 

@@ -48,7 +48,7 @@ impl ParseOptions {
 pub struct RecordParser<'a> {
     options: &'a ParseOptions,
     is_csv: bool,
-    /// Fields of `--map` that no object has had so far.
+    /// The text and the fields of `--map`, until an object has had them.
     unmatched: Vec<Field>,
     backslashes: Backslashes,
     warnings: Warnings,
@@ -56,7 +56,7 @@ pub struct RecordParser<'a> {
 
 impl<'a> RecordParser<'a> {
     pub fn new(options: &'a ParseOptions, is_csv: bool) -> Self {
-        let unmatched = options.map.mapped_fields().collect();
+        let unmatched = options.map.mapped_fields().chain([Field::Text]).collect();
         Self { options, is_csv, unmatched, backslashes: Backslashes::Absent, warnings: Warnings::default() }
     }
 
@@ -86,7 +86,7 @@ impl<'a> RecordParser<'a> {
                 Some(Member { json: "null", .. }) => User::SERVER,
                 _ => checked_name(Field::User, name(Field::User, user, None)?, User::new)?,
             },
-            text: minify_json(value(text).or(self.is_csv.then_some("\"\"")).ok_or_else(|| missing(Field::Text))?),
+            text: minify_json(value(text).unwrap_or("\"\"")),
             micros: self.parse_time(line, value(time).ok_or_else(|| missing(Field::Time))?)?,
             line,
             index,
@@ -96,12 +96,20 @@ impl<'a> RecordParser<'a> {
             },
             fields: other_fields(&object, |name, json| used.contains(&Some(name)) || self.is_csv && json == "null"),
         };
+        if !is_csv && value(text).is_none() {
+            self.warnings.add(line, "the message has no text, so it is imported with an empty one");
+        }
         check_record(&record).map(|()| record).map_err(str::to_owned)
     }
 
-    /// A field of `--map` that no object has had, which is probably misspelled.
-    pub fn unmatched_field(&self) -> Option<Field> {
-        self.unmatched.first().copied()
+    /// Refuses a file in which no object had the text or a field of `--map`, because the name is probably wrong.
+    pub fn check_fields_matched(&self) -> Result<(), String> {
+        let Some(&field) = self.unmatched.first() else { return Ok(()) };
+        if !self.options.map.is_mapped(field) {
+            return Err(format!("\"{field}\" is missing from every line; name its field with --map {field}=NAME"));
+        }
+        let flags: Vec<_> = self.options.map.names(field).map(|name| format!("--map {field}={name}")).collect();
+        Err(format!("no line matches {}", flags.join(" or ")))
     }
 
     pub fn into_warnings(mut self) -> Warnings {
@@ -155,7 +163,9 @@ impl<'a> RecordParser<'a> {
         let exact = |field| self.options.map.find(field, object).filter(|member| member.case == Case::Exact);
         let is_plain = |field| exact(field).is_some_and(|member| !member.json.starts_with('{'));
         let has_room = self.options.room.is_some() || is_plain(Field::Room);
-        !self.is_csv && has_room && is_plain(Field::User) && is_plain(Field::Time) && exact(Field::Text).is_some()
+        // A message without a text belongs in the same room as its neighbours.
+        let is_text_exact = self.options.map.find(Field::Text, object).is_none_or(|text| text.case == Case::Exact);
+        !self.is_csv && has_room && is_plain(Field::User) && is_plain(Field::Time) && is_text_exact
     }
 
     fn parse_time(&mut self, line: u64, json: &str) -> Result<u64, String> {
@@ -379,7 +389,6 @@ mod tests {
             (r#"{"room":""}"#, "\"room\" must have"),
             (r#"{"room":"a"}"#, "\"user\" is missing"),
             (r#"{"room":"a","user":{}}"#, "\"user\" is an object"),
-            (r#"{"room":"a","user":null}"#, "\"text\" is missing"),
             (r#"{"room":"a","user":"b","text":""}"#, "\"time\" is missing"),
         ] {
             let why = parse("", json).unwrap_err();
