@@ -12,7 +12,10 @@ use moim_raft::{
 use super::{
     import::{propose_bulk_write, wait_for_raised_limits},
     import_types::IMPORT_MESSAGES_MAX,
-    record_import_types::{ExistingRoom, ImportNeeds, NumberedRecord, RecordImportRequest, RecordImportResult},
+    record_import_types::{
+        ExistingRoom, ImportNeeds, NumberedRecord, ROOM_DELETED_MESSAGE, RecordImportRequest, RecordImportResponse,
+        RecordImportResult,
+    },
 };
 use crate::{
     admin::{
@@ -35,7 +38,7 @@ impl BodyWithExample for RecordImportRequest {
 pub async fn import_records(
     State(node): State<Arc<Node>>,
     JsonBody(request): JsonBody<RecordImportRequest>,
-) -> Result<MutationResponse<RecordImportResult>, AdminFailure> {
+) -> Result<MutationResponse<RecordImportResponse>, AdminFailure> {
     let header =
         read_header(request.header.get()).map_err(|why| AdminFailure::bad_request(format!("header: {why}")))?;
     if request.records.len() > IMPORT_MESSAGES_MAX {
@@ -54,23 +57,32 @@ pub async fn import_records(
         await_fresh_state(&node).await?;
         check_needs(&node, needs)?;
         let existing = existing_rooms(&node, &import.records, request.all_existing);
-        let result = RecordImportResult { existing, ..Default::default() };
-        return Ok(MutationResponse::new(result).with_audit_detail("dry run"));
+        let response = node.store.read(|state| RecordImportResponse {
+            incomplete: existing.iter().filter(|it| state.is_import_incomplete(&it.ns, &it.room)).cloned().collect(),
+            predates_restore: state
+                .predecessors()
+                .iter()
+                .any(|old| old.cluster == header.cluster && header.position <= old.last),
+            result: RecordImportResult { existing, ..Default::default() },
+        });
+        return Ok(MutationResponse::new(response).with_audit_detail("dry run"));
     }
-    let result = commit(&node, import, &request.records).await?;
+    let result = commit(&node, &header, import, &request.records).await?;
     let detail = result.imported.with_nouns().map(|(count, noun)| format!("{noun}s: {count}")).join("; ");
-    Ok(MutationResponse::new(result).with_audit_detail(detail))
+    Ok(MutationResponse::new(RecordImportResponse { result, ..Default::default() }).with_audit_detail(detail))
 }
 
 /// `lines` are those of the import's records.
 async fn commit(
     node: &Node,
+    header: &ExportHeader,
     import: RecordImport,
     lines: &[NumberedRecord],
 ) -> Result<RecordImportResult, AdminFailure> {
     let mut result = RecordImportResult::default();
     let Some(last_line) = lines.last() else { return Ok(result) };
-    let (records, command) = (import.records.clone(), Command::ImportRecords(Box::new(import)));
+    let counts: Vec<_> = import.records.iter().map(ExportCounts::of).collect();
+    let command = Command::ImportRecords(Box::new(import));
     if command.size() > TEXT_BYTES_MAX {
         return Err(at_line(too_large("the lines of a request must fit into 1 MiB".to_owned()), last_line));
     }
@@ -78,12 +90,13 @@ async fn commit(
     let Reply::RecordsImported(outcome) = reply else {
         return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}")));
     };
-    if let Some((refusal, (record, line))) = outcome.refusal.zip(records.iter().zip(lines).nth(outcome.added.len())) {
-        let why = node.store.read(|state| describe_refusal(refusal, record, state.limits()));
+    if let Some((refusal, line)) = outcome.refusal.zip(lines.get(outcome.added.len())) {
+        let record = checked_record(node, header, line)?;
+        let why = node.store.read(|state| describe_refusal(refusal, &record, state.limits()));
         return Err(at_line(change_refused_error(why), line));
     }
-    for (record, _) in records.iter().zip(outcome.added).filter(|(_, is_added)| *is_added) {
-        result.imported += ExportCounts::of(record);
+    for (count, _) in counts.into_iter().zip(outcome.added).filter(|(_, is_added)| *is_added) {
+        result.imported += count;
     }
     Ok(result)
 }
@@ -169,7 +182,7 @@ fn describe_refusal(refusal: RecordRefusal, record: &ExportRecord, limits: &Limi
         RecordRefusal::Conflict => format!(
             "{subject} has got another history during the import; stop its writers and use --replace, or use --skip-existing"
         ),
-        RecordRefusal::Deleted => format!("{subject} was deleted during its import"),
+        RecordRefusal::Deleted => format!("{subject} {ROOM_DELETED_MESSAGE}"),
         RecordRefusal::BadId => format!("in {subject}, this id is that of another message, or has expired"),
         RecordRefusal::RoomFull => format!(
             "with the messages that it has, {subject} would exceed history.size ({}) or history.bytes ({}); raise them",

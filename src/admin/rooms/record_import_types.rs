@@ -7,6 +7,9 @@ use serde_json::value::RawValue;
 
 use crate::admin::export_format::ExportCounts;
 
+/// End of the error for a room that cannot be resumed. `moim import` matches these words, so they must not change.
+pub const ROOM_DELETED_MESSAGE: &str = "was deleted during its import";
+
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RecordImportRequest {
@@ -65,7 +68,21 @@ pub struct RecordImportResult {
     pub existing: Vec<ExistingRoom>,
 }
 
-#[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[schemars(rename = "RecordImportResult")]
+#[non_exhaustive]
+pub struct RecordImportResponse {
+    #[serde(flatten)]
+    pub result: RecordImportResult,
+    /// After a check: the rooms in `existing` whose earlier import did not finish. Omitted if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub incomplete: Vec<ExistingRoom>,
+    /// After a check: true if this cluster was restored from the exported state or a later one. Omitted if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub predates_restore: bool,
+}
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct ExistingRoom {
     pub ns: Namespace,
     pub room: Room,

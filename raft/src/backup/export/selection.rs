@@ -1,7 +1,7 @@
 //! Decides which records are in an export.
 //!
-//! - A namespace or a room comes with the bans of its members, and a conversation with the blocks between its users. So an
-//!   import lets nobody write who could not before.
+//! - A namespace or a room comes with the bans of its members, and a conversation with the blocks between its users. The
+//!   import decides which of them apply to its cluster.
 //! - The export of a user has its conversations, and otherwise only what the user has done itself. Its right to read any
 //!   other room depends on a token, which the state does not know.
 //! - An operator can edit a user's message after the user has lost access. The state does not know who has made an edit, so

@@ -60,6 +60,12 @@ impl State {
         (!takes_records).then(|| room.clone())
     }
 
+    /// True if the room has received only some of its records.
+    #[doc(hidden)]
+    pub fn is_import_incomplete(&self, ns: &Namespace, room: &Room) -> bool {
+        self.room_origin(ns, room).is_some_and(|origin| origin.completed_at.is_none())
+    }
+
     /// True for a room that clients have only joined, as they do when they connect.
     fn has_only_joins(&self, ns: &Namespace, room: &Room) -> bool {
         [Table::History, Table::TrimmedAuthors, Table::RoomChanges, Table::RoomData, Table::LeaveIndex]

@@ -16,6 +16,7 @@ mod batches;
 mod cells;
 mod csv;
 mod decode;
+mod deletion_check;
 mod dry_run;
 mod extended_json;
 mod external_sort;
@@ -108,7 +109,8 @@ impl ImportCommand {
         if let Some((_, Ok(first))) = objects.peek().map_err(|error| self.source.read_error(error))?
             && is_header(first)
         {
-            return self.import_own_export(&mut admin, objects).await;
+            let is_superseded = own_export::is_superseded(&mut admin, first).await?;
+            return self.import_own_export(&mut admin, objects, is_superseded).await;
         }
         if self.export != ExportOptions::default() {
             let why =
@@ -138,13 +140,18 @@ impl ImportCommand {
         Ok(())
     }
 
-    async fn import_own_export(&self, admin: &mut AdminClient, objects: Objects) -> Result<(), CliError> {
+    async fn import_own_export(
+        &self,
+        admin: &mut AdminClient,
+        objects: Objects,
+        is_superseded: bool,
+    ) -> Result<(), CliError> {
         if !self.source.options.are_default() {
             let why = "an export of moim is imported as it is, so leave out --ns, --room and the options for fields and times. \
                        To import only a part, export only that part";
             return Err(CliError::Usage(why.to_owned()));
         }
-        let export = CheckedExport::read(objects, |error| self.source.read_error(error))?;
+        let export = CheckedExport::read(objects, is_superseded, |error| self.source.read_error(error))?;
         ExportImporter { admin, export, options: self.export }.run(self.dry_run).await
     }
 }
@@ -211,8 +218,16 @@ async fn send(
 }
 
 fn report_incomplete_import(error: CliError) -> CliError {
+    report_with_outcome(
+        error,
+        "the import is not complete; fix the cause and run it again, which creates no duplicates",
+    )
+}
+
+/// Prints an error, followed by what it means for the import.
+fn report_with_outcome(error: CliError, outcome: &str) -> CliError {
     let code = error.print_and_get_exit_code();
-    print_error("the import is not complete; correct the cause and run this again, which makes no doubles");
+    print_error(outcome);
     CliError::Reported(code)
 }
 

@@ -17,16 +17,14 @@ use serde_json::json;
 
 use super::{
     bad_lines::BAD_LINES_MAX,
+    deletion_check::room_entries,
     record::{Location, Record},
     sender::all_nodes_support,
     sort_error,
 };
 use crate::cli::{
-    CliError,
-    admin_client::AdminClient,
-    listing::{format_utc, percent_encode},
-    output::sanitize_for_terminal,
-    pluralize, print_error, print_wrapped,
+    CliError, admin_client::AdminClient, listing::format_utc, output::sanitize_for_terminal, pluralize, print_error,
+    print_wrapped,
 };
 
 /// Number of rooms that are listed.
@@ -49,11 +47,6 @@ struct Retention {
     messages: u64,
     bytes: u64,
     ttl_ms: u64,
-}
-
-#[derive(Deserialize)]
-struct ExistingRoom {
-    entries: u64,
 }
 
 /// Checks messages that are sorted by room and time. Fails with the exit code of the first refusal.
@@ -129,10 +122,8 @@ impl DryRun<'_> {
         if self.chat.rooms == Some(0) || room.messages > retention.messages {
             return Ok(());
         }
-        let path = format!("/v1/rooms/{}?ns={}&limit=1", percent_encode(name.as_str()), percent_encode(ns.as_str()));
-        if let Some(ExistingRoom { entries }) = self.admin.get_json_if_found(&path).await?
-            && entries + room.messages > retention.messages
-        {
+        let entries = room_entries(self.admin, ns.as_str(), name.as_str()).await?;
+        if entries + room.messages > retention.messages {
             print_error(&format!(
                 "warning: room {:?} has {entries} entries already, so it would exceed history.size ({}) unless it has \
                  imported these messages before",

@@ -4,6 +4,7 @@ use http::Method;
 use moim::admin::import_types::{BackfillCursor, ImportCounts, ImportRequest};
 use moim_raft::level;
 
+use super::deletion_check::DeletionCheck;
 use crate::cli::{
     CliError, admin_client::AdminClient, output::sanitize_for_terminal, pluralize, print_error, print_progress,
 };
@@ -21,6 +22,7 @@ pub async fn all_nodes_support(admin: &AdminClient, feature: level::Level) -> Re
 
 pub struct BatchSender<'a> {
     admin: &'a mut AdminClient,
+    deletion_check: DeletionCheck,
     supports_ids: bool,
     has_dropped_ids: bool,
     changed: u64,
@@ -33,6 +35,7 @@ impl<'a> BatchSender<'a> {
         let supports_ids = all_nodes_support(admin, level::IMPORT_IDS).await?;
         Ok(Self {
             admin,
+            deletion_check: DeletionCheck::default(),
             supports_ids,
             has_dropped_ids: false,
             changed: 0,
@@ -55,6 +58,7 @@ impl<'a> BatchSender<'a> {
                 self.changed_examples.extend(examples.map(|id| sanitize_for_terminal(format!("{id:.64}"))));
                 self.changed += counts.changed.len() as u64;
                 self.possible_duplicates += counts.possible_duplicates.unwrap_or_default();
+                self.deletion_check.after_batch(self.admin, &batch, counts.skipped).await;
                 return Ok(counts);
             }
             if batch.resume.is_some_and(|cursor| cursor.room.is_none()) {

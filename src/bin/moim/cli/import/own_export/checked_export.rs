@@ -10,6 +10,7 @@ use moim_raft::command::ExportRecord;
 use serde_json::value::RawValue;
 
 use super::{
+    restrictions::RestrictionFilter,
     room_index::{RoomIndex, RoomIndexer},
     spool::Spool,
     spool_error,
@@ -34,14 +35,23 @@ pub struct CheckedExport {
 }
 
 impl CheckedExport {
-    /// Reads all lines, and reports each bad one.
-    pub fn read(mut objects: Objects, read_error: impl Fn(io::Error) -> CliError) -> Result<Self, CliError> {
+    /// Reads all lines, and reports each bad one. `is_superseded` is the result of [`super::is_superseded`].
+    pub fn read(
+        mut objects: Objects,
+        is_superseded: bool,
+        read_error: impl Fn(io::Error) -> CliError,
+    ) -> Result<Self, CliError> {
         let refuse = |why: String| read_error(io::Error::other(sanitize_for_terminal(why)));
         let first = objects.next_object().map_err(&read_error)?.and_then(|(_, json)| json.ok()).unwrap_or_default();
         let header = read_header(&first).map_err(|why| refuse(format!("in its header, {why}")))?;
         let (mut survey, mut rooms, mut last_ns) = (Survey::default(), RoomIndexer::new(), None);
-        let (mut lines, mut outline) = (Spool::new().map_err(spool_error)?, Spool::new().map_err(spool_error)?);
+        let mut lines = Spool::new().map_err(CliError::failed)?;
+        let mut outline = Spool::new().map_err(CliError::failed)?;
+        let mut restrictions = RestrictionFilter::new(&header, is_superseded);
         let mut keep = |record: ExportRecord, line: u64, json: String| {
+            if !restrictions.admit(&record) {
+                return Ok(());
+            }
             let numbered = NumberedRecord { line, record: RawValue::from_string(json)?, digest: None };
             let is_in_outline = match &record {
                 ExportRecord::OfUser { ns, .. } => last_ns.replace(ns.clone()).as_ref() != Some(ns),
@@ -78,6 +88,9 @@ impl CheckedExport {
         let rooms = rooms.finish(&mut bad_lines).map_err(spool_error)?;
         bad_lines.into_result()?;
         survey.warnings().for_each(|warning| print_error(&format!("warning: {warning}")));
+        if let Some(notice) = restrictions.notice() {
+            print_error(&notice);
+        }
         let header_json = RawValue::from_string(first).map_err(CliError::failed)?;
         Ok(Self { header, header_json, survey, rooms, lines, outline })
     }

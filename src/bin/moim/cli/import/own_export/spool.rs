@@ -7,10 +7,10 @@ use std::{
 };
 
 use moim::admin::{import_types::IMPORT_MESSAGES_MAX, record_import_types::NumberedRecord};
-use moim_raft::command::{ExportRecord, RoomItem};
+use moim_raft::command::{ExportRecord, RoomItem, Stamp};
 use serde::{Deserialize, Serialize};
 
-use crate::cli::import::batches::REQUEST_BYTES_MAX;
+use crate::cli::{file_argument::temporary_file, import::batches::REQUEST_BYTES_MAX};
 
 /// Number of members that stay in the batch of their room's last message. Without them, a sweep between two batches would
 /// delete an old last message, or an empty conversation.
@@ -24,6 +24,8 @@ pub struct Batch {
     pub resumes: bool,
     /// True if the last room continues in the next batch.
     pub continues: bool,
+    /// Time of the last room's newest entry so far. `None` if the room has members, which keep it from expiring.
+    pub newest_entry: Option<Stamp>,
     /// Number of the file's records up to the end of this batch.
     pub records_so_far: u64,
 }
@@ -40,12 +42,13 @@ pub struct Spool {
     room: Option<NumberedRecord>,
     items_in_room: usize,
     members_in_room: usize,
+    newest_in_room: Stamp,
 }
 
 impl Spool {
     pub fn new() -> io::Result<Self> {
         Ok(Self {
-            file: tempfile::tempfile()?,
+            file: temporary_file()?,
             lengths: Vec::new(),
             open: Vec::new(),
             open_bytes: 0,
@@ -54,7 +57,12 @@ impl Spool {
             room: None,
             items_in_room: 0,
             members_in_room: 0,
+            newest_in_room: 0,
         })
+    }
+
+    pub fn records(&self) -> u64 {
+        self.pushed
     }
 
     pub fn push(&mut self, record: &ExportRecord, line: NumberedRecord) -> io::Result<()> {
@@ -74,6 +82,12 @@ impl Spool {
         if let ExportRecord::Room { .. } = record {
             (self.room, self.items_in_room, self.members_in_room) = (Some(line.clone()), 0, 0);
         }
+        self.newest_in_room = match record {
+            ExportRecord::InRoom { item: RoomItem::Message(message), .. } => self.newest_in_room.max(message.at),
+            ExportRecord::InRoom { item: RoomItem::Deletion { at, .. }, .. } => self.newest_in_room.max(*at),
+            ExportRecord::InRoom { .. } => self.newest_in_room,
+            _ => 0,
+        };
         self.items_in_room += usize::from(is_item);
         self.members_in_room += usize::from(is_member);
         self.open.push(line);
@@ -91,6 +105,7 @@ impl Spool {
             records: mem::take(&mut self.open),
             resumes: mem::replace(&mut self.open_resumes, continues),
             continues,
+            newest_entry: (self.members_in_room == 0).then_some(self.newest_in_room),
             records_so_far: self.pushed,
         })?;
         self.lengths.push(json.len());
