@@ -44,6 +44,16 @@ impl ExportSource {
         selection: &ExportSelection,
         write: &mut dyn FnMut(ExportRecord) -> Result<()>,
     ) -> Result<()> {
+        self.write_records(selection, write).map(drop)
+    }
+
+    /// Like [`ExportSource::for_each`], but returns the number of messages whose content was withheld.
+    #[doc(hidden)]
+    pub fn write_records(
+        &self,
+        selection: &ExportSelection,
+        write: &mut dyn FnMut(ExportRecord) -> Result<()>,
+    ) -> Result<u64> {
         let mut filter = RecordFilter::new(selection, write);
         self.read_bans(|user, _| {
             filter.add_banned_user(user);
@@ -54,7 +64,8 @@ impl ExportSource {
         }
         RoomReader::new(&self.tables).read_all(&mut filter)?;
         self.read_users(&mut filter)?;
-        self.read_bans(|user, Ban { until, reason }| filter.push_ban(user, until, reason))
+        self.read_bans(|user, Ban { until, reason }| filter.push_ban(user, until, reason))?;
+        Ok(filter.withheld)
     }
 
     fn read_memberships(&self, filter: &mut RecordFilter) -> Result<()> {

@@ -174,6 +174,7 @@ impl ExportedMessage {
         (self.text, self.fields) = ("null".to_owned(), String::new());
     }
 
+    /// Also true for a message that was edited to `null`, which looks the same.
     pub fn is_content_withheld(&self) -> bool {
         self.edited.is_some() && self.text == "null" && self.fields.is_empty()
     }

@@ -1,9 +1,12 @@
 //! Typed access to the fields of a line, with errors that name the field.
 
-use moim_raft::command::{NAME_BYTES_MAX, Position, User};
+use moim_raft::command::{Position, User};
 use serde::Deserialize;
 
-use crate::json::{JSON_TOO_DEEP_MESSAGE, RawJsonObject, is_nested_too_deep};
+use crate::{
+    json::{JSON_TOO_DEEP_MESSAGE, RawJsonObject, is_nested_too_deep},
+    socketio::invalid_name_message,
+};
 
 /// The fields of a line that have not been read yet.
 pub struct Fields<'a> {
@@ -57,7 +60,7 @@ impl<'a> Fields<'a> {
     }
 
     pub fn optional_name<T>(&mut self, field: &str, new: fn(String) -> Option<T>) -> Result<Option<T>, String> {
-        self.value::<Option<String>>(field)?.map(|name| new(name).ok_or_else(|| invalid_name(field))).transpose()
+        self.value::<Option<String>>(field)?.map(|name| checked_name(field, &name, new)).transpose()
     }
 
     /// Reads the author of a message, which is `null` for the server.
@@ -96,7 +99,7 @@ pub fn sorted_users(field: &str, mut users: Vec<User>) -> Result<Vec<User>, Stri
     if !users.is_sorted_by(|one, next| one < next) {
         return Err(format!("\"{field}\" names a user twice"));
     }
-    users.iter().map(|user| User::new(user.as_str()).ok_or_else(|| invalid_name(field))).collect()
+    users.iter().map(|user| checked_name(field, user.as_str(), User::new)).collect()
 }
 
 pub fn check_size(field: &str, text: &str, bytes_max: usize) -> Result<(), String> {
@@ -115,6 +118,6 @@ pub fn missing(field: &str) -> String {
     format!("\"{field}\" is missing")
 }
 
-fn invalid_name(field: &str) -> String {
-    format!("a name in \"{field}\" must have 1 to {NAME_BYTES_MAX} bytes, without control characters")
+fn checked_name<T>(field: &str, name: &str, new: fn(String) -> Option<T>) -> Result<T, String> {
+    new(name.to_owned()).ok_or_else(|| invalid_name_message(&format!("a name in \"{field}\""), name))
 }

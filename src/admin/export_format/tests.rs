@@ -57,7 +57,7 @@ fn bad_line_names_its_cause() {
         ("\"hi\"", &format!("{}{}", "[".repeat(500), "]".repeat(500)), "\"text\": "),
         ("\"hi\"", &reactions(1, r#"["a","b"]"#), "cannot have the count 1"),
         ("\"hi\"", &reactions(2, r#"["a","a"]"#), "names a user twice"),
-        ("\"hi\"", &reactions(1, r#"[""]"#), "must have 1 to"),
+        ("\"hi\"", &reactions(1, r#"[""]"#), "is empty"),
     ] {
         let why = rewritten(&good.replace(part, replacement)).unwrap_err();
         assert!(why.contains(cause), "{replacement}: {why}");

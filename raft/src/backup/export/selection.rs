@@ -35,6 +35,8 @@ pub struct RecordFilter<'a> {
     access_ends: BTreeMap<RoomName, Position>,
     /// The room that was begun last.
     room: Option<CurrentRoom>,
+    /// Number of messages whose content was withheld.
+    pub withheld: u64,
 }
 
 struct CurrentRoom {
@@ -48,7 +50,7 @@ struct CurrentRoom {
 
 impl<'a> RecordFilter<'a> {
     pub fn new(selection: &'a ExportSelection, write: &'a mut dyn FnMut(ExportRecord) -> Result<()>) -> Self {
-        Self { selection, write, bans: BTreeMap::new(), access_ends: BTreeMap::new(), room: None }
+        Self { selection, write, bans: BTreeMap::new(), access_ends: BTreeMap::new(), room: None, withheld: 0 }
     }
 
     pub fn add_banned_user(&mut self, user: User) {
@@ -104,6 +106,7 @@ impl<'a> RecordFilter<'a> {
         if message.user == user {
             if edited > self.access_ends.get(name).copied().unwrap_or_default() {
                 message.withhold_content();
+                self.withheld += 1;
             }
             return self.write_in_room(Some(RoomItem::Message(message)));
         }

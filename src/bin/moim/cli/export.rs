@@ -14,10 +14,13 @@ use std::{
 };
 
 use clap::Args;
-use moim::admin::export_format::{ExportCounts, ExportHeader, is_header, write_end, write_header, write_record};
+use moim::{
+    admin::export_format::{ExportCounts, ExportHeader, is_header, write_end, write_header, write_record},
+    socketio::invalid_name_message,
+};
 use moim_raft::{
     backup::{Backup, BackupHeader, ExportSelection, ExportSource},
-    command::{ExportRecord, NAME_BYTES_MAX, Namespace, Room, RoomItem, User},
+    command::{ExportRecord, Namespace, Room, User},
 };
 
 use super::{
@@ -48,23 +51,19 @@ pub struct ExportCommand {
     /// File to write, or - for standard output; an earlier export of that name is replaced once the new one is complete
     file: PathBuf,
     /// Only this namespace
-    #[arg(long, value_name = "NS", value_parser = |name: &str| Namespace::new(name).ok_or_else(invalid_name))]
+    #[arg(long, value_name = "NS", value_parser = |name: &str| Namespace::new(name).ok_or_else(|| invalid_name_message("a name", name)))]
     ns: Option<Namespace>,
     /// Only this room, in the namespace of --ns or else in /
-    #[arg(long, value_name = "ROOM", value_parser = |name: &str| Room::new(name).ok_or_else(invalid_name))]
+    #[arg(long, value_name = "ROOM", value_parser = |name: &str| Room::new(name).ok_or_else(|| invalid_name_message("a name", name)))]
     room: Option<Room>,
     /// Only this user's own data and conversations, for a request under data protection law
-    #[arg(long, value_name = "USER", value_parser = |name: &str| User::new(name).ok_or_else(invalid_name))]
+    #[arg(long, value_name = "USER", value_parser = |name: &str| User::new(name).ok_or_else(|| invalid_name_message("a name", name)))]
     user: Option<User>,
     /// Read this backup file, or - for standard input, instead of a running cluster
     #[arg(long, value_name = "BACKUP")]
     from: Option<PathBuf>,
     #[command(flatten)]
     admin: AdminConnectionArgs,
-}
-
-fn invalid_name() -> String {
-    format!("a name has 1 to {NAME_BYTES_MAX} bytes, without control characters")
 }
 
 impl ExportCommand {
@@ -82,12 +81,12 @@ impl ExportCommand {
         let source = ExportSource::open(&backup)?;
         for selection in self.selections() {
             let mut writer = ExportWriter::new(&output, &backup.about, selection.clone());
-            source.for_each(&selection, &mut |record| {
+            let withheld = source.write_records(&selection, &mut |record| {
                 writer.write(&record).map_err(write_error).map_err(moim_raft::Error::unavailable)
             })?;
             if writer.records > 0 || selection == ExportSelection::default() {
                 writer.finish().map_err(write_error).map_err(CliError::Failed)?;
-                output.print_summary(&self.summary(&writer, &backup.about));
+                output.print_summary(&self.summary(writer.counts, withheld, &backup.about));
                 return Ok(());
             }
         }
@@ -97,14 +96,14 @@ impl ExportCommand {
         )))
     }
 
-    fn summary(&self, written: &ExportWriter, backup: &BackupHeader) -> String {
-        let (name, contents) = (output_name(&self.file).display(), describe_counts(written.counts));
+    fn summary(&self, counts: ExportCounts, withheld: u64, backup: &BackupHeader) -> String {
+        let (name, contents) = (output_name(&self.file).display(), describe_counts(counts));
         let mut text =
             format!("{name} has {contents}, up to position {} of cluster {}.\n", backup.position, backup.cluster);
-        if self.user.is_some() && written.withheld > 0 {
+        if withheld > 0 {
             text += &format!(
                 "The text of {} is null, because it may have been edited after the user lost access. An export of its room has it.\n",
-                pluralize(written.withheld, "message")
+                pluralize(withheld, "message")
             );
         }
         text + stale_backup_warning(backup)
@@ -151,8 +150,6 @@ struct ExportWriter<'a> {
     header: Option<ExportHeader>,
     records: u64,
     counts: ExportCounts,
-    /// Number of messages without their content.
-    withheld: u64,
     /// Number of all messages, if all are selected.
     total: Option<u64>,
     progress: Option<Progress>,
@@ -167,7 +164,6 @@ impl<'a> ExportWriter<'a> {
             total: (selection == ExportSelection::default()).then_some(counts.messages),
             header: Some(ExportHeader { cluster: cluster.clone(), position: *position, at: *made_at, selection }),
             records: 0,
-            withheld: 0,
             counts: ExportCounts::default(),
             progress: (!output.is_stderr()).then(Progress::delayed),
         }
@@ -178,15 +174,8 @@ impl<'a> ExportWriter<'a> {
         write_record(&mut self.out, record)?;
         self.records += 1;
         self.counts += ExportCounts::of(record);
-        if let ExportRecord::InRoom { item: RoomItem::Message(message), .. } = record {
-            self.withheld += u64::from(message.is_content_withheld());
-        }
         if let Some(progress) = &mut self.progress {
-            let done = self.counts.messages;
-            progress.show(|| match self.total {
-                Some(total @ 1..) => format!("{done} of {total} messages ({}%)", done * 100 / total),
-                _ => pluralize(done, "message"),
-            });
+            progress.show(|| progress_line(self.counts.messages, self.total));
         }
         Ok(())
     }
@@ -203,6 +192,13 @@ impl<'a> ExportWriter<'a> {
     }
 }
 
+fn progress_line(done: u64, total: Option<u64>) -> String {
+    match total {
+        Some(total @ 1..) => format!("{done} of {total} messages ({}%)", done * 100 / total),
+        _ => pluralize(done, "message"),
+    }
+}
+
 /// Refuses to replace a file that is no export.
 fn refuse_non_export(file: &Path) -> io::Result<()> {
     let mut first_line = Vec::new();
@@ -215,4 +211,16 @@ fn refuse_non_export(file: &Path) -> io::Result<()> {
 
 pub fn describe_counts(counts: ExportCounts) -> String {
     counts.with_nouns().map(|(count, noun)| pluralize(count, noun)).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_shows_a_percentage_only_of_a_known_total() {
+        assert_eq!(progress_line(2, Some(3)), "2 of 3 messages (66%)");
+        assert_eq!(progress_line(2, None), "2 messages");
+        assert_eq!(progress_line(0, Some(0)), "0 messages");
+    }
 }

@@ -6,9 +6,10 @@ use clap::Args;
 use moim::{
     admin::import_types::{check_imported_room, is_reserved_field, parse_source_id},
     json::{JSON_TOO_DEEP_MESSAGE, RawJsonObject, is_nested_too_deep, minify_json, name_from_json},
+    socketio::invalid_name_message,
 };
 use moim_raft::{
-    command::{NAME_BYTES_MAX, Namespace, Room, User, normalize_name},
+    command::{Namespace, Room, User, normalize_name},
     propose::TEXT_BYTES_MAX,
 };
 
@@ -207,8 +208,8 @@ fn parse_name(field: Field, json: &str) -> Result<String, String> {
 }
 
 fn checked_name<T>(field: Field, name: String, new: fn(String) -> Option<T>) -> Result<T, String> {
-    new(normalize_name(&name).unwrap_or(name))
-        .ok_or_else(|| format!("\"{field}\" must have 1 to {NAME_BYTES_MAX} bytes, without control characters"))
+    let name = normalize_name(&name).unwrap_or(name);
+    new(name.clone()).ok_or_else(|| invalid_name_message(&format!("\"{field}\""), &name))
 }
 
 /// An object with the members that are not omitted, each under a key of its own. The members of an object `fields` count
@@ -386,7 +387,7 @@ mod tests {
             (r#"{"room":"a","#, "cut short"),
             (r#"{"room":"a",,}"#, "at column 13"),
             ("{}", "\"room\" is missing"),
-            (r#"{"room":""}"#, "\"room\" must have"),
+            (r#"{"room":""}"#, "is empty"),
             (r#"{"room":"a"}"#, "\"user\" is missing"),
             (r#"{"room":"a","user":{}}"#, "\"user\" is an object"),
             (r#"{"room":"a","user":"b","text":""}"#, "\"time\" is missing"),
