@@ -58,7 +58,7 @@ test("selections and files", withSource(async ({ cluster, source, step, another 
     assert.match(await moim(["export", ofAda.file, "--user", "adé", ...adminOf(source)]), /The text of 1 message is null/);
     const target = await another();
     assert.match(await importInto(target, ofAda.text), /3 messages.*leaves out 1 reaction/s);
-    assert.match(await importInto(target, (await exported(source)).text, { code: 3 }), /has 2 rooms of the export already/);
+    assert.match(await importInto(target, (await exported(source)).text, { code: 3 }), /has 2 rooms from the export/);
     assert.match(await importInto(source, ofAda.text, { code: 3, flags: ["--replace"] }), /leave --replace out/);
   });
 
@@ -75,13 +75,13 @@ test("selections and files", withSource(async ({ cluster, source, step, another 
     for (const script of ['"$0" export - $2 $3 2>&1 | cat', '"$0" backup - $2 $3 | tee "$1" | "$0" export /dev/stdout --from -']) {
       assert.deepEqual(shell(script).split("\n").slice(1), text.split("\n").slice(1));
     }
-    assert.match(await moim(["export", backup, "--from", backup], { code: 2 }), /is no export/);
+    assert.match(await moim(["export", backup, "--from", backup], { code: 2 }), /is not a moim export/);
     assert.match(await moim(["export", `${file}.gz`, "--from", backup], { code: 2 }), /gzip/);
     assert.match(await moim(["export", "/dev/full", "--from", backup], { code: 1 }), /No space left/);
     assert.match(await moim(["export", file, "--from", backup, "--user", "nobody"], { code: 1 }), /nothing is stored for the user "nobody"/);
     assert.match(await moim(["export", file, "--from", "-"], { input: readFileSync(backup).subarray(0, -9), code: 3 }), /cut short/);
     assert.deepEqual([readFileSync(file, "utf8"), existsSync(`${file}.unfinished`), statSync(file).mode & 0o777], [text, false, 0o600]);
-    assert.match(await moim(["export", file, "--from", backup]), /has 5 rooms, 7 memberships, 6 messages, 2 read marks, 3 blocks, 2 bans/);
+    assert.match(await moim(["export", file, "--from", backup]), /contains 5 rooms, 7 memberships, 6 messages, 2 read marks, 3 blocks, 2 bans/);
   });
 
   await step("an export of the same cluster brings a deleted room back, but no deleted message", async () => {
@@ -173,7 +173,7 @@ test("import of an export", withSource(async ({ source, step, another }) => {
     const { room: conversation } = await here.ok("message", { to: "bob", text: "after" });
     await away.next("message");
     away.dropTransport();
-    assert.ok((await importInto(target, text, { code: 3 })).includes(`${conversation} of "ada" and "bob"`));
+    assert.ok((await importInto(target, text, { code: 3 })).includes(`${conversation} between "ada" and "bob"`));
     assert.match(await importInto(target, text, { flags: ["--skip-existing"] }), /Imported 3 rooms.*leaves 1 room out/s);
     assert.doesNotMatch((await http(target.admin, "/v1/events?follow=false")).text, /"idle"|"one"/);
     await here.next("joined", ({ room }) => room === "idle");

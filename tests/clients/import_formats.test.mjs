@@ -26,7 +26,7 @@ test("formats of an import", withCluster({ nodes: 1, settings }, async ({ cluste
       assert.match(await run("sheet", input, flags, 2), hint);
       flags.push(flag);
     }
-    assert.match(await run("sheet", input, [...flags, "--map=id=key"], 2), /no line has the name in --map id=key/);
+    assert.match(await run("sheet", input, [...flags, "--map=id=key"], 2), /no line matches --map id=key/);
     assert.match(await run("sheet", input, flags), /line 6: the user is empty.*line 6: this time occurred twice/s);
     assert.deepEqual((await stored("sheet")).map(({ user, text, at, fields }) => [user, text, at, fields]), [
       ["007", 'é; "a"\nb', AT, { original_ID: "7" }],
@@ -89,7 +89,7 @@ test("formats of an import", withCluster({ nodes: 1, settings }, async ({ cluste
 
   await step("an oversized object is refused inside gzip", async () => {
     const gigabyte = Array(1024).fill(gzipSync("x".repeat(1 << 20)));
-    assert.match(await run("bomb", Buffer.concat([gzipSync('[\n{"text":"'), ...gigabyte]), [], 2), /line 2 has over 16 MiB/);
+    assert.match(await run("bomb", Buffer.concat([gzipSync('[\n{"text":"'), ...gigabyte]), [], 2), /line 2 is over 16 MiB.*jq -c/);
   });
 
   await step("a dry run changes nothing, and agrees with the import on both sides of each limit", async () => {

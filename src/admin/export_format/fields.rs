@@ -22,7 +22,7 @@ impl<'a> Fields<'a> {
 
     /// Refuses a line with a field that was not read.
     pub fn finish(self) -> Result<(), String> {
-        self.unread.first().map_or(Ok(()), |(name, _)| Err(format!("\"{name:.60}\" is unknown, or is there twice")))
+        self.unread.first().map_or(Ok(()), |(name, _)| Err(format!("\"{name:.60}\" is unknown or appears twice")))
     }
 
     fn take(&mut self, field: &str) -> Option<&'a str> {
@@ -88,7 +88,7 @@ impl<'a> Fields<'a> {
         match text.parse() {
             Ok(position) if position <= self.id_max => Ok(position),
             Ok(_) => Err(format!("\"{field}\" is above the highest position, {}", self.id_max)),
-            Err(()) => Err(format!("\"{field}\" is no id of moim, such as \"000000000mk\"")),
+            Err(()) => Err(format!("\"{field}\" is not a moim id such as \"000000000mk\"")),
         }
     }
 }
@@ -104,7 +104,7 @@ pub fn sorted_users(field: &str, mut users: Vec<User>) -> Result<Vec<User>, Stri
 
 pub fn check_size(field: &str, text: &str, bytes_max: usize) -> Result<(), String> {
     match text.len() {
-        bytes if bytes > bytes_max => Err(format!("\"{field}\" has {bytes} bytes, and the limit is {bytes_max}")),
+        bytes if bytes > bytes_max => Err(format!("\"{field}\" is {bytes} bytes long, but the limit is {bytes_max}")),
         _ => Ok(()),
     }
 }

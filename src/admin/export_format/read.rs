@@ -38,7 +38,7 @@ pub fn read_header(json: &str) -> Result<ExportHeader, String> {
         let version: u64 = line.value("version")?;
         if version != FORMAT_VERSION {
             return Err(format!(
-                "the export has format version {version}, and this moim reads version {FORMAT_VERSION}; use the version of \
+                "the export has format version {version}, but this moim reads version {FORMAT_VERSION}; use the version of \
                  moim that wrote it, or a newer one"
             ));
         }
@@ -71,7 +71,7 @@ fn read_object<T>(
     read: impl FnOnce(&str, &mut Fields) -> Result<T, String>,
 ) -> Result<T, String> {
     let object: RawJsonObject =
-        serde_json::from_str(json).map_err(|error| format!("this is no JSON object: {:.200}", error.to_string()))?;
+        serde_json::from_str(json).map_err(|error| format!("this is not a JSON object: {:.200}", error.to_string()))?;
     let mut line = Fields::new(&object, id_max);
     let found = read(line.value("type")?, &mut line)?;
     line.finish().map(|()| found)
@@ -98,7 +98,7 @@ fn read_record(kind: &str, line: &mut Fields) -> Result<ExportRecord, String> {
         }
         "import_keys" => {
             let keys: Option<_> = line.list("keys")?.into_iter().map(parse_import_key).collect();
-            in_room(RoomItem::ImportKeys(keys.ok_or("\"keys\" has a key that moim has not written")?), line)
+            in_room(RoomItem::ImportKeys(keys.ok_or("\"keys\" contains an invalid key")?), line)
         }
         "grant" => of_user(UserItem::Grant(line.name("room", Room::new)?), line),
         "read" => {

@@ -45,7 +45,7 @@ fn bad_line_names_its_cause() {
     let reactions = |count, users| format!(r#""hi","reactions":[{{"emoji":"x","count":{count},"users":{users}}}]"#);
     for (part, replacement, cause) in [
         ("message", "note", "type \"note\" is unknown"),
-        ("000000000mk", "7", "no id of moim"),
+        ("000000000mk", "7", "not a moim id"),
         ("000000000mk", "z00000000mk", "above the highest position"),
         ("000000000mk", "00000000000", "\"id\" is missing"),
         ("\"ada\"", "\"a\\u0000\"", "without control characters"),

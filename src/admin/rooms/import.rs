@@ -171,6 +171,6 @@ fn with_location(failure: AdminFailure, room: &ImportRoom, index: usize) -> Admi
 }
 
 fn too_large() -> AdminFailure {
-    let why = format!("a request takes up to {IMPORT_MESSAGES_MAX} messages and 1 MiB; send them in several");
+    let why = format!("a request is limited to {IMPORT_MESSAGES_MAX} messages and 1 MiB; split it up");
     AdminFailure::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", why)
 }

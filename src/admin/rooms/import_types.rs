@@ -116,7 +116,7 @@ pub fn parse_source_id(json: &str) -> Option<String> {
 /// The reason, for the operator.
 pub fn check_imported_room(room: &Room) -> Result<(), &'static str> {
     match Conversation::has_room_name_prefix(room) {
-        true => Err("names that begin with \"moim:\" are the server's; choose another room"),
+        true => Err("names that begin with \"moim:\" are reserved; choose another room"),
         false => Ok(()),
     }
 }

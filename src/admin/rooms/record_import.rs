@@ -42,7 +42,7 @@ pub async fn import_records(
     let header =
         read_header(request.header.get()).map_err(|why| AdminFailure::bad_request(format!("header: {why}")))?;
     if request.records.len() > IMPORT_MESSAGES_MAX {
-        return Err(too_large(format!("a request takes up to {IMPORT_MESSAGES_MAX} lines; send them in several")));
+        return Err(too_large(format!("a request is limited to {IMPORT_MESSAGES_MAX} lines; split it up")));
     }
     let check = |line| checked_record(&node, &header, line).map_err(|failure| at_line(failure, line));
     let import = RecordImport {
@@ -84,7 +84,7 @@ async fn commit(
     let counts: Vec<_> = import.records.iter().map(ExportCounts::of).collect();
     let command = Command::ImportRecords(Box::new(import));
     if command.size() > TEXT_BYTES_MAX {
-        return Err(at_line(too_large("the lines of a request must fit into 1 MiB".to_owned()), last_line));
+        return Err(at_line(too_large("a request is limited to 1 MiB of lines".to_owned()), last_line));
     }
     let reply = propose_bulk_write(node, command).await?;
     let Reply::RecordsImported(outcome) = reply else {
@@ -120,10 +120,10 @@ fn existing_rooms(node: &Node, records: &[ExportRecord], all: bool) -> Vec<Exist
 fn checked_record(node: &Node, header: &ExportHeader, line: &NumberedRecord) -> Result<ExportRecord, AdminFailure> {
     let ExportLine::Record(mut record) = read_line(line.record.get(), header).map_err(AdminFailure::bad_request)?
     else {
-        return Err(AdminFailure::bad_request("the end of an export is no record; leave it out"));
+        return Err(AdminFailure::bad_request("the \"end\" line is not a record; leave it out"));
     };
     if let ExportRecord::Room { about, .. } = &mut record {
-        about.digest = line.digest.ok_or_else(|| AdminFailure::bad_request("the line of a room needs a digest"))?;
+        about.digest = line.digest.ok_or_else(|| AdminFailure::bad_request("a \"room\" line needs a digest"))?;
     }
     let bytes_max = node.config.limits.text;
     match &record {
@@ -178,14 +178,14 @@ fn describe_refusal(refusal: RecordRefusal, record: &ExportRecord, limits: &Limi
     };
     let limit = |limit| show_limit(limit, limits.get(limit));
     match refusal {
-        RecordRefusal::NoRoom => "the lines of a room must directly follow its line of the type \"room\"".to_owned(),
+        RecordRefusal::NoRoom => "a room's lines must directly follow its \"room\" line".to_owned(),
         RecordRefusal::Conflict => format!(
-            "{subject} has got another history during the import; stop its writers and use --replace, or use --skip-existing"
+            "{subject} was written to during the import; stop its writers and use --replace, or use --skip-existing"
         ),
         RecordRefusal::Deleted => format!("{subject} {ROOM_DELETED_MESSAGE}"),
-        RecordRefusal::BadId => format!("in {subject}, this id is that of another message, or has expired"),
+        RecordRefusal::BadId => format!("in {subject}, this id belongs to another message or has expired"),
         RecordRefusal::RoomFull => format!(
-            "with the messages that it has, {subject} would exceed history.size ({}) or history.bytes ({}); raise them",
+            "together with its existing messages, {subject} would exceed history.size ({}) or history.bytes ({}); raise them",
             limit(Limit::HistorySize),
             limit(Limit::HistoryBytes)
         ),
@@ -193,7 +193,7 @@ fn describe_refusal(refusal: RecordRefusal, record: &ExportRecord, limits: &Limi
             format!("{subject} would exceed limits.rooms-per-user ({}); raise it", limit(Limit::RoomsPerUser))
         }
         RecordRefusal::TooManyBlocks => {
-            format!("{subject} has as many blocks as a user can have, and must remove some")
+            format!("{subject} has reached the block limit and must unblock someone first")
         }
     }
 }

@@ -39,8 +39,8 @@ const HEADER_BYTES_MAX: u64 = 4096;
 
 #[derive(Args)]
 #[command(after_help = "\
-It holds rooms with their data, members, conversations, messages with edits and reactions, read marks, blocks and bans as \
-of one moment. The chat keeps running. \"moim import\" reads the file.
+An export is a consistent snapshot of rooms and their data, members, conversations, messages with their edits and \
+reactions, read marks, blocks and bans. The chat keeps running. Use \"moim import\" to load the file.
 
 Examples:
   moim export chat.jsonl
@@ -48,15 +48,15 @@ Examples:
   moim export ada.jsonl --user ada
   moim export lobby.jsonl --room lobby --from chat.backup")]
 pub struct ExportCommand {
-    /// File to write, or - for standard output; an earlier export of that name is replaced once the new one is complete
+    /// File to write, or - for standard output; an existing export is replaced only once the new one is complete
     file: PathBuf,
-    /// Only this namespace
+    /// Export only this namespace
     #[arg(long, value_name = "NS", value_parser = |name: &str| Namespace::new(name).ok_or_else(|| invalid_name_message("a name", name)))]
     ns: Option<Namespace>,
-    /// Only this room, in the namespace of --ns or else in /
+    /// Export only this room, from the / namespace unless --ns is given
     #[arg(long, value_name = "ROOM", value_parser = |name: &str| Room::new(name).ok_or_else(|| invalid_name_message("a name", name)))]
     room: Option<Room>,
-    /// Only this user's own data and conversations, for a request under data protection law
+    /// Export only this user's own data and conversations, for example for a GDPR request
     #[arg(long, value_name = "USER", value_parser = |name: &str| User::new(name).ok_or_else(|| invalid_name_message("a name", name)))]
     user: Option<User>,
     /// Read this backup file, or - for standard input, instead of a running cluster
@@ -71,7 +71,9 @@ impl ExportCommand {
         let name = output_name(&self.file).display();
         let write_error = |error: io::Error| format!("cannot write {name}: {error}");
         if self.file.extension().is_some_and(|extension| extension == "gz") {
-            return Err(CliError::Usage("an export is not compressed; run \"moim export - | gzip > FILE\"".to_owned()));
+            return Err(CliError::Usage(
+                "moim does not compress exports; run \"moim export - | gzip > FILE\"".to_owned(),
+            ));
         }
         let output = Output::open(&self.file, refuse_non_export).map_err(write_error).map_err(CliError::Usage)?;
         let backup = match &self.from {
@@ -99,10 +101,10 @@ impl ExportCommand {
     fn summary(&self, counts: ExportCounts, withheld: u64, backup: &BackupHeader) -> String {
         let (name, contents) = (output_name(&self.file).display(), describe_counts(counts));
         let mut text =
-            format!("{name} has {contents}, up to position {} of cluster {}.\n", backup.position, backup.cluster);
+            format!("{name} contains {contents}, up to position {} of cluster {}.\n", backup.position, backup.cluster);
         if withheld > 0 {
             text += &format!(
-                "The text of {} is null, because it may have been edited after the user lost access. An export of its room has it.\n",
+                "The text of {} is null, because it may have been edited after the user lost access. Export the room to see it.\n",
                 pluralize(withheld, "message")
             );
         }
@@ -205,7 +207,7 @@ fn refuse_non_export(file: &Path) -> io::Result<()> {
     open_input(file)?.take(HEADER_BYTES_MAX).read_until(b'\n', &mut first_line)?;
     match str::from_utf8(&first_line).is_ok_and(is_header) {
         true => Ok(()),
-        false => Err(io::Error::other("it exists and is no export, so name another file")),
+        false => Err(io::Error::other("it already exists and is not a moim export; choose another file name")),
     }
 }
 

@@ -63,15 +63,15 @@ use super::{
 const SORT_BUFFER_BYTES: usize = 8 << 20;
 
 #[derive(Args)]
-#[command(after_help = r#"Each object, or each row of CSV, is one message. Other fields are kept:
+#[command(after_help = r#"Each JSON object or CSV row is one message:
   {"room":"lobby","user":"ada","text":"hello","time":"2024-05-01T09:30:00Z"}
 
-The time may also be seconds or milliseconds since 1970. Nobody is notified,
-and a second run adds only what is missing. history.ttl and history.size of the
-nodes must be large enough for the messages.
+Any extra fields are kept, and members can see them. The time can also be a
+Unix timestamp. Nobody is notified, and a second run adds only what is missing.
+The history.ttl and history.size settings must be high enough for the messages.
 
-A file of "moim export" also restores members, conversations, reactions, read
-marks, blocks and bans, and its messages keep their ids.
+A file written by "moim export" also restores members, conversations,
+reactions, read marks, blocks and bans, and its messages keep their ids.
 
 Examples:
   moim import history.jsonl
@@ -80,7 +80,7 @@ Examples:
 pub struct ImportCommand {
     #[command(flatten)]
     source: ImportSource,
-    /// Check the file against the cluster's limits, and import nothing
+    /// Check the file against the cluster's limits and list its extra fields, without importing it
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -91,7 +91,7 @@ pub struct ImportCommand {
 
 #[derive(Args)]
 struct ImportSource {
-    /// JSON Lines, a JSON array or CSV with a header, also in gzip; or - for standard input
+    /// JSON Lines, a JSON array or CSV with a header, optionally gzipped; - reads standard input
     #[arg(default_value = "-")]
     file: PathBuf,
     #[command(flatten)]
@@ -113,8 +113,7 @@ impl ImportCommand {
             return self.import_own_export(&mut admin, objects, is_superseded).await;
         }
         if self.export != ExportOptions::default() {
-            let why =
-                "--allow-expired, --skip-existing and --replace are only for a file of \"moim export\"; leave them out";
+            let why = "--allow-expired, --skip-existing and --replace apply only to files written by \"moim export\"";
             return Err(CliError::Usage(why.to_owned()));
         }
         let (records, totals) = self.source.read(objects)?;
@@ -128,12 +127,10 @@ impl ImportCommand {
         let rooms = pluralize(totals.rooms, "room");
         let ImportCounts { imported, skipped, out_of_order, .. } = send(&mut admin, records, totals).await?;
         let imported = pluralize(imported, "message");
-        print_wrapped(&format!(
-            "Imported {imported} into {rooms}, and skipped {skipped} that the cluster had already.\n"
-        ));
+        print_wrapped(&format!("Imported {imported} into {rooms}, and skipped {skipped} already in the cluster.\n"));
         if out_of_order > 0 {
             print_error(&format!(
-                "warning: the history shows {} after newer ones, which were in their rooms before",
+                "warning: the history shows {} after newer ones, because imports are appended to existing messages",
                 pluralize(out_of_order, "imported message")
             ));
         }
@@ -147,7 +144,7 @@ impl ImportCommand {
         is_superseded: bool,
     ) -> Result<(), CliError> {
         if !self.source.options.are_default() {
-            let why = "an export of moim is imported as it is, so leave out --ns, --room and the options for fields and times. \
+            let why = "a moim export is imported as is, so leave out --ns, --room, --map and the time options. \
                        To import only a part, export only that part";
             return Err(CliError::Usage(why.to_owned()));
         }
@@ -234,7 +231,7 @@ fn report_with_outcome(error: CliError, outcome: &str) -> CliError {
 fn sort_error(error: io::Error) -> CliError {
     let folder = std::env::temp_dir();
     CliError::failed(format!(
-        "cannot sort the messages in {}: {error}; name another folder in TMPDIR",
+        "cannot sort the messages in {}: {error}; set TMPDIR to another directory",
         folder.display()
     ))
 }

@@ -27,6 +27,6 @@ impl BadLines {
         }
         let (bad, more) =
             (pluralize(self.0, "bad line"), if self.are_too_many() { " and any more like them" } else { "" });
-        Err(CliError::Usage(format!("nothing was imported; correct the {bad}{more}, then run this again")))
+        Err(CliError::Usage(format!("nothing was imported; fix the {bad}{more}, then try again")))
     }
 }

@@ -21,9 +21,11 @@ pub fn object_id(json: &str) -> Option<&str> {
 /// A warning for a cell that may not mean what it says.
 pub fn doubt(field: Field, json: &str) -> Option<&'static str> {
     match (field, json) {
-        (Field::User, "null") => Some("the user is empty, so the message counts as one of the server"),
-        (_, r#""NULL""#) => Some("NULL counts as a word; if it means no value, export an empty cell"),
-        (Field::Text, r##""#NAME?""##) => Some("the text is #NAME?, so a spreadsheet has taken it for a formula"),
+        (Field::User, "null") => Some("the user is empty, so the message is imported as a server message"),
+        (_, r#""NULL""#) => Some("NULL is imported as literal text; if it means no value, export an empty cell"),
+        (Field::Text, r##""#NAME?""##) => {
+            Some("the text is #NAME?, which means that a spreadsheet mistook it for a formula")
+        }
         (Field::User | Field::Room, _) if whole_number_with_point(json).is_some() => {
             Some("a name such as 7.0 is not the name 7; if it is an id, export the column as text")
         }

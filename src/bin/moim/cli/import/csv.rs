@@ -50,7 +50,10 @@ impl Csv {
             notices.push(format!("the header is in line {line}, so the lines above it are skipped"));
         }
         if self.header.is_padded {
-            notices.push("warning: the header has a space after each delimiter; texts keep such spaces".to_owned());
+            notices.push(
+                "warning: the header has a space after each delimiter; these spaces are kept in message texts"
+                    .to_owned(),
+            );
         }
         notices.extend(self.warnings.lines());
         notices
@@ -78,7 +81,9 @@ impl Csv {
         let delimiter = char::from(self.header.delimiter).to_string();
         let row = cells.join(&delimiter);
         if row.lines().count() > 1 && row.lines().all(|line| line.split(&delimiter).count() == self.keys.len()) {
-            return Err(format!("a quote at the start of a cell makes later rows a part of it; {UNQUOTED_ADVICE}"));
+            return Err(format!(
+                "a quote at the start of a cell would merge later rows into that cell; {UNQUOTED_ADVICE}"
+            ));
         }
         let effect = "quotes around a cell are removed, and all lines between them are one cell";
         self.warnings.add(line, &format!("{effect}; if the quotes belong to the text, {UNQUOTED_ADVICE}"));
@@ -88,7 +93,7 @@ impl Csv {
     fn to_json(&self, cells: Vec<String>) -> Result<String, String> {
         if cells.len() != self.keys.len() {
             return Err(format!(
-                "the header has {} cells, and this row has {}; put quotes around each cell with {:?} or a line break",
+                "the header has {} cells, but this row has {}; put quotes around each cell that contains {:?} or a line break",
                 self.keys.len(),
                 cells.len(),
                 char::from(self.header.delimiter)
@@ -128,7 +133,7 @@ impl Header {
         {
             text(start.to_vec())?;
         }
-        let closest = closest.ok_or("it is not JSON, and not CSV with a header")?;
+        let closest = closest.ok_or("it is not JSON or CSV with a header")?;
         let flags: Vec<_> = closest.missing(map).iter().map(|field| format!("--map {field}=COLUMN")).collect();
         Err(format!(
             "as CSV, it needs a header with user, text and time, but line {} has {:.300}; add a header, or name the \
@@ -212,7 +217,7 @@ impl<R: BufRead> Rows<R> {
                 return Err(too_large("the row in line", line, "look for a quote that is not closed"));
             }
             if cells.len() >= CELLS_MAX {
-                return Err(io::Error::other(format!("the row in line {line} has over {CELLS_MAX} cells")));
+                return Err(io::Error::other(format!("the row in line {line} is over the limit of {CELLS_MAX} cells")));
             }
             match result {
                 ReadFieldResult::InputEmpty | ReadFieldResult::OutputFull => {}

@@ -53,7 +53,7 @@ struct Retention {
 pub async fn check(admin: &mut AdminClient, sorted: impl Iterator<Item = io::Result<Record>>) -> Result<(), CliError> {
     let chat = admin.status_and_responder::<Status>().await?.0.chat.unwrap_or_default();
     if chat.retention.is_none() {
-        print_error("warning: the cluster does not report the limits of its history, so they are not checked");
+        print_error("warning: the cluster does not report its history limits, so they are not checked");
     }
     let has_node_check = all_nodes_support(admin, level::IMPORT_DRY_RUNS).await?;
     if !has_node_check {
@@ -125,8 +125,8 @@ impl DryRun<'_> {
         let entries = room_entries(self.admin, ns.as_str(), name.as_str()).await?;
         if entries + room.messages > retention.messages {
             print_error(&format!(
-                "warning: room {:?} has {entries} entries already, so it would exceed history.size ({}) unless it has \
-                 imported these messages before",
+                "warning: room {:?} has {entries} entries already, so it would exceed history.size ({}) unless these \
+                 messages were imported before",
                 name.as_str(),
                 retention.messages
             ));
@@ -144,11 +144,13 @@ impl DryRun<'_> {
         }
         let what = format!("{} into {}", pluralize(self.messages, "message"), pluralize(self.rooms, "room"));
         let Some(first) = self.refusals.first() else {
-            print_wrapped(&format!("Would import {what}, except those that the cluster has. Nothing was changed.\n"));
+            print_wrapped(&format!(
+                "Would import {what}, skipping any that were already imported. Nothing was changed.\n"
+            ));
             return Ok(());
         };
         self.refusals.iter().for_each(|refusal| print_error(&refusal.to_string()));
-        let more = if self.is_full() { ", perhaps for more reasons" } else { "" };
+        let more = if self.is_full() { ", possibly for other reasons too" } else { "" };
         print_error(&format!("the import of {what} would fail{more}; nothing was changed"));
         Err(CliError::Reported(first.exit_code()))
     }

@@ -39,7 +39,7 @@ impl fmt::Display for Field {
 #[derive(Args, Default, PartialEq)]
 pub struct FieldMap {
     /// Read room, user, text, time, id or ns from another field or column, such as user=author.name. If a field is
-    /// mapped several times, the first name that has a value counts
+    /// mapped several times, the first name with a value is used
     #[arg(long = "map", value_name = "FIELD=NAME", value_parser = parse_mapping)]
     mappings: Vec<(Field, String)>,
 }
@@ -121,6 +121,6 @@ fn parse_mapping(text: &str) -> Result<(Field, String), &'static str> {
     let (field, name) = text.split_once('=').unwrap_or_default();
     match Field::ALL.into_iter().find(|known| known.usual_names()[0] == field.trim()) {
         Some(field) if !name.trim().is_empty() => Ok((field, name.trim().to_owned())),
-        _ => Err("write room, user, text, time, id or ns, then \"=\" and the name in the file, such as user=author"),
+        _ => Err("expected FIELD=NAME, such as user=author, where FIELD is room, user, text, time, id or ns"),
     }
 }

@@ -64,7 +64,7 @@ impl JsonStream {
                 true => backslashes::CAUSE,
                 false => "a quote is missing, or the file is cut short",
             };
-            return Err(io::Error::other(format!("a string in line {} has no end: {cause}", self.line)));
+            return Err(io::Error::other(format!("a string in line {} is unterminated: {cause}", self.line)));
         }
         Ok((line, text(bytes)))
     }

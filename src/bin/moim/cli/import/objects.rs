@@ -94,7 +94,7 @@ fn is_json_lines(start: &str) -> bool {
 
 /// The error for an object of [`OBJECT_BYTES_MAX`]. It ends the reading, because the object may be endless.
 pub fn too_large(what: &str, line: u64, advice: &str) -> io::Error {
-    io::Error::other(format!("{what} {line} has over {} MiB, so {advice}", OBJECT_BYTES_MAX >> 20))
+    io::Error::other(format!("{what} {line} is over {} MiB, so {advice}", OBJECT_BYTES_MAX >> 20))
 }
 
 #[cfg(test)]
@@ -209,7 +209,7 @@ mod tests {
     fn endless_object_is_refused() {
         for (start, rest) in [("{}\n", b'x'), ("[\n{", b'['), ("user,text,time\n\"", b'\n'), ("user,text,at\n", b',')] {
             let why = read_from(BufReader::new(start.as_bytes().chain(io::repeat(rest)))).unwrap_err().to_string();
-            assert!(why.contains("line 2 has over"), "{why}");
+            assert!(why.contains("line 2 is over"), "{why}");
         }
     }
 }

@@ -36,13 +36,13 @@ const RECORDS_PATH: &str = "/v1/import/records";
 
 #[derive(Args, Clone, Copy, Default, PartialEq)]
 pub struct ExportOptions {
-    /// Take an export of moim with messages that are older than history.ttl; the nodes then delete those
+    /// Accept a moim export with messages older than history.ttl, which then expire
     #[arg(long)]
     allow_expired: bool,
-    /// Leave out the rooms of an export of moim that the cluster has with another history
+    /// Skip the rooms in a moim export that already exist with a different history
     #[arg(long)]
     skip_existing: bool,
-    /// Delete each room of an export of moim that the cluster has, and import it anew
+    /// Delete and reimport every room in a moim export that already exists
     #[arg(long, conflicts_with = "skip_existing")]
     replace: bool,
 }
@@ -74,7 +74,7 @@ impl ExportImporter<'_> {
         if is_dry_run {
             let contents = describe_counts(self.export.survey.counts);
             print_wrapped(&format!(
-                "The export has {contents}. It fits the cluster's settings. Nothing was imported.\n"
+                "The export contains {contents}. It fits the cluster's settings. Nothing was imported.\n"
             ));
             return Ok(());
         }
@@ -88,7 +88,7 @@ impl ExportImporter<'_> {
         let ExportOptions { allow_expired, skip_existing, replace } = self.options;
         let is_of_user = self.export.header.selection.user.is_some();
         if replace && is_of_user {
-            let why = "the export of one user would replace the messages of all others; leave --replace out";
+            let why = "a single user's export would replace everyone else's messages; leave --replace out";
             return Err(CliError::Unsafe(why.to_owned()));
         }
         if !all_nodes_support(self.admin, level::RECORD_IMPORTS).await? {
@@ -124,9 +124,9 @@ impl ExportImporter<'_> {
             rooms if replace => print_error(&format!("--replace deletes {rooms}")),
             rooms => {
                 let or_replace =
-                    if is_of_user { "" } else { ", or --replace to delete them and import those of the export" };
+                    if is_of_user { "" } else { ", or --replace to delete them and import the exported ones" };
                 return Err(CliError::Unsafe(format!(
-                    "the cluster has {rooms} of the export already, and two histories are not merged. Add --skip-existing to \
+                    "the cluster already has {rooms} from the export, and histories cannot be merged. Add --skip-existing to \
                      keep the cluster's rooms{or_replace}"
                 )));
             }
@@ -225,7 +225,7 @@ impl ExportImporter<'_> {
 
 fn describe_room(ExistingRoom { ns, room, users }: &ExistingRoom) -> String {
     let subject = match &users[..] {
-        [one, other] => format!("the conversation {room} of {:?} and {:?}", one.as_str(), other.as_str()),
+        [one, other] => format!("the conversation {room} between {:?} and {:?}", one.as_str(), other.as_str()),
         _ => format!("the room {:?}", room.as_str()),
     };
     format!("{subject} in {:?}", ns.as_str())
@@ -245,5 +245,8 @@ fn summary(all: ExportCounts, imported: ExportCounts) -> String {
 }
 
 fn spool_error(error: io::Error) -> CliError {
-    CliError::failed(format!("cannot keep the export in {}: {error}; name another folder there", temporary_file_name()))
+    CliError::failed(format!(
+        "cannot buffer the export in {}: {error}; choose another directory",
+        temporary_file_name()
+    ))
 }

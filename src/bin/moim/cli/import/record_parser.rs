@@ -28,10 +28,10 @@ const FIELD_ESCAPE: &str = "original_";
 
 #[derive(Args)]
 pub struct ParseOptions {
-    /// Namespace of lines without "ns"
+    /// Namespace for messages without "ns"
     #[arg(long, value_name = "NS", default_value = "/")]
     ns: String,
-    /// Room of lines without "room"
+    /// Room for messages without "room"
     #[arg(long, value_name = "ROOM")]
     room: Option<String>,
     #[command(flatten)]
@@ -115,7 +115,7 @@ impl<'a> RecordParser<'a> {
 
     pub fn into_warnings(mut self) -> Warnings {
         if let Backslashes::Doubled { first_line } = self.backslashes {
-            let effect = "As the file is, a text has the two characters \\n in place of a line break";
+            let effect = "Otherwise, line breaks are imported as a literal \\n";
             self.warnings.add(first_line, &format!("{}. {effect}", backslashes::CAUSE));
         }
         self.warnings
@@ -146,9 +146,9 @@ impl<'a> RecordParser<'a> {
         }
         match member.case {
             Case::Ambiguous if field == Field::Id && !self.options.map.is_mapped(field) => Ok(None),
-            Case::Ambiguous => {
-                Err(format!("\"{field}\" is there in several cases; choose one with --map {field}=NAME"))
-            }
+            Case::Ambiguous => Err(format!(
+                "\"{field}\" matches several names that differ only in case; choose one with --map {field}=NAME"
+            )),
             _ if self.is_csv && field != Field::Text && cells::is_rounded(member.json) => Err(format!(
                 "\"{field}\" is {:.60}, which a spreadsheet has rounded; import the original file, or open it with this \
                  column as text",
@@ -172,7 +172,7 @@ impl<'a> RecordParser<'a> {
     fn parse_time(&mut self, line: u64, json: &str) -> Result<u64, String> {
         let time = self.options.time.parse(json)?;
         if time.is_ambiguous {
-            let warning = "this time occurred twice, because the clocks were set back, and the earlier one counts; \
+            let warning = "this time occurred twice, because the clocks were set back, so the earlier one is used; \
                            export times in UTC to tell them apart";
             self.warnings.add(line, warning);
         }
@@ -201,9 +201,9 @@ fn parse_name(field: Field, json: &str) -> Result<String, String> {
         // Ids of databases may have more digits than a number of JavaScript.
         digits if digits.bytes().all(|byte| byte.is_ascii_digit()) => Ok(digits.to_owned()),
         json if json.starts_with('{') => {
-            Err(format!("\"{field}\" is an object; name a member of it, as in --map {field}={field}.name"))
+            Err(format!("\"{field}\" is an object; select one of its fields, as in --map {field}={field}.name"))
         }
-        json => name_from_json(json).map_err(|other| format!("\"{field}\" is {other}; write a name in quotes")),
+        json => name_from_json(json).map_err(|other| format!("\"{field}\" is {other}; expected a name in quotes")),
     }
 }
 
@@ -245,12 +245,12 @@ fn distinct_members<'a>(object: &'a RawJsonObject) -> Vec<(&'a str, &'a str)> {
 
 fn describe_missing(field: Field, map: &FieldMap, object: &RawJsonObject) -> String {
     let advice = if object.get("messages").is_some_and(|json| json.starts_with('[')) {
-        "to import the array \"messages\" of this object, pipe \"jq -c .messages[] FILE\" in".to_owned()
+        "to import this object's \"messages\" array, extract it with \"jq -c .messages[] FILE\"".to_owned()
     } else if map.is_mapped(field) || map.find(field, object).is_some() {
         format!("this line has no value in {}", map.names(field).collect::<Vec<_>>().join(" or "))
     } else {
         let alternative = if field == Field::Room { ", or add --room" } else { "" };
-        format!("a message needs room, user, text and time, so name its field with --map {field}=NAME{alternative}")
+        format!("name its field with --map {field}=NAME{alternative}")
     };
     format!("\"{field}\" is missing; {advice}")
 }
@@ -263,7 +263,7 @@ fn describe_bad_json(line: u64, json: &str, error: &serde_json::Error) -> String
     let cause = if json.starts_with('[') {
         "it is a JSON array; write one object for each message".to_owned()
     } else if !json.starts_with('{') {
-        format!("it begins with `{json:.30}`; remove headings, comments and counts of rows")
+        format!("it begins with `{json:.30}`; remove headings, comments and row counts")
     } else if json.contains("}\r{") {
         "the lines end with CR; save the file with LF or CRLF".to_owned()
     } else if backslashes::has_doubled_quote_escape(json) {
@@ -273,7 +273,7 @@ fn describe_bad_json(line: u64, json: &str, error: &serde_json::Error) -> String
     } else {
         error.to_string().replace(&format!(" at line {} ", error.line()), &position)
     };
-    format!("this is no JSON object: {cause:.200}")
+    format!("this is not a JSON object: {cause:.200}")
 }
 
 #[cfg(test)]
@@ -377,7 +377,7 @@ mod tests {
     fn bad_line_names_its_cause() {
         for (json, cause) in [
             ("[{}]", "JSON array"),
-            ("(3 rows)", "counts of rows"),
+            ("(3 rows)", "row counts"),
             ("{}\r{}", "end with CR"),
             (r#"{"text":"say \\"hi\\""}"#, "backslashes"),
             (r#"{"name":"a","messages":[{}]}"#, "jq -c .messages[]"),

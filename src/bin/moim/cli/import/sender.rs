@@ -62,7 +62,7 @@ impl<'a> BatchSender<'a> {
                 return Ok(counts);
             }
             if batch.resume.is_some_and(|cursor| cursor.room.is_none()) {
-                print_progress("reading the ids of messages that an older version has imported");
+                print_progress("reading the ids of messages imported by an older version");
             }
             batch.resume = counts.resume;
         }
@@ -71,8 +71,8 @@ impl<'a> BatchSender<'a> {
     pub fn warn_of_id_conflicts(&self) {
         if self.possible_duplicates > 0 {
             print_error(&format!(
-                "warning: imported {} whose time, user and text an earlier import had under another id; if the ids have \
-                 changed between the files, these are doubles, so undo the import and use the same ids in each file",
+                "warning: imported {} with the same time, user and text as messages imported earlier under another id; \
+                 if the ids changed between files, these are duplicates, so undo the import and use stable ids",
                 pluralize(self.possible_duplicates, "message"),
             ));
         }

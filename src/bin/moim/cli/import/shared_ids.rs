@@ -84,7 +84,7 @@ impl RecordSort {
         }
         let warning = first_lines.map(|(first, second)| {
             format!(
-                "different messages of one room have the same id, such as {first} and {second}; such messages are \
+                "different messages in one room have the same id, such as {first} and {second}; such messages are \
                  all imported, and are compared by time, user and text"
             )
         });

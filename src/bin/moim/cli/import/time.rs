@@ -15,10 +15,10 @@ const LOCAL_FORMATS: [&str; 6] = ["%F %T%.f", "%FT%T%.f", "%F %R", "%FT%R", "%Y/
 
 #[derive(Args, Default, PartialEq)]
 pub struct TimeOptions {
-    /// Time zone of times that have none, such as UTC, Europe/Berlin or +09:00
+    /// Time zone for times without an offset, such as UTC, Europe/Berlin or +09:00
     #[arg(long, value_name = "ZONE", value_parser = parse_zone, allow_hyphen_values = true)]
     time_zone: Option<TimeZone>,
-    /// Format of times that do not begin with the year, as for strftime, such as "%d/%m/%Y %H:%M"
+    /// Format (strftime) for times that do not begin with the year, such as "%d/%m/%Y %H:%M"
     #[arg(long, value_name = "FORMAT", value_parser = parse_format)]
     time_format: Option<String>,
 }
@@ -48,9 +48,7 @@ impl TimeOptions {
             && let Ok(local) = NaiveDateTime::parse_from_str(text, format)
         {
             return match DateTime::parse_from_str(text, format) {
-                _ if (0..100).contains(&local.year()) => {
-                    Err("has a year of two digits; write %y for it in --time-format")
-                }
+                _ if (0..100).contains(&local.year()) => Err("has a two-digit year; write %y for it in --time-format"),
                 Ok(date) => from_micros(date.timestamp_micros()),
                 Err(_) => self.resolve(local),
             };
@@ -65,20 +63,22 @@ impl TimeOptions {
                 Err("does not match --time-format, which needs a date and a time of day")
             }
             _ if matches!(leading_digits, 1 | 2) && text[leading_digits..].starts_with(['/', '.', '-']) => {
-                Err("does not begin with the year; name the order of day and month, as in --time-format \
+                Err("does not begin with the year; specify the order of day and month, as in --time-format \
                      \"%d/%m/%Y %H:%M\" or \"%m/%d/%Y %I:%M %p\"")
             }
-            _ if leading_digits == 5 => {
-                Err("is no time; if it is a spreadsheet's count of days, format the column as yyyy-mm-dd hh:mm:ss")
-            }
-            _ => Err("is no time; write one such as \"2024-05-01T09:30:00Z\", or seconds or milliseconds since 1970, \
-                      or describe it with --time-format"),
+            _ if leading_digits == 5 => Err(
+                "is not a valid time; if it is a spreadsheet's serial date, format the column as yyyy-mm-dd hh:mm:ss",
+            ),
+            _ => Err(
+                "is not a valid time; use one such as \"2024-05-01T09:30:00Z\", or seconds or milliseconds since 1970, \
+                      or describe it with --time-format",
+            ),
         }
     }
 
     /// Applies `--time-zone`.
     fn resolve(&self, local: NaiveDateTime) -> Result<Time, &'static str> {
-        let zone = self.time_zone.as_ref().ok_or("has no time zone; name one, as in --time-zone UTC")?;
+        let zone = self.time_zone.as_ref().ok_or("has no time zone; specify one, as in --time-zone UTC")?;
         let out_of_range = |_| "is too far from today";
         let as_utc = Timestamp::from_microsecond(local.and_utc().timestamp_micros()).map_err(out_of_range)?;
         let local = Offset::UTC.to_datetime(as_utc);
@@ -86,7 +86,7 @@ impl TimeOptions {
         let is_ambiguous = candidates.is_ambiguous();
         let earlier = candidates.earlier().map_err(out_of_range)?;
         if is_ambiguous && zone.to_datetime(earlier) != local {
-            return Err("does not exist in this time zone, whose clocks were set forward then; check --time-zone");
+            return Err("does not exist in this time zone, because the clocks were set forward; check --time-zone");
         }
         Ok(Time { is_ambiguous, ..from_micros(earlier.as_microsecond())? })
     }
@@ -110,7 +110,7 @@ fn parse_zone(text: &str) -> Result<TimeZone, &'static str> {
         true => DateTimeParser::new().parse_time_zone(text),
         false => TimeZone::get(text),
     };
-    zone.map_err(|_| "write UTC, an IANA name such as Europe/Berlin, or an offset such as +09:00")
+    zone.map_err(|_| "expected UTC, an IANA name such as Europe/Berlin, or an offset such as +09:00")
 }
 
 fn from_micros(micros: i64) -> Result<Time, &'static str> {

@@ -83,7 +83,7 @@ impl CheckedExport {
             progress.show(|| format!("read up to line {line}"));
         }
         if !bad_lines.are_too_many() && !survey.has_ended() {
-            return Err(refuse("the export is cut short: its last line, of the type \"end\", is missing".to_owned()));
+            return Err(refuse("the export is cut short: its final \"end\" line is missing".to_owned()));
         }
         let rooms = rooms.finish(&mut bad_lines).map_err(spool_error)?;
         bad_lines.into_result()?;

@@ -51,7 +51,7 @@ impl Survey {
     /// Takes the next line, or says why it cannot come here.
     pub fn add(&mut self, line: &ExportLine) -> Result<(), &'static str> {
         let record = match line {
-            _ if self.has_ended() => return Err("the export has ended before this line"),
+            _ if self.has_ended() => return Err("this line comes after the end of the export"),
             ExportLine::Record(record) => record,
             ExportLine::End { records } => {
                 self.end_room();
@@ -63,7 +63,7 @@ impl Survey {
         self.counts += ExportCounts::of(record);
         match record {
             ExportRecord::Room { .. } if self.is_past_rooms => {
-                return Err("all rooms must come before the lines of grants, read marks, blocks, profiles and bans");
+                return Err("all rooms must come before the grants, read marks, blocks, profiles and bans");
             }
             ExportRecord::Room { ns, room, about } => {
                 self.end_room();
@@ -74,7 +74,7 @@ impl Survey {
                     Some(current) => current.add(item, &mut self.needs)?,
                     // The room's own line may be among the bad ones.
                     None if self.has_bad_lines => {}
-                    None => return Err("this line does not follow the line of the type \"room\" for its room"),
+                    None => return Err("this line does not follow its room's \"room\" line"),
                 }
                 self.lone_reactions += u64::from(matches!(item, RoomItem::Reaction { .. }));
             }
@@ -108,7 +108,7 @@ impl Survey {
         });
         let reactions = (self.lone_reactions > 0).then(|| {
             format!(
-                "the import leaves out {} to messages that the export lacks",
+                "the import leaves out {} to messages that are not in the export",
                 pluralize(self.lone_reactions, "reaction")
             )
         });
@@ -135,7 +135,7 @@ impl RoomSurvey {
     fn add(&mut self, item: &RoomItem, needs: &mut ImportNeeds) -> Result<(), &'static str> {
         match item {
             RoomItem::Message(message) if message.id <= self.last_id => {
-                return Err("the id must be above those of the room's earlier messages, and above its \"expired\"");
+                return Err("the id must be above those of the room's earlier messages, and above its \"expired\" id");
             }
             RoomItem::Message(message) if message.at > TIME_MAX => {
                 return Err("\"at\" must be milliseconds since 1970");
