@@ -1,6 +1,6 @@
 //! The file of `moim export`: JSON Lines with a header, one line for each record, and an end mark.
 //!
-//! `src/docs/reference/export-format.md` has the lines. Every released version of the format stays readable. A reader refuses
+//! `src/docs/reference/formats.md` has the lines. Every released version of the format stays readable. A reader refuses
 //! a type or a field that it does not know, because it would otherwise lose data. So an addition needs a new version.
 
 mod counts;

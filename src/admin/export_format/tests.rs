@@ -2,7 +2,7 @@ use super::*;
 
 /// The example in the manual is a file of version 1 with every type and field.
 fn example_lines() -> Vec<&'static str> {
-    let manual = include_str!("../../docs/reference/export-format.md");
+    let manual = include_str!("../../docs/reference/formats.md");
     manual.lines().filter(|line| line.starts_with("{\"type\":")).collect()
 }
 

@@ -1,4 +1,6 @@
 //! Finds the ids of imported messages in their fields, and backfills them in rooms that an older version has imported.
+//!
+//! If an edit or a deletion has already removed the field, only the time, user and text identify the message.
 
 use moim_raft::{
     command::{Command, ImportId, ImportIdBackfill, Position, RoomImport, RoomImportWithIds, SourceId},
