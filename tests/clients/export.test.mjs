@@ -93,6 +93,15 @@ test("selections and files", withSource(async ({ cluster, source, step, another 
     assert.deepEqual([await textsOf(bob, "hr"), await textsOf(bob, "lobby")], [["mine", "secret"], []]);
   });
 
+  await step("a text that was edited to null does not count as withheld", async () => {
+    const target = await another();
+    await importInto(target, (await exported(source, "--user", "adé")).text);
+    await change(target, `/v1/users/${encodeURIComponent("adé")}/join`, { room: "hr" });
+    const { file, text } = await exported(target, "--user", "adé");
+    assert.match(text, /"text":null/);
+    assert.doesNotMatch(await moim(["export", file, "--user", "adé", ...adminOf(target)]), /is null/);
+  });
+
   await step("an export is of one moment while people chat", async () => {
     let [sent, isDone] = [0, false];
     const write = () => say(bob, ["hr", "lobby"][sent % 2], sent).then(() => sent++);
