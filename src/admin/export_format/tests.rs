@@ -2,7 +2,7 @@ use super::*;
 
 /// The example in the manual is a file of version 1 with every type and field.
 fn example_lines() -> Vec<&'static str> {
-    let manual = include_str!("../../docs/reference/export-format.md");
+    let manual = include_str!("../../docs/reference/formats.md");
     manual.lines().filter(|line| line.starts_with("{\"type\":")).collect()
 }
 
@@ -45,7 +45,7 @@ fn bad_line_names_its_cause() {
     let reactions = |count, users| format!(r#""hi","reactions":[{{"emoji":"x","count":{count},"users":{users}}}]"#);
     for (part, replacement, cause) in [
         ("message", "note", "type \"note\" is unknown"),
-        ("000000000mk", "7", "no id of moim"),
+        ("000000000mk", "7", "not a moim id"),
         ("000000000mk", "z00000000mk", "above the highest position"),
         ("000000000mk", "00000000000", "\"id\" is missing"),
         ("\"ada\"", "\"a\\u0000\"", "without control characters"),
@@ -57,7 +57,7 @@ fn bad_line_names_its_cause() {
         ("\"hi\"", &format!("{}{}", "[".repeat(500), "]".repeat(500)), "\"text\": "),
         ("\"hi\"", &reactions(1, r#"["a","b"]"#), "cannot have the count 1"),
         ("\"hi\"", &reactions(2, r#"["a","a"]"#), "names a user twice"),
-        ("\"hi\"", &reactions(1, r#"[""]"#), "must have 1 to"),
+        ("\"hi\"", &reactions(1, r#"[""]"#), "is empty"),
     ] {
         let why = rewritten(&good.replace(part, replacement)).unwrap_err();
         assert!(why.contains(cause), "{replacement}: {why}");

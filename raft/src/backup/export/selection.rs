@@ -1,7 +1,7 @@
 //! Decides which records are in an export.
 //!
-//! - A namespace or a room comes with the bans of its members, and a conversation with the blocks between its users. So an
-//!   import lets nobody write who could not before.
+//! - A namespace or a room comes with the bans of its members, and a conversation with the blocks between its users. The
+//!   import decides which of them apply to its cluster.
 //! - The export of a user has its conversations, and otherwise only what the user has done itself. Its right to read any
 //!   other room depends on a token, which the state does not know.
 //! - An operator can edit a user's message after the user has lost access. The state does not know who has made an edit, so
@@ -35,6 +35,8 @@ pub struct RecordFilter<'a> {
     access_ends: BTreeMap<RoomName, Position>,
     /// The room that was begun last.
     room: Option<CurrentRoom>,
+    /// Number of messages whose content was withheld.
+    pub withheld: u64,
 }
 
 struct CurrentRoom {
@@ -48,7 +50,7 @@ struct CurrentRoom {
 
 impl<'a> RecordFilter<'a> {
     pub fn new(selection: &'a ExportSelection, write: &'a mut dyn FnMut(ExportRecord) -> Result<()>) -> Self {
-        Self { selection, write, bans: BTreeMap::new(), access_ends: BTreeMap::new(), room: None }
+        Self { selection, write, bans: BTreeMap::new(), access_ends: BTreeMap::new(), room: None, withheld: 0 }
     }
 
     pub fn add_banned_user(&mut self, user: User) {
@@ -104,6 +106,7 @@ impl<'a> RecordFilter<'a> {
         if message.user == user {
             if edited > self.access_ends.get(name).copied().unwrap_or_default() {
                 message.withhold_content();
+                self.withheld += 1;
             }
             return self.write_in_room(Some(RoomItem::Message(message)));
         }

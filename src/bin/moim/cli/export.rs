@@ -14,10 +14,13 @@ use std::{
 };
 
 use clap::Args;
-use moim::admin::export_format::{ExportCounts, ExportHeader, is_header, write_end, write_header, write_record};
+use moim::{
+    admin::export_format::{ExportCounts, ExportHeader, is_header, write_end, write_header, write_record},
+    socketio::invalid_name_message,
+};
 use moim_raft::{
     backup::{Backup, BackupHeader, ExportSelection, ExportSource},
-    command::{ExportRecord, NAME_BYTES_MAX, Namespace, Room, RoomItem, User},
+    command::{ExportRecord, Namespace, Room, User},
 };
 
 use super::{
@@ -36,8 +39,8 @@ const HEADER_BYTES_MAX: u64 = 4096;
 
 #[derive(Args)]
 #[command(after_help = "\
-It holds rooms with their data, members, conversations, messages with edits and reactions, read marks, blocks and bans as \
-of one moment. The chat keeps running. \"moim import\" reads the file.
+An export is a consistent snapshot of rooms and their data, members, conversations, messages with their edits and \
+reactions, read marks, blocks and bans. The chat keeps running. Use \"moim import\" to load the file.
 
 Examples:
   moim export chat.jsonl
@@ -45,16 +48,16 @@ Examples:
   moim export ada.jsonl --user ada
   moim export lobby.jsonl --room lobby --from chat.backup")]
 pub struct ExportCommand {
-    /// File to write, or - for standard output; an earlier export of that name is replaced once the new one is complete
+    /// File to write, or - for standard output; an existing export is replaced only once the new one is complete
     file: PathBuf,
-    /// Only this namespace
-    #[arg(long, value_name = "NS", value_parser = |name: &str| Namespace::new(name).ok_or_else(invalid_name))]
+    /// Export only this namespace
+    #[arg(long, value_name = "NS", value_parser = |name: &str| Namespace::new(name).ok_or_else(|| invalid_name_message("a name", name)))]
     ns: Option<Namespace>,
-    /// Only this room, in the namespace of --ns or else in /
-    #[arg(long, value_name = "ROOM", value_parser = |name: &str| Room::new(name).ok_or_else(invalid_name))]
+    /// Export only this room, from the / namespace unless --ns is given
+    #[arg(long, value_name = "ROOM", value_parser = |name: &str| Room::new(name).ok_or_else(|| invalid_name_message("a name", name)))]
     room: Option<Room>,
-    /// Only this user's own data and conversations, for a request under data protection law
-    #[arg(long, value_name = "USER", value_parser = |name: &str| User::new(name).ok_or_else(invalid_name))]
+    /// Export only this user's own data and conversations, for example for a GDPR request
+    #[arg(long, value_name = "USER", value_parser = |name: &str| User::new(name).ok_or_else(|| invalid_name_message("a name", name)))]
     user: Option<User>,
     /// Read this backup file, or - for standard input, instead of a running cluster
     #[arg(long, value_name = "BACKUP")]
@@ -63,16 +66,14 @@ pub struct ExportCommand {
     admin: AdminConnectionArgs,
 }
 
-fn invalid_name() -> String {
-    format!("a name has 1 to {NAME_BYTES_MAX} bytes, without control characters")
-}
-
 impl ExportCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let name = output_name(&self.file).display();
         let write_error = |error: io::Error| format!("cannot write {name}: {error}");
         if self.file.extension().is_some_and(|extension| extension == "gz") {
-            return Err(CliError::Usage("an export is not compressed; run \"moim export - | gzip > FILE\"".to_owned()));
+            return Err(CliError::Usage(
+                "moim does not compress exports; run \"moim export - | gzip > FILE\"".to_owned(),
+            ));
         }
         let output = Output::open(&self.file, refuse_non_export).map_err(write_error).map_err(CliError::Usage)?;
         let backup = match &self.from {
@@ -82,12 +83,12 @@ impl ExportCommand {
         let source = ExportSource::open(&backup)?;
         for selection in self.selections() {
             let mut writer = ExportWriter::new(&output, &backup.about, selection.clone());
-            source.for_each(&selection, &mut |record| {
+            let withheld = source.write_records(&selection, &mut |record| {
                 writer.write(&record).map_err(write_error).map_err(moim_raft::Error::unavailable)
             })?;
             if writer.records > 0 || selection == ExportSelection::default() {
                 writer.finish().map_err(write_error).map_err(CliError::Failed)?;
-                output.print_summary(&self.summary(&writer, &backup.about));
+                output.print_summary(&self.summary(writer.counts, withheld, &backup.about));
                 return Ok(());
             }
         }
@@ -97,14 +98,14 @@ impl ExportCommand {
         )))
     }
 
-    fn summary(&self, written: &ExportWriter, backup: &BackupHeader) -> String {
-        let (name, contents) = (output_name(&self.file).display(), describe_counts(written.counts));
+    fn summary(&self, counts: ExportCounts, withheld: u64, backup: &BackupHeader) -> String {
+        let (name, contents) = (output_name(&self.file).display(), describe_counts(counts));
         let mut text =
-            format!("{name} has {contents}, up to position {} of cluster {}.\n", backup.position, backup.cluster);
-        if self.user.is_some() && written.withheld > 0 {
+            format!("{name} contains {contents}, up to position {} of cluster {}.\n", backup.position, backup.cluster);
+        if withheld > 0 {
             text += &format!(
-                "The text of {} is null, because it may have been edited after the user lost access. An export of its room has it.\n",
-                pluralize(written.withheld, "message")
+                "The text of {} is null, because it may have been edited after the user lost access. Export the room to see it.\n",
+                pluralize(withheld, "message")
             );
         }
         text + stale_backup_warning(backup)
@@ -151,8 +152,6 @@ struct ExportWriter<'a> {
     header: Option<ExportHeader>,
     records: u64,
     counts: ExportCounts,
-    /// Number of messages without their content.
-    withheld: u64,
     /// Number of all messages, if all are selected.
     total: Option<u64>,
     progress: Option<Progress>,
@@ -167,7 +166,6 @@ impl<'a> ExportWriter<'a> {
             total: (selection == ExportSelection::default()).then_some(counts.messages),
             header: Some(ExportHeader { cluster: cluster.clone(), position: *position, at: *made_at, selection }),
             records: 0,
-            withheld: 0,
             counts: ExportCounts::default(),
             progress: (!output.is_stderr()).then(Progress::delayed),
         }
@@ -178,15 +176,8 @@ impl<'a> ExportWriter<'a> {
         write_record(&mut self.out, record)?;
         self.records += 1;
         self.counts += ExportCounts::of(record);
-        if let ExportRecord::InRoom { item: RoomItem::Message(message), .. } = record {
-            self.withheld += u64::from(message.is_content_withheld());
-        }
         if let Some(progress) = &mut self.progress {
-            let done = self.counts.messages;
-            progress.show(|| match self.total {
-                Some(total @ 1..) => format!("{done} of {total} messages ({}%)", done * 100 / total),
-                _ => pluralize(done, "message"),
-            });
+            progress.show(|| progress_line(self.counts.messages, self.total));
         }
         Ok(())
     }
@@ -203,16 +194,35 @@ impl<'a> ExportWriter<'a> {
     }
 }
 
+fn progress_line(done: u64, total: Option<u64>) -> String {
+    match total {
+        Some(total @ 1..) => format!("{done} of {total} messages ({}%)", done * 100 / total),
+        _ => pluralize(done, "message"),
+    }
+}
+
 /// Refuses to replace a file that is no export.
 fn refuse_non_export(file: &Path) -> io::Result<()> {
     let mut first_line = Vec::new();
     open_input(file)?.take(HEADER_BYTES_MAX).read_until(b'\n', &mut first_line)?;
     match str::from_utf8(&first_line).is_ok_and(is_header) {
         true => Ok(()),
-        false => Err(io::Error::other("it exists and is no export, so name another file")),
+        false => Err(io::Error::other("it already exists and is not a moim export; choose another file name")),
     }
 }
 
 pub fn describe_counts(counts: ExportCounts) -> String {
     counts.with_nouns().map(|(count, noun)| pluralize(count, noun)).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_shows_a_percentage_only_of_a_known_total() {
+        assert_eq!(progress_line(2, Some(3)), "2 of 3 messages (66%)");
+        assert_eq!(progress_line(2, None), "2 messages");
+        assert_eq!(progress_line(0, Some(0)), "0 messages");
+    }
 }

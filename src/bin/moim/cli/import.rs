@@ -16,9 +16,11 @@ mod batches;
 mod cells;
 mod csv;
 mod decode;
+mod deletion_check;
 mod dry_run;
 mod extended_json;
 mod external_sort;
+mod extra_fields;
 mod field_map;
 mod json_stream;
 mod lines;
@@ -40,6 +42,7 @@ use moim::admin::{export_format::is_header, import_types::ImportCounts};
 use self::{
     bad_lines::BadLines,
     batches::Batcher,
+    extra_fields::ExtraFields,
     objects::Objects,
     own_export::{CheckedExport, ExportImporter, ExportOptions},
     record::{Location, Record},
@@ -60,15 +63,15 @@ use super::{
 const SORT_BUFFER_BYTES: usize = 8 << 20;
 
 #[derive(Args)]
-#[command(after_help = r#"Each object, or each row of CSV, is one message. Other fields are kept:
+#[command(after_help = r#"Each JSON object or CSV row is one message:
   {"room":"lobby","user":"ada","text":"hello","time":"2024-05-01T09:30:00Z"}
 
-The time may also be seconds or milliseconds since 1970. Nobody is notified,
-and a second run adds only what is missing. history.ttl and history.size of the
-nodes must be large enough for the messages.
+Any extra fields are kept, and members can see them. The time can also be a
+Unix timestamp. Nobody is notified, and a second run adds only what is missing.
+The history.ttl and history.size settings must be high enough for the messages.
 
-A file of "moim export" also restores members, conversations, reactions, read
-marks, blocks and bans, and its messages keep their ids.
+A file written by "moim export" also restores members, conversations,
+reactions, read marks, blocks and bans, and its messages keep their ids.
 
 Examples:
   moim import history.jsonl
@@ -77,7 +80,7 @@ Examples:
 pub struct ImportCommand {
     #[command(flatten)]
     source: ImportSource,
-    /// Check the file against the cluster's limits, and import nothing
+    /// Check the file against the cluster's limits and list its extra fields, without importing it
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
@@ -88,7 +91,7 @@ pub struct ImportCommand {
 
 #[derive(Args)]
 struct ImportSource {
-    /// JSON Lines, a JSON array or CSV with a header, also in gzip; or - for standard input
+    /// JSON Lines, a JSON array or CSV with a header, optionally gzipped; - reads standard input
     #[arg(default_value = "-")]
     file: PathBuf,
     #[command(flatten)]
@@ -106,11 +109,11 @@ impl ImportCommand {
         if let Some((_, Ok(first))) = objects.peek().map_err(|error| self.source.read_error(error))?
             && is_header(first)
         {
-            return self.import_own_export(&mut admin, objects).await;
+            let is_superseded = own_export::is_superseded(&mut admin, first).await?;
+            return self.import_own_export(&mut admin, objects, is_superseded).await;
         }
         if self.export != ExportOptions::default() {
-            let why =
-                "--allow-expired, --skip-existing and --replace are only for a file of \"moim export\"; leave them out";
+            let why = "--allow-expired, --skip-existing and --replace apply only to files written by \"moim export\"";
             return Err(CliError::Usage(why.to_owned()));
         }
         let (records, totals) = self.source.read(objects)?;
@@ -124,25 +127,28 @@ impl ImportCommand {
         let rooms = pluralize(totals.rooms, "room");
         let ImportCounts { imported, skipped, out_of_order, .. } = send(&mut admin, records, totals).await?;
         let imported = pluralize(imported, "message");
-        print_wrapped(&format!(
-            "Imported {imported} into {rooms}, and skipped {skipped} that the cluster had already.\n"
-        ));
+        print_wrapped(&format!("Imported {imported} into {rooms}, and skipped {skipped} already in the cluster.\n"));
         if out_of_order > 0 {
             print_error(&format!(
-                "warning: the history shows {} after newer ones, which were in their rooms before",
+                "warning: the history shows {} after newer ones, because imports are appended to existing messages",
                 pluralize(out_of_order, "imported message")
             ));
         }
         Ok(())
     }
 
-    async fn import_own_export(&self, admin: &mut AdminClient, objects: Objects) -> Result<(), CliError> {
+    async fn import_own_export(
+        &self,
+        admin: &mut AdminClient,
+        objects: Objects,
+        is_superseded: bool,
+    ) -> Result<(), CliError> {
         if !self.source.options.are_default() {
-            let why = "an export of moim is imported as it is, so leave out --ns, --room and the options for fields and times. \
+            let why = "a moim export is imported as is, so leave out --ns, --room, --map and the time options. \
                        To import only a part, export only that part";
             return Err(CliError::Usage(why.to_owned()));
         }
-        let export = CheckedExport::read(objects, |error| self.source.read_error(error))?;
+        let export = CheckedExport::read(objects, is_superseded, |error| self.source.read_error(error))?;
         ExportImporter { admin, export, options: self.export }.run(self.dry_run).await
     }
 }
@@ -152,6 +158,7 @@ impl ImportSource {
     fn read(&self, mut objects: Objects) -> Result<(RecordSort, RoomTotals), CliError> {
         let (mut records, mut counter) = (RecordSort::new(SORT_BUFFER_BYTES), RoomCounter::new());
         let mut parser = RecordParser::new(&self.options, objects.is_csv());
+        let mut extra_fields = ExtraFields::default();
         let mut location = Location::default();
         let (mut bad_lines, mut progress) = (BadLines::default(), Progress::delayed());
         while !bad_lines.are_too_many()
@@ -160,6 +167,7 @@ impl ImportSource {
             location = location.next(line);
             match text.and_then(|text| parser.parse(location, &text)) {
                 Ok(record) => {
+                    extra_fields.add(record.fields.as_deref().unwrap_or_default());
                     counter.add(&record.room).map_err(sort_error)?;
                     records.push(record.bytes(), record).map_err(sort_error)?;
                 }
@@ -171,14 +179,13 @@ impl ImportSource {
         bad_lines.into_result()?;
         if location.line == 0 {
             print_error(&format!("warning: {} has no messages", input_name(&self.file).display()));
-        } else if let Some(field) = parser.unmatched_field() {
-            let flags: Vec<_> = self.options.map.names(field).map(|name| format!("--map {field}={name}")).collect();
-            return Err(CliError::Usage(format!(
-                "nothing was imported; no line has the name in {}",
-                flags.join(" or ")
-            )));
+        } else if let Err(why) = parser.check_fields_matched() {
+            return Err(CliError::Usage(format!("nothing was imported; {why}")));
         }
         parser.into_warnings().lines().for_each(|warning| print_error(&warning));
+        if let Some(notice) = extra_fields.notice() {
+            print_error(&notice);
+        }
         Ok((records, counter.finish().map_err(sort_error)?))
     }
 
@@ -208,15 +215,23 @@ async fn send(
 }
 
 fn report_incomplete_import(error: CliError) -> CliError {
+    report_with_outcome(
+        error,
+        "the import is not complete; fix the cause and run it again, which creates no duplicates",
+    )
+}
+
+/// Prints an error, followed by what it means for the import.
+fn report_with_outcome(error: CliError, outcome: &str) -> CliError {
     let code = error.print_and_get_exit_code();
-    print_error("the import is not complete; correct the cause and run this again, which makes no doubles");
+    print_error(outcome);
     CliError::Reported(code)
 }
 
 fn sort_error(error: io::Error) -> CliError {
     let folder = std::env::temp_dir();
     CliError::failed(format!(
-        "cannot sort the messages in {}: {error}; name another folder in TMPDIR",
+        "cannot sort the messages in {}: {error}; set TMPDIR to another directory",
         folder.display()
     ))
 }

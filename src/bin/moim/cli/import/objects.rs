@@ -15,6 +15,9 @@ use super::{
 
 /// Longest line, row or element. The largest message fits, even if all of its characters are escaped.
 pub const OBJECT_BYTES_MAX: usize = 16 << 20;
+/// Advice for an oversized JSON value, which is usually a whole chat in one object.
+pub const SPLIT_ADVICE: &str =
+    "write one object per message; to extract a nested array, use \"jq -c .messages[] FILE\"";
 /// Number of bytes from which the format is detected.
 const DETECTION_BYTES: usize = 64 << 10;
 
@@ -91,7 +94,7 @@ fn is_json_lines(start: &str) -> bool {
 
 /// The error for an object of [`OBJECT_BYTES_MAX`]. It ends the reading, because the object may be endless.
 pub fn too_large(what: &str, line: u64, advice: &str) -> io::Error {
-    io::Error::other(format!("{what} {line} has over {} MiB, so {advice}", OBJECT_BYTES_MAX >> 20))
+    io::Error::other(format!("{what} {line} is over {} MiB, so {advice}", OBJECT_BYTES_MAX >> 20))
 }
 
 #[cfg(test)]
@@ -206,7 +209,7 @@ mod tests {
     fn endless_object_is_refused() {
         for (start, rest) in [("{}\n", b'x'), ("[\n{", b'['), ("user,text,time\n\"", b'\n'), ("user,text,at\n", b',')] {
             let why = read_from(BufReader::new(start.as_bytes().chain(io::repeat(rest)))).unwrap_err().to_string();
-            assert!(why.contains("line 2 has over"), "{why}");
+            assert!(why.contains("line 2 is over"), "{why}");
         }
     }
 }

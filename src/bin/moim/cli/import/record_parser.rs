@@ -6,9 +6,10 @@ use clap::Args;
 use moim::{
     admin::import_types::{check_imported_room, is_reserved_field, parse_source_id},
     json::{JSON_TOO_DEEP_MESSAGE, RawJsonObject, is_nested_too_deep, minify_json, name_from_json},
+    socketio::invalid_name_message,
 };
 use moim_raft::{
-    command::{NAME_BYTES_MAX, Namespace, Room, User, normalize_name},
+    command::{Namespace, Room, User, normalize_name},
     propose::TEXT_BYTES_MAX,
 };
 
@@ -27,10 +28,10 @@ const FIELD_ESCAPE: &str = "original_";
 
 #[derive(Args)]
 pub struct ParseOptions {
-    /// Namespace of lines without "ns"
+    /// Namespace for messages without "ns"
     #[arg(long, value_name = "NS", default_value = "/")]
     ns: String,
-    /// Room of lines without "room"
+    /// Room for messages without "room"
     #[arg(long, value_name = "ROOM")]
     room: Option<String>,
     #[command(flatten)]
@@ -48,7 +49,7 @@ impl ParseOptions {
 pub struct RecordParser<'a> {
     options: &'a ParseOptions,
     is_csv: bool,
-    /// Fields of `--map` that no object has had so far.
+    /// The text and the fields of `--map`, until an object has had them.
     unmatched: Vec<Field>,
     backslashes: Backslashes,
     warnings: Warnings,
@@ -56,7 +57,7 @@ pub struct RecordParser<'a> {
 
 impl<'a> RecordParser<'a> {
     pub fn new(options: &'a ParseOptions, is_csv: bool) -> Self {
-        let unmatched = options.map.mapped_fields().collect();
+        let unmatched = options.map.mapped_fields().chain([Field::Text]).collect();
         Self { options, is_csv, unmatched, backslashes: Backslashes::Absent, warnings: Warnings::default() }
     }
 
@@ -86,7 +87,7 @@ impl<'a> RecordParser<'a> {
                 Some(Member { json: "null", .. }) => User::SERVER,
                 _ => checked_name(Field::User, name(Field::User, user, None)?, User::new)?,
             },
-            text: minify_json(value(text).or(self.is_csv.then_some("\"\"")).ok_or_else(|| missing(Field::Text))?),
+            text: minify_json(value(text).unwrap_or("\"\"")),
             micros: self.parse_time(line, value(time).ok_or_else(|| missing(Field::Time))?)?,
             line,
             index,
@@ -96,17 +97,25 @@ impl<'a> RecordParser<'a> {
             },
             fields: other_fields(&object, |name, json| used.contains(&Some(name)) || self.is_csv && json == "null"),
         };
+        if !is_csv && value(text).is_none() {
+            self.warnings.add(line, "the message has no text, so it is imported with an empty one");
+        }
         check_record(&record).map(|()| record).map_err(str::to_owned)
     }
 
-    /// A field of `--map` that no object has had, which is probably misspelled.
-    pub fn unmatched_field(&self) -> Option<Field> {
-        self.unmatched.first().copied()
+    /// Refuses a file in which no object had the text or a field of `--map`, because the name is probably wrong.
+    pub fn check_fields_matched(&self) -> Result<(), String> {
+        let Some(&field) = self.unmatched.first() else { return Ok(()) };
+        if !self.options.map.is_mapped(field) {
+            return Err(format!("\"{field}\" is missing from every line; name its field with --map {field}=NAME"));
+        }
+        let flags: Vec<_> = self.options.map.names(field).map(|name| format!("--map {field}={name}")).collect();
+        Err(format!("no line matches {}", flags.join(" or ")))
     }
 
     pub fn into_warnings(mut self) -> Warnings {
         if let Backslashes::Doubled { first_line } = self.backslashes {
-            let effect = "As the file is, a text has the two characters \\n in place of a line break";
+            let effect = "Otherwise, line breaks are imported as a literal \\n";
             self.warnings.add(first_line, &format!("{}. {effect}", backslashes::CAUSE));
         }
         self.warnings
@@ -137,9 +146,9 @@ impl<'a> RecordParser<'a> {
         }
         match member.case {
             Case::Ambiguous if field == Field::Id && !self.options.map.is_mapped(field) => Ok(None),
-            Case::Ambiguous => {
-                Err(format!("\"{field}\" is there in several cases; choose one with --map {field}=NAME"))
-            }
+            Case::Ambiguous => Err(format!(
+                "\"{field}\" matches several names that differ only in case; choose one with --map {field}=NAME"
+            )),
             _ if self.is_csv && field != Field::Text && cells::is_rounded(member.json) => Err(format!(
                 "\"{field}\" is {:.60}, which a spreadsheet has rounded; import the original file, or open it with this \
                  column as text",
@@ -155,13 +164,15 @@ impl<'a> RecordParser<'a> {
         let exact = |field| self.options.map.find(field, object).filter(|member| member.case == Case::Exact);
         let is_plain = |field| exact(field).is_some_and(|member| !member.json.starts_with('{'));
         let has_room = self.options.room.is_some() || is_plain(Field::Room);
-        !self.is_csv && has_room && is_plain(Field::User) && is_plain(Field::Time) && exact(Field::Text).is_some()
+        // A message without a text belongs in the same room as its neighbours.
+        let is_text_exact = self.options.map.find(Field::Text, object).is_none_or(|text| text.case == Case::Exact);
+        !self.is_csv && has_room && is_plain(Field::User) && is_plain(Field::Time) && is_text_exact
     }
 
     fn parse_time(&mut self, line: u64, json: &str) -> Result<u64, String> {
         let time = self.options.time.parse(json)?;
         if time.is_ambiguous {
-            let warning = "this time occurred twice, because the clocks were set back, and the earlier one counts; \
+            let warning = "this time occurred twice, because the clocks were set back, so the earlier one is used; \
                            export times in UTC to tell them apart";
             self.warnings.add(line, warning);
         }
@@ -190,15 +201,15 @@ fn parse_name(field: Field, json: &str) -> Result<String, String> {
         // Ids of databases may have more digits than a number of JavaScript.
         digits if digits.bytes().all(|byte| byte.is_ascii_digit()) => Ok(digits.to_owned()),
         json if json.starts_with('{') => {
-            Err(format!("\"{field}\" is an object; name a member of it, as in --map {field}={field}.name"))
+            Err(format!("\"{field}\" is an object; select one of its fields, as in --map {field}={field}.name"))
         }
-        json => name_from_json(json).map_err(|other| format!("\"{field}\" is {other}; write a name in quotes")),
+        json => name_from_json(json).map_err(|other| format!("\"{field}\" is {other}; expected a name in quotes")),
     }
 }
 
 fn checked_name<T>(field: Field, name: String, new: fn(String) -> Option<T>) -> Result<T, String> {
-    new(normalize_name(&name).unwrap_or(name))
-        .ok_or_else(|| format!("\"{field}\" must have 1 to {NAME_BYTES_MAX} bytes, without control characters"))
+    let name = normalize_name(&name).unwrap_or(name);
+    new(name.clone()).ok_or_else(|| invalid_name_message(&format!("\"{field}\""), &name))
 }
 
 /// An object with the members that are not omitted, each under a key of its own. The members of an object `fields` count
@@ -234,12 +245,12 @@ fn distinct_members<'a>(object: &'a RawJsonObject) -> Vec<(&'a str, &'a str)> {
 
 fn describe_missing(field: Field, map: &FieldMap, object: &RawJsonObject) -> String {
     let advice = if object.get("messages").is_some_and(|json| json.starts_with('[')) {
-        "to import the array \"messages\" of this object, pipe \"jq -c .messages[] FILE\" in".to_owned()
+        "to import this object's \"messages\" array, extract it with \"jq -c .messages[] FILE\"".to_owned()
     } else if map.is_mapped(field) || map.find(field, object).is_some() {
         format!("this line has no value in {}", map.names(field).collect::<Vec<_>>().join(" or "))
     } else {
         let alternative = if field == Field::Room { ", or add --room" } else { "" };
-        format!("a message needs room, user, text and time, so name its field with --map {field}=NAME{alternative}")
+        format!("name its field with --map {field}=NAME{alternative}")
     };
     format!("\"{field}\" is missing; {advice}")
 }
@@ -252,7 +263,7 @@ fn describe_bad_json(line: u64, json: &str, error: &serde_json::Error) -> String
     let cause = if json.starts_with('[') {
         "it is a JSON array; write one object for each message".to_owned()
     } else if !json.starts_with('{') {
-        format!("it begins with `{json:.30}`; remove headings, comments and counts of rows")
+        format!("it begins with `{json:.30}`; remove headings, comments and row counts")
     } else if json.contains("}\r{") {
         "the lines end with CR; save the file with LF or CRLF".to_owned()
     } else if backslashes::has_doubled_quote_escape(json) {
@@ -262,7 +273,7 @@ fn describe_bad_json(line: u64, json: &str, error: &serde_json::Error) -> String
     } else {
         error.to_string().replace(&format!(" at line {} ", error.line()), &position)
     };
-    format!("this is no JSON object: {cause:.200}")
+    format!("this is not a JSON object: {cause:.200}")
 }
 
 #[cfg(test)]
@@ -366,7 +377,7 @@ mod tests {
     fn bad_line_names_its_cause() {
         for (json, cause) in [
             ("[{}]", "JSON array"),
-            ("(3 rows)", "counts of rows"),
+            ("(3 rows)", "row counts"),
             ("{}\r{}", "end with CR"),
             (r#"{"text":"say \\"hi\\""}"#, "backslashes"),
             (r#"{"name":"a","messages":[{}]}"#, "jq -c .messages[]"),
@@ -376,10 +387,9 @@ mod tests {
             (r#"{"room":"a","#, "cut short"),
             (r#"{"room":"a",,}"#, "at column 13"),
             ("{}", "\"room\" is missing"),
-            (r#"{"room":""}"#, "\"room\" must have"),
+            (r#"{"room":""}"#, "is empty"),
             (r#"{"room":"a"}"#, "\"user\" is missing"),
             (r#"{"room":"a","user":{}}"#, "\"user\" is an object"),
-            (r#"{"room":"a","user":null}"#, "\"text\" is missing"),
             (r#"{"room":"a","user":"b","text":""}"#, "\"time\" is missing"),
         ] {
             let why = parse("", json).unwrap_err();

@@ -4,6 +4,7 @@ use http::Method;
 use moim::admin::import_types::{BackfillCursor, ImportCounts, ImportRequest};
 use moim_raft::level;
 
+use super::deletion_check::DeletionCheck;
 use crate::cli::{
     CliError, admin_client::AdminClient, output::sanitize_for_terminal, pluralize, print_error, print_progress,
 };
@@ -21,6 +22,7 @@ pub async fn all_nodes_support(admin: &AdminClient, feature: level::Level) -> Re
 
 pub struct BatchSender<'a> {
     admin: &'a mut AdminClient,
+    deletion_check: DeletionCheck,
     supports_ids: bool,
     has_dropped_ids: bool,
     changed: u64,
@@ -33,6 +35,7 @@ impl<'a> BatchSender<'a> {
         let supports_ids = all_nodes_support(admin, level::IMPORT_IDS).await?;
         Ok(Self {
             admin,
+            deletion_check: DeletionCheck::default(),
             supports_ids,
             has_dropped_ids: false,
             changed: 0,
@@ -55,10 +58,11 @@ impl<'a> BatchSender<'a> {
                 self.changed_examples.extend(examples.map(|id| sanitize_for_terminal(format!("{id:.64}"))));
                 self.changed += counts.changed.len() as u64;
                 self.possible_duplicates += counts.possible_duplicates.unwrap_or_default();
+                self.deletion_check.after_batch(self.admin, &batch, counts.skipped).await;
                 return Ok(counts);
             }
             if batch.resume.is_some_and(|cursor| cursor.room.is_none()) {
-                print_progress("reading the ids of messages that an older version has imported");
+                print_progress("reading the ids of messages imported by an older version");
             }
             batch.resume = counts.resume;
         }
@@ -67,8 +71,8 @@ impl<'a> BatchSender<'a> {
     pub fn warn_of_id_conflicts(&self) {
         if self.possible_duplicates > 0 {
             print_error(&format!(
-                "warning: imported {} whose time, user and text an earlier import had under another id; if the ids have \
-                 changed between the files, these are doubles, so undo the import and use the same ids in each file",
+                "warning: imported {} with the same time, user and text as messages imported earlier under another id; \
+                 if the ids changed between files, these are duplicates, so undo the import and use stable ids",
                 pluralize(self.possible_duplicates, "message"),
             ));
         }
