@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Makes the files of a release for this machine's platform in target/artifacts/: the archive, the Debian package (on Linux), the npm
-# tarball and their checksums. It publishes nothing. Guide: src/docs/develop/release.md.
+# tarball and their checksums. It publishes nothing. Guide: src/docs/develop/compatibility.md.
 #
 #   scripts/release.sh TAG            builds the program first. TAG is "v" and the version of Cargo.toml
 #   scripts/release.sh TAG PROGRAM    makes a trial of a program that scripts/build-dist.sh has built already

@@ -42,7 +42,7 @@ export PATH="$TOOLS/node_modules/.bin:$PATH:/usr/sbin:/sbin:$TOOLS/venv/bin"
 # The stores of parallel Rust tests have more files open than the usual soft limit of 1,024.
 ulimit -Sn hard 2>/dev/null
 
-# Succeeds if the tests can use a program. The variables are those of src/docs/develop/client-tests.md.
+# Succeeds if the tests can use a program. The variables are those of src/docs/develop/tests.md.
 has() {
   case $1 in
     node) node -e 'process.exit(process.versions.node.localeCompare("20.19", "en", { numeric: true }) < 0 ? 1 : 0)' ;;

@@ -3,7 +3,7 @@
 //!
 //! | convention | implemented in | also tested in |
 //! | --- | --- | --- |
-//! | An irreversible step needs proof | `src/docs/develop/irreversible-steps.md` names each such step and its evidence | `raft/tests/state/invariants/trimming.rs`, `tests/clients/clocks.test.mjs` |
+//! | An irreversible step needs proof | `src/docs/develop/design.md` names each such step and its evidence | `raft/tests/state/invariants/trimming.rs`, `tests/clients/clocks.test.mjs` |
 //! | Each address has a quota of what unauthenticated clients can use up | `limits::address_quota` | `tests/clients/small.test.mjs` |
 //! | Text that is not understood is refused | `auth::claims`, `auth::rights` | `src/auth/tests.rs` |
 //! | A right ends with its source | `auth::operators`, `chat::request::token_renewal` | `tests/node/admin_access.rs` |
@@ -68,7 +68,7 @@ fn few_files_refuse_a_client_permanently() {
     assert_eq!(
         files_with_banned_patterns(&refusals, &PERMANENT_REFUSAL_FILES),
         [""; 0],
-        "see src/docs/develop/irreversible-steps.md"
+        "see src/docs/develop/design.md"
     );
 }
 
