@@ -57,7 +57,9 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
     let after = read.params.parse_value("after", "a session id", Sid::parse)?;
     let node = read.params.get("node");
     let found = read.read_page(after, limit, |state, after, limit| {
-        let node = node.map(|name| state.nodes().into_iter().find(|node| node.info.name == name).map(|node| node.id));
+        let node = node.map(|name| {
+            state.nodes().into_iter().find(|node| !node.removed && node.info.name == name).map(|node| node.id)
+        });
         let wanted = |session: &Session| {
             let here = node.is_none_or(|node| node == Some(session.node));
             (session.ns == ns && here).then(|| SessionRow::of(state, session))
