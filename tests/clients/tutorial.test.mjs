@@ -84,6 +84,12 @@ test("the tutorial works as printed", { skip }, async (t) => {
   await second.interrupt();
   await first.interrupt();
   await third.run(`test ! -e ${folder}`);
+
+  const again = reader.terminal();
+  await again.start(page.take("terminal 1: start again").code);
+  await again.until("the nodes are ready", (text) => text.includes("nodes are ready"));
+  const room = await third.run(page.take("terminal 3: show").code);
+  assert.match(room, /lobby has 3 members[^]*^ada[^]*^bob[^]*^cy[^]*(\n.* ada +message \d+){3}/m);
   assert.deepEqual(page.unused, [], "each block of the page was used");
 });
 

@@ -70,7 +70,7 @@ impl NodeFiles {
 /// A node without its log would vote again, and could elect a leader that lacks what this node had acknowledged.
 fn missing_log_error(folder: &Path) -> Error {
     Error::refused(format!(
-        "the log in {} is gone, and with it what this node voted and acknowledged. Do not use an old copy, but move the whole data folder \
+        "the log in {} is gone, and with it what this node voted and acknowledged. Do not use an old copy, but move the whole data directory \
          away: then the node joins its cluster as a new one",
         folder.display()
     ))
@@ -88,8 +88,8 @@ fn check_no_log_gap(purged: Option<u64>, applied: Option<u64>) -> Result<()> {
     match purged {
         Some(purged) if applied < Some(purged) => Err(Error::refused(format!(
             "neither the checkpoint nor a snapshot is usable, and the log begins after {purged}: \
-             move this node's data folder away, to another disk if space is short, and let it join again. A cluster of one node \
-             needs a backup instead, unless the checkpoint in state/aside of the data folder is intact: the manual's page \
+             move this node's data directory away, to another disk if space is short, and let it join again. A cluster of one node \
+             needs a backup instead, unless the checkpoint in state/aside of the data directory is intact: the manual's page \
              \"Troubleshooting\" says how to try it"
         ))),
         _ => Ok(()),

@@ -534,7 +534,7 @@ async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
         let listener = tokio::net::TcpListener::bind(ports::reserve_address()).await.unwrap();
         let Err(why) = cluster.try_open_node(0, listener).await else { panic!("it votes again") };
         let why = why.to_string();
-        assert!(why.starts_with("refused: the log in ") && why.contains("move the whole data folder away"), "{why}");
+        assert!(why.starts_with("refused: the log in ") && why.contains("move the whole data directory away"), "{why}");
     }
     std::fs::remove_dir(&log).unwrap();
     std::fs::rename(&aside, &log).unwrap();
