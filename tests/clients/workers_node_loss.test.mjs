@@ -25,6 +25,15 @@ test("calls leave out a frozen node, and other workers get each event once", wit
   for (const { history } of clients) assert.deepEqual(history, ["new"]);
 }));
 
+test("events between workers keep their order past a frozen node", withWorkers({ nodes: 3 }, async ({ app }) => {
+  const { relay, clients, peer } = await startPair(app);
+  await relay.freeze();
+  clients[0].socket.emit("count");
+  await eventually("the held events and later ones arrive", () => peer.lines("note").length >= 120);
+  assert.deepEqual(peer.lines("note").slice(0, 120), Array.from({ length: 120 }, (_, n) => `${n + 1}`));
+  relay.cont();
+}));
+
 test("an ack between workers outlives the node that relayed its event", withWorkers({ nodes: 3 }, async ({ app }) => {
   const { relay, clients, peer } = await startPair(app);
   const names = clients[0].request("slow name");

@@ -94,10 +94,11 @@ test("a refused move runs the disconnect handlers once", withWorkers({ nodes: 1,
 
   await scenario("the worker warns and survives if the handlers need more than a copy of the socket", async () => {
     const old = await app.start("refusals", configs[0]);
-    for (const auth of [{ isInstance: true }, { throws: true }]) await app.connect("/app", { auth, query: { by: "middleware" } });
+    for (const auth of [{ isInstance: true }, { throws: true }, { throwsLater: true }]) await app.connect("/app", { auth, query: { by: "middleware" } });
     const next = await app.deployWithGap(old, { isExpired: true });
     await next.logged('"socket.user" cannot be copied');
     await next.logged("threw while cleaning up after a failed move: Error: unknown user");
+    for (const where of ["timer", "promise"]) await next.logged(`after a failed move: AssertionError [ERR_ASSERTION]: in a ${where}`);
     await next.term();
   });
 }));

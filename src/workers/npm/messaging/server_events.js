@@ -26,6 +26,8 @@ class ServerEvents {
   #serial = 0;
   /** By sender: its recent events, and the highest serial number that has expired. @type {Map<number, { recent: Map<number, Delivery>, expired: number }>} */
   #received = new Map();
+  /** The events that their node has not confirmed, oldest first. @type {Set<{ link: Link, isOverdue(): boolean }>} */
+  #unconfirmed = new Set();
   #worker;
 
   /** @param {import("../worker").Worker} worker */
@@ -51,7 +53,9 @@ class ServerEvents {
       process.nextTick(callback, missing > 0 ? new Error(`timeout reached: missing ${missing} responses`) : null, responses);
     };
     const attempt = () => {
-      const link = outbox.chooseRelay(tried);
+      // An event queues behind those that a silent node holds, so that all are repeated in order.
+      const [oldest] = this.#unconfirmed;
+      const link = tried.length === 0 && oldest?.isOverdue() ? oldest.link : outbox.chooseRelay(tried);
       if (!link || (tried.length > 0 && ![...tried, link].every(deduplicates))) {
         if (!worker.isStopping) settings.warn("serverSideEmit may have missed other workers, because a node is unreachable");
         return finish(0);
@@ -106,7 +110,14 @@ class ServerEvents {
   /** Resolves to 0, or to undefined if the node is lost. @param {Link} link @param {Message} message @param {Payload} payload */
   async #relay(link, message, payload) {
     this.#worker.outbox.sendNow(link, message, payload);
-    return (await this.#responds(link)) ? 0 : undefined;
+    const event = { link, isOverdue: after(RESPONSIVE_NODE_MS) };
+    this.#unconfirmed.add(event);
+    if (await this.#responds(link)) {
+      this.#unconfirmed.delete(event);
+      return 0;
+    }
+    this.#unconfirmed.clear();
+    return undefined;
   }
 
   /**

@@ -3,6 +3,7 @@
 // the middleware, which may have refused the move, and gets copies of the properties that the middleware set on the old worker.
 "use strict";
 
+const { AsyncLocalStorage } = require("node:async_hooks");
 const { Client } = require("../clients/client");
 const { Connection } = require("../clients/connection");
 const { quote } = require("../common/jobs");
@@ -18,6 +19,15 @@ const { define, deserialize, isPlain, serialize } = require("../common/values");
 const VALUE_CHARS_MAX = 64 << 10;
 /** A stand-in waits for no other client. @type {any} */
 const NO_BATCH = { schedule: async () => {} };
+
+/** Receives the errors of the timers and promises that a stand-in's listener has started. @type {AsyncLocalStorage<(error: any) => void>} */
+const errorReporter = new AsyncLocalStorage();
+
+/** Node.js calls this before it handles an uncaught error, in the async context of the code that threw it. */
+function captureStandInError() {
+  const report = errorReporter.getStore();
+  if (report) process.once("uncaughtException", report);
+}
 
 /** @param {any} socket @param {string} owner A path such as "socket.request". */
 function resolveOwner(socket, owner) {
@@ -64,11 +74,13 @@ class StandIn extends Client {
 
   /** The listeners may depend on other work of the middleware, so their errors must not end the process. @type {Client["emitEvent"]} */
   emitEvent(emitter, name, args) {
+    const report = (/** @type {any} */ error) => this.worker.settings.warn(`a ${quote(name)} handler threw while cleaning up after a failed move: ${error?.stack ?? error}`);
+    process.off("uncaughtExceptionMonitor", captureStandInError).on("uncaughtExceptionMonitor", captureStandInError);
     const catching = (/** @type {Function} */ listener) => async () => {
       try {
-        await listener.apply(emitter, args);
+        await errorReporter.run(report, () => listener.apply(emitter, args));
       } catch (error) {
-        this.worker.settings.warn(`a ${quote(name)} handler threw while cleaning up after a failed move: ${error?.stack ?? error}`);
+        report(error);
       }
     };
     return callListeners(emitter.rawListeners(name).map(catching), emitter, []);
@@ -101,7 +113,7 @@ async function disconnectUnrestoredSockets(failed, snapshot, facts) {
     const missing = findMissingProperty(failed, properties);
     if (missing) {
       const name = quote(`${missing.owner}.${missing.key}`);
-      worker.settings.warn(`no disconnect handler ran after a failed move, because ${name} cannot be copied. Use handover, and start the new worker before you stop the old one`);
+      worker.settings.warn(`no disconnect handler ran after a failed move, because ${name} cannot be copied. With handover, you can avoid this by starting the new worker before you stop the old one`);
       continue;
     }
     const standIn = new StandIn(failed, properties);

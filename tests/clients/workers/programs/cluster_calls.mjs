@@ -26,6 +26,10 @@ io.on("connection", (socket) => {
   socket.on("calls", async (ack) => ack(await callCluster()));
   socket.on("slow name", async (ack) => ack(await io.serverSideEmitWithAck("slow name")));
   socket.on("unanswered", (ack) => io.serverSideEmit("no listener", (error) => ack(error.message)));
+  socket.on("count", () => {
+    let number = 0;
+    setInterval(() => io.serverSideEmit("note", ++number), 100).unref();
+  });
   socket.on("notify", () => socket.emit("notice", () => {}));
   socket.on("room", (method, room, ack) => ack(socket[method](room)));
   socket.on("emit", (room, ack) => {

@@ -1,6 +1,7 @@
 // Refuses a client at the check that its query names in `by`. It logs the beginning and the end of each socket.
 //
 //   isExpired   true to refuse. The flag with the program's name ends that
+import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { config, createIo, serve } from "../runtime.mjs";
@@ -51,6 +52,10 @@ for (const nsp of [io.of("/app"), io.of("/second")]) {
     socket.on("session", (ack) => ack(Boolean(socket.request.isStored)));
     socket.on("disconnect", async () => {
       if (socket.handshake.auth.throws) throw new Error("unknown user");
+      if (socket.handshake.auth.throwsLater) {
+        setTimeout(() => assert.fail("in a timer"));
+        Promise.resolve().then(() => assert.fail("in a promise"));
+      }
       console.log("ended", socket.id, `${socket.user.name} ${socket.request.account.id}`);
       nsp.emit("left", socket.id);
     });
