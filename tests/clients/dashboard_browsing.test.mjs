@@ -66,6 +66,13 @@ test("browsing the dashboard", { skip }, withCluster({ nodes: 1 }, async ({ clus
     await shows("#found tbody", /^user2049/);
   });
 
+  await step("a room lists the session of a member who is on a later page", async () => {
+    const client = await Client.ready(node.url, { user: "user2049" });
+    await visit("#room=large");
+    await shows("#found", new RegExp(client.last.sid));
+    client.close();
+  });
+
   await step("session-only joins continue too", async () => {
     for (let n = 0; n < 21; n++) await (await Client.ready(node.url, { user: `viewer${n}` })).ok("join", { room: "stream", only: "session" });
     await visit("#room=stream");

@@ -26,11 +26,19 @@ async function roomDetails(route) {
  */
 async function roomSessions(route, { room, sids, next }) {
   const table = new Table(route, "sessions");
-  const sessions = [...new Map(sids.map((each) => [each.sid, each])).values()];
-  if (!next && sessions.length < Math.min(table.limit, API_LIMIT_MAX)) return sessionTable(table, sessions, route.ns, {});
+  const sessions = new Map(sids.map((each) => [each.sid, each]));
+  if (!next && sessions.size < Math.min(table.limit, API_LIMIT_MAX)) return sessionTable(table, [...sessions.values()], route.ns, {});
   const { rooms } = await source.read(path`/v1/rooms?ns=${route.ns}&prefix=${room}&limit=1`);
   const total = rooms.find((row) => row.room === room)?.sids;
-  return sessionTable(table, sessions, route.ns, { total, hasMore: total > sessions.length && (Boolean(next) || table.limit < API_LIMIT_MAX) });
+  // Most members of a large room are offline, so its sessions are on later pages.
+  let after = next;
+  for (let pages = 0; after && pages < table.limit && sessions.size < Math.min(table.limit, total); pages++) {
+    const page = await source.read(resourcePath("rooms", room) + path`ns=${route.ns}&limit=${API_LIMIT_MAX}&after=${after}`);
+    for (const each of page.sids) sessions.set(each.sid, each);
+    after = page.next;
+  }
+  const shown = [...sessions.values()].slice(0, Math.max(table.limit, sids.length));
+  return sessionTable(table, shown, route.ns, { total, hasMore: total > shown.length && (Boolean(next) || table.limit < API_LIMIT_MAX) });
 }
 
 /** @type {View} */
