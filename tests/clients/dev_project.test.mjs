@@ -51,5 +51,6 @@ test("a setting that cannot apply is refused by name", async () => {
   const output = await refusal(["--config", file], { env: { MOIM_DATA: "data" } });
   assert.match(output, /data \(environment MOIM_DATA\), join \(.*production\.toml:1.*\), tls\.cert \(/);
   assert.match(await refusal([], { env: { MOIM_HISTORY_TTL: "soon" } }), /MOIM_HISTORY_TTL/);
+  assert.match(await refusal([], { env: { MOIM_JWT_KEYS: "jwt.secret" } }), /jwt\.keys .* MOIM_AUTH=jwt/);
   assert.match(await refusal([], { env: { MOIM_CONFIG: file } }), /join/);
 });

@@ -45,6 +45,7 @@ impl DevMode {
     /// Adds the defaults to the settings from a file and the environment.
     pub(super) fn complete(self, settings: Settings) -> Result<Settings, Problem> {
         refuse_reserved(&settings)?;
+        refuse_unused_credentials(&settings)?;
         let service = match self {
             Self::Chat => ("auth", "open"),
             Self::Workers => ("workers.namespaces", "*"),
@@ -76,4 +77,18 @@ fn refuse_reserved(settings: &Settings) -> Result<(), Problem> {
          settings, and use --data, --nodes and --port instead",
         given.join(", ")
     )))
+}
+
+/// With the default of `auth`, clients with valid credentials would become guests.
+fn refuse_unused_credentials(settings: &Settings) -> Result<(), Problem> {
+    for (name, auth) in [("jwt.keys", "jwt"), ("hook.url", "hook")] {
+        if let Some(origin) = settings.origin(name)
+            && settings.origin("auth").is_none()
+        {
+            return Err(Problem::new(format!(
+                "{name} ({origin}) has no effect without auth; set auth = \"{auth}\" or MOIM_AUTH={auth}"
+            )));
+        }
+    }
+    Ok(())
 }
