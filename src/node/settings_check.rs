@@ -26,7 +26,9 @@ pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> O
     let differences = config.limit_differences(explicit_defaults, &cluster).join(", ");
     let rule = match store.cluster_supports(level::DECLARED_LIMITS) {
         true if awaits_upgrade => "With history.grace, no history limit falls until all nodes run this version",
-        true => "A limit falls only when every voter has a lower value",
+        true => {
+            "A limit rises within seconds if any voter has a higher value, and falls only when every voter has a lower value"
+        }
         false => "A node running an earlier version applies its own values when it is the leader",
     };
     (!differences.is_empty()).then(|| {

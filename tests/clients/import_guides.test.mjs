@@ -67,7 +67,7 @@ test("recipes that use jq", { skip: skipWithout("jq") }, withCluster(options, as
       message(4, { subtype: "tombstone", text: "This message was deleted." }),
       message(5, { files: [{ name: "cat.png", url_private: "secret" }, { mode: "tombstone" }] }),
     ],
-    "general/2025-01-02.json": [message(6, { user: undefined, bot_id: "B1", text: "reply", thread_ts: ts(0) })],
+    "general/2025-01-02.json": [message(6, { user: undefined, bot_id: "B1", text: "", attachments: [{ text: "reply" }], thread_ts: ts(0) })],
   })) write(path, JSON.stringify(content, null, 4));
 
   await step("a damaged Slack export imports nothing", async () => {

@@ -212,7 +212,7 @@ impl MembershipManager {
             None => self.consensus.raft.add_learner(id, peer.clone(), false).await.map(|_| ()).map_err(map_write_error),
         };
         if admitted.is_ok() {
-            tracing::info!(node = %peer, id, "is a node of this cluster");
+            tracing::info!(node = %peer, id, "cluster member");
         }
         FromLeader::Leader(admitted.map_err(|e| e.why().to_owned()))
     }

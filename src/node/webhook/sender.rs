@@ -148,7 +148,7 @@ impl WebhookSender {
             let (why, kind) = match &response {
                 Ok(response) if response.status().is_success() => {
                     if self.failure.lock().take().is_some() && self.log_throttle.is_due("recovered") {
-                        tracing::info!("webhook.url receives events again");
+                        tracing::info!("webhook.url is receiving events again");
                     }
                     retry.record_delivery();
                     return Some(in_flight);
@@ -176,7 +176,7 @@ impl WebhookSender {
 
     fn report_failure(&self, cause: &str, failure: WebhookFailure, batch: &WebhookBatch) {
         if self.log_throttle.is_due(if failure.event_failures > 0 { "one event" } else { cause }) {
-            tracing::error!(batch = batch.id, "webhook.url: {}. The events are kept, and sent again", failure.why);
+            tracing::error!(batch = batch.id, "webhook.url: {}. Delivery will be retried", failure.why);
         }
         *self.failure.lock() = Some(failure);
     }
