@@ -170,7 +170,7 @@ test("the time server of all nodes is wrong for some seconds: nothing is deleted
     const first = await client.ok("message", { room, text: "today", mid });
     assert.equal((await http(one.admin, "/v1/users/eve/ban", { method: "POST", body: { for: "1h" } })).status, 200);
     set("+30d");
-    await two.logged(/the wall clocks of all nodes went 259\d{4} s ahead at once/);
+    await two.logged(/the wall clocks of all nodes jumped 259\d{4} s ahead at once/);
     assert.equal((await client.ok("message", { room, text: "today", mid })).id, first.id, "a retry is still known");
     const meanwhile = await client.ok("message", { room, text: "meanwhile" });
     assert.ok(Math.abs(meanwhile.at - Date.now()) < 60_000, `stamped ${meanwhile.at}`);

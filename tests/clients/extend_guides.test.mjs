@@ -129,7 +129,7 @@ test("a refused token ends the examples with the node's reason", withCluster({ n
   for (const [page, script, variables, error] of [
     [FEED, "follow.mjs", {}, /Error: http:\S+ refuses the request: status 401 .*unauthorized/],
     [RECIPES, "push.mjs", { MOIM_TOKEN: "wrong" }, /Error: http:\S+ refuses the request: status 401 .*unauthorized/],
-    [RECIPES, "notice.mjs", { MOIM_TOKEN: reader }, /Error: .*role backend/],
+    [RECIPES, "notice.mjs", { MOIM_TOKEN: reader }, /Error: .*backend role/],
   ]) {
     const program = run(page, script, variables);
     assert.equal(await program.exitCode(), 1);

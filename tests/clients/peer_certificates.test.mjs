@@ -69,7 +69,7 @@ test("nodes begin to demand certificates from each other, and clients lose nothi
       await three.term();
       Object.assign(three.env, { MOIM_PEER_TLS_CERT: undefined, MOIM_PEER_TLS_KEY: undefined, MOIM_PEER_TLS_CA: undefined });
       three.start();
-      await three.logged(/peer-tls\.ca, but \S+ shows none: start \S+ with such a certificate \(--peer-tls-cert and --peer-tls-key\)/);
+      await three.logged(/peer-tls\.ca, but \S+ presents none: start \S+ with such a certificate \(--peer-tls-cert and --peer-tls-key\)/);
       assert.notEqual((await http(three.client, "/readyz")).status, 200);
       Object.assign(three.env, { MOIM_PEER_TLS_CERT, MOIM_PEER_TLS_KEY, MOIM_PEER_TLS_CA });
       await cluster.restart(three);

@@ -8,7 +8,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ECD
 use super::layers::for_each_source_file;
 
 /// Source files that read only files of moim itself or of the system, and so need no tolerant reader.
-const RAW_FILE_READ_ALLOWLIST: [&str; 17] = [
+const RAW_FILE_READ_ALLOWLIST: [&str; 18] = [
     "raft/src/user_file.rs",
     "raft/src/disk/",
     "raft/src/net/replication/snapshot_transfer.rs",
@@ -22,6 +22,7 @@ const RAW_FILE_READ_ALLOWLIST: [&str; 17] = [
     "src/bin/moim/cli/backup/rotation.rs",
     "src/bin/moim/cli/rolling_restart/shell_command.rs",
     "src/bin/moim/cli/stop_signal.rs",
+    "src/bin/moim/dev/data_directory.rs",
     "src/bin/moim/dev/node.rs",
     "src/bin/moim/dev/registry.rs",
     "src/bin/moim/dev/keyboard.rs",

@@ -22,7 +22,7 @@ const CURRENT_RELEASE_LEVELS: Levels = KNOWN;
 const NEXT_RELEASE_LEVELS: Levels = Levels { max: KNOWN.max + 1, ..KNOWN };
 
 fn next_level_is_unknown_to(who: &str) -> String {
-    format!("at level {}, but {who} knows levels 1 to {} only", NEXT_RELEASE_LEVELS.max, KNOWN.max)
+    format!("at level {}, but {who} only supports levels 1 to {}", NEXT_RELEASE_LEVELS.max, KNOWN.max)
 }
 
 fn cluster_level(node: &InProcessNode) -> Option<Level> {

@@ -120,7 +120,10 @@ export const RULES = {
     }),
 
   users: ({ session, room }, { nodes, names }) =>
-    rule(refusals(session, room, "read"), () => ({ users: views.members(session, room, { nodes }).filter(({ user }) => names?.includes(user) ?? true) })),
+    rule(refusals(session, room, "read"), () => {
+      const members = views.members(session, room, { nodes });
+      return { users: members.filter(({ user }) => names?.includes(user) ?? true), online: members.filter(({ online }) => online).length };
+    }),
 
   receipts: ({ tenant, session, room }) =>
     rule([...refusals(session, room, "read"), mayRead(session, room) && tenant.isLarge(room) && "too_large"], () => ({
