@@ -14,8 +14,8 @@ import { http } from "./harness/http.mjs";
 import { eventually, sleep } from "./harness/wait.mjs";
 
 const PICTURE = fileURLToPath(new URL("../../src/web/screenshot.png", import.meta.url));
-const CHAT = { width: 800, height: 724 };
-const DASHBOARD = { width: 1040, height: 724 };
+const CHAT = { width: 800, height: 746 };
+const DASHBOARD = { width: 1040, height: 746 };
 const BYSTANDERS = 58;
 const BYSTANDER_ROOMS = 11;
 const MESSAGE_INTERVAL_MS = 2000;
