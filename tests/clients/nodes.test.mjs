@@ -80,7 +80,7 @@ test("a node that is removed moves its clients first, ends with exit code 3, and
     // The removed node is the leader, so another one has to finish the removal.
     const remove = ["node", "remove", leader.name, "--admin", `127.0.0.1:${via.admin}`];
     const { stdout } = await promisify(execFile)(BIN, remove, { timeout: 300_000 });
-    assert.match(stdout, new RegExp(`^Moving 3 clients of ${leader.name} to the others\\.\n${leader.name} .* was permanently removed`));
+    assert.match(stdout, new RegExp(`^Moving 3 clients of ${leader.name} to the others\\.\n${leader.name} .* was removed for good`));
     for (const client of clients) {
       const { node, recovered, sid } = await client.waitReady(2);
       assert.deepEqual([node, recovered, sid], [via.name, true, client.readies[0].sid]);

@@ -175,7 +175,7 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     // Another node gets the request to remove the leader, which transfers leadership first.
     let (code, out, error) = c.run_node_command(other, &["remove", &c.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
-    assert!(out.contains("was permanently removed: 3 voters; can tolerate losing 1 of them"), "{out}");
+    assert!(out.contains("was removed for good: 3 voters; can tolerate losing 1 of them"), "{out}");
     let removed = c.nodes.remove(leader);
     let ended = removed.running.exit_result(TEST_WAIT_TIMEOUT).await;
     assert_eq!(ended.expect("no error"), ExitReason::Removed);
@@ -191,7 +191,7 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     let leader = c.leader().await;
     let (code, out, error) = c.run_node_command(leader, &["remove", &c.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
-    assert!(out.contains("was permanently removed: 2 voters, 3 were expected; none of them may fail"), "{out}");
+    assert!(out.contains("was removed for good: 2 voters, 3 were expected; none of them may fail"), "{out}");
     assert_eq!(
         c.nodes.remove(leader).running.exit_result(TEST_WAIT_TIMEOUT).await.expect("no error"),
         ExitReason::Removed

@@ -270,7 +270,7 @@ async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), Cl
     let is_old = |node: &&ListedNode| node.id != changed.id && (node.id == old || node.name == old);
     let gone = before.nodes.iter().find(is_old).map(|node| node.id.clone()).unwrap_or_default();
     print_wrapped(&format!(
-        "{} (id {}) is now a voter in place of {old}, which was permanently removed: {}.\n",
+        "{} (id {}) is now a voter in place of {old}, which was removed for good: {}.\n",
         changed.name,
         changed.id,
         voter_summary(&mark_node_as_voter(drop_node_from_list(before, &gone), &changed.id))
@@ -293,7 +293,7 @@ async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
     }
     let removed = removed?;
     print_wrapped(&format!(
-        "{} (id {}) was permanently removed: {}.\nIf its process is still running, it will exit. With an empty data \
+        "{} (id {}) was removed for good: {}.\nIf its process is still running, it will exit. With an empty data \
          directory the machine can come back as a new node.\n",
         removed.name,
         removed.id,
