@@ -37,7 +37,7 @@ fn settings_tables() -> String {
     FULL_KEYS.chunk_by(|a, b| section(a) == section(b)).map(table).collect()
 }
 
-/// With `MOIM_GOLDEN=write`, this test writes the tables instead.
+/// This test rewrites the tables, instead of comparing them, if `MOIM_GOLDEN=write` is set.
 #[test]
 fn settings_page_is_generated_from_the_table_of_keys() {
     let page = fs::read_to_string(SETTINGS_PAGE).expect("the page");

@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// How long a handshake stays reserved for its worker. Socket.IO's default `connectTimeout` is the same.
+/// Timeout of a handshake's reservation for its worker. Socket.IO's default `connectTimeout` is the same.
 const HANDSHAKE_TTL: Duration = Duration::from_secs(45);
 /// Handshakes beyond this number per worker are checked at their CONNECT.
 const PENDING_HANDSHAKES_MAX: usize = 10_000;

@@ -24,10 +24,10 @@ const RESERVED: [&str; 13] = [
     "tls",
     "admin-tls",
 ];
-/// The balancer checks five times a second, and nobody wants to wait after Ctrl-C.
+/// Settings for a short drain: the balancer checks five times a second, and nobody wants to wait after Ctrl-C.
 const QUICK_DRAIN: [(&str, &str); 3] = [("drain.delay", "200ms"), ("drain.window", "2s"), ("drain.deadline", "6s")];
 
-/// What a development cluster serves unless its settings say otherwise.
+/// The service that a development cluster provides unless its settings say otherwise.
 #[derive(Clone, Copy, ValueEnum)]
 pub enum DevMode {
     Chat,
@@ -64,7 +64,7 @@ impl DevMode {
 fn refuse_reserved(settings: &Settings) -> Result<(), Problem> {
     let is_reserved = |name: &&str| RESERVED.contains(&name.split_once('.').map_or(*name, |(section, _)| section));
     let describe = |name| match settings.origin(name)? {
-        // It also tells commands where the cluster is.
+        // `MOIM_ADMIN` is tolerated, because it also tells commands where the cluster is.
         Origin::Variable(_) if name == "admin" => None,
         origin => Some(format!("{name} ({origin})")),
     };
@@ -79,7 +79,7 @@ fn refuse_reserved(settings: &Settings) -> Result<(), Problem> {
     )))
 }
 
-/// With the default of `auth`, clients with valid credentials would become guests.
+/// Refuses keys or a hook without `auth`, whose default would turn clients with valid credentials into guests.
 fn refuse_unused_credentials(settings: &Settings) -> Result<(), Problem> {
     for (name, auth) in [("jwt.keys", "jwt"), ("hook.url", "hook")] {
         if let Some(origin) = settings.origin(name)
