@@ -55,6 +55,8 @@ mod script_folder;
 #[cfg(test)]
 #[path = "../tests/process/seeded_rng.rs"]
 mod seeded_rng;
+#[doc(hidden)]
+pub mod shell;
 pub mod state;
 pub mod store;
 #[cfg(test)]

@@ -289,7 +289,7 @@ fn node_that_always_runs_as_root_starts_in_the_directory_of_another_user() {
     if !is_running_as_root(parent.path()) {
         return;
     }
-    let data = parent.path().join("node");
+    let data = parent.path().join("ada's node");
     let [refused, repaired] = [(); 2].map(|()| serve_as_nobody(parent.path(), &data));
     chown(parent.path(), Some(NOBODY_UID), Some(NOBODY_UID)).expect("root may");
     // The restored files belong to the other user.

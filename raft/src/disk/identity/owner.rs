@@ -13,6 +13,7 @@ use super::{IDENTITY_FILE, StoredIdentity};
 use crate::{
     disk::folder_marker,
     error::{Error, Result},
+    shell::shell_quote,
 };
 
 /// # Errors
@@ -20,7 +21,8 @@ use crate::{
 pub(crate) fn check_owner(dir: &Path) -> Result<()> {
     let marker = folder_marker::path(dir);
     let identity = dir.join(IDENTITY_FILE);
-    let chown = |uid| format!("chown -R {} {} {}", user_name(uid), dir.display(), marker.display());
+    let quote = |path: &Path| shell_quote(&path.to_string_lossy());
+    let chown = |uid| format!("chown -R {} {} {}", user_name(uid), quote(dir), quote(&marker));
     let own = geteuid().as_raw();
     let other_owner = |path: &Path| Some(path.metadata().ok()?.uid()).filter(|uid| *uid != own);
 

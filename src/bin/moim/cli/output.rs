@@ -10,6 +10,7 @@ use std::{
     sync::OnceLock,
 };
 
+pub use moim_raft::shell::shell_quote;
 use unicode_width::UnicodeWidthStr;
 
 use terminal_size::terminal_size;
@@ -74,15 +75,6 @@ pub fn print_error(text: &str) {
 /// Writes a line of progress to standard error.
 pub fn print_progress(line: &str) {
     _ = stderr().write_all(format!("{line}\n").as_bytes());
-}
-
-/// Quotes a word if necessary, for a shell command that somebody copies.
-pub fn shell_quote(word: &str) -> String {
-    let is_plain = |c: char| c.is_alphanumeric() || "-_./:@%+=,".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.to_owned(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
 }
 
 /// Breaks long lines between words. A line with columns, which are two spaces apart, stays as it is. So does text in
