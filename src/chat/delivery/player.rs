@@ -14,7 +14,7 @@
 //!   played, and before a task that waits for one of them resumes.
 //! - When the node's incarnation is over, or its state skipped entries, every seat is evicted.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
 use moim_raft::{
     Play, Ticket,
@@ -55,76 +55,176 @@ pub async fn play(
     observers: &PlayObservers,
     last: impl Future<Output = Position>,
 ) -> Position {
-    let (mut budget, mut fanout, mut due) = (BackpressureBudget::new(Instant::now()), FanoutWriter::default(), None);
-    let (mut stop_position, mut last, mut played) = (std::pin::pin!(last), None, Position(0));
-    let (mut reactions_due, mut expiries_due) = (Instant::now(), Instant::now());
+    let mut player = Player::new(&seats, observers);
+    let mut last = pin!(last);
+    let mut stop_position = None;
     loop {
-        if last.is_some_and(|last| played >= last) {
-            // The successor keeps the connections, so their clients would not ask what they have missed.
-            seats.announce_expiries(played, usize::MAX, &mut fanout);
-            fanout.flush_reactions();
+        if stop_position.is_some_and(|position| player.played >= position) {
+            player.flush_before_upgrade();
             break;
         }
-        let play = tokio::select! {
+        tokio::select! {
             biased;
-            position = &mut stop_position, if last.is_none() => {
-                last = Some(position);
-                continue;
-            }
-            () = sleep_until_due(due) => {
-                due = None;
-                fanout.flush();
-                budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
-                continue;
-            }
-            () = sleep_until_due(fanout.holds_reactions().then_some(reactions_due)) => {
-                fanout.flush_reactions();
-                reactions_due = Instant::now() + REACTION_FLUSH_INTERVAL;
-                budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
-                continue;
-            }
-            () = sleep_until_due((!fanout.expiries.is_empty()).then_some(expiries_due)) => {
-                let notified = seats.announce_expiries(played, EXPIRY_BATCH_SEATS, &mut fanout);
-                fanout.flush();
-                expiries_due = Instant::now() + pause_after_expiries(notified);
-                budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
-                continue;
-            }
-            play = feed.recv() => play,
-        };
-        match play {
-            Some(Play::Commands(commands)) => {
-                let count = commands.len();
-                for (nth, (applied, ticket)) in commands.into_iter().enumerate() {
-                    played = applied.position;
-                    fanout.may_gather = nth + 1 < count || !feed.is_empty();
-                    play_command(&seats, observers, applied, ticket, &mut fanout);
-                    if let Some(consumer) = &observers.consumer {
-                        fanout.half_full.extend(consumer.take_half_full());
-                    }
-                    budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
-                }
-            }
-            Some(Play::Led(_)) => {}
-            Some(Play::Installed) => {
-                tracing::warn!("a snapshot replaced this node's state. All clients are disconnected, and recover");
-                seats.evict_all();
-                if let Some(consumer) = &observers.consumer {
-                    consumer.skip_to_snapshot();
-                }
-            }
-            None => break,
-        }
-        if feed.is_empty() {
-            fanout.flush_messages();
-            budget.wait_for_seat_capacity(&std::mem::take(&mut fanout.half_full)).await;
-        }
-        if due.is_none() && !fanout.holding.is_empty() {
-            due = Some(Instant::now() + SEAT_FLUSH_DELAY);
+            position = &mut last, if stop_position.is_none() => stop_position = Some(position),
+            () = sleep_until_due(player.seat_flush_due) => player.flush_seats().await,
+            () = sleep_until_due(player.reactions_due()) => player.flush_reactions().await,
+            () = sleep_until_due(player.expiries_due()) => player.announce_expiries().await,
+            item = feed.recv() => match item {
+                Some(item) => player.play_item(item, &feed).await,
+                None => break,
+            },
         }
     }
     seats.read_barriers.close();
-    played
+    player.played
+}
+
+/// The state of [`play`].
+struct Player<'a> {
+    seats: &'a Seats,
+    observers: &'a PlayObservers,
+    fanout: FanoutWriter,
+    budget: BackpressureBudget,
+    /// Position of the last command that was played.
+    played: Position,
+    /// Deadline for the events that seats hold.
+    seat_flush_due: Option<Instant>,
+    /// Earliest time for the next flush of merged reactions.
+    next_reaction_flush: Instant,
+    /// Earliest time for the next batch of expiry announcements.
+    next_expiry_batch: Instant,
+}
+
+impl<'a> Player<'a> {
+    fn new(seats: &'a Seats, observers: &'a PlayObservers) -> Self {
+        let now = Instant::now();
+        Self {
+            seats,
+            observers,
+            fanout: FanoutWriter::default(),
+            budget: BackpressureBudget::new(now),
+            played: Position(0),
+            seat_flush_due: None,
+            next_reaction_flush: now,
+            next_expiry_batch: now,
+        }
+    }
+
+    /// Plays one item of the feed. Messages are gathered into a burst for as long as more items follow.
+    async fn play_item(&mut self, item: Play, feed: &mpsc::Receiver<Play>) {
+        match item {
+            Play::Commands(commands) => {
+                let count = commands.len();
+                for (index, (applied, ticket)) in commands.into_iter().enumerate() {
+                    self.fanout.may_gather = index + 1 < count || !feed.is_empty();
+                    self.play_command(applied, ticket);
+                    if let Some(consumer) = &self.observers.consumer {
+                        self.fanout.half_full.extend(consumer.take_half_full());
+                    }
+                    self.wait_for_capacity().await;
+                }
+            }
+            Play::Installed => self.skip_to_snapshot(),
+            Play::Led(_) => {}
+        }
+        if feed.is_empty() {
+            self.fanout.flush_messages();
+            self.wait_for_capacity().await;
+        }
+        if self.seat_flush_due.is_none() && !self.fanout.holding.is_empty() {
+            self.seat_flush_due = Some(Instant::now() + SEAT_FLUSH_DELAY);
+        }
+    }
+
+    /// Plays one command and completes its ticket.
+    fn play_command(&mut self, mut applied: AppliedCommand, ticket: Ticket) {
+        self.played = applied.position;
+        if !applied.effects.iter().all(continues_burst) {
+            self.fanout.flush_messages();
+        }
+        for effect in std::mem::take(&mut applied.effects) {
+            self.observers.report.record(&applied, &effect);
+            self.play_effect(applied.position, effect);
+        }
+        self.seats.finish_command(applied.position, &mut self.fanout);
+        if ticket.resumes_task() {
+            self.fanout.flush_messages();
+        }
+        ticket.resolve(Ok(&applied));
+    }
+
+    fn play_effect(&mut self, position: Position, effect: Effect) {
+        if let Effect::Down { node, incarnation } = &effect
+            && *node == self.seats.node()
+            && !self.seats.is_empty()
+        {
+            tracing::warn!(
+                incarnation,
+                "the cluster has declared this node down. Its clients are disconnected, and recover"
+            );
+            self.seats.evict_all();
+        }
+        let is_consumed = self.observers.consumer.as_ref().is_some_and(|consumer| consumer.consume(position, &effect));
+        if !is_consumed {
+            self.seats.play(position, effect, &mut self.fanout);
+        }
+    }
+
+    fn skip_to_snapshot(&self) {
+        tracing::warn!("a snapshot replaced this node's state. All clients are disconnected, and recover");
+        self.seats.evict_all();
+        if let Some(consumer) = &self.observers.consumer {
+            consumer.skip_to_snapshot();
+        }
+    }
+
+    async fn flush_seats(&mut self) {
+        self.seat_flush_due = None;
+        self.fanout.flush();
+        self.wait_for_capacity().await;
+    }
+
+    fn reactions_due(&self) -> Option<Instant> {
+        self.fanout.holds_reactions().then_some(self.next_reaction_flush)
+    }
+
+    async fn flush_reactions(&mut self) {
+        self.fanout.flush_reactions();
+        self.next_reaction_flush = Instant::now() + REACTION_FLUSH_INTERVAL;
+        self.wait_for_capacity().await;
+    }
+
+    fn expiries_due(&self) -> Option<Instant> {
+        if self.fanout.expiries.is_empty() { None } else { Some(self.next_expiry_batch) }
+    }
+
+    async fn announce_expiries(&mut self) {
+        let notified = self.seats.announce_expiries(self.played, EXPIRY_BATCH_SEATS, &mut self.fanout);
+        self.fanout.flush();
+        self.next_expiry_batch = Instant::now() + pause_after_expiries(notified);
+        self.wait_for_capacity().await;
+    }
+
+    /// Sends what is still pending. The successor keeps the connections, so clients would not ask what they missed.
+    fn flush_before_upgrade(&mut self) {
+        self.seats.announce_expiries(self.played, usize::MAX, &mut self.fanout);
+        self.fanout.flush_reactions();
+    }
+
+    /// Gives the writers of half-full seats a short time to catch up.
+    async fn wait_for_capacity(&mut self) {
+        let half_full = std::mem::take(&mut self.fanout.half_full);
+        self.budget.wait_for_seat_capacity(&half_full).await;
+    }
+}
+
+/// True if the effect can be played without first writing the messages gathered so far.
+fn continues_burst(effect: &Effect) -> bool {
+    match effect {
+        Effect::Entry { entry, .. } => entry.what.message().is_some(),
+        Effect::Expired { .. } => true,
+        _ => false,
+    }
 }
 
 async fn sleep_until_due(due: Option<Instant>) {
@@ -132,39 +232,4 @@ async fn sleep_until_due(due: Option<Instant>) {
         Some(due) => sleep_until(due).await,
         None => std::future::pending().await,
     }
-}
-
-/// Plays one command and completes its ticket.
-fn play_command(
-    seats: &Seats,
-    observers: &PlayObservers,
-    mut applied: AppliedCommand,
-    ticket: Ticket,
-    fanout: &mut FanoutWriter,
-) {
-    let is_message = |effect: &Effect| matches!(effect, Effect::Entry { entry, .. } if entry.what.message().is_some());
-    if !applied.effects.iter().all(|effect| is_message(effect) || matches!(effect, Effect::Expired { .. })) {
-        fanout.flush_messages();
-    }
-    for effect in std::mem::take(&mut applied.effects) {
-        observers.report.record(&applied, &effect);
-        if let Effect::Down { node, incarnation } = &effect
-            && *node == seats.node()
-            && !seats.is_empty()
-        {
-            tracing::warn!(
-                incarnation,
-                "the cluster has declared this node down. Its clients are disconnected, and recover"
-            );
-            seats.evict_all();
-        }
-        if !observers.consumer.as_ref().is_some_and(|it| it.consume(applied.position, &effect)) {
-            seats.play(applied.position, effect, fanout);
-        }
-    }
-    seats.finish_command(applied.position, fanout);
-    if ticket.resumes_task() {
-        fanout.flush_messages();
-    }
-    ticket.resolve(Ok(&applied));
 }
