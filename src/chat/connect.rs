@@ -35,6 +35,7 @@ use std::{panic::AssertUnwindSafe, sync::Arc, time::Duration};
 
 use futures_util::FutureExt;
 use moim_raft::{
+    NodeId,
     command::{Position, Sid},
     level,
 };
@@ -66,7 +67,7 @@ use crate::{
         resume::AttachedSeat,
         seat::{Seat, SeatGone},
     },
-    socketio::{PeerAdapter, SocketRef, SocketStateSaver, service, socket_disconnect},
+    socketio::{EncodedEvent, PeerAdapter, SocketRef, SocketStateSaver, service, socket_disconnect},
     workarounds::connect_reply,
 };
 
@@ -76,7 +77,7 @@ pub use crate::aliases::chat_connect::*;
 /// Timeout for a refused client to receive the reason, before its transport is closed.
 const REFUSAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Result of the middleware. The socket keeps it until the connect handler takes it.
+/// Result of the middleware. The socket keeps it until the connect handler takes it. Extensions must be `Clone`.
 #[derive(Clone)]
 struct AdmissionOutcomeCell(Arc<Mutex<Option<AdmissionOutcome>>>);
 
@@ -87,13 +88,14 @@ enum AdmissionOutcome {
     Rejected(ChatRefusal),
 }
 
-impl AdmissionOutcomeCell {
-    fn new(admission: AdmissionOutcome) -> Self {
-        Self(Arc::new(Mutex::new(Some(admission))))
+impl AdmissionOutcome {
+    fn store_in(self, socket: &SocketRef) {
+        socket.extensions.insert(AdmissionOutcomeCell(Arc::new(Mutex::new(Some(self)))));
     }
 
-    fn take(self) -> Option<AdmissionOutcome> {
-        self.0.lock().take()
+    fn take_from(socket: &SocketRef) -> Option<Self> {
+        let AdmissionOutcomeCell(cell) = socket.extensions.remove()?;
+        cell.lock().take()
     }
 }
 
@@ -109,8 +111,7 @@ impl Admission for Chat {
             Err(AttachError::TooManySessions) => {
                 self.count_user_limit_refusal(&client.ns, &client.user);
                 connect.set_reply(&Sid::from_random(random_bytes()), None);
-                let rejected = AdmissionOutcome::Rejected(refusal::TOO_MANY_SESSIONS);
-                connect.socket.extensions.insert(AdmissionOutcomeCell::new(rejected));
+                AdmissionOutcome::Rejected(refusal::TOO_MANY_SESSIONS).store_in(&connect.socket);
                 Ok(())
             }
             Err(AttachError::Banned(reason)) => {
@@ -158,7 +159,8 @@ impl Chat {
         client: &IdentifiedClient,
         session: SessionAwaitingSocket,
     ) -> Result<(), TransientFailure> {
-        let (Connect { socket, transport, .. }, seat) = (connect, &session.attached.seat);
+        let Connect { socket, transport, .. } = connect;
+        let seat = &session.attached.seat;
         let identity = (seat.holder.clone(), seat.user.clone());
         let keeps_events = self.hub.keeps_events(socket.ns()).is_some();
         let saved = SocketStateSaver::restore(socket, self.store.clone(), identity, transport.clone(), keeps_events);
@@ -176,43 +178,47 @@ impl Chat {
             socket.extensions.insert(self.growth.bind_guest(&seat.user, transport.client_address().ip()));
         }
         event_queue::register_socket_handlers(self, socket, transport, seat.clone(), client.rights.clone());
-        socket.extensions.insert(AdmissionOutcomeCell::new(AdmissionOutcome::Seat(session)));
+        AdmissionOutcome::Seat(session).store_in(socket);
         Ok(())
     }
 
     /// Adds the reason to the CONNECT_ERROR that socketioxide writes for a refusal.
     fn add_connect_error_reason(&self, connect: &Connect, refusal: ConnectRefusal) -> ConnectRefusal {
-        let Connect { socket, transport, .. } = connect;
-        let (word, ns) = (refusal.to_string(), socket.ns());
-        let (counted, data) = match &refusal {
-            ConnectRefusal::NotAdmitted(_, data) => ("not_admitted", data.clone()),
+        let message = refusal.to_string();
+        let data = match &refusal {
+            ConnectRefusal::NotAdmitted(_, data) => {
+                self.metrics.count_refused_connection("not_admitted");
+                data.clone()
+            }
             ConnectRefusal::Unauthorized(reason) | ConnectRefusal::Banned(reason) => {
-                (word.as_str(), Some(json!({ "reason": reason })))
+                self.metrics.count_refused_connection(&message);
+                Some(json!({ "reason": reason }))
             }
-            ConnectRefusal::InvalidNamespace | ConnectRefusal::Cut => return refusal,
+            ConnectRefusal::InvalidNamespace | ConnectRefusal::Cut => None,
         };
-        self.metrics.count_refused_connection(counted);
-        match data.map(|data| connect_reply::connect_error_substitution(ns, &word, &data)) {
-            Some(Some(substitution)) => transport.substitute_outbound_packet(substitution),
-            Some(None) => {
-                tracing::warn!(ns, "a client was refused without the error's data, which exceeds 64 KiB")
-            }
-            None => {}
+        let Some(data) = data else { return refusal };
+        let ns = connect.socket.ns();
+        match connect_reply::connect_error_substitution(ns, &message, &data) {
+            Some(substitution) => connect.transport.substitute_outbound_packet(substitution),
+            None => tracing::warn!(ns, "a client was refused without the error's data, which exceeds 64 KiB"),
         }
         refusal
     }
 
-    /// The connect handler: gives the seat its socket.
+    /// The connect handler: claims the seat, runs the application's connect handlers, and sends `ready` and the replay.
     async fn give_seat_its_socket(&self, connected: Arc<Socket<PeerAdapter>>) {
-        let (app, socket) = (SocketHandlers::of(&connected), SocketRef::from(connected.clone()));
-        let mut connecting = app.clone().and_then(SocketHandlers::begin_connect_phase);
-        let SessionAwaitingSocket { attached, reply, former } =
-            match socket.extensions.remove::<AdmissionOutcomeCell>().and_then(AdmissionOutcomeCell::take) {
-                Some(AdmissionOutcome::Seat(attachment)) => attachment,
-                Some(AdmissionOutcome::Rejected(refused)) => return self.reject_and_close(socket, &refused).await,
-                None => return,
-            };
-        let AttachedSeat { seat, transport_loss: resumed, replay, last_node, .. } = attached;
+        let app = SocketHandlers::of(&connected);
+        let keeps_events = app.as_ref().is_some_and(|app| app.of.keeps_events);
+        let has_chat = app.as_ref().is_none_or(|app| !app.of.without_chat);
+        let socket = SocketRef::from(connected.clone());
+        let mut connect_phase = app.and_then(SocketHandlers::begin_connect_phase);
+
+        let SessionAwaitingSocket { attached, reply, former } = match AdmissionOutcome::take_from(&socket) {
+            Some(AdmissionOutcome::Seat(session)) => session,
+            Some(AdmissionOutcome::Rejected(refusal)) => return self.reject_and_close(socket, &refusal).await,
+            None => return,
+        };
+        let AttachedSeat { seat, transport_loss, replay, last_node, .. } = attached;
         if seat.is_transport_closed() {
             return self.release_seat(&seat);
         }
@@ -222,42 +228,56 @@ impl Chat {
             return self.end_unseated_socket(&seat, socket);
         }
         self.end_former_session(&seat, former).await;
-        // A handler may panic. The client then has to reconnect.
-        let handle = async |connecting: Option<ConnectPhase>| {
-            let Some(connecting) = connecting else { return true };
-            // Boxed, because otherwise every task would reserve memory for this future.
-            AssertUnwindSafe(Box::pin(connecting.run(&connected, last_node))).catch_unwind().await.is_ok()
-        };
+
         // Stored broadcasts are replayed before the connect handlers emit new ones, as in Socket.IO's own server.
-        let later = connecting.take_if(|_| app.as_ref().is_some_and(|app| app.of.keeps_events));
-        let sink = handle(connecting).await.then(|| self.sessions.open_sink(socket.clone()));
-        let Some(sink) = sink.flatten() else {
-            seat.evict();
-            return self.release_seat(&seat);
-        };
-        if let Some(rights) = self.seats.rights(&seat.holder) {
-            seat.rooms.iter().for_each(|room| self.warn_of_user_pattern_member(&seat, &rights, room));
+        let deferred_phase = if keeps_events { connect_phase.take() } else { None };
+        if let Some(phase) = connect_phase
+            && run_connect_handlers(phase, &connected, last_node).await.is_err()
+        {
+            return self.evict_and_release(&seat);
         }
-        let ready = server_events::ready(&server_events::ReadyPayload {
+
+        let Some(sink) = self.sessions.open_sink(socket.clone()) else { return self.evict_and_release(&seat) };
+        self.warn_of_user_pattern_rooms(&seat);
+        let ready = self.ready_event(&seat, transport_loss.is_some());
+        let sends_ready = has_chat && reply != ConnectReply::Suppressed;
+        let replayed = replay.len();
+        if seat.attach_socket(sink, sends_ready.then_some(&ready), replay).await == Err(SeatGone) {
+            return self.end_unseated_socket(&seat, socket);
+        }
+        if let Some(loss) = transport_loss {
+            self.metrics.record_session_resumed(loss.cause, loss.since.elapsed(), replayed);
+        }
+
+        if let Some(phase) = deferred_phase
+            && run_connect_handlers(phase, &connected, last_node).await.is_err()
+        {
+            self.evict_and_release(&seat);
+        }
+    }
+
+    fn warn_of_user_pattern_rooms(&self, seat: &Seat) {
+        let Some(rights) = self.seats.rights(&seat.holder) else { return };
+        for room in &seat.rooms {
+            self.warn_of_user_pattern_member(seat, &rights, room);
+        }
+    }
+
+    fn ready_event(&self, seat: &Seat, recovered: bool) -> EncodedEvent {
+        server_events::ready(&server_events::ReadyPayload {
             user: seat.user.as_str(),
             sid: seat.holder.sid.as_str(),
             rooms: self.non_direct_room_names(&seat.ns, &seat.rooms),
-            recovered: resumed.is_some(),
+            recovered,
             node: &self.settings.node_name,
             can: self.ability_names(),
-        });
-        let has_chat = app.is_none_or(|app| !app.of.without_chat);
-        let ready = (has_chat && reply != ConnectReply::Suppressed).then_some(&ready);
-        let replayed = replay.len();
-        match (seat.attach_socket(sink, ready, replay).await, resumed) {
-            (Err(SeatGone), _) => return self.end_unseated_socket(&seat, socket),
-            (Ok(()), Some(loss)) => self.metrics.record_session_resumed(loss.cause, loss.since.elapsed(), replayed),
-            (Ok(()), None) => {}
-        }
-        if !handle(later).await {
-            seat.evict();
-            self.release_seat(&seat);
-        }
+        })
+    }
+
+    /// Gives up a claimed seat. Its client has to reconnect.
+    fn evict_and_release(&self, seat: &Seat) {
+        seat.evict();
+        self.release_seat(seat);
     }
 
     async fn reject_and_close(&self, socket: SocketRef, refused: &ChatRefusal) {
@@ -282,4 +302,14 @@ impl Chat {
         // While the transport is open, the client has only left the namespace, and its disconnect handler ends the session. A
         // loss that was reported here could come first, and would cut the transport with the client's other namespaces.
     }
+}
+
+/// Runs the application's connect handlers. Fails if one of them panics.
+async fn run_connect_handlers(
+    phase: ConnectPhase,
+    socket: &Arc<Socket<PeerAdapter>>,
+    last_node: Option<NodeId>,
+) -> std::thread::Result<()> {
+    // Boxed, because otherwise every task would reserve memory for this future.
+    AssertUnwindSafe(Box::pin(phase.run(socket, last_node))).catch_unwind().await
 }
