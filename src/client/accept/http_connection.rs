@@ -8,13 +8,18 @@ use http::{
     HeaderMap, HeaderValue, Request, Response, StatusCode,
     header::{CONNECTION, VARY},
 };
-use hyper::{body::Incoming, server::conn::http1, service::Service as _};
+use hyper::{
+    body::Incoming,
+    server::conn::http1,
+    service::{Service as _, service_fn},
+};
 use hyper_util::{
     rt::{TokioIo, TokioTimer},
     service::TowerToHyperService,
 };
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tower::Service;
 
 use super::{
@@ -22,14 +27,13 @@ use super::{
     health_and_admission::{AdmissionGate, is_health_probe, session_rejection_response},
     idle_connections::ConnectionIdleState,
     listener::ClientPortLimits,
-    origins,
-    origins::{OriginVerdict, SameOriginCheckContext, preflight_response},
+    origins::{self, OriginVerdict, SameOriginCheckContext, preflight_response},
 };
 use crate::{
     client::{
         address::{ClientAddress, TrustedProxies},
-        address_limit::{AddressConnectionLimit, AddressLimitReached, AddressSlot},
-        pending_work_tracker::JobTracker,
+        address_limit::{AddressLimitReached, AddressSlot},
+        pending_work_tracker::{JobGuard, JobTracker},
         protocol_mismatch_warnings::BALANCER_LOG_THROTTLE,
         proxy::tunnel,
         request::{ProxiedMarker, is_handshake_at_other_path, is_poll, opens_session},
@@ -38,7 +42,7 @@ use crate::{
     limits::{
         address_quota::ip_to_quota_network,
         log_throttle::LogThrottle,
-        outcomes::{ClientCause, OutcomeCounters, cause},
+        outcomes::{ClientCause, cause},
     },
     packet::SOCKET_IO_PATH,
 };
@@ -84,157 +88,228 @@ where
     S::Future: Send + 'static,
 {
     let connection = stream.connection();
-    let served = FinishedHttpConnection { connection: connection.clone(), _address_slot: address_slot };
-    let service = TowerToHyperService::new(service);
-    let conn = connection.clone();
-    // Empty once the client has sent its first request. A poll drops the token at once: it may wait for long, and its
-    // client is not new.
-    let setup_token = Arc::new(Mutex::new(Some(setup_token)));
-    let ClientPortLimits { path, origins, proxies, address_limit, tls, outcomes, .. } = limits.clone();
-    let (is_tls, is_full) = (tls.is_some(), gate.is_full);
-    let (shared_token, idle_state) = (setup_token.clone(), Arc::new(idle_state));
-    let idle = idle_state.clone();
-    // The service below owns this job, so it ends with the last request of the connection at the latest.
-    let app_request = Mutex::new(None);
-    let handler = hyper::service::service_fn(move |mut request: Request<Incoming>| {
-        path.map_request(&mut request);
-        if is_handshake_at_other_path(request.uri()) {
-            outcomes.count_unserved_clients(cause::PATH, 1);
-        }
-        let setup_token = shared_token.lock().take().filter(|_| !is_poll(request.method(), request.uri()));
-        idle.mark_busy();
-        request.extensions_mut().insert(conn.clone());
-        let address = client_address(peer_kind, conn.peer(), &proxies, request.headers_mut());
-        request.extensions_mut().insert(ClientAddress(address));
-        if peer_kind == ConnectionOpenerKind::Node {
-            request.extensions_mut().insert(ProxiedMarker);
-        }
-        // Requests from another node had their origin checked there. The other paths belong to the application, which
-        // decides what pages of other origins may do.
-        let is_ours = request.uri().path().starts_with(SOCKET_IO_PATH) || is_health_probe(request.uri());
-        *app_request.lock() = (!is_ours).then(|| app_requests.begin());
-        let verdict = match peer_kind {
-            _ if !is_ours => OriginVerdict::Allowed(HeaderMap::new()),
-            ConnectionOpenerKind::Node => OriginVerdict::Allowed(HeaderMap::new()),
-            ConnectionOpenerKind::Client | ConnectionOpenerKind::HeaderlessBalancer => {
-                let via_balancer = proxies.trusts(conn.peer().ip());
-                origins.check(request.headers(), SameOriginCheckContext { via_balancer, is_tls })
-            }
-        };
-        let early = match verdict {
-            _ if peer_kind == ConnectionOpenerKind::HeaderlessBalancer && !is_health_probe(request.uri()) => {
-                if BALANCER_LOG_THROTTLE.is_due("no header") {
-                    tracing::warn!("{} is refused: {NO_PROXY_HEADER_MESSAGE}", conn.peer().ip());
-                }
-                outcomes.count_refused_client(ClientCause::ProxyHeader);
-                Some(error_response(StatusCode::BAD_REQUEST, NO_PROXY_HEADER_MESSAGE))
-            }
-            OriginVerdict::Refused if request.uri().path().starts_with(SOCKET_IO_PATH) => {
-                origins::log_refused_origin(request.headers());
-                outcomes.count_refused_client(ClientCause::Origin);
-                Some(error_response(StatusCode::FORBIDDEN, ORIGIN_REFUSED_MESSAGE))
-            }
-            _ => is_ours
-                .then(|| preflight_response(&request))
-                .flatten()
-                .or_else(|| gate.respond_to_probe_or_reject(&mut request, conn.peer().ip(), &proxies))
-                .or_else(|| {
-                    acquire_address_slot(&mut request, address, conn.peer(), &address_limit, &proxies, &outcomes)
-                }),
-        };
-        let (service, idle) = (service.clone(), idle.clone());
-        async move {
-            let mut response = match early {
-                Some(response) => response,
-                None => service.call(request).await?,
-            };
-            drop(setup_token);
-            if let OriginVerdict::Allowed(mut headers) = verdict {
-                origins::apply_program_decision(&response, &mut headers);
-                // `Vary` is a list, and the response may have one already.
-                if let Some(vary) = headers.remove(VARY) {
-                    response.headers_mut().append(VARY, vary);
-                }
-                response.headers_mut().extend(headers);
-            }
-            if peer_kind != ConnectionOpenerKind::Node && response.status() != StatusCode::SWITCHING_PROTOCOLS {
-                idle.mark_idle();
-                // The header is needed, because the client would otherwise send its next poll on this connection at
-                // once.
-                if idle.closes_when_idle() {
-                    response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
-                }
-            }
-            Ok::<_, Infallible>(response)
-        }
-    });
+    let finished = FinishedHttpConnection { connection: connection.clone(), _address_slot: address_slot };
+    let setup_token = Mutex::new(Some(setup_token));
+    let idle_state = Arc::new(idle_state);
+    let keep_alive = !gate.is_full;
+    let handler = RequestHandler {
+        connection: &connection,
+        peer_kind,
+        limits: &limits,
+        setup_token: &setup_token,
+        idle_state: &idle_state,
+        app_request: Mutex::new(None),
+        app_requests,
+        gate,
+        service: TowerToHyperService::new(service),
+    };
     let http = http1::Builder::new()
         .timer(TokioTimer::new())
-        .keep_alive(!is_full)
+        .keep_alive(keep_alive)
         .header_read_timeout(limits.idle_timeout)
         .max_headers(limits.headers)
         .max_buf_size(limits.header_bytes.max(8 * 1024))
-        .serve_connection(TokioIo::new(stream), handler)
+        .serve_connection(TokioIo::new(stream), service_fn(move |request| handler.handle(request)))
         .with_upgrades();
     let mut http = pin!(http);
-    let first_request_timeout = async {
-        sleep_until(deadline).await;
-        if setup_token.lock().is_none() {
-            std::future::pending::<()>().await;
-        }
-    };
     let serving = async {
-        // Errors are caused by the client: it has gone, or did not speak HTTP in time.
-        let ended = tokio::select! {
-            ended = &mut http => ended,
+        let result = tokio::select! {
+            result = &mut http => result,
             () = idle_state.evicted() => {
                 // A request that has arrived in the meantime still gets its response.
                 http.as_mut().graceful_shutdown();
                 (&mut http).await
             }
         };
-        match ended {
-            Err(error) if error.is_parse_too_large() => {
-                if LARGE_HEADER_LOG_THROTTLE.is_due(&ip_to_quota_network(connection.peer().ip()).to_string()) {
-                    tracing::warn!(
-                        peer = %connection.peer(), max = limits.header_bytes,
-                        "a request got status 431, because its header is too large. Many cookies are the usual cause"
-                    );
-                }
-            }
-            Err(error) => tracing::debug!(peer = %connection.peer(), %error, "client connection ended"),
-            Ok(()) => {}
+        if let Err(error) = result {
+            log_connection_error(&error, connection.peer(), &limits);
         }
     };
     tokio::select! {
         () = serving => {}
-        () = first_request_timeout => connection.cut(),
+        () = first_request_timeout(deadline, &setup_token) => connection.cut(),
     }
-    served
+    finished
 }
 
-/// Acquires a slot of the client's address for a session that is opened through a balancer. Any other client already
-/// has a slot for its connection.
-fn acquire_address_slot(
-    request: &mut Request<Incoming>,
-    client: SocketAddr,
-    peer: SocketAddr,
-    address_limit: &AddressConnectionLimit,
-    proxies: &TrustedProxies,
-    outcomes: &OutcomeCounters,
-) -> Option<Response<Body>> {
-    if client.ip() == peer.ip().to_canonical() || !opens_session(request.uri()) {
-        return None;
+/// Completes at `deadline`, unless a request has taken the setup token by then.
+async fn first_request_timeout(deadline: Instant, setup_token: &Mutex<Option<TaskTrackerToken>>) {
+    sleep_until(deadline).await;
+    if setup_token.lock().is_none() {
+        std::future::pending::<()>().await;
     }
-    match address_limit.try_acquire(client.ip(), proxies) {
-        Ok(address_slot) => {
-            request.extensions_mut().insert(address_slot);
-            None
+}
+
+/// Logs why a connection failed. The client is the cause: it has gone, or did not speak HTTP in time.
+fn log_connection_error(error: &hyper::Error, peer: SocketAddr, limits: &ClientPortLimits) {
+    if !error.is_parse_too_large() {
+        tracing::debug!(%peer, %error, "client connection ended");
+    } else if LARGE_HEADER_LOG_THROTTLE.is_due(&ip_to_quota_network(peer.ip()).to_string()) {
+        tracing::warn!(
+            %peer, max = limits.header_bytes,
+            "a request got status 431, because its header is too large. Many cookies are the usual cause"
+        );
+    }
+}
+
+/// Checks the requests of one connection, and passes those that it admits to `service`.
+struct RequestHandler<'a, S> {
+    connection: &'a Connection,
+    peer_kind: ConnectionOpenerKind,
+    limits: &'a ClientPortLimits,
+    /// Counts the connection as new. The first request takes it.
+    setup_token: &'a Mutex<Option<TaskTrackerToken>>,
+    idle_state: &'a Arc<ConnectionIdleState>,
+    /// The job of the latest request, if that was for the application. It ends with the next request, or when hyper
+    /// drops this handler.
+    app_request: Mutex<Option<JobGuard>>,
+    app_requests: JobTracker,
+    gate: AdmissionGate,
+    service: TowerToHyperService<S>,
+}
+
+impl<S> RequestHandler<'_, S>
+where
+    S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Clone,
+{
+    /// Checks a request immediately, and returns the future of its response.
+    fn handle(
+        &self,
+        mut request: Request<Incoming>,
+    ) -> impl Future<Output = Result<Response<Body>, Infallible>> + use<S> {
+        self.limits.path.map_request(&mut request);
+        if is_handshake_at_other_path(request.uri()) {
+            self.limits.outcomes.count_unserved_clients(cause::PATH, 1);
         }
-        Err(AddressLimitReached) => {
-            outcomes.count_refused_client(ClientCause::AddressLimit);
-            session_rejection_response(request, "full")
+        let setup_token = self.take_setup_token(&request);
+        self.idle_state.mark_busy();
+        let client = self.identify_client(&mut request);
+        *self.app_request.lock() = is_for_application(&request).then(|| self.app_requests.begin());
+        let verdict = self.check_origin(&request);
+        let early_response = self.respond_early(&mut request, client, &verdict);
+
+        let service = self.service.clone();
+        let idle_state = self.idle_state.clone();
+        let is_from_node = self.peer_kind == ConnectionOpenerKind::Node;
+        async move {
+            let mut response = match early_response {
+                Some(response) => response,
+                None => service.call(request).await?,
+            };
+            drop(setup_token);
+            if let OriginVerdict::Allowed(headers) = verdict {
+                add_cors_headers(&mut response, headers);
+            }
+            if !is_from_node && response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                mark_idle_after(&mut response, &idle_state);
+            }
+            Ok(response)
         }
+    }
+
+    /// Returns the token that the first request holds until its response. A poll drops the token at once: it may wait
+    /// for long, and its client is not new.
+    fn take_setup_token(&self, request: &Request<Incoming>) -> Option<TaskTrackerToken> {
+        let token = self.setup_token.lock().take()?;
+        if is_poll(request.method(), request.uri()) { None } else { Some(token) }
+    }
+
+    /// Records in the request's extensions where it comes from. Returns the client's address.
+    fn identify_client(&self, request: &mut Request<Incoming>) -> SocketAddr {
+        request.extensions_mut().insert(self.connection.clone());
+        let client =
+            client_address(self.peer_kind, self.connection.peer(), &self.limits.proxies, request.headers_mut());
+        request.extensions_mut().insert(ClientAddress(client));
+        if self.peer_kind == ConnectionOpenerKind::Node {
+            request.extensions_mut().insert(ProxiedMarker);
+        }
+        client
+    }
+
+    fn check_origin(&self, request: &Request<Incoming>) -> OriginVerdict {
+        // Requests from another node had their origin checked there. On its own paths, the application decides what
+        // pages of other origins may do.
+        if self.peer_kind == ConnectionOpenerKind::Node || is_for_application(request) {
+            return OriginVerdict::Allowed(HeaderMap::new());
+        }
+        let context = SameOriginCheckContext {
+            via_balancer: self.limits.proxies.trusts(self.connection.peer().ip()),
+            is_tls: self.limits.tls.is_some(),
+        };
+        self.limits.origins.check(request.headers(), context)
+    }
+
+    /// Responds to a request that does not reach the service: a CORS preflight, a health probe, or one that is refused.
+    fn respond_early(
+        &self,
+        request: &mut Request<Incoming>,
+        client: SocketAddr,
+        verdict: &OriginVerdict,
+    ) -> Option<Response<Body>> {
+        let peer = self.connection.peer().ip();
+        if self.peer_kind == ConnectionOpenerKind::HeaderlessBalancer && !is_health_probe(request.uri()) {
+            if BALANCER_LOG_THROTTLE.is_due("no header") {
+                tracing::warn!("{peer} is refused: {NO_PROXY_HEADER_MESSAGE}");
+            }
+            self.limits.outcomes.count_refused_client(ClientCause::ProxyHeader);
+            return Some(error_response(StatusCode::BAD_REQUEST, NO_PROXY_HEADER_MESSAGE));
+        }
+        if matches!(verdict, OriginVerdict::Refused) && request.uri().path().starts_with(SOCKET_IO_PATH) {
+            origins::log_refused_origin(request.headers());
+            self.limits.outcomes.count_refused_client(ClientCause::Origin);
+            return Some(error_response(StatusCode::FORBIDDEN, ORIGIN_REFUSED_MESSAGE));
+        }
+        if !is_for_application(request)
+            && let Some(response) = preflight_response(request)
+        {
+            return Some(response);
+        }
+        if let Some(response) = self.gate.respond_to_probe_or_reject(request, peer, &self.limits.proxies) {
+            return Some(response);
+        }
+        if self.acquire_address_slot(request, client).is_err() {
+            self.limits.outcomes.count_refused_client(ClientCause::AddressLimit);
+            return session_rejection_response(request, "full");
+        }
+        None
+    }
+
+    /// Acquires a slot of the client's address for a session that is opened through a balancer. Any other client
+    /// already has a slot for its connection.
+    fn acquire_address_slot(
+        &self,
+        request: &mut Request<Incoming>,
+        client: SocketAddr,
+    ) -> Result<(), AddressLimitReached> {
+        let is_forwarded = client.ip() != self.connection.peer().ip().to_canonical();
+        if is_forwarded && opens_session(request.uri()) {
+            let slot = self.limits.address_limit.try_acquire(client.ip(), &self.limits.proxies)?;
+            request.extensions_mut().insert(slot);
+        }
+        Ok(())
+    }
+}
+
+/// True for every path except those of Socket.IO and the health probes.
+fn is_for_application(request: &Request<Incoming>) -> bool {
+    !request.uri().path().starts_with(SOCKET_IO_PATH) && !is_health_probe(request.uri())
+}
+
+fn add_cors_headers(response: &mut Response<Body>, mut headers: HeaderMap) {
+    origins::apply_program_decision(response, &mut headers);
+    // `Vary` is a list, and the response may have one already.
+    if let Some(vary) = headers.remove(VARY) {
+        response.headers_mut().append(VARY, vary);
+    }
+    response.headers_mut().extend(headers);
+}
+
+/// Marks the connection as idle. If that closes it, the response says so, because the client would otherwise send its
+/// next poll on this connection at once.
+fn mark_idle_after(response: &mut Response<Body>, idle_state: &ConnectionIdleState) {
+    idle_state.mark_idle();
+    if idle_state.closes_when_idle() {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
     }
 }
 
