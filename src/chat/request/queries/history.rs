@@ -2,7 +2,7 @@
 
 use moim_raft::{
     access::Action,
-    command::{Namespace, Position, Reactions, Room, RoomEntry},
+    command::{Namespace, Position, Reactions, Room, RoomEntry, User},
     state::{PageStart, State, read::EntryKind},
 };
 use serde::Serialize;
@@ -13,7 +13,6 @@ use super::{Query, QueryResult};
 use crate::{
     chat::{
         budget::YIELD_INTERVAL_BYTES,
-        request::EventWorker,
         wire::{
             payload::EventPayload,
             refusal::{ChatRefusal, FORBIDDEN_IN_ROOM},
@@ -41,8 +40,10 @@ impl HistoryRange {
     /// The number of messages to read: `limit`, or fewer if they are large.
     fn page_size(self, state: &State, ns: &Namespace, room: &Room, limit: usize) -> usize {
         const END: Position = Position(u64::MAX);
+        if limit <= UNCHECKED_PAGE_SIZE_MAX {
+            return limit;
+        }
         let starts: &[PageStart] = match self {
-            _ if limit <= UNCHECKED_PAGE_SIZE_MAX => &[],
             Self::One(_) => &[],
             Self::Between { after: Some(after), .. } => &[PageStart::After(after)],
             Self::Between { after: None, before } => &[PageStart::Before(before.unwrap_or(END))],
@@ -53,26 +54,33 @@ impl HistoryRange {
         starts.iter().fold(limit, |limit, start| state.page_size_within((ns, room), *start, limit, PAGE_BYTES_MAX))
     }
 
-    fn read(payload: &EventPayload) -> Result<Self, ChatRefusal> {
-        let (after, before) = (payload.message_id("after")?, payload.message_id("before")?);
+    fn parse(payload: &EventPayload) -> Result<Self, ChatRefusal> {
+        let after = payload.message_id("after")?;
+        let before = payload.message_id("before")?;
         // A cache that is still empty has no id, and sends `null`.
-        let since = payload.has_field("since").then(|| payload.message_id("since")).transpose()?;
-        let ranges = [
-            after.or(before).map(|_| Self::Between { after, before }),
-            payload.message_id("id")?.map(Self::One),
-            payload.message_id("around")?.map(Self::Around),
-            since.map(|since| Self::Since(since.unwrap_or_default())),
-        ];
-        let mut ranges = ranges.into_iter().flatten();
-        match (ranges.next(), ranges.next()) {
-            (None, _) => Ok(Self::Between { after, before }),
-            (Some(range), None) => Ok(range),
+        let since =
+            if payload.has_field("since") { Some(payload.message_id("since")?.unwrap_or_default()) } else { None };
+        let id = payload.message_id("id")?;
+        let around = payload.message_id("around")?;
+        let has_bounds = after.is_some() || before.is_some();
+        match (id, around, since) {
+            (None, None, None) => Ok(Self::Between { after, before }),
+            (Some(id), None, None) if !has_bounds => Ok(Self::One(id)),
+            (None, Some(around), None) if !has_bounds => Ok(Self::Around(around)),
+            (None, None, Some(since)) if !has_bounds => Ok(Self::Since(since)),
             _ => {
-                Err(payload
-                    .bad_request("id, around and since cannot be used with each other, or with before and after"))
+                let reason = "id, around and since cannot be used with each other, or with before and after";
+                Err(payload.bad_request(reason))
             }
         }
     }
+}
+
+/// The page that a client requests.
+#[derive(Clone, Copy)]
+struct HistoryRequest {
+    range: HistoryRange,
+    limit: usize,
 }
 
 #[derive(Default, Serialize)]
@@ -99,51 +107,74 @@ struct HistoryPage {
     position: Option<String>,
 }
 
+impl HistoryPage {
+    /// The page of a direct conversation that has no room yet.
+    fn without_conversation(range: HistoryRange, position: Position) -> Self {
+        let mut page = Self { room: Some(None), position: Some(position.to_string()), ..Self::default() };
+        if matches!(range, HistoryRange::Since(_)) {
+            page.deleted = Some(Vec::new());
+            page.next = Some(position.to_string());
+            page.trimmed = true;
+        }
+        page
+    }
+}
+
 impl Query<'_> {
     pub(super) async fn history(&mut self) -> QueryResult {
-        let (seat, (range, limit)) = (&self.worker.seat, self.history_request().await?);
-        let page = self.read_room(|state, room| Ok(UnencodedPage::read(state, seat, room, range, limit)))?;
+        let seat = &self.worker.seat;
+        let request = self.history_request().await?;
+        let page = self.read_room(|state, room| Ok(UnencodedPage::read(state, seat, room, request)))?;
         Ok(self.history_ack(page.encode().await))
     }
 
     /// The history of the conversation with another user. The client needs the right to read it, but need not be in it.
     pub(super) async fn direct_history(&mut self) -> QueryResult {
-        let worker @ EventWorker { seat, .. } = self.worker;
+        let worker = self.worker;
+        let seat = &worker.seat;
         let to = worker.parse_other_user(self.payload, "to")?;
-        let (range, limit) = self.history_request().await?;
-        let (found, position) = self.read(|state| {
-            let read = |room: Room| match worker.access_facts_in(state, &room)?.has_right(Action::Read) {
-                true => Ok(UnencodedPage::read(state, seat, &room, range, limit)),
-                false => Err(FORBIDDEN_IN_ROOM),
+        let request = self.history_request().await?;
+        let conversation = self.read(|state| {
+            let Some(room) = state.conversation_of(&seat.ns, &seat.user, &to) else {
+                return Ok(Conversation::Missing { position: state.position() });
             };
-            (state.conversation_of(&seat.ns, &seat.user, &to).map(read), Some(state.position().to_string()))
-        });
-        let empty = HistoryPage { room: Some(None), position: position.clone(), ..HistoryPage::default() };
-        Ok(self.history_ack(match (found.transpose()?, range) {
-            (Some(page), _) => HistoryPage { room: Some(Some(page.room.clone())), ..page.encode().await },
-            (None, HistoryRange::Since(_)) => {
-                HistoryPage { deleted: Some(Vec::new()), next: position, trimmed: true, ..empty }
+            if !worker.access_facts_in(state, &room)?.has_right(Action::Read) {
+                return Err(FORBIDDEN_IN_ROOM);
             }
-            (None, _) => empty,
-        }))
+            Ok(Conversation::Found(UnencodedPage::read(state, seat, &room, request)))
+        })?;
+        let page = match conversation {
+            Conversation::Found(page) => HistoryPage { room: Some(Some(page.room.clone())), ..page.encode().await },
+            Conversation::Missing { position } => HistoryPage::without_conversation(request.range, position),
+        };
+        Ok(self.history_ack(page))
     }
 
-    /// The range and the size of the requested page, when this node can read it.
-    async fn history_request(&self) -> Result<(HistoryRange, usize), ChatRefusal> {
-        let (store, range) = (&self.worker.chat.store, HistoryRange::read(self.payload)?);
+    /// Parses the request, and waits until this node can serve it.
+    async fn history_request(&self) -> Result<HistoryRequest, ChatRefusal> {
+        let store = &self.worker.chat.store;
+        let range = HistoryRange::parse(self.payload)?;
         // Another tab may have got the id from a node that is ahead. An id that is still unknown after this read index
         // belongs to another cluster.
         if matches!(range, HistoryRange::Since(since) if since > store.read(State::position)) {
             _ = store.linearizable().await;
         }
-        Ok((range, self.payload.page_size()?))
+        Ok(HistoryRequest { range, limit: self.payload.page_size()? })
     }
 
     /// The position is sent only on request, because strict decoders refuse a field that they do not know.
-    fn history_ack(&self, page: HistoryPage) -> Box<RawValue> {
-        let position = page.position.filter(|_| self.payload.is_field_true("position"));
-        server_events::ok_ack(&HistoryPage { position, ..page })
+    fn history_ack(&self, mut page: HistoryPage) -> Box<RawValue> {
+        if !self.payload.is_field_true("position") {
+            page.position = None;
+        }
+        server_events::ok_ack(&page)
     }
+}
+
+/// The result of reading a direct conversation.
+enum Conversation {
+    Found(UnencodedPage),
+    Missing { position: Position },
 }
 
 /// A page as it is read. Its messages are encoded afterwards, because apply waits during a read.
@@ -154,12 +185,15 @@ struct UnencodedPage {
 }
 
 impl UnencodedPage {
-    fn read(state: &State, Seat { ns, user, .. }: &Seat, room: &Room, range: HistoryRange, limit: usize) -> Self {
-        let limit = range.page_size(state, ns, room, limit);
-        let (entries, page) = read_history_page(state, ns, room, range, limit);
-        let messages =
-            entries.into_iter().map(|entry| (state.reactions(ns, room, &entry, Some(user)), entry)).collect();
-        Self { room: room.clone(), messages, page }
+    fn read(state: &State, seat: &Seat, room: &Room, request: HistoryRequest) -> Self {
+        let limit = request.range.page_size(state, &seat.ns, room, request.limit);
+        let reader = PageReader { state, ns: &seat.ns, room, user: &seat.user, limit };
+        match request.range {
+            HistoryRange::Between { after, before } => reader.between(after, before),
+            HistoryRange::One(id) => reader.one(id),
+            HistoryRange::Around(id) => reader.around(id),
+            HistoryRange::Since(since) => reader.since(since),
+        }
     }
 
     /// Encodes the messages, and yields to other clients in between.
@@ -178,44 +212,77 @@ impl UnencodedPage {
     }
 }
 
-/// The messages of a page, and its other fields.
-fn read_history_page(
-    state: &State,
-    ns: &Namespace,
-    room: &Room,
-    range: HistoryRange,
+/// Reads up to `limit` messages of a room for a user.
+struct PageReader<'a> {
+    state: &'a State,
+    ns: &'a Namespace,
+    room: &'a Room,
+    user: &'a User,
     limit: usize,
-) -> (Vec<RoomEntry>, HistoryPage) {
-    let between = |after, before| state.history(ns, room, after, before, limit, EntryKind::Message);
-    let page = HistoryPage { position: Some(state.position().to_string()), ..HistoryPage::default() };
-    match range {
-        HistoryRange::Between { after, before } => {
-            let (entries, more) = between(after, before);
-            let floor = state.room(ns, room).map(|record| record.floor);
-            // Clients may have ids of messages that are missing from a restored backup.
-            let trimmed =
-                |after| floor.is_some_and(|floor| floor > after) || state.is_cursor_of_lost_history(ns, room, after);
-            (entries, HistoryPage { more, trimmed: after.is_some_and(trimmed), ..page })
-        }
-        HistoryRange::One(id) => (state.message(ns, room, id).into_iter().collect(), page),
-        HistoryRange::Around(id) => {
-            let (mut older, has_older) = between(None, Some(id));
-            let (mut rest, has_newer) = between(Some(Position(id.0.saturating_sub(1))), None);
-            // One side fills the page if the other is short.
-            let taken = older.len().min((limit / 2).max(limit - rest.len()));
-            let (more, newer) = (has_older || taken < older.len(), has_newer || limit - taken < rest.len());
-            older.drain(..older.len() - taken);
-            rest.truncate(limit - taken);
-            older.append(&mut rest);
-            (older, HistoryPage { more, newer: Some(newer), ..page })
-        }
-        HistoryRange::Since(since) => {
-            let found = state.room_changes_since(ns, room, since, limit);
-            let deleted = Some(found.deleted.iter().map(Position::to_string).collect());
-            let next = Some(found.next.to_string());
-            let floor = state.room(ns, room).map(|record| record.floor).filter(|floor| *floor > Position(0));
-            let expired = floor.as_ref().map(Position::to_string);
-            (found.messages, HistoryPage { deleted, next, expired, more: found.more, trimmed: found.trimmed, ..page })
-        }
+}
+
+impl PageReader<'_> {
+    fn between(&self, after: Option<Position>, before: Option<Position>) -> UnencodedPage {
+        let (entries, more) = self.scan(after, before);
+        let trimmed = after.is_some_and(|after| self.is_trimmed_after(after));
+        self.finish(entries, HistoryPage { more, trimmed, ..HistoryPage::default() })
+    }
+
+    fn one(&self, id: Position) -> UnencodedPage {
+        self.finish(self.state.message(self.ns, self.room, id), HistoryPage::default())
+    }
+
+    fn around(&self, id: Position) -> UnencodedPage {
+        let (older, has_more_older) = self.scan(None, Some(id));
+        // The newer side begins with the message itself.
+        let (newer, has_more_newer) = self.scan(Some(Position(id.0.saturating_sub(1))), None);
+        // Each side gets half of the page, or more if the other is short.
+        let older_limit = (self.limit / 2).max(self.limit - newer.len());
+        let older_count = older.len().min(older_limit);
+        let newer_limit = self.limit - older_count;
+        let skipped = older.len() - older_count;
+        let page = HistoryPage {
+            more: has_more_older || skipped > 0,
+            newer: Some(has_more_newer || newer.len() > newer_limit),
+            ..HistoryPage::default()
+        };
+        let entries = older.into_iter().skip(skipped).chain(newer.into_iter().take(newer_limit));
+        self.finish(entries, page)
+    }
+
+    fn since(&self, since: Position) -> UnencodedPage {
+        let changes = self.state.room_changes_since(self.ns, self.room, since, self.limit);
+        let floor = self.floor();
+        let page = HistoryPage {
+            deleted: Some(changes.deleted.iter().map(Position::to_string).collect()),
+            next: Some(changes.next.to_string()),
+            expired: (floor > Position(0)).then(|| floor.to_string()),
+            more: changes.more,
+            trimmed: changes.trimmed,
+            ..HistoryPage::default()
+        };
+        self.finish(changes.messages, page)
+    }
+
+    /// The messages between two ids, and whether there are more than `limit`.
+    fn scan(&self, after: Option<Position>, before: Option<Position>) -> (Vec<RoomEntry>, bool) {
+        self.state.history(self.ns, self.room, after, before, self.limit, EntryKind::Message)
+    }
+
+    /// The id up to which the room has dropped its messages.
+    fn floor(&self) -> Position {
+        self.state.room(self.ns, self.room).map_or(Position(0), |record| record.floor)
+    }
+
+    fn is_trimmed_after(&self, id: Position) -> bool {
+        // Clients may have ids of messages that are missing from a restored backup.
+        self.floor() > id || self.state.is_cursor_of_lost_history(self.ns, self.room, id)
+    }
+
+    /// Adds what every page contains: the log position, and the reactions to each message.
+    fn finish(&self, entries: impl IntoIterator<Item = RoomEntry>, mut page: HistoryPage) -> UnencodedPage {
+        page.position = Some(self.state.position().to_string());
+        let with_reactions = |entry| (self.state.reactions(self.ns, self.room, &entry, Some(self.user)), entry);
+        UnencodedPage { room: self.room.clone(), messages: entries.into_iter().map(with_reactions).collect(), page }
     }
 }
