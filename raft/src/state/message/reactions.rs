@@ -10,10 +10,7 @@ use std::{collections::BTreeSet, ops::Bound};
 
 use serde::{Deserialize, Serialize};
 
-use super::{
-    message_changes::{MessageChanges, RoomChanges},
-    operator_deletions::UserEntryScanCursor,
-};
+use super::{message_changes::MessageChanges, operator_deletions::UserEntryScanCursor};
 use crate::{
     access::Action,
     command::{
@@ -41,22 +38,30 @@ pub struct EmojiTally {
     pub users: NameSet,
 }
 
+/// The reactions that a filter has removed from a message.
+#[derive(Default)]
+struct RemovedReactions {
+    count: u64,
+    /// Their users, unless the message is closed.
+    users: BTreeSet<User>,
+}
+
 impl MessageChanges {
     /// Size of the user names in all reactions.
     pub(super) fn reactor_name_bytes(&self) -> u64 {
-        self.emojis.iter().map(|each| each.users.bytes()).sum()
+        self.emojis.iter().map(|tally| tally.users.bytes()).sum()
     }
 
     fn emojis_of_user(&self, user: &User) -> Vec<String> {
-        let by_user = self.emojis.iter().filter(|each| each.users.contains(user.as_str()));
-        by_user.map(|each| each.emoji.clone()).collect()
+        let by_user = self.emojis.iter().filter(|tally| tally.users.contains(user.as_str()));
+        by_user.map(|tally| tally.emoji.clone()).collect()
     }
 
     pub(in crate::state) fn reactions_for_reader(&self, reader: Option<&User>) -> Reactions {
-        let has_names = self.emojis.iter().all(|each| !each.users.is_empty());
+        let has_names = self.emojis.iter().all(|tally| !tally.users.is_empty());
         Reactions {
-            counts: self.emojis.iter().map(|each| (each.emoji.clone(), each.count)).collect(),
-            mine: reader.filter(|_| has_names).map(|user| self.emojis_of_user(user)),
+            counts: self.emojis.iter().map(|tally| (tally.emoji.clone(), tally.count)).collect(),
+            mine: if has_names { reader.map(|user| self.emojis_of_user(user)) } else { None },
         }
     }
 
@@ -69,57 +74,61 @@ impl MessageChanges {
             };
             first.count += tally.count;
             for user in tally.users.names() {
-                match first.users.contains(user) {
-                    true => first.count -= 1,
-                    false => first.users.insert(user),
+                if first.users.contains(user) {
+                    first.count -= 1;
+                } else {
+                    first.users.insert(user);
                 }
             }
         }
     }
 
-    /// Removes the reactions that a filter selects. Returns their number, and their users as far as they are known.
-    fn remove_matching(&mut self, ReactionFilter { emoji, user }: &ReactionFilter) -> (u64, BTreeSet<User>) {
-        let (mut count, mut users) = (0, BTreeSet::new());
-        for tally in
-            self.emojis.iter_mut().filter(|it| emoji.as_ref().is_none_or(|emoji| is_same_emoji(emoji, &it.emoji)))
-        {
-            match user {
+    /// Removes the reactions that a filter selects.
+    fn remove_matching(&mut self, filter: &ReactionFilter) -> RemovedReactions {
+        let mut removed = RemovedReactions::default();
+        for tally in &mut self.emojis {
+            if filter.emoji.as_ref().is_some_and(|emoji| !is_same_emoji(emoji, &tally.emoji)) {
+                continue;
+            }
+            match &filter.user {
                 None => {
-                    count += std::mem::take(&mut tally.count);
-                    users.extend(tally.users.names().filter_map(User::new));
+                    removed.count += std::mem::take(&mut tally.count);
+                    removed.users.extend(tally.users.names().filter_map(User::new));
                 }
                 Some(user) if tally.users.contains(user.as_str()) => {
-                    (count, tally.count) = (count + 1, tally.count - 1);
+                    tally.count -= 1;
                     tally.users.remove(user.as_str());
-                    users.insert(user.clone());
+                    removed.count += 1;
+                    removed.users.insert(user.clone());
                 }
                 Some(_) => {}
             }
         }
-        self.emojis.retain(|each| each.count > 0);
-        (count, users)
+        self.emojis.retain(|tally| tally.count > 0);
+        removed
     }
 
     /// Adds a reaction that the user has not made yet.
     fn add_reaction(&mut self, user: &User, emoji: &str) -> Result<(), Refusal> {
-        let nth = self.emojis.iter().position(|each| each.emoji == emoji).unwrap_or_else(|| {
+        let index = self.emojis.iter().position(|tally| tally.emoji == emoji).unwrap_or_else(|| {
             self.emojis.push(EmojiTally { emoji: emoji.to_owned(), count: 0, users: NameSet::default() });
             self.emojis.len() - 1
         });
-        self.emojis[nth].count += 1;
-        self.emojis[nth].users.insert(user.as_str());
-        let fits =
-            self.emojis.len() <= EMOJIS_PER_MESSAGE_MAX && self.reactor_name_bytes() <= REACTOR_BYTES_PER_MESSAGE_MAX;
-        fits.then_some(()).ok_or(Refusal::TooManyReactions)
+        self.emojis[index].count += 1;
+        self.emojis[index].users.insert(user.as_str());
+        if self.emojis.len() > EMOJIS_PER_MESSAGE_MAX || self.reactor_name_bytes() > REACTOR_BYTES_PER_MESSAGE_MAX {
+            return Err(Refusal::TooManyReactions);
+        }
+        Ok(())
     }
 
     /// Removes a reaction that the user has made.
     fn remove_reaction(&mut self, user: &User, emoji: &str) {
-        for each in self.emojis.iter_mut().filter(|each| each.emoji == emoji) {
-            each.count -= 1;
-            each.users.remove(user.as_str());
+        for tally in self.emojis.iter_mut().filter(|tally| tally.emoji == emoji) {
+            tally.count -= 1;
+            tally.users.remove(user.as_str());
         }
-        self.emojis.retain(|each| each.count > 0);
+        self.emojis.retain(|tally| tally.count > 0);
     }
 }
 
@@ -154,34 +163,53 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let session = self.session_if_allowed(by, room, Action::Write)?;
-        let (ns, user) = (&session.ns, &session.user);
+        let ns = &session.ns;
+        let user = &session.user;
         let entry = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
         if self.room_change_counts(ns, room).is_some_and(|record| message <= record.closed) {
             return Err(Refusal::TooManyReactions);
         }
         let mut changes = self.merged_message_changes(ns, room, message);
-        let first_form = changes.emojis.iter().map(|each| each.emoji.as_str()).find(|each| is_same_emoji(each, emoji));
-        let emoji = &first_form.filter(|_| self.cluster_supports(level::EMOJI_FORMS)).unwrap_or(emoji).to_owned();
-        match (changes.emojis_of_user(user).contains(emoji), removed) {
-            (false, false) => changes.add_reaction(user, emoji)?,
-            (true, true) => changes.remove_reaction(user, emoji),
-            _ => return Ok(Reply::Reacted(changes.reactions_for_reader(None).counts)),
+        let emoji = self.stored_emoji_form(&changes, emoji);
+        let has_reacted = changes.emojis_of_user(user).contains(&emoji);
+        if removed && has_reacted {
+            changes.remove_reaction(user, &emoji);
+        } else if !removed && !has_reacted {
+            changes.add_reaction(user, &emoji)?;
+        } else {
+            // The request is idempotent.
+            return Ok(Reply::Reacted(changes.reactions_for_reader(None).counts));
         }
-        if let Some(content) = entry.what.message().filter(|_| !entry.what.is_changed()) {
-            let (text, fields, mid) =
-                (content.text.to_owned(), content.fields.to_owned(), content.mid.map(str::to_owned));
-            self.replace_history_entry(
-                ns,
-                room,
-                &RoomEntry { what: RoomEntryBody::Changed { text, fields, mid, edited: None }, ..entry },
-            );
-        }
+        self.mark_message_changed(ns, room, entry);
         let reactions = changes.reactions_for_reader(Some(user));
         self.put_reactions(ns, room, message, changes);
         let reply = Reply::Reacted(reactions.counts.clone());
-        let cause = Some(Reaction { user: user.clone(), emoji: emoji.clone(), removed });
+        let cause = Some(Reaction { user: user.clone(), emoji, removed });
         effects.push(self.message_changed_effect(ns, room, MessageChange::Reacted { message, reactions, cause }));
         Ok(reply)
+    }
+
+    /// The form under which an emoji is counted: the one that the message already has, if any.
+    fn stored_emoji_form(&self, changes: &MessageChanges, emoji: &str) -> String {
+        match changes.emojis.iter().find(|tally| is_same_emoji(&tally.emoji, emoji)) {
+            Some(tally) if self.cluster_supports(level::EMOJI_FORMS) => tally.emoji.clone(),
+            _ => emoji.to_owned(),
+        }
+    }
+
+    /// Marks a message as changed, so that readers look up its reactions.
+    fn mark_message_changed(&mut self, ns: &Namespace, room: &Room, entry: RoomEntry) {
+        if entry.what.is_changed() {
+            return;
+        }
+        let Some(content) = entry.what.message() else { return };
+        let what = RoomEntryBody::Changed {
+            text: content.text.to_owned(),
+            fields: content.fields.to_owned(),
+            mid: content.mid.map(str::to_owned),
+            edited: None,
+        };
+        self.replace_history_entry(ns, room, &RoomEntry { what, ..entry });
     }
 
     /// Removes all reactions of a user to these messages.
@@ -196,19 +224,17 @@ impl State {
         let filter = ReactionFilter { emoji: None, user: Some(user.clone()) };
         for message in messages.iter().copied() {
             let mut changes = self.merged_message_changes(ns, room, message);
-            let (removed, _) = changes.remove_matching(&filter);
-            if removed == 0 {
+            let removed = changes.remove_matching(&filter);
+            if removed.count == 0 {
                 continue;
             }
             // Each change needs a position of its own, also when one command makes several.
-            self.position.0 += u64::from(!effects.is_empty());
-            let reactions = changes.reactions_for_reader(None);
+            if !effects.is_empty() {
+                self.position.0 += 1;
+            }
+            let change = MessageChange::Reacted { message, reactions: changes.reactions_for_reader(None), cause: None };
             self.put_reactions(ns, room, message, changes);
-            effects.push(self.message_changed_effect(
-                ns,
-                room,
-                MessageChange::Reacted { message, reactions, cause: None },
-            ));
+            effects.push(self.message_changed_effect(ns, room, change));
         }
         Ok(Reply::Done)
     }
@@ -224,9 +250,9 @@ impl State {
     ) -> Result<Reply, Refusal> {
         self.message(ns, room, message).ok_or(Refusal::NotFound)?;
         let mut changes = self.merged_message_changes(ns, room, message);
-        let (count, users) = changes.remove_matching(filter);
-        if count > 0 {
-            let remaining = users.iter().map(|user| (user.clone(), changes.emojis_of_user(user))).collect();
+        let removed = changes.remove_matching(filter);
+        if removed.count > 0 {
+            let remaining = removed.users.iter().map(|user| (user.clone(), changes.emojis_of_user(user))).collect();
             let change = MessageChange::Reacted { message, reactions: changes.reactions_for_reader(None), cause: None };
             self.put_reactions(ns, room, message, changes);
             effects.push(Effect::ReactionsRemoved {
@@ -236,7 +262,7 @@ impl State {
                 remaining,
             });
         }
-        Ok(Reply::ReactionsRemoved(count))
+        Ok(Reply::ReactionsRemoved(removed.count))
     }
 
     /// Stores changed reactions.
@@ -252,39 +278,43 @@ impl State {
         self.put_row(keys::room_entry_key(Table::MessageChanges, ns, room, message), &new);
         let mut record = self.room_change_counts(ns, room).unwrap_or_default();
         record.names = record.names - before + new.reactor_name_bytes();
-        while record.names > REACTOR_BYTES_PER_ROOM_MAX
-            && self.drop_oldest_reactor_names(ns, room, &mut record).is_some()
-        {}
+        while record.names > REACTOR_BYTES_PER_ROOM_MAX {
+            let Some((oldest, changes)) = self.next_changed_message(ns, room, record.closed) else { break };
+            record.closed = oldest;
+            record.names -= changes.reactor_name_bytes();
+            self.drop_reactor_names(ns, room, oldest, changes);
+        }
         self.put_room_change_counts(ns, room, &record);
     }
 
-    /// Drops the user names of the oldest message that is not closed. `None` if there is no such message.
-    fn drop_oldest_reactor_names(&mut self, ns: &Namespace, room: &Room, record: &mut RoomChanges) -> Option<()> {
-        let (rows, closed) = (
-            keys::room_entries_key_prefix(Table::MessageChanges, ns, room),
-            keys::room_entry_key(Table::MessageChanges, ns, room, record.closed),
-        );
-        let (key, value) = self.kv.scan_from(&rows, Bound::Excluded(&closed)).next()?;
-        let (message, mut changes) =
-            (keys::position_from_entry_key(&key)?, decode_state_value_or_panic::<MessageChanges>(&value));
-        drop((key, value));
-        (record.closed, record.names) = (message, record.names - changes.reactor_name_bytes());
-        changes.emojis.iter_mut().for_each(|each| each.users = NameSet::default());
+    /// The first changed message after a position, with its changes.
+    fn next_changed_message(&self, ns: &Namespace, room: &Room, after: Position) -> Option<(Position, MessageChanges)> {
+        let prefix = keys::room_entries_key_prefix(Table::MessageChanges, ns, room);
+        let start = keys::room_entry_key(Table::MessageChanges, ns, room, after);
+        let (key, value) = self.kv.scan_from(&prefix, Bound::Excluded(&start)).next()?;
+        Some((keys::position_from_entry_key(&key)?, decode_state_value_or_panic(&value)))
+    }
+
+    /// Stores the reactions to a message without their user names.
+    fn drop_reactor_names(&mut self, ns: &Namespace, room: &Room, message: Position, mut changes: MessageChanges) {
+        for tally in &mut changes.emojis {
+            tally.users = NameSet::default();
+        }
         self.put_row(keys::room_entry_key(Table::MessageChanges, ns, room, message), &changes);
-        Some(())
     }
 
     /// Reactions to a message, with those of `reader` in [`Reactions::mine`].
     pub fn reactions(&self, ns: &Namespace, room: &Room, message: &RoomEntry, reader: Option<&User>) -> Reactions {
-        match message.what.is_changed() {
-            true => self.merged_message_changes(ns, room, message.position).reactions_for_reader(reader),
-            false => Reactions::default(),
+        if !message.what.is_changed() {
+            return Reactions::default();
         }
+        self.merged_message_changes(ns, room, message.position).reactions_for_reader(reader)
     }
 
     /// The emojis on a message, each with its users; `None` if there is no such message.
     pub fn emoji_tallies(&self, ns: &Namespace, room: &Room, message: Position) -> Option<Vec<EmojiTally>> {
-        self.message(ns, room, message).map(|_| self.merged_message_changes(ns, room, message).emojis)
+        self.message(ns, room, message)?;
+        Some(self.merged_message_changes(ns, room, message).emojis)
     }
 
     /// Scans the next `limit` changed messages of all rooms for the user's reactions. Returns the messages, and a
@@ -296,8 +326,10 @@ impl State {
         limit: usize,
     ) -> (Vec<(RoomName, Position)>, Option<UserEntryScanCursor>) {
         self.scan_room_rows([Table::MessageChanges; 2], after, limit, |key, value| {
-            keys::position_from_entry_key(key)
-                .filter(|_| !decode_state_value_or_panic::<MessageChanges>(value).emojis_of_user(user).is_empty())
+            let message = keys::position_from_entry_key(key)?;
+            let changes: MessageChanges = decode_state_value_or_panic(value);
+            let has_reacted = !changes.emojis_of_user(user).is_empty();
+            has_reacted.then_some(message)
         })
     }
 }
