@@ -50,7 +50,8 @@ class MoimIoAdapter extends IoAdapter {
     gateways.forEach(reportHookResults);
     if (gateways.length === 0) {
       const warn = this.#options?.warn ?? console.warn;
-      warn("moim: no gateway was found, so a stop does not wait for handleConnection and handleDisconnect. Pass the application to new MoimIoAdapter()");
+      warn("moim: no gateway was found, so a stop does not wait for handleConnection and handleDisconnect. " +
+        "Pass the application to new MoimIoAdapter()");
     }
     this.#io = super.createIOServer(port, options);
     // NestJS cannot wait here. A refusal ends the process as an unhandled rejection.

@@ -69,7 +69,8 @@ function parseAddress(address) {
   } catch {
     // The error below says more.
   }
-  throw new TypeError("moim: MOIM_NODES must list admin addresses such as 10.0.0.1:3100,https://moim-2:3100, without a path or a password");
+  throw new TypeError("moim: MOIM_NODES must list admin addresses such as 10.0.0.1:3100,https://moim-2:3100, " +
+    "without a path or a password");
 }
 
 /** @param {string} [text] */

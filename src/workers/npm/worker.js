@@ -51,7 +51,11 @@ class Worker {
   /** The last batch of moved clients. New clients wait for it too. @type {Batch | undefined} */
   #batch;
 
-  /** @param {import("socket.io").Server} io @param {import("./options").Settings} settings @param {import("./transfer/method").MoveMethod | undefined} method */
+  /**
+   * @param {import("socket.io").Server} io
+   * @param {import("./options").Settings} settings
+   * @param {import("./transfer/method").MoveMethod | undefined} method
+   */
   constructor(io, settings, method) {
     this.settings = settings;
     this.method = method;
@@ -159,7 +163,8 @@ class Worker {
 
   warnOfLateRemoval() {
     const advice = "To remove a user reliably, call socketsLeave or disconnectSockets";
-    this.settings.warn(`socket.leave or socket.disconnect may have had no effect, because the client had just recovered on another connection. ${advice}`);
+    this.settings.warn("socket.leave or socket.disconnect may have had no effect, " +
+      `because the client had just recovered on another connection. ${advice}`);
   }
 
   /**
@@ -222,7 +227,11 @@ class Worker {
     void client.blockOn(moved ? new Arrival(client, message).run(this.#batch, state) : open());
   }
 
-  /** Ends a connection whose session has recovered elsewhere, because its node may hang. @param {string} sid @param {number} generation */
+  /**
+   * Ends a connection whose session has recovered elsewhere, because its node may hang.
+   * @param {string} sid
+   * @param {number} generation
+   */
   #endReplacedConnection(sid, generation) {
     this.generations.record({ sid, generation });
     if (this.outbox.removals.isLate({ sid, generation })) this.warnOfLateRemoval();

@@ -1,4 +1,5 @@
-// Decides whether the program lets a client in: its Engine.IO middleware, `transports`, `allowRequest` and CORS headers, in that order.
+// Decides whether the program lets a client in: its Engine.IO middleware, `transports`, `allowRequest` and CORS
+// headers, in that order.
 "use strict";
 
 const { quote } = require("../common/jobs");
@@ -9,9 +10,13 @@ const { buildRequest, buildResponse } = require("./connection");
 /** @import { ClientRequest } from "./connection" */
 /** @import { Worker } from "../worker" */
 /** @typedef {Record<string, unknown>} Headers Headers of a response, with names in lower case. */
-/** @typedef {{ origin: boolean, credentials: boolean }} Cors Whether a browser lets the page read a response, and whether it may send credentials. */
 /**
- * The response to a refused handshake. `isDenial` is true if the program denied access, as opposed to failing to decide.
+ * Whether a browser lets the page read a response, and whether it may send credentials.
+ * @typedef {{ origin: boolean, credentials: boolean }} Cors
+ */
+/**
+ * The response to a refused handshake. `isDenial` is true if the program denied access, as opposed to failing to
+ * decide.
  * @typedef {{ status: number, body: string, isDenial?: boolean }} Refusal
  */
 
@@ -38,14 +43,25 @@ function toText(body) {
   return typeof body === "string" || body instanceof Uint8Array ? Buffer.from(body).toString("utf8", 0, BODY_BYTES_MAX) : "";
 }
 
-/** The headers that the engine's listeners add to a handshake. @param {Worker} worker @param {IncomingMessage} request @returns {Headers} */
+/**
+ * The headers that the engine's listeners add to a handshake.
+ * @param {Worker} worker
+ * @param {IncomingMessage} request
+ * @returns {Headers}
+ */
 function collectHeaders({ internals }, request) {
   const headers = {};
   for (const event of HEADER_EVENTS) internals.effectiveEngine.emit(event, headers, request);
   return Object.fromEntries(Object.entries(headers).map(([name, value]) => [name.toLowerCase(), value]));
 }
 
-/** Decides as a browser does. @param {IncomingMessage} request @param {Headers} headers @param {unknown} withCredentials @returns {Cors} */
+/**
+ * Decides as a browser does.
+ * @param {IncomingMessage} request
+ * @param {Headers} headers
+ * @param {unknown} withCredentials
+ * @returns {Cors}
+ */
 function readCors({ headers: { origin } }, headers, withCredentials) {
   const [allowed, allowsCredentials] = ["origin", "credentials"].map((name) => String(headers[`access-control-allow-${name}`]));
   const credentials = allowed === origin && allowsCredentials === "true";
@@ -60,12 +76,14 @@ function hasCredentials({ headers }) {
 /** @param {Worker} worker @param {IncomingMessage} request */
 function warnOfRefusedOrigin({ settings }, request) {
   const option = hasCredentials(request) ? "cors option, by name and with credentials: true" : "cors option";
-  settings.warn(`a page from the origin ${quote(request.headers.origin)} is refused. If it is yours, allow it in the ${option}, or in the nodes' origins setting`);
+  settings.warn(`a page from the origin ${quote(request.headers.origin)} is refused. ` +
+    `If it is yours, allow it in the ${option}, or in the nodes' origins setting`);
 }
 
 /**
- * Responds to a node that has the handshake of a page of another origin. Only the option `cors` runs here, because other
- * middleware must see a handshake only once. If that or a listener may still allow the page, `admit` decides instead.
+ * Responds to a node that has the handshake of a page of another origin. Only the option `cors` runs here, because
+ * other middleware must see a handshake only once. If that or a listener may still allow the page, `admit` decides
+ * instead.
  * @param {Worker} worker @param {ClientRequest} first @param {(cors?: Cors) => void} done
  */
 function checkCors(worker, first, done) {
@@ -89,12 +107,18 @@ function passesCors(worker, { cross_origin, cors_checked }, request, headers) {
     warnOfRefusedOrigin(worker, request);
   } else if (request._query.transport === "polling" && origin.split("://")[1] !== host) {
     // A node of a released version does not say whether its setting `origins` has allowed the page.
-    worker.settings.warn(`a page from the origin ${quote(origin)} has connected, although the cors option does not allow it. Set origins on the nodes, or upgrade them`);
+    worker.settings.warn(`a page from the origin ${quote(origin)} has connected, although the cors option does not allow it. ` +
+      "Set origins on the nodes, or upgrade them");
   }
   return !cross_origin;
 }
 
-/** @param {Worker} worker @param {ClientRequest} first @param {any} request @param {(refusal?: Refusal) => void} done Called once. */
+/**
+ * @param {Worker} worker
+ * @param {ClientRequest} first
+ * @param {any} request
+ * @param {(refusal?: Refusal) => void} done Called once.
+ */
 function admit(worker, first, request, done) {
   const { internals, settings } = worker;
   const engine = internals.effectiveEngine;
@@ -126,7 +150,10 @@ function admit(worker, first, request, done) {
     respond(isForbidden ? 403 : 400, tryJson({ code, message: context.message || message }), isForbidden && !context.message);
   }
 
-  /** Completes the response as Engine.IO does. Session middleware sets its cookie in `writeHead`, and stores the session in `end`. */
+  /**
+   * Completes the response as Engine.IO does. Session middleware sets its cookie in `writeHead`, and stores the session
+   * in `end`.
+   */
   function accept() {
     if (!response.headersSent) response.writeHead(200);
     const headers = { ...response.getHeaders(), ...collectHeaders(worker, request) };

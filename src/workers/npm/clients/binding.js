@@ -23,7 +23,9 @@ const { SocketRelease } = require("./socket_release");
 
 const DATA_BYTES_MAX = 256 << 10;
 const SMALL_DATA_CHARS = 4096;
-/** Time for which a new socket counts as busy. Its `connection` handler may have begun work without returning a promise. */
+/**
+ * Time for which a new socket counts as busy. Its `connection` handler may have begun work without returning a promise.
+ */
 const NEW_SOCKET_BUSY_MS = 1000;
 const EXPIRY_ADVICE = ". If its token has expired, keep the user in socket.data, and skip the check if socket.moved";
 const CLEAN_UP_EVENTS = new Set(["disconnecting", "disconnect", "onRelease"]);
@@ -134,7 +136,8 @@ class Binding {
     }
     const accept = () => this.#send({ type: "accept", recovery: worker.hasRecovery });
     this.#connectJob.isOver = after(NEW_SOCKET_BUSY_MS);
-    // With recovery, the client learns its pid only when the log has the rooms and the data that the middleware gave it.
+    // With recovery, the client learns its pid only when the log has the rooms and the data that the middleware gave
+    // it.
     if (!worker.hasRecovery) accept();
     else if (origin.session) worker.outbox.propose({ type: "open" }, { json: origin.session });
     origin.session = origin.recovered = undefined;
@@ -145,7 +148,10 @@ class Binding {
     if (worker.hasRecovery) accept();
   }
 
-  /** Tells the node of the joins and leaves so far, and of all later ones. @param {string[]} further Rooms that the socket is about to join. */
+  /**
+   * Tells the node of the joins and leaves so far, and of all later ones.
+   * @param {string[]} further Rooms that the socket is about to join.
+   */
   sendDeferredRooms(further = []) {
     const rooms = new Set([...further, ...encodeRooms(this.socket.rooms)]);
     this.defersRooms = false;
@@ -155,7 +161,8 @@ class Binding {
 
   /** @param {{ message: string, data?: unknown }} error */
   refuse(error) {
-    if (this.phase === "restoring") return this.client.reject("transport close", `a middleware refused it on the new worker: ${quote(error.message)}${error.message === "Invalid namespace" ? "" : EXPIRY_ADVICE}`);
+    if (this.phase === "restoring") return this.client.reject("transport close", "a middleware refused it on the new worker: " +
+      `${quote(error.message)}${error.message === "Invalid namespace" ? "" : EXPIRY_ADVICE}`);
     this.#send({ type: "refuse", retry: false }, { json: JSON.stringify(error) });
     this.end();
   }
@@ -170,7 +177,8 @@ class Binding {
     // The socket's node ends the session too, unless it dies first.
     this.client.forbidRecovery([this.origin]);
     if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
-    else this.client.close("forced close", "a timeout that the move had restarted disconnected it. Switch from move to handover, or add the event that clears it to move.replay, which repeats its writes");
+    else this.client.close("forced close", "a timeout that the move had restarted disconnected it. " +
+      "Switch from move to handover, or add the event that clears it to move.replay, which repeats its writes");
     return !this.#isGivenAway;
   }
 
@@ -180,7 +188,9 @@ class Binding {
     if (this.socket) this.worker.internals.closeSocket(this.socket, reason);
   }
 
-  /** Stops all output of the socket. Its `disconnect` handlers must not change a session that may be resumed elsewhere. */
+  /**
+   * Stops all output of the socket. Its `disconnect` handlers must not change a session that may be resumed elsewhere.
+   */
   end() {
     this.saveData();
     this.phase = "ended";
@@ -223,12 +233,19 @@ class Binding {
     else this.client.connection.emit("error", new Error("invalid payload"));
   }
 
-  /** The socket has ended on its node. The message `end` comes after the client's waiting events, perhaps to the next worker. */
+  /**
+   * The socket has ended on its node. The message `end` comes after the client's waiting events, perhaps to the next
+   * worker.
+   */
   stopAwaitingAcks() {
     this.#canAck = false;
   }
 
-  /** @param {unknown[]} data @param {number | undefined} id @param {import("../move/recording").Outcome} [outcome] Is filled in. */
+  /**
+   * @param {unknown[]} data
+   * @param {number | undefined} id
+   * @param {import("../move/recording").Outcome} [outcome] Is filled in.
+   */
   deliverEvent(data, id, outcome) {
     this.#outcome = outcome;
     this.worker.internals.deliverEvent(this.socket, data, id);
@@ -245,7 +262,11 @@ class Binding {
     if (this.phase !== "ended" && socket.nsp.listenerCount(name) > 0) this.call("connection", () => this.client.emitEvent(socket.nsp, name, [socket]), true);
   }
 
-  /** Emits an event of socket.io itself on the socket, such as `disconnect`. @param {string} name @param {unknown[]} args */
+  /**
+   * Emits an event of socket.io itself on the socket, such as `disconnect`.
+   * @param {string} name
+   * @param {unknown[]} args
+   */
   emitReserved(name, args) {
     // An `error` without a listener would end the process in socket.io 4.6.0, and a client can cause one.
     if (this.socket.listenerCount(name) > 0) this.track(name, this.client.emitEvent(this.socket, name, args));
@@ -268,18 +289,26 @@ class Binding {
   applyRemoteRooms(rooms, join) {
     this.#applyRooms(rooms, join);
     if (this.worker.hasRecovery && rooms.some((room) => this.rooms.has(room) !== join)) {
-      this.worker.settings.warn("a listener has undone another worker's socketsJoin or socketsLeave. With recovery, the nodes may apply the two in the other order. Check before that call instead");
+      this.worker.settings.warn("a listener has undone another worker's socketsJoin or socketsLeave. " +
+        "With recovery, the nodes may apply the two in the other order. Check before that call instead");
     }
   }
 
-  /** Applies such a change if the node could not, because this worker's own changes were still on their way. @param {string[]} rooms @param {boolean} join */
+  /**
+   * Applies such a change if the node could not, because this worker's own changes were still on their way.
+   * @param {string[]} rooms
+   * @param {boolean} join
+   */
   applyMissedRooms(rooms, join) {
     const missed = rooms.filter((room) => this.rooms.has(room) !== join);
     this.#sendRooms(missed, join);
     this.#applyRooms(missed, join);
   }
 
-  /** Sends `socket.data` to the cluster if it has changed. In a move that waits, so that it cannot undo a `forbidRecovery`. */
+  /**
+   * Sends `socket.data` to the cluster if it has changed. In a move that waits, so that it cannot undo a
+   * `forbidRecovery`.
+   */
   saveData() {
     if (this.phase !== "connected" || this.client.move) return;
     let data = encodeData(this.data);
@@ -291,7 +320,11 @@ class Binding {
     if (this.worker.hasRecovery) this.worker.outbox.changeSessionData(this.origin, data);
   }
 
-  /** Returns true if a listener has returned a promise. @param {string} name @param {() => PromiseWatch[]} action Calls the listeners. */
+  /**
+   * Returns true if a listener has returned a promise.
+   * @param {string} name
+   * @param {() => PromiseWatch[]} action Calls the listeners.
+   */
   call(name, action, isConnection = false) {
     const endWatch = this.guard?.watch(isConnection ? undefined : name, true);
     try {

@@ -23,7 +23,10 @@ class Client {
   connecting = new Map();
   /** The sessions with which the client came from another worker. @type {Epoch[]} */
   movedEpochs = [];
-  /** This worker's side of a move that is in progress. @type {import("../transfer/arrival").Arrival | import("../transfer/departure").Departure | undefined} */
+  /**
+   * This worker's side of a move that is in progress.
+   * @type {import("../transfer/arrival").Arrival | import("../transfer/departure").Departure | undefined}
+   */
   move;
   jobs = new Jobs();
   /** @type {Connection | undefined} */
@@ -50,7 +53,11 @@ class Client {
     link.clients.set(id, this);
   }
 
-  /** Opens the connection if the program admits it. @param {import("./connection").ClientRequest} request @param {(isAllowed: boolean) => void} done */
+  /**
+   * Opens the connection if the program admits it.
+   * @param {import("./connection").ClientRequest} request
+   * @param {(isAllowed: boolean) => void} done
+   */
   open(request, done) {
     const { handshakes, internals } = this.worker;
     const checked = handshakes.take(this.link, request.ticket);
@@ -69,7 +76,12 @@ class Client {
   /** Called for each socket before its middleware. @type {(socket: import("socket.io").Socket) => void} */
   prepareSocket() {}
 
-  /** Calls the program's listeners for this client. @param {any} emitter @param {string} name @param {unknown[]} args */
+  /**
+   * Calls the program's listeners for this client.
+   * @param {any} emitter
+   * @param {string} name
+   * @param {unknown[]} args
+   */
   emitEvent(emitter, name, args) {
     return emitEvent(emitter, name, args);
   }
@@ -115,7 +127,11 @@ class Client {
     this.close(reason, unmovable);
   }
 
-  /** Makes the client's next connection a new one, because a recovery would skip the middleware and restore the old state. @param {Epoch[]} epochs */
+  /**
+   * Makes the client's next connection a new one, because a recovery would skip the middleware and restore the old
+   * state.
+   * @param {Epoch[]} epochs
+   */
   forbidRecovery(epochs = [...this.movedEpochs, ...Array.from(this.bindings.values(), ({ origin }) => origin)]) {
     if (!this.worker.hasRecovery) return;
     for (const binding of this.bindings.values()) binding.saveData();
@@ -129,7 +145,11 @@ class Client {
     else this.close("forced close");
   }
 
-  /** Ends the client's sockets, which runs their `disconnect` handlers. @param {string} reason @param {string} [unmovable] Why it could not be moved. */
+  /**
+   * Ends the client's sockets, which runs their `disconnect` handlers.
+   * @param {string} reason
+   * @param {string} [unmovable] Why it could not be moved.
+   */
   end(reason, unmovable) {
     if (this.isClosed) return;
     if (unmovable) this.worker.settings.warn(`a client reconnects instead of moving, because ${unmovable}`);

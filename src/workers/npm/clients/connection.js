@@ -1,4 +1,5 @@
-// A client's Engine.IO connection and its first request, as socket.io and the program see them. A node holds the real ones.
+// A client's Engine.IO connection and its first request, as socket.io and the program see them. A node holds the real
+// ones.
 "use strict";
 
 const { randomBytes } = require("node:crypto");
@@ -13,10 +14,12 @@ const { IncomingMessage, ServerResponse } = require("node:http");
  * @property {number} port
  * @property {boolean} secure
  * @property {string} transport
- * @property {boolean} [cross_origin] True if a page of another origin has made the request, and the program's `cors` decides.
+ * @property {boolean} [cross_origin] True if a page of another origin has made the request, and the program's `cors`
+ *   decides.
  * @property {boolean} [cors_checked] True if the response to the handshake has allowed credentials only if `cors` does.
  * @property {number} [ticket] Identifies the handshake, if a worker was asked to check it.
- * @property {boolean} [shared] True if the connection may also carry the chat, so that no worker can refuse its handshake.
+ * @property {boolean} [shared] True if the connection may also carry the chat, so that no worker can refuse its
+ *   handshake.
  * @property {string} [id] The id of the connection, if the client comes from another worker.
  */
 
@@ -84,7 +87,8 @@ function buildRequest({ url, headers, address, port, secure }) {
   request.method = "GET";
   request.url = url;
   request.complete = true;
-  // These loops are several times faster than `flat` and `Object.fromEntries`, which counts when thousands of clients move.
+  // These loops are several times faster than `flat` and `Object.fromEntries`, which counts when thousands of clients
+  // move.
   /** @type {Record<string, string>[]} */
   const [joined, query] = [{}, {}];
   for (const [name, value] of headers) {
@@ -97,7 +101,11 @@ function buildRequest({ url, headers, address, port, secure }) {
   return Object.assign(request, { _query: query });
 }
 
-/** A response for middleware. Its headers do not reach the client. @param {IncomingMessage} request @param {(body: unknown) => void} onEnd */
+/**
+ * A response for middleware. Its headers do not reach the client.
+ * @param {IncomingMessage} request
+ * @param {(body: unknown) => void} onEnd
+ */
 function buildResponse(request, onEnd) {
   const response = new ServerResponse(request);
   response.end = (/** @type {unknown} */ body) => (onEnd(body), response);

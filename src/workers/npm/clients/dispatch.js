@@ -15,7 +15,11 @@ class Dispatch {
   #isProbablyOver;
   #inMiddleware;
 
-  /** @param {import("./binding").Binding} binding @param {string} name @param {import("../move/recording").Outcome} outcome */
+  /**
+   * @param {import("./binding").Binding} binding
+   * @param {string} name
+   * @param {import("../move/recording").Outcome} outcome
+   */
   constructor(binding, name, outcome) {
     this.#binding = binding;
     this.#name = name;
@@ -66,7 +70,11 @@ class Dispatch {
     this.#onAck = () => client.jobs.delete(job) && endWatch?.();
   }
 
-  /** @param {Function[]} listeners @param {unknown[]} args @param {() => import("../common/promise_watch").PromiseWatch[]} action Calls the listeners. */
+  /**
+   * @param {Function[]} listeners
+   * @param {unknown[]} args
+   * @param {() => import("../common/promise_watch").PromiseWatch[]} action Calls the listeners.
+   */
   #call(listeners, args, action) {
     const { guard } = this.#binding;
     const joins = guard?.joins;

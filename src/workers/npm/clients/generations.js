@@ -1,9 +1,15 @@
 // The latest generations of the sessions that have recovered lately. A connection with a lower one has been replaced.
 "use strict";
 
-/** @typedef {{ sid: string, generation?: number | null }} Epoch A session, and which of its connections is meant. Nodes of a released version give no generation. */
+/**
+ * A session, and which of its connections is meant. Nodes of a released version give no generation.
+ * @typedef {{ sid: string, generation?: number | null }} Epoch
+ */
 
-/** Heartbeats for which a generation is kept at least. No message of a replaced connection waits in a link for that long. */
+/**
+ * Heartbeats for which a generation is kept at least. No message of a replaced connection waits in a link for that
+ * long.
+ */
 const RETENTION_HEARTBEATS = 60;
 
 class Generations {

@@ -1,5 +1,5 @@
-// The handshakes that this worker checks for a node. It keeps each admitted request until its client attaches, so that the
-// program's middleware runs only once.
+// The handshakes that this worker checks for a node. It keeps each admitted request until its client attaches, so that
+// the program's middleware runs only once.
 "use strict";
 
 const { after } = require("../common/jobs");
@@ -8,7 +8,13 @@ const { admit } = require("./admission");
 const { buildRequest } = require("./connection");
 
 /** @import { Link } from "../nodes/link" */
-/** @typedef {{ request: ReturnType<typeof buildRequest>, refusal: Promise<import("./admission").Refusal | undefined>, isExpired(): boolean }} Handshake */
+/**
+ * @typedef {{
+ *   request: ReturnType<typeof buildRequest>,
+ *   refusal: Promise<import("./admission").Refusal | undefined>,
+ *   isExpired(): boolean,
+ * }} Handshake
+ */
 
 /** How long a node reserves a handshake for this worker. */
 const HANDSHAKE_TTL_MS = 45_000;

@@ -34,7 +34,8 @@ const PacketType = { DISCONNECT: 1, EVENT: 2, ACK: 3, CONNECT_ERROR: 4, BINARY_E
 
 /** @param {string} found */
 function unsupported(found) {
-  return new Error(`moim: this package supports socket.io 4.6 to 4.8, but ${found}. Install socket.io@4.8, or the package of a newer moim`);
+  return new Error(`moim: this package supports socket.io 4.6 to 4.8, but ${found}. ` +
+    "Install socket.io@4.8, or the package of a newer moim");
 }
 
 /** @param {keyof typeof PRIVATE_MEMBERS} kind @param {any} object */
@@ -43,7 +44,10 @@ function checkMembers(kind, object) {
   if (missing) throw unsupported(`the ${kind} of this one has no "${missing}"`);
 }
 
-/** The copy of socket.io that made this server; a framework may bring its own. A bundled one has no version. @param {any} io */
+/**
+ * The copy of socket.io that made this server; a framework may bring its own. A bundled one has no version.
+ * @param {any} io
+ */
 function findLibrary(io) {
   const madeServer = (/** @type {any} */ library) => typeof library === "function" && io instanceof (library.Server ?? library);
   const modules = Object.values(require.cache ?? {}).filter((module) => /socket\.io[^\\/]*[\\/](dist|lib)[\\/]index\.js$/.test(module.filename));
@@ -53,7 +57,11 @@ function findLibrary(io) {
   return madeServer(library) ? { library, version } : undefined;
 }
 
-/** Lets the listeners of an adapter find a socket in its namespace, although it is not connected. @param {any} socket @param {() => void} action */
+/**
+ * Lets the listeners of an adapter find a socket in its namespace, although it is not connected.
+ * @param {any} socket
+ * @param {() => void} action
+ */
 function whileListed(socket, action) {
   const { id, nsp } = socket;
   if (nsp.sockets.has(id)) return action();
@@ -164,7 +172,8 @@ function extendSocket(Socket) {
       const dispatch = this.#binding.beginEvent(data);
       const event = id === undefined ? data : [...data, dispatch.wrapAck(this.ack(id))];
       dispatch.callAnyListeners(event);
-      // The listeners run in the next tick, as they do in socket.io, so that a middleware cannot catch their exceptions.
+      // The listeners run in the next tick, as they do in socket.io, so that a middleware cannot catch their
+      // exceptions.
       this.run(event, (/** @type {unknown} */ error) => {
         process.nextTick(() => {
           try {
@@ -227,7 +236,10 @@ class Internals {
     this.#builtIn = new Set([...Object.keys(sample), ...LATE_PROPERTIES]);
     this.#decoder = new io._parser.Decoder();
     this.#decoder.on("decoded", (/** @type {any} */ packet) => (this.#decoded = packet.data));
-    /** The base class comes from socket.io itself, because another adapter may have installed an older one. @type {typeof import("socket.io-adapter").Adapter} */
+    /**
+     * The base class comes from socket.io itself, because another adapter may have installed an older one.
+     * @type {typeof import("socket.io-adapter").Adapter}
+     */
     this.Adapter = stock.adapter();
     /** @type {import("socket.io").ServerOptions} */
     this.options = io._opts;
@@ -242,12 +254,18 @@ class Internals {
     return [...this.#io._nsps.values(), ...this.#io.parentNsps.values()].some((nsp) => nsp.listenerCount("connection") + nsp.listenerCount("connect") > 0);
   }
 
-  /** The Engine.IO server. It is missing until the program attaches an HTTP server. @returns {import("socket.io").Server["engine"] | undefined} */
+  /**
+   * The Engine.IO server. It is missing until the program attaches an HTTP server.
+   * @returns {import("socket.io").Server["engine"] | undefined}
+   */
   get engine() {
     return this.#io.engine;
   }
 
-  /** Calls a function for the Engine.IO server: now if it exists, and whenever the program attaches another. @param {(engine: any) => void} callback */
+  /**
+   * Calls a function for the Engine.IO server: now if it exists, and whenever the program attaches another.
+   * @param {(engine: any) => void} callback
+   */
   onEngine(callback) {
     const io = this.#io;
     const { bind } = io;
@@ -268,12 +286,22 @@ class Internals {
     return this.engine ?? (this.#detachedEngine ??= new this.#Server(createServer(), { ...this.options, adapter: undefined }).engine);
   }
 
-  /** Runs `cors` and the functions of `io.engine.use`. @param {object} request @param {object} response @param {(error?: unknown) => void} done */
+  /**
+   * Runs `cors` and the functions of `io.engine.use`.
+   * @param {object} request
+   * @param {object} response
+   * @param {(error?: unknown) => void} done
+   */
   applyMiddleware(request, response, done) {
     this.effectiveEngine._applyMiddlewares(request, response, done);
   }
 
-  /** Runs only `cors`, which is the first middleware. @param {object} request @param {object} response @param {() => void} done */
+  /**
+   * Runs only `cors`, which is the first middleware.
+   * @param {object} request
+   * @param {object} response
+   * @param {() => void} done
+   */
   applyCorsOption(request, response, done) {
     const { middlewares, opts } = this.effectiveEngine;
     if (opts.cors) middlewares[0](request, response, done);
@@ -345,7 +373,11 @@ class Internals {
     return addedProperties(socket.client, INNER_PROPERTIES.client);
   }
 
-  /** The properties that the program has given each object behind a socket, by the path of that object. @param {any} socket @returns {[string, [string, unknown][]][]} */
+  /**
+   * The properties that the program has given each object behind a socket, by the path of that object.
+   * @param {any} socket
+   * @returns {[string, [string, unknown][]][]}
+   */
   innerPropertiesOf(socket) {
     const { client, conn, request, handshake } = socket;
     return [
@@ -376,7 +408,11 @@ class Internals {
     return { json: text.slice(text.indexOf("[")), attachments: binaries.map(toBuffer) };
   }
 
-  /** The arguments of an event or an ack; undefined if socket.io's parser refuses them. @param {Payload} payload @param {"EVENT" | "ACK"} kind */
+  /**
+   * The arguments of an event or an ack; undefined if socket.io's parser refuses them.
+   * @param {Payload} payload
+   * @param {"EVENT" | "ACK"} kind
+   */
   decode({ json, attachments }, kind) {
     this.#decoded = undefined;
     try {
@@ -413,7 +449,11 @@ class Internals {
     socket.notifyOutgoingListeners(packet);
   }
 
-  /** Undefined if the program has not made this namespace. @param {string} name @returns {import("socket.io").Namespace | undefined} */
+  /**
+   * Undefined if the program has not made this namespace.
+   * @param {string} name
+   * @returns {import("socket.io").Namespace | undefined}
+   */
   namespace(name) {
     return this.#io._nsps.get(name);
   }
@@ -425,7 +465,9 @@ class Internals {
 
   /**
    * The sockets of this process that a broadcast selects.
-   * @param {any} adapter @param {object} options @param {(sid: string) => unknown} [findUnlisted] Adds sockets that are not connected yet.
+   * @param {any} adapter
+   * @param {object} options
+   * @param {(sid: string) => unknown} [findUnlisted] Adds sockets that are not connected yet.
    */
   selectLocal(adapter, options, findUnlisted) {
     /** @type {import("socket.io").Socket[]} */

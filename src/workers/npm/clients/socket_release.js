@@ -1,4 +1,5 @@
-// The end of a socket that another worker has: its removal from the program without `disconnect`, and its `onRelease` listeners.
+// The end of a socket that another worker has: its removal from the program without `disconnect`, and its `onRelease`
+// listeners.
 "use strict";
 
 const { callListeners, isolate } = require("../common/listeners");
@@ -7,7 +8,10 @@ const { callListeners, isolate } = require("../common/listeners");
 const CLUSTER_CALLS = { emit: "emit", join: "socketsJoin", leave: "socketsLeave", disconnect: "disconnectSockets" };
 
 class SocketRelease {
-  /** True if the socket's emits are dropped, because the timers of its new worker have replaced those that still run here. */
+  /**
+   * True if the socket's emits are dropped, because the timers of its new worker have replaced those that still run
+   * here.
+   */
   dropsEmits = false;
   /** @type {Function[]} */
   #listeners = [];
@@ -65,10 +69,14 @@ class SocketRelease {
     /** @type {any} */ (socket.nsp.adapter).forget(origin.sid);
   }
 
-  /** Warns if the program uses a socket that it no longer has. The listeners may do that. @param {keyof typeof CLUSTER_CALLS} method */
+  /**
+   * Warns if the program uses a socket that it no longer has. The listeners may do that.
+   * @param {keyof typeof CLUSTER_CALLS} method
+   */
   warnIfDone(method) {
     if (this.#step !== "done" || this.#binding.phase !== "released") return;
-    const advice = `Stop timers in socket.onRelease, return a promise from a handler that is not finished, or call io.in(socket.id).${CLUSTER_CALLS[method]}`;
+    const advice = "Stop timers in socket.onRelease, return a promise from a handler that is not finished, " +
+      `or call io.in(socket.id).${CLUSTER_CALLS[method]}`;
     this.#binding.worker.settings.warn(`socket.${method} had no effect, because the socket had moved to another worker. ${advice}`);
   }
 }

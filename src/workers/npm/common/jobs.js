@@ -24,7 +24,10 @@ class Jobs extends Set {
     return [...this];
   }
 
-  /** A function that is true once the current jobs have finished. Later ones do not count. @param {(job: Job) => boolean} filter */
+  /**
+   * A function that is true once the current jobs have finished. Later ones do not count.
+   * @param {(job: Job) => boolean} filter
+   */
   watchCurrent(filter = () => true) {
     const current = this.pending().filter(filter);
     return () => current.every((job) => !this.has(job) || job.isOver?.());

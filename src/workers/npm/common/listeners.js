@@ -30,7 +30,12 @@ function callListener(listener, target, args) {
   return addListenerResult(listener.apply(target, args), isAsyncFunction(listener.listener ?? listener));
 }
 
-/** Calls functions that are no listeners of an EventEmitter, such as those of `onAny`. @param {Function[]} listeners @param {object} target @param {unknown[]} args */
+/**
+ * Calls functions that are no listeners of an EventEmitter, such as those of `onAny`.
+ * @param {Function[]} listeners
+ * @param {object} target
+ * @param {unknown[]} args
+ */
 function callListeners(listeners, target, args) {
   return collectResults(() => {
     for (const listener of listeners) callListener(listener, target, args);
@@ -77,8 +82,8 @@ function addListenerResult(result, isPrivate = false) {
 }
 
 /**
- * Runs code of the program in an async context of its own, so that its `enterWith` reaches no other client. An exception
- * stays uncaught, but does not interrupt the caller's loop.
+ * Runs code of the program in an async context of its own, so that its `enterWith` reaches no other client. An
+ * exception stays uncaught, but does not interrupt the caller's loop.
  * @param {() => void} action
  */
 function isolate(action) {
@@ -91,7 +96,12 @@ function isolate(action) {
   }
 }
 
-/** Runs an action without the stores of the caller's AsyncLocalStorage. @template T @param {() => T} action @returns {T} */
+/**
+ * Runs an action without the stores of the caller's AsyncLocalStorage.
+ * @template T
+ * @param {() => T} action
+ * @returns {T}
+ */
 function inRootContext(action) {
   return root.runInAsyncScope(action);
 }

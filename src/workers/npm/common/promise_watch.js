@@ -1,7 +1,8 @@
 // Reports when a promise of the program has settled, and does not change whether its rejection counts as handled.
 //
-// Any call of `then` marks a promise as handled, and a promise that is derived from it rejects although the program has caught
-// the first one. So only a promise that no other code has is followed with `finally`. The state of any other is polled.
+// Any call of `then` marks a promise as handled, and a promise that is derived from it rejects although the program has
+// caught the first one. So only a promise that no other code has is followed with `finally`. The state of any other is
+// polled.
 "use strict";
 
 const { inspect } = require("node:util");

@@ -1,7 +1,8 @@
 // The names of rooms on the nodes. Socket.IO takes any value as a room, and a node takes only text.
 //
-// A value that is no valid text becomes JSON behind a NUL, because Socket.IO tells the room 7 from "7". An object whose JSON is a
-// text, such as an ObjectId, is also in the room of that text: it is that text in `socket.data` after a recovery.
+// A value that is no valid text becomes JSON behind a NUL, because Socket.IO tells the room 7 from "7". An object whose
+// JSON is a text, such as an ObjectId, is also in the room of that text: it is that text in `socket.data` after a
+// recovery.
 "use strict";
 
 const { createHash, randomUUID } = require("node:crypto");
@@ -38,7 +39,10 @@ function decodeRoom(name) {
   return typeof room === "number" && `\0${room}` !== name ? BigInt(name.slice(1)) : room;
 }
 
-/** The name that a room has after a recovery. It differs only for an object whose JSON is a text. @param {string} name */
+/**
+ * The name that a room has after a recovery. It differs only for an object whose JSON is a text.
+ * @param {string} name
+ */
 function canonicalName(name) {
   return name.startsWith('\0"') ? encodeRoom(decodeRoom(name)) : name;
 }
@@ -50,7 +54,10 @@ function encodeRooms(rooms) {
   return [...names];
 }
 
-/** The further names that these rooms have for a socket which has joined them as objects. A leave needs them too. @param {string[]} names */
+/**
+ * The further names that these rooms have for a socket which has joined them as objects. A leave needs them too.
+ * @param {string[]} names
+ */
 function objectNames(names) {
   return names.filter((name) => !name.startsWith("\0")).map((name) => `\0${JSON.stringify(name)}`).filter((name) => !names.includes(name));
 }

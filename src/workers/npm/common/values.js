@@ -27,8 +27,8 @@ function sizeOf(value) {
 }
 
 /**
- * The instances of classes among these entries and in their records, with their paths. Timers and connections are left out,
- * because they change by themselves.
+ * The instances of classes among these entries and in their records, with their paths. Timers and connections are left
+ * out, because they change by themselves.
  * @param {[string, any][]} entries @returns {[string, object][]}
  */
 function findInstances(entries, prefix = "") {
@@ -44,7 +44,11 @@ function isBuiltInValue(value) {
   return value instanceof Date || value instanceof RegExp || value instanceof ArrayBuffer || ArrayBuffer.isView(value);
 }
 
-/** True if a copy of the value is as good as the value: it holds no function and no instance of the program's classes. @param {any} value @returns {boolean} */
+/**
+ * True if a copy of the value is as good as the value: it holds no function and no instance of the program's classes.
+ * @param {any} value
+ * @returns {boolean}
+ */
 function isPlain(value, depth = 0, seen = new Set()) {
   if (typeof value !== "object") return typeof value !== "function" && typeof value !== "symbol";
   if (value === null || seen.has(value) || isBuiltInValue(value)) return true;
@@ -54,8 +58,8 @@ function isPlain(value, depth = 0, seen = new Set()) {
 }
 
 /**
- * A copy in which each instance of a class is its JSON, and each function is left out as in JSON. It has no proxies either,
- * which V8 cannot serialize: Socket.IO's Admin UI wraps `socket.data` in them.
+ * A copy in which each instance of a class is its JSON, and each function is left out as in JSON. It has no proxies
+ * either, which V8 cannot serialize: Socket.IO's Admin UI wraps `socket.data` in them.
  * @param {any} value @returns {unknown}
  */
 function toPlain(value, copies = new Map()) {
@@ -72,7 +76,11 @@ function toPlain(value, copies = new Map()) {
   return copy;
 }
 
-/** True if JSON gives an exact copy. It is several times faster than V8's format. @param {any} value @returns {boolean} */
+/**
+ * True if JSON gives an exact copy. It is several times faster than V8's format.
+ * @param {any} value
+ * @returns {boolean}
+ */
 function isJson(value, depth = 0, seen = new Set()) {
   if (value === null || typeof value === "string" || typeof value === "boolean" || Number.isFinite(value)) return true;
   if (!(Array.isArray(value) || isRecord(value)) || seen.has(value) || depth > DEPTH_MAX) return false;
@@ -95,7 +103,11 @@ function serializeClone(value) {
   }
 }
 
-/** Encodes `socket.data`. Instances of classes become JSON, as with the Redis adapter, and the values beside them keep their types. Empty if that fails. @param {unknown} data */
+/**
+ * Encodes `socket.data`. Instances of classes become JSON, as with the Redis adapter, and the values beside them keep
+ * their types. Empty if that fails.
+ * @param {unknown} data
+ */
 function encodeData(data) {
   try {
     if (isJson(data)) return JSON.stringify(data);
@@ -110,7 +122,12 @@ function deserialize(text) {
   return text.startsWith(CLONE_PREFIX) ? v8.deserialize(Buffer.from(text.slice(CLONE_PREFIX.length), "base64")) : JSON.parse(text || "{}");
 }
 
-/** Sets an own property, also one that a client has named `__proto__`. @param {object} target @param {string} key @param {unknown} value */
+/**
+ * Sets an own property, also one that a client has named `__proto__`.
+ * @param {object} target
+ * @param {string} key
+ * @param {unknown} value
+ */
 function define(target, key, value) {
   if (Object.hasOwn(target, key)) Reflect.set(target, key, value);
   else Reflect.defineProperty(target, key, { value, writable: true, enumerable: true, configurable: true });

@@ -5,7 +5,10 @@ const { setTimeout: sleep } = require("node:timers/promises");
 
 const POLL_INTERVAL_MS = 5;
 
-/** Lets all callers wait for one timer, because thousands of clients wait at once in a move. @param {(fire: () => void) => void} setTimer */
+/**
+ * Lets all callers wait for one timer, because thousands of clients wait at once in a move.
+ * @param {(fire: () => void) => void} setTimer
+ */
 function shareTimer(setTimer) {
   /** @type {Promise<void> | undefined} */
   let pending;
@@ -16,8 +19,8 @@ const nextTurn = shareTimer((fire) => setImmediate(fire));
 const nextPoll = shareTimer((fire) => setTimeout(fire, POLL_INTERVAL_MS));
 
 /**
- * Polls a condition, and resolves to false after the timeout. Time in which the event loop is blocked does not count, because
- * the awaited work could not proceed then either.
+ * Polls a condition, and resolves to false after the timeout. Time in which the event loop is blocked does not count,
+ * because the awaited work could not proceed then either.
  * @param {() => unknown} condition
  */
 async function until(condition, timeoutMs = Infinity) {

@@ -1,5 +1,5 @@
-// The option `handover`. It carries a socket's id, handshake, rooms and `data`, and the value that the program saves. The new worker
-// runs the program's middleware and `connection` handlers as they are: nothing is replayed or muted.
+// The option `handover`. It carries a socket's id, handshake, rooms and `data`, and the value that the program saves.
+// The new worker runs the program's middleware and `connection` handlers as they are: nothing is replayed or muted.
 //
 //   state       what is carried
 //   inventory   what is not carried, and only compared
@@ -31,7 +31,11 @@ function capture(binding) {
   return { origin: { id, ns, sid, generation, auth }, handshake: { time, issued }, rooms: [...binding.rooms], savedData: binding.savedData, state, inventory: takeInventory(binding) };
 }
 
-/** Rooms are not compared, because the node passes their changes to the new worker. @param {Binding} binding @param {SocketSnapshot} captured */
+/**
+ * Rooms are not compared, because the node passes their changes to the new worker.
+ * @param {Binding} binding
+ * @param {SocketSnapshot} captured
+ */
 function compare(binding, { state, inventory }) {
   if (!isSameState(captureState(binding), state) || JSON.stringify(takeInventory(binding)) !== JSON.stringify(inventory)) {
     throw new Error("its state changed on the old worker during the move");
@@ -45,7 +49,8 @@ async function verify(client, { sockets }) {
   const items = missing();
   const more = items.length > LISTED_ITEMS_MAX ? `, and ${items.length - LISTED_ITEMS_MAX} more` : "";
   const skipped = client.worker.internals.options.connectionStateRecovery?.skipMiddlewares ? ". If a middleware does that, set skipMiddlewares to false" : "";
-  client.reject("transport close", `its new socket lacks ${items.slice(0, LISTED_ITEMS_MAX).join(", ")}${more}. Set that up again in handover.restore${skipped}`);
+  client.reject("transport close", `its new socket lacks ${items.slice(0, LISTED_ITEMS_MAX).join(", ")}${more}. ` +
+    `Set that up again in handover.restore${skipped}`);
 }
 
 /** @type {import("../transfer/method").MoveMethod} */

@@ -1,5 +1,5 @@
-// What a socket has, and `handover` does not carry: its listeners, its middleware and its properties. The new socket must have them
-// again, or the client reconnects. A variable in a closure cannot be found in this way.
+// What a socket has, and `handover` does not carry: its listeners, its middleware and its properties. The new socket
+// must have them again, or the client reconnects. A variable in a closure cannot be found in this way.
 "use strict";
 
 const { quote } = require("../common/jobs");
@@ -44,7 +44,11 @@ function takeInventory(binding) {
   };
 }
 
-/** Describes each item of the old socket's inventory that this socket lacks. @param {Binding} binding @param {Inventory} inventory */
+/**
+ * Describes each item of the old socket's inventory that this socket lacks.
+ * @param {Binding} binding
+ * @param {Inventory} inventory
+ */
 function findMissing(binding, { counts, set, changed }) {
   const [listeners, properties] = [countListeners(binding), propertiesOf(binding)];
   const unset = set.filter((name) => !isSet(properties.get(name)));

@@ -1,11 +1,14 @@
-// The properties that the program has given a socket, and their changes since its set-up. The next worker's set-up makes the
-// properties again, but repeats no later change.
+// The properties that the program has given a socket, and their changes since its set-up. The next worker's set-up
+// makes the properties again, but repeats no later change.
 "use strict";
 
 const { isPlain, isRecord, sizeOf } = require("../common/values");
 
 /** @import { Binding } from "../clients/binding" */
-/** @typedef {[path: string[], value: string]} Change The path begins with a key of `propertiesOf`. The value is a result of `describeValue`. */
+/**
+ * The path begins with a key of `propertiesOf`. The value is a result of `describeValue`.
+ * @typedef {[path: string[], value: string]} Change
+ */
 
 /** Largest depth and size of an object whose fields are compared. */
 const DEPTH_MAX = 2;
@@ -15,7 +18,11 @@ const SEVERAL = 0;
 /** The id of the connection whose set-up has got an object, or `SEVERAL`. @type {WeakMap<object, string | 0>} */
 const holders = new WeakMap();
 
-/** The properties of a socket and of the objects behind it, and the keys of its `data` that are not carried. @param {Binding} binding @returns {Map<string, any>} */
+/**
+ * The properties of a socket and of the objects behind it, and the keys of its `data` that are not carried.
+ * @param {Binding} binding
+ * @returns {Map<string, any>}
+ */
 function propertiesOf({ socket, data, worker: { internals } }) {
   const properties = new Map();
   for (const [key, value] of internals.propertiesOf(socket)) properties.set(`socket.${key}`, value);
@@ -30,7 +37,12 @@ function isSet(value) {
   return isCollection ? sizeOf(value) > 0 : Boolean(value) || value === 0;
 }
 
-/** A text that is equal for equal primitives and dates, and for collections with equal primitive items. Other objects all count as equal. @param {any} value @returns {string} */
+/**
+ * A text that is equal for equal primitives and dates, and for collections with equal primitive items. Other objects
+ * all count as equal.
+ * @param {any} value
+ * @returns {string}
+ */
 function describeValue(value, isItem = false) {
   if (!isSet(value)) return "";
   if (Object(value) !== value) return `${typeof value} ${String(value)}`;
@@ -41,14 +53,24 @@ function describeValue(value, isItem = false) {
   return JSON.stringify(items.sort());
 }
 
-/** The fields of a record or an instance. Timers and emitters have none, because they change by themselves. @param {any} value @returns {[string, unknown][]} */
+/**
+ * The fields of a record or an instance. Timers and emitters have none, because they change by themselves.
+ * @param {any} value
+ * @returns {[string, unknown][]}
+ */
 function fieldsOf(value) {
   const hasFields = Object.prototype.toString.call(value) === "[object Object]" && !("hasRef" in value) && !("emit" in value);
   const fields = hasFields ? Object.entries(value) : [];
   return fields.length <= FIELDS_MAX ? fields : [];
 }
 
-/** Describes a value and its fields, by their paths as JSON. @param {any} value @param {string[]} path @param {(object: object) => boolean} isOwn @param {Map<string, string>} all */
+/**
+ * Describes a value and its fields, by their paths as JSON.
+ * @param {any} value
+ * @param {string[]} path
+ * @param {(object: object) => boolean} isOwn
+ * @param {Map<string, string>} all
+ */
 function describeDeeply(value, path, isOwn, all) {
   const isShared = Object(value) === value && !isOwn(value);
   all.set(JSON.stringify(path), isShared ? "shared" : describeValue(value));
@@ -69,8 +91,8 @@ class Baseline {
   }
 
   /**
-   * The values that differ now. An object that several connections share is left out, because it is no state of this socket. So
-   * are the fields of an object that came later, which only the program's `restore` can make again.
+   * The values that differ now. An object that several connections share is left out, because it is no state of this
+   * socket. So are the fields of an object that came later, which only the program's `restore` can make again.
    * @param {Map<string, any>} properties @returns {Change[]}
    */
   findChanges(properties) {

@@ -43,8 +43,8 @@ async function rebuild(client, batch, { request, sockets }, { rooms, gap }) {
 }
 
 /**
- * The set-up of a client may end its user's other sessions, and so select a socket of its own that does not exist here yet. Its
- * node would disconnect that one permanently.
+ * The set-up of a client may end its user's other sessions, and so select a socket of its own that does not exist here
+ * yet. Its node would disconnect that one permanently.
  * @type {import("../transfer/method").MoveMethod["beforeDisconnect"]}
  */
 function beforeDisconnect(worker, { ns, rooms, except }) {
@@ -55,13 +55,23 @@ function beforeDisconnect(worker, { ns, rooms, except }) {
   }
 }
 
-/** Throws if the step takes too long, or the move has ended. @param {Client} client @param {string} name @param {() => boolean} isDone */
+/**
+ * Throws if the step takes too long, or the move has ended.
+ * @param {Client} client
+ * @param {string} name
+ * @param {() => boolean} isDone
+ */
 async function waitForStep(client, name, isDone) {
   if (!(await until(() => client.isClosed || isDone(), STEP_TIMEOUT_MS))) throw new Error(`${name} did not finish on the new worker within 10 s`);
   if (client.isClosed) throw new Error("its move has ended");
 }
 
-/** Makes the socket with its carried state, and runs the middleware and the `connection` handlers. @param {Client} client @param {SocketSnapshot} saved @param {string[]} roomsOfNode */
+/**
+ * Makes the socket with its carried state, and runs the middleware and the `connection` handlers.
+ * @param {Client} client
+ * @param {SocketSnapshot} saved
+ * @param {string[]} roomsOfNode
+ */
 async function setUp(client, saved, roomsOfNode) {
   const { bindings, internals } = client.worker;
   if (bindings.has(saved.origin.sid)) throw new Error("it has recovered on another connection");
@@ -84,7 +94,11 @@ async function setUp(client, saved, roomsOfNode) {
   return binding;
 }
 
-/** Throws if the set-up has undone a change that the socket had on the old worker. @param {Binding} binding @param {SocketSnapshot} saved */
+/**
+ * Throws if the set-up has undone a change that the socket had on the old worker.
+ * @param {Binding} binding
+ * @param {SocketSnapshot} saved
+ */
 function checkSetUp(binding, { origin: { sid }, state, inventory }) {
   const { socket, rooms } = binding;
   const deleted = Object.fromEntries(inventory.deletedData.map((key) => [key, undefined]));
@@ -95,7 +109,8 @@ function checkSetUp(binding, { origin: { sid }, state, inventory }) {
   const room = encodeRooms(socket.rooms).find((room) => !rooms.has(room));
   if (room !== undefined) {
     // The reason leaves the room out, so that the nodes count all such clients together.
-    binding.worker.settings.warn(`a moved socket has joined the room ${quote(room)} during its set-up: in its own handlers, or through any socketsJoin of this worker`);
+    binding.worker.settings.warn(`a moved socket has joined the room ${quote(room)} during its set-up: ` +
+      "in its own handlers, or through any socketsJoin of this worker");
     throw new Error(`${SET_UP} joined a room that it was not in. Skip that if socket.moved, or do it in handover.restore`);
   }
   binding.sendDeferredRooms();

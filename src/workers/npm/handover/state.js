@@ -7,7 +7,12 @@ const { deserialize, isPlain, isRecord, serialize } = require("../common/values"
 
 /** @import { Binding } from "../clients/binding" */
 
-/** Logs the stack of an exception in `save` or `restore`, and returns the reason for the reconnect. @param {Binding} binding @param {string} name @param {any} error */
+/**
+ * Logs the stack of an exception in `save` or `restore`, and returns the reason for the reconnect.
+ * @param {Binding} binding
+ * @param {string} name
+ * @param {any} error
+ */
 function describeException({ worker }, name, error) {
   if (error?.stack) worker.settings.warn(`handover.${name} threw ${error.stack}`);
   return `handover.${name} threw ${quote(error?.message ?? error)}`;
@@ -56,7 +61,11 @@ function isSameState(a, b) {
   return a === b || isDeepStrictEqual(deserialize(a), deserialize(b));
 }
 
-/** The first carried key that has another value in `data`. @param {Record<string, unknown>} carried @param {any} data */
+/**
+ * The first carried key that has another value in `data`.
+ * @param {Record<string, unknown>} carried
+ * @param {any} data
+ */
 function findChangedKey(carried, data) {
   // A value is compared as its copy, because a copy has lost some details, such as a missing prototype.
   const isSame = (/** @type {unknown} */ a, /** @type {unknown} */ b) => isDeepStrictEqual(a, b) || (isPlain(b) && isSameState(serialize([a]), serialize([b])));

@@ -1,4 +1,5 @@
-// Socket.IO's adapter. It keeps the rooms of this worker's sockets as the stock one does, and leaves delivery to the nodes.
+// Socket.IO's adapter. It keeps the rooms of this worker's sockets as the stock one does, and leaves delivery to the
+// nodes.
 "use strict";
 
 const { canonicalName, decodeRoom, encodeRoom, encodeRooms, objectNames } = require("../common/rooms");
@@ -16,7 +17,12 @@ const BY_SID = "\0sids";
 function createAdapter(worker) {
   const { bindings, internals, outbox, currentRerun } = worker;
 
-  /** Returns false if a rerun changes the rooms of another client. @param {string} sid @param {Iterable<string>} rooms @param {boolean} join */
+  /**
+   * Returns false if a rerun changes the rooms of another client.
+   * @param {string} sid
+   * @param {Iterable<string>} rooms
+   * @param {boolean} join
+   */
   function changeRooms(sid, rooms, join) {
     const [binding, rerun] = [bindings.get(sid), currentRerun()];
     if (rerun && binding && binding.client !== rerun.client) return false;
@@ -29,14 +35,17 @@ function createAdapter(worker) {
     return true;
   }
 
-  /** True if a rerun changes the rooms of a socket that ends in the rooms which it has entered already. @param {string} sid */
+  /**
+   * True if a rerun changes the rooms of a socket that ends in the rooms which it has entered already.
+   * @param {string} sid
+   */
   function isReplayed(sid) {
     return Boolean(currentRerun() && bindings.get(sid)?.guard.hasEnteredRooms);
   }
 
   /**
-   * Finds a moved socket that is still in its middleware. It is in its rooms already, so its node would apply a `socketsJoin` of that
-   * middleware to it, unseen by the checks of the set-up.
+   * Finds a moved socket that is still in its middleware. It is in its rooms already, so its node would apply a
+   * `socketsJoin` of that middleware to it, unseen by the checks of the set-up.
    * @param {string} sid
    */
   function findSocketInSetUp(sid) {
@@ -55,7 +64,8 @@ function createAdapter(worker) {
       this.#ns = Buffer.from(nsp.name).toString();
       internals.adoptNamespace(nsp);
       if (nsp.adapter?.eventNames?.().some((name) => String(name).endsWith("-room"))) {
-        worker.settings.warn("a listener for the adapter's room events was lost, because moim() replaces the adapter. Add it after that call");
+        worker.settings.warn("a listener for the adapter's room events was lost, because moim() replaces the adapter. " +
+          "Add it after that call");
       }
     }
 
@@ -64,7 +74,10 @@ function createAdapter(worker) {
       return !this.#isSilent && super.emit(name, ...args);
     }
 
-    /** Takes a socket out of its rooms without room events, because it is still in them on another worker. @param {string} sid */
+    /**
+     * Takes a socket out of its rooms without room events, because it is still in them on another worker.
+     * @param {string} sid
+     */
     forget(sid) {
       this.#silently(true, () => super.delAll(sid));
     }
@@ -100,7 +113,8 @@ function createAdapter(worker) {
       const rerun = currentRerun();
       if (rerun) return void rerun[receiver?.client === rerun.client ? "mute" : "muteBroadcast"](packet.data[0], packet.id !== undefined);
       if (worker.shutdown?.missesClients) {
-        worker.settings.warn("a signal handler emitted an event after this worker's clients were disconnected. To reach them, set signals to [], emit, and then await stop(io)");
+        worker.settings.warn("a signal handler emitted an event after this worker's clients were disconnected. " +
+          "To reach them, set signals to [], emit, and then await stop(io)");
       }
       this.#notifyOutgoing(packet, options);
       // The log takes no event with an ack, and none before the session is open.
@@ -111,7 +125,12 @@ function createAdapter(worker) {
       if (to) outbox.broadcast(to, internals.encode(packet.data), Boolean(options.flags?.volatile));
     }
 
-    /** @param {{ data: unknown[] }} packet @param {BroadcastOptions} options @param {(count: number) => void} onCount @param {(...args: any[]) => void} onAck */
+    /**
+     * @param {{ data: unknown[] }} packet
+     * @param {BroadcastOptions} options
+     * @param {(count: number) => void} onCount
+     * @param {(...args: any[]) => void} onAck
+     */
     broadcastWithAck(packet, options, onCount, onAck) {
       // socket.io expects one count from each server.
       const { serverCount } = worker;
@@ -134,7 +153,8 @@ function createAdapter(worker) {
         const ordered = rooms.includes(sid) ? new Set([sid, ...rooms]) : rooms;
         return { id: sid, rooms: Array.from(ordered, decodeRoom), handshake: JSON.parse(handshake || "{}"), data: deserialize(data) };
       });
-      // A client that recovers is on two nodes for a moment. A rerun sees the sockets of its batch only in the rooms that they have so far.
+      // A client that recovers is on two nodes for a moment. A rerun sees the sockets of its batch only in the rooms
+      // that they have so far.
       const unique = new Map(others.filter(({ id }) => !currentRerun() || bindings.get(id)?.phase !== "restoring").map((socket) => [socket.id, socket]));
       return [...own, ...unique.values()].sort((a, b) => a.handshake.issued - b.handshake.issued);
     }
@@ -184,7 +204,11 @@ function createAdapter(worker) {
       return rooms.length > 0 ? { ns: this.#ns, rooms, except: [BY_SID] } : undefined;
     }
 
-    /** Nodes of a released version ignore `own`, so `except` has those sids too. @param {BroadcastOptions} options @param {Epoch[]} own */
+    /**
+     * Nodes of a released version ignore `own`, so `except` has those sids too.
+     * @param {BroadcastOptions} options
+     * @param {Epoch[]} own
+     */
     #selectOthers({ rooms, except = new Set() }, own) {
       return { ns: this.#ns, rooms: encodeRooms(rooms), except: encodeRooms(except).concat(own.map(({ sid }) => sid)), own: own.filter(({ sid }) => !except.has(sid)) };
     }
@@ -210,8 +234,8 @@ function createAdapter(worker) {
     }
 
     /**
-     * Changes the own sockets, and then those of other workers. The client of an own socket may just have recovered elsewhere.
-     * The log then refuses the first change, and a node knows of that recovery when it gets the second one.
+     * Changes the own sockets, and then those of other workers. The client of an own socket may just have recovered
+     * elsewhere. The log then refuses the first change, and a node knows of that recovery when it gets the second one.
      * @param {BroadcastOptions} options @param {(socket: import("socket.io").Socket) => void} changeOwn
      * @param {(to: import("./outbox").Selection) => void} changeOthers
      */

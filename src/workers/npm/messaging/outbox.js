@@ -1,8 +1,8 @@
-// Keeps all output of the worker in one order. JavaScript does not await an emit, so `a.join(room); io.to(room).emit(…)` has to
-// work whichever nodes hold the sockets.
+// Keeps all output of the worker in one order. JavaScript does not await an emit, so
+// `a.join(room); io.to(room).emit(…)` has to work whichever nodes hold the sockets.
 //
-// A message for a node waits there for the worker's earlier operations in the log. A step that needs the nodes' responses blocks
-// all later ones.
+// A message for a node waits there for the worker's earlier operations in the log. A step that needs the nodes'
+// responses blocks all later ones.
 "use strict";
 
 const { StepQueue } = require("../common/step_queue");
@@ -15,10 +15,15 @@ const { Removals } = require("./removals");
 /** @import { Epoch } from "../clients/generations" */
 /** @import { Link } from "../nodes/link" */
 /** @typedef {Link | "all"} Target */
-/** @typedef {{ ns: string, rooms: string[], except: string[], own?: Epoch[] }} Selection `own` has the sockets that the caller has handled itself. */
+/**
+ * `own` has the sockets that the caller has handled itself.
+ * @typedef {{ ns: string, rooms: string[], except: string[], own?: Epoch[] }} Selection
+ */
 
 const REQUEST_TIMEOUT_MS = 5000;
-/** How long a call waits for a node that keeps its link but does not respond, such as one that is cut off from the log. */
+/**
+ * How long a call waits for a node that keeps its link but does not respond, such as one that is cut off from the log.
+ */
 const STALLED_NODE_MS = 15_000;
 /** Largest operation that the log takes, and the size that it adds to each name of a room. */
 const OPERATION_BYTES_MAX = 1_040_000;
@@ -61,7 +66,10 @@ class Outbox {
     this.#dirty.add(binding);
   }
 
-  /** Runs a step after the earlier ones. If it returns a promise, later ones wait for that. @param {() => Promise<unknown> | void} step */
+  /**
+   * Runs a step after the earlier ones. If it returns a promise, later ones wait for that.
+   * @param {() => Promise<unknown> | void} step
+   */
   enqueue(step) {
     this.#saveData();
     const runsAtOnce = !this.#steps.isBlocked;
@@ -84,14 +92,23 @@ class Outbox {
     return new Promise((resolve) => this.enqueue(() => resolve(Promise.all(this.#request(link, message, payload)).then((all) => all.filter((one) => one !== undefined)))));
   }
 
-  /** Resolves to the responses of all nodes that are neither lost nor stalled. @param {Message} message @returns {Promise<any[]>} */
+  /**
+   * Resolves to the responses of all nodes that are neither lost nor stalled.
+   * @param {Message} message
+   * @returns {Promise<any[]>}
+   */
   async query(message) {
     /** @type {unknown[]} */
     const responses = await new Promise((resolve) => this.enqueue(() => resolve(Promise.all(this.#cluster.links.map((link) => this.queryNow(link, message))))));
     return responses.filter((response) => response !== undefined);
   }
 
-  /** Bypasses the queue of steps. Resolves to undefined if the node is lost or stalled. @param {Link} link @param {Message} message @param {Payload} [payload] */
+  /**
+   * Bypasses the queue of steps. Resolves to undefined if the node is lost or stalled.
+   * @param {Link} link
+   * @param {Message} message
+   * @param {Payload} [payload]
+   */
   queryNow(link, message, payload) {
     return within(this.#request(link, message, payload)[0], STALLED_NODE_MS);
   }
@@ -101,7 +118,10 @@ class Outbox {
     this.#write(link, encodeFrame(message, payload));
   }
 
-  /** The link that carries events to the other workers. A node that is about to stop would not return their acks. @param {Link[]} excluded */
+  /**
+   * The link that carries events to the other workers. A node that is about to stop would not return their acks.
+   * @param {Link[]} excluded
+   */
   chooseRelay(excluded) {
     const links = this.#cluster.links.filter((link) => link.status && !excluded.includes(link));
     const mostWorkers = Math.max(...links.map(({ status }) => status.workers.length));
@@ -114,7 +134,10 @@ class Outbox {
     return within(this.request("all", { type: "sync" }), timeoutMs);
   }
 
-  /** Writes this and all later output at once, because the process is about to exit. Returns false if some of it has to wait. */
+  /**
+   * Writes this and all later output at once, because the process is about to exit. Returns false if some of it has to
+   * wait.
+   */
   flushNow() {
     const { links } = this.#cluster;
     this.#isExiting = true;
@@ -151,7 +174,13 @@ class Outbox {
     if (!data) this.#recordRemoval({ sid, generation });
   }
 
-  /** Changes the rooms of a socket that has a session. @param {Link} link @param {Epoch} epoch @param {string[]} rooms @param {boolean} join */
+  /**
+   * Changes the rooms of a socket that has a session.
+   * @param {Link} link
+   * @param {Epoch} epoch
+   * @param {string[]} rooms
+   * @param {boolean} join
+   */
   changeSessionRooms(link, epoch, rooms, join) {
     // A node that is being upgraded could not replay the events of a room that was left meanwhile.
     if (!join) this.enqueue(() => (link.isPaused ? until(() => !link.isPaused, REQUEST_TIMEOUT_MS) : undefined));
@@ -159,7 +188,10 @@ class Outbox {
     if (!join) this.#recordRemoval(epoch);
   }
 
-  /** Changes own sockets in a way that a call to the nodes will repeat. Its removals cannot be late. @param {() => void} change */
+  /**
+   * Changes own sockets in a way that a call to the nodes will repeat. Its removals cannot be late.
+   * @param {() => void} change
+   */
   beforeRepeating(change) {
     const wasRepeated = this.#isRepeated;
     this.#isRepeated = true;
@@ -170,7 +202,12 @@ class Outbox {
     }
   }
 
-  /** Changes the rooms of other workers' sockets. @param {Selection} to @param {string[]} rooms @param {boolean} join */
+  /**
+   * Changes the rooms of other workers' sockets.
+   * @param {Selection} to
+   * @param {string[]} rooms
+   * @param {boolean} join
+   */
   changeRooms(to, rooms, join) {
     const call = ++this.#calls;
     this.enqueue(() => {
@@ -188,8 +225,9 @@ class Outbox {
   }
 
   /**
-   * Makes later output wait until every node has applied the calls so far, and returns their number. An event for the other
-   * workers needs that: it takes only one link, and a call must not select a socket that has joined a room at this event.
+   * Makes later output wait until every node has applied the calls so far, and returns their number. An event for the
+   * other workers needs that: it takes only one link, and a call must not select a socket that has joined a room at
+   * this event.
    */
   awaitCalls() {
     if (this.#awaitedCalls < this.#calls) this.enqueue(() => within(Promise.all(this.#request("all", { type: "sync" })), CALL_TIMEOUT_MS));

@@ -1,5 +1,5 @@
-// Sends operations to the cluster's log through one node, and resends them through another if they are not confirmed. The log
-// applies each sequence number once, and none after a gap.
+// Sends operations to the cluster's log through one node, and resends them through another if they are not confirmed.
+// The log applies each sequence number once, and none after a gap.
 "use strict";
 
 const { FrameReader, encodeFrame } = require("../nodes/frame");

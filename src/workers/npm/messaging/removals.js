@@ -1,11 +1,14 @@
-// Remembers the leaves and kicks that the log has not confirmed yet. The log refuses such a removal if its client has recovered
-// meanwhile, so the worker warns of it.
+// Remembers the leaves and kicks that the log has not confirmed yet. The log refuses such a removal if its client has
+// recovered meanwhile, so the worker warns of it.
 "use strict";
 
 /** @import { Epoch } from "../clients/generations" */
 
 class Removals {
-  /** The last removal of each session, in the order of the sequence numbers. @type {Map<string, { sequence: number, generation?: number }>} */
+  /**
+   * The last removal of each session, in the order of the sequence numbers.
+   * @type {Map<string, { sequence: number, generation?: number }>}
+   */
   #last = new Map();
   #producer;
 

@@ -1,5 +1,5 @@
-// Applies another worker's `socketsJoin`, `socketsLeave` or `disconnectSockets` to the sockets that their node has missed, because
-// their own join was still on its way to it.
+// Applies another worker's `socketsJoin`, `socketsLeave` or `disconnectSockets` to the sockets that their node has
+// missed, because their own join was still on its way to it.
 "use strict";
 
 const { isolate } = require("../common/listeners");
@@ -15,7 +15,11 @@ class Selections {
     this.#worker = worker;
   }
 
-  /** Ignores the calls that an event of the same worker has overtaken. Sockets may join a room at that event. @param {number} caller @param {number} call */
+  /**
+   * Ignores the calls that an event of the same worker has overtaken. Sockets may join a room at that event.
+   * @param {number} caller
+   * @param {number} call
+   */
   skipUpTo(caller, call) {
     this.#skipped.set(caller, call);
   }

@@ -1,5 +1,5 @@
-// The events of `serverSideEmit`. One node relays each event. If that node is lost, the sender repeats the event through another
-// one, and the receivers recognize a duplicate by its serial number.
+// The events of `serverSideEmit`. One node relays each event. If that node is lost, the sender repeats the event
+// through another one, and the receivers recognize a duplicate by its serial number.
 "use strict";
 
 const { after } = require("../common/jobs");
@@ -24,7 +24,10 @@ function deduplicates({ status }) {
 
 class ServerEvents {
   #serial = 0;
-  /** By sender: its recent events, and the highest serial number that has expired. @type {Map<number, { recent: Map<number, Delivery>, expired: number }>} */
+  /**
+   * By sender: its recent events, and the highest serial number that has expired.
+   * @type {Map<number, { recent: Map<number, Delivery>, expired: number }>}
+   */
   #received = new Map();
   /** The events that their node has not confirmed, oldest first. @type {Set<{ link: Link, isOverdue(): boolean }>} */
   #unconfirmed = new Set();
@@ -35,7 +38,11 @@ class ServerEvents {
     this.#worker = worker;
   }
 
-  /** @param {string} ns @param {unknown[]} args @param {(error: Error | null, responses: unknown[]) => void} [callback] */
+  /**
+   * @param {string} ns
+   * @param {unknown[]} args
+   * @param {(error: Error | null, responses: unknown[]) => void} [callback]
+   */
   send(ns, args, callback) {
     const worker = this.#worker;
     const { internals, outbox, settings } = worker;
@@ -107,7 +114,12 @@ class ServerEvents {
     return this.#received.get(sender);
   }
 
-  /** Resolves to 0, or to undefined if the node is lost. @param {Link} link @param {Message} message @param {Payload} payload */
+  /**
+   * Resolves to 0, or to undefined if the node is lost.
+   * @param {Link} link
+   * @param {Message} message
+   * @param {Payload} payload
+   */
   async #relay(link, message, payload) {
     this.#worker.outbox.sendNow(link, message, payload);
     const event = { link, isOverdue: after(RESPONSIVE_NODE_MS) };
@@ -156,9 +168,12 @@ class ServerEvents {
 }
 
 /**
- * A node counts every worker as a receiver. One that the Redis adapter would not count acks at once, without a value: it lacks
- * the namespace, or it is still starting and has no listener yet.
- * @param {import("../worker").Worker} worker @param {string} ns @param {Payload} payload @param {(values: unknown[]) => void} [send] Sends the ack.
+ * A node counts every worker as a receiver. One that the Redis adapter would not count acks at once, without a value:
+ * it lacks the namespace, or it is still starting and has no listener yet.
+ * @param {import("../worker").Worker} worker
+ * @param {string} ns
+ * @param {Payload} payload
+ * @param {(values: unknown[]) => void} [send] Sends the ack.
  */
 function deliver(worker, ns, payload, send) {
   const { internals, settings } = worker;

@@ -1,7 +1,7 @@
 // Records what the next worker needs to rebuild a socket, and notices events whose effects it could not rebuild.
 //
-// An event that joins a room, sets a property or adds a listener has probably also changed a closure or a map of the program.
-// Only a replay rebuilds those, so the program has to declare such an event.
+// An event that joins a room, sets a property or adds a listener has probably also changed a closure or a map of the
+// program. Only a replay rebuilds those, so the program has to declare such an event.
 "use strict";
 
 const { VOLATILE_PROPERTIES } = require("../clients/internals");
@@ -15,7 +15,8 @@ const { SetUp, valuesByPath } = require("./state");
 /** @typedef {ReturnType<Guard["snapshot"]>} SocketSnapshot */
 /** @typedef {ReturnType<SetUp["capture"]> & { rooms: string[] }} SocketState */
 
-const REPLAY_ADVICE = "Switch from move to handover, which replays no events. Or add the event to move.replay, which repeats all of its writes at each deploy";
+const REPLAY_ADVICE = "Switch from move to handover, which replays no events. " +
+  "Or add the event to move.replay, which repeats all of its writes at each deploy";
 const ADVICE_FOR_PROPERTY = "Switch from move to handover, or add the event that sets it to move.replay, which repeats all of its writes";
 /** Largest number of rooms that are remembered for a socket. Above that, the rooms of its replay are not compared. */
 const KNOWN_ROOMS_MAX = 1000;
@@ -39,7 +40,10 @@ class Guard {
   hasEnteredRooms = false;
   /** Every room that the socket has been in. @type {Set<string> | undefined} */
   #knownRooms = new Set();
-  /** Numbers of listeners that the next version of the program may lack, and all names that had one. @type {Map<string, number>} */
+  /**
+   * Numbers of listeners that the next version of the program may lack, and all names that had one.
+   * @type {Map<string, number>}
+   */
   #optionalListeners = new Map();
   /** Declared work that has begun and ended. Changes during such work are not blamed on other events. */
   #begun = 0;
@@ -63,7 +67,12 @@ class Guard {
     return this.#move.replay.has(name) || this.#move.skip.has(name);
   }
 
-  /** Returns the outcome to fill in, if the event is recorded. @param {string} name @param {import("../nodes/frame").Payload} payload @param {boolean} hasAck */
+  /**
+   * Returns the outcome to fill in, if the event is recorded.
+   * @param {string} name
+   * @param {import("../nodes/frame").Payload} payload
+   * @param {boolean} hasAck
+   */
   record(name, payload, hasAck) {
     if (this.finding || !this.#move.replay.has(name)) return undefined;
     const outcome = {};
@@ -87,7 +96,10 @@ class Guard {
     for (const room of rooms) if (this.#knownRooms?.add(encodeRoom(room)).size > KNOWN_ROOMS_MAX) this.#knownRooms = undefined;
   }
 
-  /** Says how the replay has differed from the first run, if it has. A released version sends neither of the fields. @param {SocketSnapshot} snapshot */
+  /**
+   * Says how the replay has differed from the first run, if it has. A released version sends neither of the fields.
+   * @param {SocketSnapshot} snapshot
+   */
   findDifference({ knownRooms, clientKeys = [] }) {
     const { socket, rooms } = this.#binding;
     const known = new Set([...(knownRooms ?? []), ...rooms]);
@@ -116,7 +128,8 @@ class Guard {
       if (change) this.#fail(`the event ${quote(name)} ${change}. ${REPLAY_ADVICE}, or to move.skip if it keeps nothing else in memory`);
       const differs = (/** @type {[string, object]} */ entry) => observe(entry).some((value, index) => !Object.is(value, immovable.get(entry[1])?.[index]));
       const [changed] = (!change && this.#immovableObjects().find(differs)) || [];
-      if (changed) this.#fail(`the event ${quote(name)} changed ${quote(changed)}, which does not move. ${REPLAY_ADVICE}, or to move.skip if a database has the change`);
+      if (changed) this.#fail(`the event ${quote(name)} changed ${quote(changed)}, which does not move. ` +
+        `${REPLAY_ADVICE}, or to move.skip if a database has the change`);
     };
   }
 
@@ -166,7 +179,10 @@ class Guard {
     return [...worker.internals.propertiesOf(socket), ["data", this.#binding.data]];
   }
 
-  /** The objects of a socket that the next worker makes again, instead of getting a copy. @returns {[string, object][]} */
+  /**
+   * The objects of a socket that the next worker makes again, instead of getting a copy.
+   * @returns {[string, object][]}
+   */
   #immovableObjects() {
     const { client, conn, request, handshake } = this.#binding.socket;
     return [...Object.entries({ client, conn, request, "handshake.auth": handshake.auth, handshake }).filter(([, object]) => object), ...findInstances(this.#entries())];

@@ -8,7 +8,10 @@ const { quote } = require("../common/jobs");
 const EVENTS_MAX = 64;
 const BYTES_MAX = 1 << 20;
 
-/** @typedef {{ hasJoined?: boolean, isAsync?: boolean, ack?: string }} Outcome Whether the listeners joined a room at once or returned a promise, and the kind of their ack. */
+/**
+ * Whether the listeners joined a room at once or returned a promise, and the kind of their ack.
+ * @typedef {{ hasJoined?: boolean, isAsync?: boolean, ack?: string }} Outcome
+ */
 /** @typedef {{ name: string, payload: string[], hasAck: boolean, at: number, outcome: Outcome }} RecordedEvent */
 
 /** Tells the usual forms of success and failure apart, and ignores the values in them. @param {any[]} args */
@@ -22,7 +25,12 @@ function haveDifferentAcks(a, b) {
   return a.ack !== undefined && b.ack !== undefined && a.ack !== b.ack;
 }
 
-/** Throws if a replay had another outcome. @param {RecordedEvent} event @param {Outcome} replayed @param {boolean} hasJoinedAtAll */
+/**
+ * Throws if a replay had another outcome.
+ * @param {RecordedEvent} event
+ * @param {Outcome} replayed
+ * @param {boolean} hasJoinedAtAll
+ */
 function checkOutcome({ name, outcome }, replayed, hasJoinedAtAll) {
   if (haveDifferentAcks(outcome, replayed)) throw new Error(`the event ${quote(name)} got another kind of ack in its replay`);
   // A join may come before an `await` in one run and after it in the other.

@@ -60,7 +60,8 @@ class Rerun {
     if (active.add(this).size > 1) return;
     callbackHook.enable();
     stopPromiseHooks = promiseHooks.createHook({
-      // Only continuations count. A new connection of `pg` has a promise that nobody awaits, and that lasts as long as it does.
+      // Only continuations count. A new connection of `pg` has a promise that nobody awaits, and that lasts as long as
+      // it does.
       init(promise, parent) {
         const rerun = parent && currentRerun();
         if (rerun) promiseOwners.set(promise, rerun.pending.add(promise));
@@ -83,7 +84,11 @@ class Rerun {
     return storage.run(this, action);
   }
 
-  /** Runs a step until it has finished. Throws the reason if it fails. @param {string} name @param {() => void} action */
+  /**
+   * Runs a step until it has finished. Throws the reason if it fails.
+   * @param {string} name
+   * @param {() => void} action
+   */
   async step(name, action, isDone = () => true) {
     const { client } = this;
     const hasFailed = () => this.#failure || client.isClosed;
@@ -116,23 +121,37 @@ class Rerun {
     };
   }
 
-  /** Drops an event. If it wants an ack, the state that depends on the ack cannot be rebuilt. @param {unknown} event @param {boolean} wantsAck */
+  /**
+   * Drops an event. If it wants an ack, the state that depends on the ack cannot be rebuilt.
+   * @param {unknown} event
+   * @param {boolean} wantsAck
+   */
   mute(event, wantsAck) {
     if (wantsAck && !this.client.worker.settings.move.skip.has(String(event))) {
-      this.#failure ??= `${this.#step} wants an ack for ${quote(event)}. If the program does not need that ack, add the event to move.skip`;
+      this.#failure ??= `${this.#step} wants an ack for ${quote(event)}. ` +
+        "If the program does not need that ack, add the event to move.skip";
     }
     return true;
   }
 
-  /** Drops a broadcast. A timer may send those of other clients too. @param {unknown} event @param {boolean} wantsAck */
+  /**
+   * Drops a broadcast. A timer may send those of other clients too.
+   * @param {unknown} event
+   * @param {boolean} wantsAck
+   */
   muteBroadcast(event, wantsAck) {
     if (this.client.isInRestartedTimeout) {
-      this.client.worker.settings.warn(`a move has dropped the broadcast ${quote(event)} of a timer. If clients share that timer, their events are lost: switch from move to handover`);
+      this.client.worker.settings.warn(`a move has dropped the broadcast ${quote(event)} of a timer. ` +
+        "If clients share that timer, their events are lost: switch from move to handover");
     }
     return this.mute(event, wantsAck);
   }
 
-  /** Turns the refusal of the moved client into a reconnect, so that it can renew its token. @param {object} client @param {string} action */
+  /**
+   * Turns the refusal of the moved client into a reconnect, so that it can renew its token.
+   * @param {object} client
+   * @param {string} action
+   */
   refuse(client, action) {
     if (client !== this.client) return;
     this.client.forbidRecovery();

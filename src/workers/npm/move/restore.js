@@ -1,6 +1,7 @@
 // Rebuilds a client with `move`.
 //
-//   its state ─▶ middleware ─▶ its state ─▶ `connection` ─▶ its state before the first recorded event ─▶ those events ─▶ its state
+//   its state ─▶ middleware ─▶ its state ─▶ `connection` ─▶ its state before the first recorded event ─▶ those events
+//             ─▶ its state
 "use strict";
 
 const { Binding } = require("../clients/binding");
@@ -14,7 +15,9 @@ const { HIDDEN_WORK_TIMEOUT_MS, Rerun } = require("./rerun");
 
 /** @import { SocketSnapshot, SocketState } from "./guard" */
 
-/** Time for the callbacks of a replay that has failed late. They may not expect the `disconnect` handlers before them. */
+/**
+ * Time for the callbacks of a replay that has failed late. They may not expect the `disconnect` handlers before them.
+ */
 const LAST_CALLBACKS_MS = 250;
 
 /** @type {import("../transfer/method").MoveMethod["rebuild"]} */
@@ -30,7 +33,11 @@ async function rebuild(client, batch, { request, sockets }, { rooms }) {
   }
 }
 
-/** @param {Rerun} rerun @param {SocketSnapshot} snapshot @param {string[] | undefined} rooms Undefined if the client has left meanwhile. */
+/**
+ * @param {Rerun} rerun
+ * @param {SocketSnapshot} snapshot
+ * @param {string[] | undefined} rooms Undefined if the client has left meanwhile.
+ */
 async function restoreSocket(rerun, snapshot, rooms) {
   const { client } = rerun;
   const { bindings, internals } = client.worker;

@@ -4,7 +4,9 @@
 const { createHook } = require("node:async_hooks");
 const v8 = require("node:v8");
 
-/** True if the hooks report a promise and a timer. A runtime may have their functions, and do nothing or throw in them. */
+/**
+ * True if the hooks report a promise and a timer. A runtime may have their functions, and do nothing or throw in them.
+ */
 function hasAsyncHooks() {
   const seen = new Set();
   try {
@@ -22,7 +24,8 @@ function hasAsyncHooks() {
 
 function checkRuntime() {
   if (!hasAsyncHooks()) {
-    throw new Error("moim: the move option needs v8.promiseHooks and async_hooks, which this runtime lacks. Run the program with Node.js, or replace move with handover");
+    throw new Error("moim: the move option needs v8.promiseHooks and async_hooks, which this runtime lacks. " +
+      "Run the program with Node.js, or replace move with handover");
   }
 }
 

@@ -1,7 +1,7 @@
 // Copies the data and the properties of a socket from one worker to the next.
 //
-// The next worker's set-up makes its own objects, which closures and maps may refer to. The *ownership* of each decides what
-// happens to it:
+// The next worker's set-up makes its own objects, which closures and maps may refer to. The *ownership* of each decides
+// what happens to it:
 //
 //   "own"      The set-up made it for this socket alone. It is updated in place.
 //   "shared"   The set-up gives it to several sockets, like a table of roles. It is left as it is.
@@ -13,7 +13,10 @@ const { define, isPlain, isRecord, tryJson } = require("../common/values");
 
 /** @typedef {[string, any][]} Entries */
 /** @typedef {Record<string, "own" | "shared">} Ownership By path, which is a list of keys as JSON. */
-/** @typedef {{ plain: Entries, nested: [string, Fields][], opaque: string[] }} Fields Plain values, partly plain records, and the other keys. */
+/**
+ * Plain values, partly plain records, and the other keys.
+ * @typedef {{ plain: Entries, nested: [string, Fields][], opaque: string[] }} Fields
+ */
 
 const PATH_KEYS_MAX = 4;
 const DATA_PATH = JSON.stringify(["data"]);
@@ -23,7 +26,12 @@ const SEVERAL = 0;
 const holders = new WeakMap();
 let socketCount = 0;
 
-/** The values in these entries and in their records, by path. @param {Entries} entries @param {string[]} parents @param {Map<string, any>} all */
+/**
+ * The values in these entries and in their records, by path.
+ * @param {Entries} entries
+ * @param {string[]} parents
+ * @param {Map<string, any>} all
+ */
 function valuesByPath(entries, parents = [], all = new Map()) {
   for (const [key, value] of entries) {
     const keys = [...parents, key];
@@ -82,7 +90,11 @@ class SetUp {
 
   /**
    * Writes captured fields. Returns the names of the values that are not plain, and that the target lacks.
-   * @param {any} target @param {Fields} fields @param {Ownership} ownership @param {Set<string>} deleted @param {string[]} parents
+   * @param {any} target
+   * @param {Fields} fields
+   * @param {Ownership} ownership
+   * @param {Set<string>} deleted
+   * @param {string[]} parents
    * @returns {string[]}
    */
   restore(target, { plain, nested, opaque }, ownership, deleted, parents = []) {
@@ -100,7 +112,8 @@ class SetUp {
     }
     const missing = opaque.filter((key) => isPlain(target[key]));
     for (const [key, fields] of nested.filter(([key]) => !isShared(key))) {
-      // A partly plain record is filled only after the program has made it. The program could take half of it for the whole.
+      // A partly plain record is filled only after the program has made it. The program could take half of it for the
+      // whole.
       if (!valueOf(key)) {
         missing.push([key, ...fields.opaque.slice(0, 1)].join("."));
         continue;
@@ -117,7 +130,11 @@ class SetUp {
   }
 }
 
-/** Gives a collection the items of another. False if they are not of one kind. @param {unknown} target @param {unknown} source */
+/**
+ * Gives a collection the items of another. False if they are not of one kind.
+ * @param {unknown} target
+ * @param {unknown} source
+ */
 function refill(target, source) {
   if (Array.isArray(target) && Array.isArray(source)) {
     Object.assign(target, source).length = source.length;

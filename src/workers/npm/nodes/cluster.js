@@ -27,7 +27,10 @@ class Cluster {
   #links = new Map();
   /** The nodes of the last status. @type {NodeStatus["nodes"]} */
   #nodes = [];
-  /** These nodes by origin. Nodes that advertise the same address have one entry. @type {Map<string, NodeStatus["nodes"][0]>} */
+  /**
+   * These nodes by origin. Nodes that advertise the same address have one entry.
+   * @type {Map<string, NodeStatus["nodes"][0]>}
+   */
   #listed = new Map();
   /** Origins that are dialled, each with its last error. @type {Map<string, Error | undefined>} */
   #dialled = new Map();
@@ -38,7 +41,10 @@ class Cluster {
   #settings;
   #listener;
 
-  /** @param {import("../options").Settings} settings @param {LinkListener & { hello(): import("./frame").Message }} listener */
+  /**
+   * @param {import("../options").Settings} settings
+   * @param {LinkListener & { hello(): import("./frame").Message }} listener
+   */
   constructor(settings, listener) {
     this.#settings = settings;
     this.#listener = listener;
@@ -107,7 +113,10 @@ class Cluster {
     await until(() => this.#isClosed || this.liveNodesWithout((link) => link.status).length === 0, MISSING_NODE_MS);
   }
 
-  /** Dials an address whenever its node has no connection. Several addresses may lead to one node. @param {string} origin */
+  /**
+   * Dials an address whenever its node has no connection. Several addresses may lead to one node.
+   * @param {string} origin
+   */
   async #maintain(origin) {
     if (this.#dialled.has(origin)) return;
     this.#dialled.set(origin, undefined);
@@ -156,7 +165,9 @@ class Cluster {
 }
 
 /**
- * @param {string} origin @param {import("node:net").LookupFunction | undefined} lookup @param {import("../options").Settings} settings
+ * @param {string} origin
+ * @param {import("node:net").LookupFunction | undefined} lookup
+ * @param {import("../options").Settings} settings
  * @returns {Promise<{ node: string, socket: import("node:net").Socket }>}
  */
 function dial(origin, lookup, { token, ca }) {

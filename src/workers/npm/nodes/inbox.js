@@ -1,7 +1,7 @@
 // Handles the messages of all links in the order of their arrival, but only after the event loop has read every link.
 //
-// A process that was blocked finds old events on one link, and on another the news that their client has recovered elsewhere.
-// That news bypasses the inbox, so it comes first.
+// A process that was blocked finds old events on one link, and on another the news that their client has recovered
+// elsewhere. That news bypasses the inbox, so it comes first.
 "use strict";
 
 const { isolate } = require("../common/listeners");
@@ -29,7 +29,10 @@ class Inbox {
     });
   }
 
-  /** Runs one task in each tick, so that the listeners of one event have run before the next is looked at. @param {number} deadline */
+  /**
+   * Runs one task in each tick, so that the listeners of one event have run before the next is looked at.
+   * @param {number} deadline
+   */
   #run(deadline) {
     if (this.#next < this.#tasks.length && performance.now() < deadline) {
       isolate(this.#tasks[this.#next++]);

@@ -6,14 +6,40 @@ const { FrameReader, encodeFrame } = require("./frame");
 const { inbox } = require("./inbox");
 
 /** @import { Message, Payload } from "./frame" */
-/** @typedef {{ nodes: { id: string, address: string, live: boolean }[], leader: boolean, stopping?: boolean, workers: { id: number, emit_only: boolean, recovery: boolean, move_version: string | null, handover_version?: string | null, successor?: boolean, deduplicates?: boolean }[] }} NodeStatus */
-/** @typedef {{ onMessage(link: Link, message: Message, payload: Payload): void, onClose(link: Link, why: string): void }} LinkListener */
+/**
+ * @typedef {{
+ *   nodes: { id: string, address: string, live: boolean }[],
+ *   leader: boolean,
+ *   stopping?: boolean,
+ *   workers: {
+ *     id: number,
+ *     emit_only: boolean,
+ *     recovery: boolean,
+ *     move_version: string | null,
+ *     handover_version?: string | null,
+ *     successor?: boolean,
+ *     deduplicates?: boolean,
+ *   }[],
+ * }} NodeStatus
+ */
+/**
+ * @typedef {{
+ *   onMessage(link: Link, message: Message, payload: Payload): void,
+ *   onClose(link: Link, why: string): void,
+ * }} LinkListener
+ */
 
 const UNSENT_BYTES_MAX = 256 << 20;
 const TLS_RECORD_BYTES = 16 << 10;
-/** Bytes in the inbox at which a link is no longer read. Further events wait on the node, within its limits (backpressure). */
+/**
+ * Bytes in the inbox at which a link is no longer read. Further events wait on the node, within its limits
+ * (backpressure).
+ */
 const UNHANDLED_BYTES_MAX = 1 << 20;
-/** Heartbeats without a message after which a node counts as dead. They are counted, because a blocked event loop hears nothing. */
+/**
+ * Heartbeats without a message after which a node counts as dead. They are counted, because a blocked event loop hears
+ * nothing.
+ */
 const SILENT_HEARTBEATS_MAX = 10;
 const PAUSED_HEARTBEATS_MAX = 30;
 /** Time without a heartbeat after which a node gives this worker up. */
@@ -26,7 +52,10 @@ class Link {
   status;
   /** @type {Map<number, import("../clients/client").Client>} */
   clients = new Map();
-  /** The clients that a stop in progress has released. They can still ack. @type {Map<number, import("../clients/client").Client>} */
+  /**
+   * The clients that a stop in progress has released. They can still ack.
+   * @type {Map<number, import("../clients/client").Client>}
+   */
   releasedClients = new Map();
   /** True if the node knows the messages of a move in two phases. */
   knowsCommit = false;
@@ -74,7 +103,10 @@ class Link {
     socket.write(encodeFrame({ ...hello, resume: this.isPaused }));
   }
 
-  /** Queues a frame. The node handles it after it has played this worker's operation number `after`. @param {Buffer} frame */
+  /**
+   * Queues a frame. The node handles it after it has played this worker's operation number `after`.
+   * @param {Buffer} frame
+   */
   send(frame, after = 0) {
     if (after > this.#barrier) {
       this.#barrier = after;
@@ -85,7 +117,11 @@ class Link {
     this.#bytes += frame.length;
   }
 
-  /** Resolves to the response, or to undefined if the link is closed first. @param {number} id @returns {Promise<any>} */
+  /**
+   * Resolves to the response, or to undefined if the link is closed first.
+   * @param {number} id
+   * @returns {Promise<any>}
+   */
   response(id) {
     return new Promise((resolve) => (this.isClosed ? resolve(undefined) : this.#requests.set(id, resolve)));
   }

@@ -1,12 +1,15 @@
-// Resolves the names of the nodes without delaying the program's own look-ups. Node.js cannot cancel a look-up, and runs only two
-// at a time. So the package has at most one pending look-up in the process, and dials a name's last addresses meanwhile.
+// Resolves the names of the nodes without delaying the program's own look-ups. Node.js cannot cancel a look-up, and
+// runs only two at a time. So the package has at most one pending look-up in the process, and dials a name's last
+// addresses meanwhile.
 "use strict";
 
 const dns = require("node:dns");
 const { isIP } = require("node:net");
 const { within } = require("../common/wait");
 
-/** Time for which a dial waits for a look-up although it has earlier addresses. Those may belong to another host by now. */
+/**
+ * Time for which a dial waits for a look-up although it has earlier addresses. Those may belong to another host by now.
+ */
 const REFRESH_TIMEOUT_MS = 250;
 const SLOW_LOOKUP_MS = 2000;
 const BACKOFF_MIN_MS = 200;
@@ -15,10 +18,21 @@ const BACKOFF_MAX_MS = 30_000;
 const QUICK_FAILURE_BACKOFF_MAX_MS = 1000;
 const ADVICE = "Check the name and the name servers in /etc/resolv.conf, or use IP addresses in MOIM_NODES and advertise-admin";
 
-/** The end of the queue of look-ups, and the name of the current one. All copies of the package share it. @type {{ last: Promise<void>, host?: string }} */
+/**
+ * The end of the queue of look-ups, and the name of the current one. All copies of the package share it.
+ * @type {{ last: Promise<void>, host?: string }}
+ */
 const queue = (globalThis[Symbol.for("moim.lookups")] ??= { last: Promise.resolve() });
 
-/** @typedef {{ addresses?: dns.LookupAddress[], pending?: Promise<void>, error?: string, failures: number, dueAt: number }} Name */
+/**
+ * @typedef {{
+ *   addresses?: dns.LookupAddress[],
+ *   pending?: Promise<void>,
+ *   error?: string,
+ *   failures: number,
+ *   dueAt: number,
+ * }} Name
+ */
 
 class Resolver {
   /** @type {Map<string, Name>} */
@@ -80,7 +94,11 @@ function lookUpAll(host) {
   });
 }
 
-/** The delay before a name's next look-up. It is as long as the last one took, and doubles with each failure. @param {number} tookMs @param {number} failures */
+/**
+ * The delay before a name's next look-up. It is as long as the last one took, and doubles with each failure.
+ * @param {number} tookMs
+ * @param {number} failures
+ */
 function backoffMs(tookMs, failures) {
   const limit = tookMs < QUICK_FAILURE_BACKOFF_MAX_MS ? QUICK_FAILURE_BACKOFF_MAX_MS : BACKOFF_MAX_MS;
   return Math.min(Math.max(tookMs, BACKOFF_MIN_MS) * 2 ** failures, limit);

@@ -1,8 +1,10 @@
-// Compares the program's options for Socket.IO and Engine.IO with what the nodes do. The nodes hold the connections, so these
-// options have no effect in a worker.
+// Compares the program's options for Socket.IO and Engine.IO with what the nodes do. The nodes hold the connections, so
+// these options have no effect in a worker.
 "use strict";
 
-/** @typedef {{ path: string, packet_bytes?: number, ping_interval_ms?: number, ping_timeout_ms?: number }} NodeSettings */
+/**
+ * @typedef {{ path: string, packet_bytes?: number, ping_interval_ms?: number, ping_timeout_ms?: number }} NodeSettings
+ */
 
 const DEFAULT_PATH = "/socket.io";
 /** What is known about released nodes, which send no settings. @type {NodeSettings} */
@@ -18,7 +20,10 @@ const REPLACED_OPTIONS = [
 /** @param {number} byDefault */
 const isNot = (byDefault) => (/** @type {unknown} */ value) => Number(value) !== byDefault;
 
-/** The other options, each with a test for the values that matter, and with advice. @type {Record<string, [(value: any) => boolean, string]>} */
+/**
+ * The other options, each with a test for the values that matter, and with advice.
+ * @type {Record<string, [(value: any) => boolean, string]>}
+ */
 const IGNORED_OPTIONS = {
   allowEIO3: [Boolean, "clients need socket.io 3 or later. Upgrade them, and remove the option"],
   allowUpgrades: [(value) => !value, 'the nodes always offer the upgrade to WebSocket. Give the clients "upgrade: false" instead'],
@@ -39,14 +44,21 @@ function isCustomCompression(value) {
   return typeof value === "object" && Object.entries(value).some(([key, number]) => key !== "threshold" || number !== 1024);
 }
 
-/** The path of a server, without a trailing slash. Until it has an engine, `attach` may still give it another. @param {any} io @returns {string} */
+/**
+ * The path of a server, without a trailing slash. Until it has an engine, `attach` may still give it another.
+ * @param {any} io
+ * @returns {string}
+ */
 function pathOf(io) {
   return (io.engine?.opts?.path ?? io.path()).replace(/\/$/, "");
 }
 
 /**
  * The warnings about a server's options.
- * @param {any} io @param {object} given the options of its constructor @param {string | undefined} path @param {NodeSettings} nodes
+ * @param {any} io
+ * @param {object} given the options of its constructor
+ * @param {string | undefined} path
+ * @param {NodeSettings} nodes
  */
 function* compareOptions(io, given, path, nodes) {
   const { engine } = io;
@@ -60,16 +72,19 @@ function* compareOptions(io, given, path, nodes) {
     const value = Number(options[option] ?? byDefault);
     if (value === (nodes[field] ?? byDefault)) continue;
     const difference = nodes[field] === undefined ? "" : `it is ${value}, but the nodes have ${nodes[field]}, so `;
-    yield `the option ${option} has no effect in a worker: ${difference}set ${setting} on the nodes to ${value}${unit}${difference && ", or change the option to match"}`;
+    yield `the option ${option} has no effect in a worker: ` +
+      `${difference}set ${setting} on the nodes to ${value}${unit}${difference && ", or change the option to match"}`;
   }
   for (const [option, [matters, advice]] of Object.entries(IGNORED_OPTIONS)) {
     if ((options[option] ?? null) !== null && matters(options[option])) yield `the option ${option} has no effect in a worker: ${advice}`;
   }
   if (options.cors?.allowedHeaders) {
-    yield "the option cors.allowedHeaders has no effect in a worker: a page that cors allows may send any header. Remove it, and refuse a header in allowRequest";
+    yield "the option cors.allowedHeaders has no effect in a worker: a page that cors allows may send any header. " +
+      "Remove it, and refuse a header in allowRequest";
   }
   if (engine?.constructor.name === "uServer") {
-    yield "attachApp does not work in a worker: uWebSockets.js replaces the adapter's methods, and keeps serving clients on this port. Remove that call, because the nodes hold the connections";
+    yield "attachApp does not work in a worker: uWebSockets.js replaces the adapter's methods, " +
+      "and keeps serving clients on this port. Remove that call, because the nodes hold the connections";
   }
 }
 

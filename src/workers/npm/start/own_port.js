@@ -1,4 +1,5 @@
-// Socket.IO's path on the program's own port. It reports the worker's readiness, and refuses clients, which would get no broadcasts.
+// Socket.IO's path on the program's own port. It reports the worker's readiness, and refuses clients, which would get
+// no broadcasts.
 "use strict";
 
 /**
@@ -7,7 +8,8 @@
  */
 function serveOwnPort(engine, path, whyNotReady, warn) {
   const explain = () => {
-    const advice = `Socket.IO clients must connect to the moim nodes, not to this worker. Make the balancer send ${path}/ to them`;
+    const advice = "Socket.IO clients must connect to the moim nodes, not to this worker. " +
+      `Make the balancer send ${path}/ to them`;
     warn(advice);
     return advice;
   };

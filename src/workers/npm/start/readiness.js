@@ -1,5 +1,5 @@
-// Finds out whether the nodes have admitted a worker. A refusal ends the link, so the response to a `sync` after `ready` is a node's
-// admission. An emitter sends no `ready`, and is admitted by `welcome`.
+// Finds out whether the nodes have admitted a worker. A refusal ends the link, so the response to a `sync` after
+// `ready` is a node's admission. An emitter sends no `ready`, and is admitted by `welcome`.
 "use strict";
 
 /** @import { Link } from "../nodes/link" */
@@ -7,7 +7,9 @@
 class Readiness {
   /** True once all nodes that the worker reaches have admitted it. */
   isAdmitted = false;
-  /** True once all live nodes have admitted it. It stays true when a link ends, because the process also serves pages. */
+  /**
+   * True once all live nodes have admitted it. It stays true when a link ends, because the process also serves pages.
+   */
   isComplete = false;
   /** @type {WeakSet<Link>} */
   #admitted = new WeakSet();

@@ -13,19 +13,33 @@ const { findConflict, registry } = require("./registry");
 /** @import { Settings } from "../options" */
 /** @import { Entry, Identity } from "./registry" */
 
-/** Time for which a server that listens, but has no `connection` handler, gets no clients. It may be about to add one. */
+/**
+ * Time for which a server that listens, but has no `connection` handler, gets no clients. It may be about to add one.
+ */
 const HANDLER_GRACE_MS = 1000;
 const NOT_READY_WARNING_MS = 5000;
-/** Time for which the output of a server waits for its path. It has a limit, because the program may await a response first. */
+/**
+ * Time for which the output of a server waits for its path. It has a limit, because the program may await a response
+ * first.
+ */
 const PATH_TIMEOUT_MS = 3000;
 
-/** The identity that a server states before it asks for clients. The default path counts only once `attach` has kept it. @param {Server} io @param {Settings} settings @returns {Identity} */
+/**
+ * The identity that a server states before it asks for clients. The default path counts only once `attach` has kept it.
+ * @param {Server} io
+ * @param {Settings} settings
+ * @returns {Identity}
+ */
 function identityOf(io, { emitOnly, program }) {
   const path = pathOf(io);
   return { path: path !== DEFAULT_PATH || (io.engine && !emitOnly) ? path : undefined, program };
 }
 
-/** Throws if another worker of this process has one of the addresses, and is another program. @param {Server} io @param {Settings} settings */
+/**
+ * Throws if another worker of this process has one of the addresses, and is another program.
+ * @param {Server} io
+ * @param {Settings} settings
+ */
 function checkProcess(io, settings) {
   const conflict = findConflict({ origins: settings.nodes, nodes: new Set(), describe: () => ({ ...identityOf(io, settings), serves: !settings.emitOnly }) });
   if (conflict) throw new Error(`moim: ${conflict}`);
@@ -76,7 +90,10 @@ class Startup {
     if (!settings.emitOnly) void this.becomeReady();
   }
 
-  /** Asks for clients when plain socket.io would get its first one. Before that, the program's middleware may be missing. */
+  /**
+   * Asks for clients when plain socket.io would get its first one. Before that, the program's middleware may be
+   * missing.
+   */
   async becomeReady() {
     const worker = this.#worker;
     const { internals, settings } = worker;
@@ -144,10 +161,14 @@ class Startup {
 
   get #whyNoClients() {
     const { httpServer } = this.#worker.internals;
-    return `this worker gets no clients until ${httpServer && !httpServer.listening ? "its HTTP server listens" : "it has a connection handler"}`;
+    const condition = httpServer && !httpServer.listening ? "its HTTP server listens" : "it has a connection handler";
+    return `this worker gets no clients until ${condition}`;
   }
 
-  /** Lets the nodes compare a path that `hello` lacked, before they get any output. Another program's clients would get that. */
+  /**
+   * Lets the nodes compare a path that `hello` lacked, before they get any output. Another program's clients would get
+   * that.
+   */
   async #statePath() {
     if (this.#nodeSettings === RELEASED_NODE_SETTINGS) return;
     const hasPath = () => this.identity().path !== undefined;
@@ -183,13 +204,19 @@ class Startup {
     }
   }
 
-  /** A worker that the nodes have admitted keeps running, because it may have clients on the other nodes. @param {string} why */
+  /**
+   * A worker that the nodes have admitted keeps running, because it may have clients on the other nodes.
+   * @param {string} why
+   */
   #refuse(why) {
     if (this.#hasStarted && this.#readiness.isAdmitted) this.#worker.settings.warn(`${why}. The worker keeps trying`);
     else this.#fail(new Error(`moim: ${why}`));
   }
 
-  /** Ends the start. If `moim()` can no longer reject, the error is uncaught, as that of a failed `listen` is. @param {Error} error */
+  /**
+   * Ends the start. If `moim()` can no longer reject, the error is uncaught, as that of a failed `listen` is.
+   * @param {Error} error
+   */
   #fail(error) {
     if (this.#refusal) return;
     this.#refusal = error;

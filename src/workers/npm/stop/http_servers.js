@@ -8,7 +8,10 @@ class HttpServers {
   #servers = new Set();
   #listener;
 
-  /** @param {{ onClosed(): Promise<void>, onListening(): void }} listener `onClosed` is called when the last one that listens is closed. */
+  /**
+   * @param {{ onClosed(): Promise<void>, onListening(): void }} listener `onClosed` is called when the last one that
+   *   listens is closed.
+   */
   constructor(listener) {
     this.#listener = listener;
   }
@@ -31,7 +34,8 @@ class HttpServers {
       if (wasListening && !this.isListening) closing = this.#listener.onClosed().finally(() => (closing = undefined));
       return result;
     };
-    // The event `close` waits for the sockets, as in socket.io. Its listeners end all connections, and often the process.
+    // The event `close` waits for the sockets, as in socket.io. Its listeners end all connections, and often the
+    // process.
     server.emit = (/** @type {string} */ name, /** @type {unknown[]} */ ...args) => {
       if (name === "listening") this.#listener.onListening();
       if (name !== "close" || !closing) return emit.call(server, name, ...args);

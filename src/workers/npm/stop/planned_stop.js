@@ -10,13 +10,25 @@ const { Departures, SLOW_NODE_MS } = require("../transfer/departures");
 /** @import { Client } from "../clients/client" */
 /** @import { Worker } from "../worker" */
 
-/** Time for which idle clients wait for long handlers while another worker runs. A process manager may not allow much more. */
+/**
+ * Time for which idle clients wait for long handlers while another worker runs. A process manager may not allow much
+ * more.
+ */
 const LONG_HANDLER_MS = 300;
-/** Time for which clients are served as usual while another worker runs, but is not ready. Without it, all would pause at once. */
+/**
+ * Time for which clients are served as usual while another worker runs, but is not ready. Without it, all would pause
+ * at once.
+ */
 const SUCCESSOR_TIMEOUT_MS = 1500;
-/** Time after its last event for which a client counts as busy. A listener may have begun work without returning a promise. */
+/**
+ * Time after its last event for which a client counts as busy. A listener may have begun work without returning a
+ * promise.
+ */
 const QUIET_MS = 50;
-/** Time after the deadline for `disconnect` and `onRelease` listeners, which may begin only then. It fits into `EXIT_MS` of `pm2.js`. */
+/**
+ * Time after the deadline for `disconnect` and `onRelease` listeners, which may begin only then. It fits into `EXIT_MS`
+ * of `pm2.js`.
+ */
 const CLEAN_UP_GRACE_MS = 300;
 const POLL_INTERVAL_MS = 5;
 
@@ -30,7 +42,12 @@ function canLeaveOneByOne({ cluster, rules, serverCount }) {
   return rules.needsFinalState ? cluster.links.some((link) => link.hasSuccessor) : serverCount > 1;
 }
 
-/** The first clients that pass a test. @param {Client[]} clients @param {number} count @param {(client: Client) => boolean} test */
+/**
+ * The first clients that pass a test.
+ * @param {Client[]} clients
+ * @param {number} count
+ * @param {(client: Client) => boolean} test
+ */
 function take(clients, count, test) {
   const taken = [];
   for (const client of clients) if (test(client) && taken.push(client) >= count) break;
@@ -42,7 +59,10 @@ class PlannedStop {
   #requested = new Set();
   /** The clients whose `hold` the node has confirmed. @type {Set<Client>} */
   #held = new Set();
-  /** For each client, a test of whether the work that it had at the start of the stop has finished. @type {Map<Client, () => boolean>} */
+  /**
+   * For each client, a test of whether the work that it had at the start of the stop has finished.
+   * @type {Map<Client, () => boolean>}
+   */
   #earlierWork = new Map();
   #deadline;
   #departures;
@@ -80,8 +100,8 @@ class PlannedStop {
   }
 
   /**
-   * Serves the clients as usual until their long handlers have finished, so that all can move together. That matters less while
-   * another worker runs, because the program's clients are in two processes already.
+   * Serves the clients as usual until their long handlers have finished, so that all can move together. That matters
+   * less while another worker runs, because the program's clients are in two processes already.
    */
   async #serveUntilClientsCanLeave() {
     const [worker, timeoutMs] = [this.#worker, this.#timeoutMs];
@@ -91,7 +111,8 @@ class PlannedStop {
     await until(() => {
       if (this.#msLeft <= timeoutMs / 2) return true;
       if (canLeaveOneByOne(worker)) return isLong() || worker.clients.every(this.#canBeHeld);
-      // A process manager may stop this worker as soon as the next one listens, which is a moment before that one is ready.
+      // A process manager may stop this worker as soon as the next one listens, which is a moment before that one is
+      // ready.
       const awaitsSuccessor = worker.serverCount > 1 && !isSuccessorLate();
       return !awaitsSuccessor && worker.clients.every(this.#canBeHeld);
     });
@@ -177,11 +198,13 @@ class PlannedStop {
     if (cluster.links.length > 0) await outbox.sync(SLOW_NODE_MS);
     await until(() => worker.unfinished === 0 || this.#msLeft <= 0);
     if (!(await until(() => worker.unfinishedCleanUps === 0, CLEAN_UP_GRACE_MS))) {
-      settings.warn(`disconnect or onRelease listeners are unfinished ${CLEAN_UP_GRACE_MS} ms after stopTimeout, so their work may be lost`);
+      settings.warn(`disconnect or onRelease listeners are unfinished ${CLEAN_UP_GRACE_MS} ms after stopTimeout, ` +
+        "so their work may be lost");
     }
     this.#departures.finish();
     if (worker.unfinished > 0) {
-      settings.warn(`handlers or acks are unfinished after ${this.#timeoutMs} ms, and the stop no longer waits for them. Raise stopTimeout. A handler must not await stop(io) or io.close(), which wait for it`);
+      settings.warn(`handlers or acks are unfinished after ${this.#timeoutMs} ms, and the stop no longer waits for them. ` +
+        "Raise stopTimeout. A handler must not await stop(io) or io.close(), which wait for it");
     }
   }
 }

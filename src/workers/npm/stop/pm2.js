@@ -12,7 +12,8 @@ function usesShutdownMessage(env) {
 }
 
 /**
- * The time for which a stop can wait for handlers and acks before PM2 kills the process. Warns if that is less than `stopTimeout`.
+ * The time for which a stop can wait for handlers and acks before PM2 kills the process. Warns if that is less than
+ * `stopTimeout`.
  * @param {import("../options").Settings} settings @param {NodeJS.ProcessEnv} env
  */
 function limitStopTimeout({ stopTimeout, emitOnly, warn }, env) {
@@ -20,7 +21,8 @@ function limitStopTimeout({ stopTimeout, emitOnly, warn }, env) {
   const killTimeout = Number(env.kill_timeout) || Number(env.PM2_KILL_TIMEOUT) || DEFAULT_KILL_TIMEOUT_MS;
   const available = Math.max(killTimeout - EXIT_MS, killTimeout / 2);
   if (available >= stopTimeout) return stopTimeout;
-  warn(`PM2 kills this process after ${killTimeout} ms, so a stop waits only ${available} ms for handlers and acks. Set kill_timeout to ${stopTimeout + 2000} in PM2`);
+  warn(`PM2 kills this process after ${killTimeout} ms, so a stop waits only ${available} ms for handlers and acks. ` +
+    `Set kill_timeout to ${stopTimeout + 2000} in PM2`);
   return available;
 }
 

@@ -1,6 +1,7 @@
 // The stop of a worker: what begins it, and what follows the release of its clients.
 //
-// A signal, `stop(io)` and `io.close()` stop a worker permanently. The close of its HTTP server stops it until that listens again.
+// A signal, `stop(io)` and `io.close()` stop a worker permanently. The close of its HTTP server stops it until that
+// listens again.
 "use strict";
 
 const { HttpServers } = require("./http_servers");
@@ -11,7 +12,10 @@ const { stopAtSignals } = require("./signals");
 const FINAL_SYNC_TIMEOUT_MS = 1500;
 
 class Shutdown {
-  /** True while the program's listeners for a signal run, if the stop has disconnected clients that they may want to notify. */
+  /**
+   * True while the program's listeners for a signal run, if the stop has disconnected clients that they may want to
+   * notify.
+   */
   missesClients = false;
   #deadline = 0;
   #isPermanent = false;
@@ -76,7 +80,10 @@ class Shutdown {
       .finally(() => worker.heartbeatTimer.unref()));
   }
 
-  /** Takes clients again. That needs new links, because a node sends no events of `serverSideEmit` on one that has stopped. */
+  /**
+   * Takes clients again. That needs new links, because a node sends no events of `serverSideEmit` on one that has
+   * stopped.
+   */
   async #resume() {
     const worker = this.#worker;
     const { cluster, outbox, settings } = worker;
@@ -104,7 +111,8 @@ class Shutdown {
 
   #flushAtExit = () => {
     const { outbox, settings } = this.#worker;
-    if (!outbox.flushNow()) settings.warn("the process is exiting before the nodes have received all of its output, so its last events may be lost. Call await io.close() first");
+    if (!outbox.flushNow()) settings.warn("the process is exiting before the nodes have received all of its output, so its last events may be lost. " +
+      "Call await io.close() first");
   };
 }
 

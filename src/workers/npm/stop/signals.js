@@ -1,5 +1,5 @@
-// Stops the workers of this process at an event that announces its end, before the program's own listeners get that event. Those
-// often exit at once, or close the database that running handlers need.
+// Stops the workers of this process at an event that announces its end, before the program's own listeners get that
+// event. Those often exit at once, or close the database that running handlers need.
 "use strict";
 
 const cluster = /** @type {import("node:cluster").Cluster} */ (/** @type {unknown} */ (require("node:cluster")));
@@ -18,7 +18,8 @@ const interceptions = new Map();
 const emitter = process;
 
 /**
- * Stops a worker at these signals, and at the events that a process manager uses in their place. Returns a function that undoes this.
+ * Stops a worker at these signals, and at the events that a process manager uses in their place. Returns a function
+ * that undoes this.
  * @param {string[]} signals @param {() => Promise<void>} stop
  */
 function stopAtSignals(signals, stop) {
@@ -68,7 +69,8 @@ class Interception {
 
   /** @param {unknown[]} args */
   async #stopAndForward(args) {
-    // tsx hides its listener from `listeners()`, and kills the process unless that listener reports the signal within 30 ms.
+    // tsx hides its listener from `listeners()`, and kills the process unless that listener reports the signal within
+    // 30 ms.
     const visible = emitter.listeners(this.#name);
     for (const listener of this.#listeners()) if (!visible.includes(listener.listener ?? listener)) listener.apply(process, args);
     // A second signal is ignored, because npm forwards one that the whole process group has got.
@@ -96,7 +98,10 @@ class Interception {
   }
 }
 
-/** Keeps further listeners of an event in another emitter. Returns a function that adds them to the process. @param {string} name */
+/**
+ * Keeps further listeners of an event in another emitter. Returns a function that adds them to the process.
+ * @param {string} name
+ */
 function divertListeners(name) {
   const diverted = new EventEmitter();
   let isDiverted = true;

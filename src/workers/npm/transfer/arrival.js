@@ -30,7 +30,11 @@ class Arrival {
     client.move = this;
   }
 
-  /** Restores the client, or makes it reconnect. Resolves when its events may be handled. @param {import("./batch").Batch} batch @param {string} text */
+  /**
+   * Restores the client, or makes it reconnect. Resolves when its events may be handled.
+   * @param {import("./batch").Batch} batch
+   * @param {string} text
+   */
   async run(batch, text) {
     const client = this.#client;
     const facts = { rooms: this.#attach.rooms, gap: !this.#attach.overlap };
@@ -77,7 +81,12 @@ class Arrival {
     for (const binding of client.bindings.values()) binding.saveData();
   }
 
-  /** Makes the client reconnect if a step fails. @template T @param {() => Promise<T> | undefined} step @returns {Promise<T | undefined>} */
+  /**
+   * Makes the client reconnect if a step fails.
+   * @template T
+   * @param {() => Promise<T> | undefined} step
+   * @returns {Promise<T | undefined>}
+   */
   async #attempt(step) {
     try {
       return await step();

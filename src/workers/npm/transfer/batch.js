@@ -1,5 +1,5 @@
-// The clients that arrive together in a move. Their events wait until all of them are restored, because an event could otherwise
-// look for a user who is not in the program's maps yet.
+// The clients that arrive together in a move. Their events wait until all of them are restored, because an event could
+// otherwise look for a user who is not in the program's maps yet.
 "use strict";
 
 const { until } = require("../common/wait");
@@ -32,8 +32,8 @@ class Batch {
   }
 
   /**
-   * Resolves when a client may take its next step. The steps start in their original order, so that the first user of a room
-   * is the first again.
+   * Resolves when a client may take its next step. The steps start in their original order, so that the first user of a
+   * room is the first again.
    * @param {number} at @returns {Promise<void>}
    */
   schedule(at) {
@@ -55,7 +55,8 @@ class Batch {
       const isFirst = this.#finished === 0;
       const awaited = isFirst || rules.waitsWhileBatchProgresses ? this.#finished + 1 : this.#size;
       if (!(await until(() => this.#finished >= awaited, isFirst ? Infinity : STRAGGLER_TIMEOUT_MS))) {
-        return settings.warn("some moved clients are slow to restore. The others have resumed, and their handlers may not find the slow clients yet");
+        return settings.warn("some moved clients are slow to restore. " +
+          "The others have resumed, and their handlers may not find the slow clients yet");
       }
     }
   }

@@ -5,13 +5,17 @@
  * @typedef {object} BatchPlan
  * @property {number} size
  * @property {number} busyTimeoutMs Time for which the idle clients of a batch wait for its busy ones.
- * @property {(clientsLeft: number, msLeft: number) => number} intervalMs The next batch begins this long after a full one at the latest.
+ * @property {(clientsLeft: number, msLeft: number) => number} intervalMs The next batch begins this long after a full
+ *   one at the latest.
  * @property {number} window It begins earlier if at most this many clients are still on their way.
  */
 /** @typedef {(stop: { clients: number, timeoutMs: number, isScaledOut: boolean }) => BatchPlan} BatchPlanner */
 
 const BUSY_TIMEOUT_MS = 250;
-/** Largest share of a stop's time for one wait for busy clients, and for those of all batches. The rest is for the new worker's set-up. */
+/**
+ * Largest share of a stop's time for one wait for busy clients, and for those of all batches. The rest is for the new
+ * worker's set-up.
+ */
 const WAIT_SHARE_MAX = 1 / 12;
 const ALL_WAITS_SHARE_MAX = 1 / 4;
 
@@ -37,15 +41,19 @@ function planOneBatch({ timeoutMs }) {
   return { size: Infinity, busyTimeoutMs: busyTimeoutOf(timeoutMs), intervalMs: () => 0, window: Infinity };
 }
 
-/** A few batches at a fixed interval. They are large, because a program that runs as one process may rely on maps of all users. @type {BatchPlanner} */
+/**
+ * A few batches at a fixed interval. They are large, because a program that runs as one process may rely on maps of all
+ * users.
+ * @type {BatchPlanner}
+ */
 function planLargeBatches({ clients, timeoutMs, isScaledOut }) {
   const size = Math.max(isScaledOut ? SCALED_OUT_BATCH_CLIENTS_MIN : BATCH_CLIENTS_MIN, Math.ceil(clients / BATCHES_MAX));
   return { size, busyTimeoutMs: busyTimeoutOf(timeoutMs), intervalMs: () => timeoutMs / BATCHES_MAX / 4, window: -1 };
 }
 
 /**
- * The old worker saves one batch while the successor restores the one before. Further batches would only wait there (backpressure).
- * But a successor that waits for a database has capacity left, so the batches keep to a schedule too.
+ * The old worker saves one batch while the successor restores the one before. Further batches would only wait there
+ * (backpressure). But a successor that waits for a database has capacity left, so the batches keep to a schedule too.
  * @type {BatchPlanner}
  */
 function planPacedBatches({ clients, timeoutMs }) {

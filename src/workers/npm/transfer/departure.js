@@ -1,4 +1,5 @@
-// The old worker's side of one client's move to a successor. This worker owns the client until the node confirms the commit.
+// The old worker's side of one client's move to a successor. This worker owns the client until the node confirms the
+// commit.
 //
 //   release ─▶ `restored` ─▶ sync with all nodes ─▶ compare the state ─▶ commit ─▶ `committed`
 "use strict";
@@ -18,7 +19,11 @@ class Departure {
   #listener;
   #serverEvents;
 
-  /** @param {Client} client @param {Map<import("../clients/binding").Binding, unknown>} captured @param {DepartureListener} listener */
+  /**
+   * @param {Client} client
+   * @param {Map<import("../clients/binding").Binding, unknown>} captured
+   * @param {DepartureListener} listener
+   */
   constructor(client, captured, listener) {
     this.#client = client;
     this.#captured = captured;
@@ -56,7 +61,10 @@ class Departure {
     this.isCommitting = true;
   }
 
-  /** Skips the `disconnect` handlers of a failed move if the new worker runs them, so that their writes are not repeated. */
+  /**
+   * Skips the `disconnect` handlers of a failed move if the new worker runs them, so that their writes are not
+   * repeated.
+   */
   beforeEnd() {
     if (this.#client.worker.rules.ownsUntilCommit) return;
     for (const binding of this.#captured.keys()) binding.release.runAfterFailedMove();

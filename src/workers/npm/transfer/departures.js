@@ -35,8 +35,8 @@ class Departures {
   }
 
   /**
-   * Lets clients wait on their nodes for the next worker. Returns false, and releases none, if one of them had to reconnect:
-   * its `disconnect` handlers may have changed the others.
+   * Lets clients wait on their nodes for the next worker. Returns false, and releases none, if one of them had to
+   * reconnect: its `disconnect` handlers may have changed the others.
    * @param {Client[]} clients
    */
   releaseTogether(clients) {
@@ -76,15 +76,16 @@ class Departures {
   }
 
   /**
-   * Forgets the released sockets when no handler runs any more. Until now their emits have reached the clients, and their rooms
-   * have stayed, so that the leave of another socket could not raise `delete-room`.
+   * Forgets the released sockets when no handler runs any more. Until now their emits have reached the clients, and
+   * their rooms have stayed, so that the leave of another socket could not raise `delete-room`.
    */
   finish() {
     const bindings = this.#released.flatMap((client) => [...client.bindings.values()]);
     for (const binding of bindings) binding.release.finish();
     for (const { link, id } of this.#released) link.releasedClients.delete(id);
     if (!bindings.some(({ socket, release }) => !release.hasListener && socket.listenerCount("disconnect") > 0)) return;
-    const warning = "this process is still running after its sockets have moved. They get no disconnect event, so stop their timers and forget them in socket.onRelease";
+    const warning = "this process is still running after its sockets have moved. " +
+      "They get no disconnect event, so stop their timers and forget them in socket.onRelease";
     setTimeout(this.#worker.settings.warn, EXIT_WARNING_MS, warning).unref();
   }
 
@@ -99,7 +100,10 @@ class Departures {
     }
   }
 
-  /** Undefined if the program closes the client meanwhile. Throws the reason if its state cannot be saved. @param {Client} client */
+  /**
+   * Undefined if the program closes the client meanwhile. Throws the reason if its state cannot be saved.
+   * @param {Client} client
+   */
   #takeSnapshot(client) {
     const { method, rules } = this.#worker;
     try {

@@ -16,7 +16,10 @@ const { saveForStandIn } = require("./stand_in");
  * @property {any[]} sockets
  * @property {Record<number, import("./stand_in").SavedProperty[]>} [standIns] By socket. Older versions leave it out.
  */
-/** @typedef {{ option?: "handover" | "move", version?: string, hasRecovery: boolean }} Switches The options on which two workers must agree. */
+/**
+ * The options on which two workers must agree.
+ * @typedef {{ option?: "handover" | "move", version?: string, hasRecovery: boolean }} Switches
+ */
 
 const SNAPSHOT_BYTES_MAX = 4 << 20;
 
@@ -31,7 +34,12 @@ function listedSwitches({ handover_version: handover, move_version: move, recove
   return { option, version: handover ?? move, hasRecovery: recovery };
 }
 
-/** Throws the reason if sockets cannot move between two workers. @param {Client} client @param {Switches} from @param {Switches} to */
+/**
+ * Throws the reason if sockets cannot move between two workers.
+ * @param {Client} client
+ * @param {Switches} from
+ * @param {Switches} to
+ */
 function checkCompatible(client, from, to) {
   if (from.option !== to.option) throw new Error(`the next worker does not have the option ${from.option}`);
   if (from.version !== to.version) {
@@ -41,7 +49,11 @@ function checkCompatible(client, from, to) {
   if (from.hasRecovery !== to.hasRecovery) throw new Error("connectionStateRecovery was switched on or off");
 }
 
-/** Checks the other workers before a client is released, because only its own worker is sure to have its `disconnect` handlers. @param {Client} client */
+/**
+ * Checks the other workers before a client is released, because only its own worker is sure to have its `disconnect`
+ * handlers.
+ * @param {Client} client
+ */
 function checkOtherWorkers(client) {
   const { worker, link } = client;
   // A node of a released version does not list the option `handover`.
@@ -62,7 +74,12 @@ function encodeSnapshot({ worker, request, connection, bindings }, sockets) {
   return text;
 }
 
-/** Throws the reason if this worker cannot take the client. @param {Client} client @param {string} text @returns {Snapshot} */
+/**
+ * Throws the reason if this worker cannot take the client.
+ * @param {Client} client
+ * @param {string} text
+ * @returns {Snapshot}
+ */
 function decodeSnapshot(client, text) {
   const { worker } = client;
   /** @type {Snapshot} */

@@ -1,6 +1,7 @@
-// Runs the `disconnect` handlers of a socket that the old worker has released, and whose move failed before the new worker's
-// `connection` handlers. Only those handlers add the listeners, so they run for a stand-in: a socket without a client. It skips
-// the middleware, which may have refused the move, and gets copies of the properties that the middleware set on the old worker.
+// Runs the `disconnect` handlers of a socket that the old worker has released, and whose move failed before the new
+// worker's `connection` handlers. Only those handlers add the listeners, so they run for a stand-in: a socket without a
+// client. It skips the middleware, which may have refused the move, and gets copies of the properties that the
+// middleware set on the old worker.
 "use strict";
 
 const { AsyncLocalStorage } = require("node:async_hooks");
@@ -20,7 +21,10 @@ const VALUE_CHARS_MAX = 64 << 10;
 /** A stand-in waits for no other client. @type {any} */
 const NO_BATCH = { schedule: async () => {} };
 
-/** Receives the errors of the timers and promises that a stand-in's listener has started. @type {AsyncLocalStorage<(error: any) => void>} */
+/**
+ * Receives the errors of the timers and promises that a stand-in's listener has started.
+ * @type {AsyncLocalStorage<(error: any) => void>}
+ */
 const errorReporter = new AsyncLocalStorage();
 
 /** Node.js calls this before it handles an uncaught error, in the async context of the code that threw it. */
@@ -34,7 +38,11 @@ function resolveOwner(socket, owner) {
   return owner.split(".").reduce((object, key) => object?.[key], /** @type {any} */ ({ socket }));
 }
 
-/** Undefined if the socket has no listener that would need a stand-in. @param {Binding} binding @returns {SavedProperty[] | undefined} */
+/**
+ * Undefined if the socket has no listener that would need a stand-in.
+ * @param {Binding} binding
+ * @returns {SavedProperty[] | undefined}
+ */
 function saveForStandIn({ socket, middlewareProperties }) {
   if (socket.listenerCount("disconnect") + socket.listenerCount("disconnecting") === 0) return undefined;
   return middlewareProperties.flatMap(([owner, key]) => {
@@ -72,7 +80,10 @@ class StandIn extends Client {
     for (const { owner, key, value } of this.#properties) if (value) define(resolveOwner(socket, owner), key, deserialize(value)[0]);
   }
 
-  /** The listeners may depend on other work of the middleware, so their errors must not end the process. @type {Client["emitEvent"]} */
+  /**
+   * The listeners may depend on other work of the middleware, so their errors must not end the process.
+   * @type {Client["emitEvent"]}
+   */
   emitEvent(emitter, name, args) {
     const report = (/** @type {any} */ error) => this.worker.settings.warn(`a ${quote(name)} handler threw while cleaning up after a failed move: ${error?.stack ?? error}`);
     process.off("uncaughtExceptionMonitor", captureStandInError).on("uncaughtExceptionMonitor", captureStandInError);
@@ -96,7 +107,11 @@ class StandIn extends Client {
   }
 }
 
-/** A property that has no copy, and that the engine's middleware has not set again. @param {Client} failed @param {SavedProperty[]} properties */
+/**
+ * A property that has no copy, and that the engine's middleware has not set again.
+ * @param {Client} failed
+ * @param {SavedProperty[]} properties
+ */
 function findMissingProperty({ connection }, properties) {
   return properties.find(({ owner, key, fields }) => {
     const current = resolveOwner({ request: connection?.request }, owner)?.[key];
@@ -104,7 +119,11 @@ function findMissingProperty({ connection }, properties) {
   });
 }
 
-/** @param {Client} failed @param {import("./snapshot").Snapshot} snapshot @param {import("./method").ArrivalFacts} facts */
+/**
+ * @param {Client} failed
+ * @param {import("./snapshot").Snapshot} snapshot
+ * @param {import("./method").ArrivalFacts} facts
+ */
 async function disconnectUnrestoredSockets(failed, snapshot, facts) {
   const { worker } = failed;
   for (const saved of snapshot.sockets) {
@@ -113,7 +132,8 @@ async function disconnectUnrestoredSockets(failed, snapshot, facts) {
     const missing = findMissingProperty(failed, properties);
     if (missing) {
       const name = quote(`${missing.owner}.${missing.key}`);
-      worker.settings.warn(`no disconnect handler ran after a failed move, because ${name} cannot be copied. With handover, you can avoid this by starting the new worker before you stop the old one`);
+      worker.settings.warn(`no disconnect handler ran after a failed move, because ${name} cannot be copied. ` +
+        "With handover, you can avoid this by starting the new worker before you stop the old one");
       continue;
     }
     const standIn = new StandIn(failed, properties);
