@@ -18,6 +18,7 @@ mod cost;
 mod gap_cache;
 mod key_watch;
 mod merged_scan;
+mod table_use;
 
 use std::{
     cell::{OnceCell, RefCell},
@@ -35,6 +36,7 @@ use cost::CostMeter;
 use gap_cache::{CheckpointGapCache, is_past_end};
 use key_watch::KeyWatch;
 pub use merged_scan::{KeyRange, Scan};
+use table_use::TableUse;
 
 use super::checkpoint::{Change, CheckpointReader, Memtable, SledBytes};
 
@@ -125,6 +127,7 @@ pub struct Kv {
     /// Cache of the checkpoint's pairs. A `RefCell` is enough, because all readers hold the lock of the state.
     cache: RefCell<CheckpointRowCache>,
     gaps: RefCell<CheckpointGapCache>,
+    tables: TableUse,
     /// Result of [`Kv::merged_position`] since the memtable was last replaced.
     merged_position: OnceCell<Option<SledBytes>>,
     sum: KvChecksum,
@@ -191,12 +194,25 @@ impl Kv {
     }
 
     fn find(&self, key: &[u8]) -> Option<KvBytes<'_>> {
+        if !self.may_have_rows(key) {
+            return None;
+        }
         for layer in self.overlays_newest_first() {
             if let Some(known) = layer.map.get(key) {
                 return known.as_deref().map(KvBytes::Memory);
             }
         }
         self.cache.borrow_mut().get(key, || self.read_checkpoint(key)).map(KvBytes::Checkpoint)
+    }
+
+    /// False if the table of this key or prefix is known to be empty.
+    fn may_have_rows(&self, key: &[u8]) -> bool {
+        self.tables.may_have_rows(key, |table| {
+            let range = (Bound::Included(&[table][..]), Bound::Unbounded);
+            let first_in_sled = || self.checkpoint.as_ref()?.rows(range, false).next();
+            self.memtable.range(range).next().is_some_and(|(key, _)| key.starts_with(&[table]))
+                || first_in_sled().is_some_and(|(key, _)| key.starts_with(&[table]))
+        })
     }
 
     fn read_checkpoint(&self, key: &[u8]) -> Option<SledBytes> {
@@ -218,6 +234,7 @@ impl Kv {
 
     pub fn put(&mut self, key: KeyBytes, value: ValueBytes) {
         let length = value.len();
+        self.tables.record_write(&key);
         self.sum.add(&key, &value);
         let earlier = self.overlay.set(key.clone(), Some(value));
         let before = self.subtract_former_pair(&key, earlier.as_ref());
@@ -231,6 +248,7 @@ impl Kv {
     /// checkpoint.
     pub fn put_new(&mut self, key: KeyBytes, value: ValueBytes) {
         debug_assert!(self.find(&key).is_none(), "the hash would count it twice");
+        self.tables.record_write(&key);
         self.meter.count_write(&key, None, Some(value.len()));
         self.watch.record(&key);
         self.sum.add(&key, &value);
@@ -260,6 +278,10 @@ impl Kv {
 
     /// Deletes a key; true if it existed.
     pub fn delete(&mut self, key: &[u8]) -> bool {
+        if !self.may_have_rows(key) {
+            self.meter.count_read(key, &[]);
+            return false;
+        }
         let earlier = self.overlay.take(key);
         let Some(before) = self.subtract_former_pair(key, earlier.as_ref()) else { return false };
         self.meter.count_write(key, Some(before), None);
@@ -289,6 +311,9 @@ impl Kv {
 
     /// Like [`Kv::scan`], beginning at `from`, which must not lie before the prefix.
     pub fn scan_from(&self, prefix: &[u8], from: Bound<&[u8]>) -> Scan<'_> {
+        if !self.may_have_rows(prefix) {
+            return Scan::new(false, &self.meter);
+        }
         let end = merged_scan::prefix_upper_bound(prefix);
         self.scan_layers((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
     }

@@ -1,0 +1,34 @@
+//! Remembers which tables are empty, so that reading them costs no search.
+//!
+//! Most commands look for rows of features that a cluster may never use, such as bans, grants and conversations. A table
+//! is the first byte of a key. Invariant: a table that is recorded as empty has no row in any layer.
+
+use std::cell::Cell;
+
+/// Whether each table may have rows. `None` until it is first read or written.
+#[derive(Debug)]
+pub struct TableUse([Cell<Option<bool>>; 256]);
+
+impl Default for TableUse {
+    fn default() -> Self {
+        Self([const { Cell::new(None) }; 256])
+    }
+}
+
+impl TableUse {
+    /// Records a write. The table counts as used from then on, even if its rows are deleted.
+    pub fn record_write(&mut self, key: &[u8]) {
+        if let Some(&table) = key.first() {
+            self.0[usize::from(table)].set(Some(true));
+        }
+    }
+
+    /// False if the table of this key or prefix is empty. `is_in_checkpoint` is called at most once for each table.
+    pub fn may_have_rows(&self, key: &[u8], is_in_checkpoint: impl FnOnce(u8) -> bool) -> bool {
+        let Some(&table) = key.first() else { return true };
+        let known = &self.0[usize::from(table)];
+        let is_used = known.get().unwrap_or_else(|| is_in_checkpoint(table));
+        known.set(Some(is_used));
+        is_used
+    }
+}
