@@ -49,6 +49,7 @@ mod bulk_load;
 mod checksum_verifier;
 mod exec_filter;
 mod journal;
+mod key_filter;
 mod large_rows;
 mod leaf_repair;
 mod leaf_split;

@@ -15,7 +15,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::SledBytes;
+use super::{SledBytes, key_filter::KeyFilter};
 use crate::disk::kv::KeyRange;
 
 /// Size of the rows after which a block ends.
@@ -31,6 +31,7 @@ pub struct Memtable {
     blocks: Vec<Bytes>,
     /// The newest row of each key, in key order.
     index: Vec<RowAddress>,
+    filter: KeyFilter,
     /// Number of times that a scan has stepped over a deleted key.
     skipped_tombstones: AtomicU64,
 }
@@ -45,9 +46,11 @@ impl Memtable {
     /// Returns a memtable that also has the rows of these blocks. A later row replaces an earlier one with the same key.
     pub fn with_blocks(&self, added: &[Bytes]) -> Self {
         let mut rows = Vec::new();
+        let mut filter = self.filter.clone();
         for (block, bytes) in (self.blocks.len() as u32..).zip(added) {
             let mut offset = 0;
             while let Some(change) = decode_row(&bytes[offset..]) {
+                filter.insert(change.0);
                 rows.push((change.0, RowAddress { block, offset: offset as u32 }));
                 offset += row_bytes(change);
             }
@@ -62,11 +65,19 @@ impl Memtable {
             older = &older[after..];
         }
         index.extend_from_slice(older);
-        Self { blocks: [&self.blocks, added].concat(), index, skipped_tombstones: self.skipped_tombstones().into() }
+        Self {
+            blocks: [&self.blocks, added].concat(),
+            index,
+            filter,
+            skipped_tombstones: self.skipped_tombstones().into(),
+        }
     }
 
     /// The change of a key, if it has one: its new value, or `None` for a deletion.
     pub fn get(&self, key: &[u8]) -> Option<Option<SledBytes>> {
+        if !self.filter.may_contain(key) {
+            return None;
+        }
         let (before, after) = self.bounds_of(&self.index, key);
         (before < after).then(|| self.row(self.index[before]).1.map(SledBytes::from))
     }

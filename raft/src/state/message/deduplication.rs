@@ -90,6 +90,7 @@ impl State {
         // The same `mid` may still be stored although it is past the window: if the time of day was set back, it can
         // come after a younger one in the order.
         if let Some(old) = self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)) {
+            self.kv.delete(&keys::mid_row_key(user, mid));
             self.kv.delete(&keys::mid_order_key(user, old.position));
             summary.count -= 1;
         }
@@ -98,8 +99,11 @@ impl State {
         }
         summary.count += 1;
         self.put_row(keys::mid_summary_key(user), &summary);
-        self.put_row(keys::mid_row_key(user, mid), &MidRecord { position: self.position, at: self.time(), content });
-        self.put_row(keys::mid_order_key(user, self.position), &mid);
+        self.put_new_row(
+            keys::mid_row_key(user, mid),
+            &MidRecord { position: self.position, at: self.time(), content },
+        );
+        self.put_new_row(keys::mid_order_key(user, self.position), &mid);
     }
 
     /// Deletes `mid`s that are older than the window, and the oldest if one more would exceed the limit.
