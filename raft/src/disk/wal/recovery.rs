@@ -5,7 +5,6 @@
 
 use std::{
     fs::{self, File, OpenOptions},
-    io::Read,
     os::unix::fs::FileExt,
     path::Path,
 };
@@ -59,26 +58,23 @@ pub fn recover_log(
     let mut state = None;
     let mut end = WalPosition::default();
     let mut open = None;
-    // One buffer for all segments, because new memory for each would cost as much as reading it.
-    let mut bytes = Vec::new();
     for number in run {
-        read_wal_segment_bytes(dir, number, &mut bytes)?;
-        let Some(header) = SegmentHeader::decode(&bytes, number)? else {
+        let Some(header) = segment::read_segment_header(dir, number)? else {
             return damaged_wal_error(dir, format!("the header of segment {number} is damaged"));
         };
         let state = state.get_or_insert_with(|| WalState::from_index_range(header.span));
         check_segment_continuity(dir, end, &header, state)?;
         state.begin_segment(number);
-        let offset = segment::scan_segment_records(&bytes, &header, dir, |record, offset| {
+        let (records_end, tail) = segment::scan_segment_records(dir, &header, |record, position| {
             state.apply(&record)?;
-            visit(record, WalPosition { segment: number, offset })
+            visit(record, position)
         })?;
-        end = WalPosition { segment: number, offset: offset as u64 };
+        end = records_end;
         // Zeros were never part of a group, so they cannot reappear as one after a power cut.
-        let torn = bytes[offset..].iter().any(|byte| *byte != 0);
+        let torn = tail.iter().any(|byte| *byte != 0);
         open = (!torn).then_some(header);
         if number == last {
-            check_torn_wal_tail(dir, &bytes[offset..], torn, &header, end, mark.position())?;
+            check_torn_wal_tail(dir, &tail, torn, &header, end, mark.position())?;
         } else if torn {
             return damaged_wal_error(dir, format!("{end} is damaged"));
         }
@@ -91,7 +87,7 @@ pub fn recover_log(
             format!("its oldest file is segment {}, earlier ones are missing", state.segments[0].number),
         );
     }
-    let file = truncate_and_resync_wal_tail(dir, &bytes, mark.position(), end)
+    let file = truncate_and_resync_wal_tail(dir, mark.position(), end)
         .map_err(|e| Error::fatal(format!("cannot rewrite the end of the log at {end}: {e}")))?;
     remove_segments(dir, &numbers)?;
     Ok(RecoveredLog { mark, state, open_segment: open.map(|header| (header, file)), end })
@@ -99,12 +95,6 @@ pub fn recover_log(
 
 fn list_segments(dir: &Path) -> Result<Vec<u64>> {
     segment::list_segment_numbers(dir).map_err(|e| Error::fatal(format!("cannot list {}: {e}", dir.display())))
-}
-
-fn read_wal_segment_bytes(dir: &Path, number: u64, bytes: &mut Vec<u8>) -> Result<()> {
-    bytes.clear();
-    let read = File::open(segment::segment_path(dir, number)).and_then(|mut file| file.read_to_end(bytes));
-    read.map(|_| ()).map_err(|e| Error::fatal(format!("cannot read segment {number}: {e}")))
 }
 
 /// Removes a last segment without a complete header, which a crash leaves if it interrupts the creation. The file holds
@@ -161,20 +151,16 @@ fn check_torn_wal_tail(
     Ok(())
 }
 
-/// Truncates the file of the last segment at `end`, and makes sure that it is on the disk. `bytes` are the contents of
-/// the file.
+/// Truncates the file of the last segment at `end`, and makes sure that it is on the disk.
 ///
 /// Everything after the mark is written once more. The system may treat its cached pages as written after a failed
 /// sync, so that the next sync succeeds without writing them.
-fn truncate_and_resync_wal_tail(
-    dir: &Path,
-    bytes: &[u8],
-    mark: WalPosition,
-    end: WalPosition,
-) -> std::io::Result<File> {
+fn truncate_and_resync_wal_tail(dir: &Path, mark: WalPosition, end: WalPosition) -> std::io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).open(segment::segment_path(dir, end.segment))?;
     let synced = if mark.segment == end.segment { mark.offset } else { 0 };
-    file.write_all_at(&bytes[synced as usize..end.offset as usize], synced)?;
+    let mut unsynced = vec![0; (end.offset - synced) as usize];
+    file.read_exact_at(&mut unsynced, synced)?;
+    file.write_all_at(&unsynced, synced)?;
     file.set_len(end.offset)?;
     file.sync_all()?;
     segment::sync_dir(dir)?;

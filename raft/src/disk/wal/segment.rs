@@ -11,7 +11,7 @@
 use std::{
     fs::{self, File, OpenOptions},
     hash::{BuildHasher, RandomState},
-    io,
+    io::{self, Read, Seek, SeekFrom},
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
 };
@@ -26,6 +26,8 @@ const SEGMENT_MAGIC: &[u8; 8] = b"moim-wal";
 const SEGMENT_FORMAT_VERSION: u32 = 1;
 /// Length of a segment's header.
 pub const SEGMENT_HEADER_BYTES: usize = 56;
+/// Size of one read of a segment. Memory for the whole file would cost more in page faults than the reading itself.
+const SEGMENT_READ_BYTES: usize = 256 << 10;
 
 /// Header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,29 +124,41 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Passes every record to `visit`, in order, with its offset. Returns the offset of the first incomplete record, or the
-/// length of the file.
+/// Passes every record of a segment to `visit`, in order, with its position. Returns the position after the last complete
+/// record, and the bytes that follow it.
 pub fn scan_segment_records(
-    bytes: &[u8],
-    header: &SegmentHeader,
     dir: &Path,
-    mut visit: impl FnMut(WalRecord<'_>, u64) -> Result<()>,
-) -> Result<usize> {
-    let mut offset = SEGMENT_HEADER_BYTES;
-    while let Some((kind, body)) = record::parse(&bytes[offset..], header.salted_offset(offset as u64)) {
-        let read =
-            WalRecord::read(kind, body).and_then(|record| record.map_or(Ok(()), |record| visit(record, offset as u64)));
-        if let Err(Error::Refused(why)) = read {
-            let position = WalPosition { segment: header.number, offset: offset as u64 };
-            return Err(Error::refused(format!(
-                "the log in {} is intact at {position}, but this version cannot read it: {why}. Start the version that wrote it",
-                dir.display()
-            )));
+    header: &SegmentHeader,
+    mut visit: impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>,
+) -> Result<(WalPosition, Vec<u8>)> {
+    let io = |e| Error::fatal(format!("cannot read segment {}: {e}", header.number));
+    let mut position = WalPosition { segment: header.number, offset: SEGMENT_HEADER_BYTES as u64 };
+    let mut file = File::open(segment_path(dir, header.number)).map_err(io)?;
+    file.seek(SeekFrom::Start(position.offset)).map_err(io)?;
+    let mut buffer = Vec::new();
+    loop {
+        // The reads grow while no record is complete, so that a damaged one is not checked again and again.
+        let wanted = SEGMENT_READ_BYTES.max(buffer.len());
+        buffer.reserve(wanted);
+        if (&file).take(wanted as u64).read_to_end(&mut buffer).map_err(io)? == 0 {
+            return Ok((position, buffer));
         }
-        read?;
-        offset += record::HEADER_BYTES + body.len();
+        let mut parsed = 0;
+        while let Some((kind, body)) = record::parse(&buffer[parsed..], header.salted_offset(position.offset)) {
+            let read = WalRecord::read(kind, body).and_then(|record| record.map_or(Ok(()), |it| visit(it, position)));
+            if let Err(Error::Refused(why)) = read {
+                return Err(Error::refused(format!(
+                    "the log in {} is intact at {position}, but this version cannot read it: {why}. Start the version that wrote it",
+                    dir.display()
+                )));
+            }
+            read?;
+            let length = record::HEADER_BYTES + body.len();
+            parsed += length;
+            position.offset += length as u64;
+        }
+        buffer.drain(..parsed);
     }
-    Ok(offset)
 }
 
 #[cfg(test)]
