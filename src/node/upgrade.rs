@@ -10,7 +10,7 @@
 //!   ─▶ the node stops reading from clients, and writes all acks that are due   (everything can be undone up to here)
 //!   ─▶ the player stops at a position ─▶ everything that was written before has left this process
 //!   ─▶ the store closes ─▶ the new program runs, starts, and is in its cluster
-//!   ─▶ it resumes the clients' sessions from that position ─▶ reading from clients resumes
+//!   ─▶ it resumes the clients' sessions from that position, waiting clients first ─▶ reading from clients resumes
 //!   ─▶ if the settings have changed, the clients that they concern are closed at the pace of a drain
 //! ```
 //!
@@ -34,6 +34,7 @@ mod preflight;
 mod presence;
 pub mod program_check_and_exec;
 mod proxied_websockets;
+mod resume_queue;
 mod successor;
 pub mod successor_record;
 mod successor_settings;
@@ -120,7 +121,7 @@ pub struct UpgradeClientImpact {
     /// Names of the changed settings for which clients reconnect.
     #[serde(default)]
     pub changed: Vec<String>,
-    /// Time for which the kept clients were neither read nor written to, in milliseconds.
+    /// Time until the last kept client was served again, in milliseconds. Chat clients with traffic are served sooner.
     pub silence_ms: u64,
     /// Reason why the new program could not start. The former one continues with its settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -220,7 +221,7 @@ impl InPlaceUpgradeState {
         // Nothing is applied while the state is read. So the player receives the stop position before it can pass it.
         let online = store.read(|state| {
             self.stop_position.send_replace(Some(state.position()));
-            state.online_users()
+            presence::users_to_compare(state)
         });
         (wait_for_watch_value(&self.played).await, online)
     }

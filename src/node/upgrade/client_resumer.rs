@@ -1,6 +1,6 @@
 //! Resumes the successor's own clients from their records. Each counts against the connection limits.
 
-use std::{io, net::SocketAddr, os::fd::OwnedFd};
+use std::{io, mem, net::SocketAddr, time::Duration};
 
 use futures_util::FutureExt;
 use http::{HeaderName, HeaderValue, Request, Uri};
@@ -8,11 +8,14 @@ use moim_raft::command::Position;
 use tokio::{
     net::TcpStream,
     sync::{OwnedSemaphorePermit, mpsc},
+    time::timeout,
 };
+use tokio_util::task::TaskTracker;
 
 use super::{
     changed_settings::ChangedSettings,
     leaving_clients::ResumedClient,
+    resume_queue::{ActiveRooms, PausedWebSocket, ResumeQueue},
     successor_record::{PollingUpgradeRecord, WebSocketUpgradeRecord},
 };
 use crate::{
@@ -30,14 +33,19 @@ use crate::{
     socketio::service::ClientPortService,
 };
 
+/// Time after which the next batch begins anyway, so that neither a slow log nor a slow client delays all that follow.
+const RESUME_BATCH_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// Resumes inherited clients, and sorts those that are served again.
 pub(super) struct InheritedClientResumer<'a> {
     node: &'a Node,
     changes: &'a ChangedSettings,
     /// Position up to which everything has been written to the clients.
     played: Position,
-    /// Keeps the barrier closed while clients are added.
+    /// Keeps the barrier of the current batch closed while clients are added.
     barrier: ResumeBarrier,
+    /// One token for each client of that batch, until it is served again or closed.
+    batch: TaskTracker,
     service: ClientPortService,
     serving: &'a mpsc::Sender<InheritedConnection>,
     /// One message for each client that is served again: `None` if it is kept, or else the client, which has to reconnect.
@@ -62,16 +70,30 @@ impl<'a> InheritedClientResumer<'a> {
         serving: &'a mpsc::Sender<InheritedConnection>,
     ) -> Self {
         let (resumed_tx, resumed_rx) = mpsc::unbounded_channel();
-        Self { node, changes, played, barrier: ResumeBarrier::new(), service, serving, resumed_tx, resumed_rx }
+        Self {
+            node,
+            changes,
+            played,
+            barrier: ResumeBarrier::new(),
+            batch: TaskTracker::new(),
+            service,
+            serving,
+            resumed_tx,
+            resumed_rx,
+        }
     }
 
     /// Checks a client against the new settings. Returns the function to call when it is served again, or `None` if it
     /// cannot be served even for a moment.
     fn recheck(&self, seats: &[SeatRecord]) -> Option<impl FnOnce(Transport) + use<>> {
-        let (must_reconnect, resumed_tx) = (self.changes.must_reconnect(self.node, seats), self.resumed_tx.clone());
-        // An error of the channel means that nobody waits for the result any more.
-        let on_resumed =
-            move |transport| _ = resumed_tx.send(must_reconnect.then_some(ResumedClient::Local(transport)));
+        let must_reconnect = self.changes.must_reconnect(self.node, seats);
+        let resumed_tx = self.resumed_tx.clone();
+        let token = self.batch.token();
+        let on_resumed = move |transport| {
+            // An error means that nobody waits for the result any more.
+            _ = resumed_tx.send(must_reconnect.then_some(ResumedClient::Local(transport)));
+            drop(token);
+        };
         self.node.owners.can_inherit(seats).then_some(on_resumed)
     }
 
@@ -95,26 +117,52 @@ impl<'a> InheritedClientResumer<'a> {
         all_named.recv().await;
     }
 
-    /// Starts resuming WebSockets.
-    pub async fn resume_websockets(&self, clients: impl Iterator<Item = (OwnedFd, WebSocketUpgradeRecord)>) {
-        for (
-            fd,
-            WebSocketUpgradeRecord { peer, client, unread, uri, headers, seats, worker_sockets, relayed_as, .. },
-        ) in clients
-        {
-            let seats = SeatRecord::merge(seats, worker_sockets);
-            let Some(on_resumed) = self.recheck(&seats) else { continue };
-            // The URI stays as the client has sent it. socketioxide takes a WebSocket even if its URI names long-polling.
-            let opened = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
-            let service = self.service.clone();
-            let serve = move |slot, permit| async move {
-                let ((request, namespaces), tcp) = (opened?, TcpStream::from_std(fd.into())?);
-                let websocket =
-                    InheritedWebSocket { tcp, peer, client, unread, namespaces, request, proxied_id: relayed_as };
-                service.take_over_websocket(websocket, slot, permit, on_resumed).await
+    /// Starts resuming WebSockets, one batch after another.
+    pub async fn resume_websockets(&mut self, clients: Vec<PausedWebSocket>) {
+        let mut queue = ResumeQueue::new(clients);
+        let mut rooms = ActiveRooms::after(self.played);
+        while !queue.is_empty() {
+            let receivers = rooms.take_new_receivers(&self.node.store);
+            let has_output = |client: &WebSocketUpgradeRecord| {
+                self.is_served_by_app(client) || client.seats.iter().any(|seat| receivers.contains(&seat.holder.sid))
             };
-            serve_with_connection_slot(self.serving, client, serve).await;
+            for client in queue.next_batch(has_output) {
+                self.resume_websocket(client).await;
+            }
+            self.finish_batch().await;
         }
+    }
+
+    /// True for a client of workers or Rust handlers. Their events can bypass the log, so it never counts as idle.
+    fn is_served_by_app(&self, client: &WebSocketUpgradeRecord) -> bool {
+        !client.worker_sockets.is_empty()
+            || client.seats.iter().any(|seat| self.node.chat.team.for_namespace(seat.ns.as_str()).is_some())
+    }
+
+    async fn resume_websocket(&self, PausedWebSocket { socket, record }: PausedWebSocket) {
+        let WebSocketUpgradeRecord { peer, client, unread, uri, headers, seats, worker_sockets, relayed_as, .. } =
+            record;
+        let seats = SeatRecord::merge(seats, worker_sockets);
+        let Some(on_resumed) = self.recheck(&seats) else { return };
+        // The URI stays as the client has sent it. socketioxide takes a WebSocket even if its URI names long-polling.
+        let opened = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
+        let service = self.service.clone();
+        let serve = move |slot, permit| async move {
+            let (request, namespaces) = opened?;
+            let tcp = TcpStream::from_std(socket.into())?;
+            let websocket =
+                InheritedWebSocket { tcp, peer, client, unread, namespaces, request, proxied_id: relayed_as };
+            service.take_over_websocket(websocket, slot, permit, on_resumed).await
+        };
+        serve_with_connection_slot(self.serving, client, serve).await;
+    }
+
+    /// Lets the clients of the current batch propose their sessions, and waits until they are served.
+    async fn finish_batch(&mut self) {
+        mem::replace(&mut self.barrier, ResumeBarrier::new()).wait().await;
+        let batch = mem::take(&mut self.batch);
+        batch.close();
+        _ = timeout(RESUME_BATCH_TIMEOUT, batch.wait()).await;
     }
 
     /// Waits until each client is served again or closed.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use moim_raft::{
     command::{Namespace, Position, User},
+    level,
     state::State,
 };
 
@@ -15,9 +16,17 @@ use crate::{chat::wire::server_events, node::Node};
 /// Users that were online when the predecessor's player stopped.
 pub type OnlineUsers = BTreeSet<(Namespace, User)>;
 
+/// The users that are online, or none if the successor does not need them. Each version up to level 18 relies on the list.
+pub fn users_to_compare(state: &State) -> OnlineUsers {
+    if state.cluster_supports(level::HISTORY_GRACE) { OnlineUsers::new() } else { state.online_users() }
+}
+
 /// Notifies this node's clients of the users that have come online or gone offline since `before`, unless their
 /// replay from `played` had the change.
 pub fn emit_presence_changes(node: &Node, before: &OnlineUsers, played: Position) {
+    if before.is_empty() {
+        return;
+    }
     let now = node.store.read(State::online_users);
     let mut changed: Vec<_> = before.symmetric_difference(&now).map(|who| (who, now.contains(who))).collect();
     changed.retain(|((ns, user), _)| node.store.read(|state| state.last_presence_change(ns, user)) <= Some(played));

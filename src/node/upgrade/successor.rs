@@ -26,6 +26,7 @@ use super::{
     presence,
     program_check_and_exec::UpgradableProgram,
     proxied_websockets::InheritedProxyState,
+    resume_queue::PausedWebSocket,
     successor_record::{RollbackProgramFiles, UpgradeRecord, adopt_inherited_socket},
 };
 use crate::{
@@ -262,11 +263,13 @@ impl InheritedStateInner {
     ) -> ResumedClients {
         let Self { record: UpgradeRecord { played, online, clients, polling, .. }, sockets, proxied, .. } = self;
         let local = async {
-            let resuming = InheritedClientResumer::new(node, changes, played, service, serving);
+            let mut resuming = InheritedClientResumer::new(node, changes, played, service, serving);
             // The requests of polling clients wait at the port, and must find their sessions.
             resuming.resume_polling(polling).await;
             node.upgrade.accept_switch.send_replace(true);
-            resuming.resume_websockets(sockets.into_iter().zip(clients)).await;
+            let websockets =
+                sockets.into_iter().zip(clients).map(|(socket, record)| PausedWebSocket { socket, record });
+            resuming.resume_websockets(websockets.collect()).await;
             let resumed = resuming.wait_until_resumed().await;
             node.workers.end_unkept_sockets();
             if resumed.kept + resumed.leaving.len() > 0 {

@@ -7,13 +7,16 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, Seek, SeekFrom, Write},
-    os::fd::{AsRawFd, FromRawFd, OwnedFd, RawFd},
+    os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd},
     path::PathBuf,
     time::SystemTime,
 };
 
 use moim_raft::{command::Position, level::Level};
-use rustix::io::{FdFlags, fcntl_setfd};
+use rustix::{
+    fs::{FileType, fstat},
+    io::{FdFlags, fcntl_setfd},
+};
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -31,7 +34,7 @@ pub struct UpgradeRecord {
     pub version: u32,
     /// Position up to which everything has been written to the clients.
     pub played: Position,
-    /// Users that were online at that position.
+    /// Users that were online at that position. Empty if the replay is enough.
     pub online: OnlineUsers,
     /// Time at which the predecessor stopped reading from its clients.
     pub silent_since: SystemTime,
@@ -164,16 +167,23 @@ fn memory_file() -> io::Result<File> {
 
 /// Takes ownership of an inherited socket.
 pub fn adopt_inherited_socket(fd: RawFd) -> io::Result<OwnedFd> {
-    adopt_inherited_fd(fd, "socket:")
+    // SAFETY: The borrow ends with the call, which fails if the descriptor is not open.
+    let stat = (fd >= 0).then(|| fstat(unsafe { BorrowedFd::borrow_raw(fd) })).transpose()?;
+    // The link in `/proc` would show the same, but takes ten times as long to read.
+    adopt_open_fd(fd, stat.is_some_and(|stat| FileType::from_raw_mode(stat.st_mode) == FileType::Socket))
 }
 
-/// Takes ownership of an inherited descriptor, if it is of this kind. Sets close-on-exec, so that child programs do not
-/// inherit it.
-fn adopt_inherited_fd(fd: RawFd, kind: &str) -> io::Result<OwnedFd> {
-    if !descriptor_target(fd)?.to_string_lossy().contains(kind) {
+/// Takes ownership of an inherited file whose path contains `name`.
+fn adopt_inherited_fd(fd: RawFd, name: &str) -> io::Result<OwnedFd> {
+    adopt_open_fd(fd, descriptor_target(fd)?.to_string_lossy().contains(name))
+}
+
+/// Takes ownership of an open descriptor, and sets close-on-exec, so that child programs do not inherit it.
+fn adopt_open_fd(fd: RawFd, is_expected_kind: bool) -> io::Result<OwnedFd> {
+    if !is_expected_kind {
         return Err(io::Error::other(format!("descriptor {fd} was not left by the previous process")));
     }
-    // SAFETY: The descriptor is open, as the link shows. Nothing else in this process owns it: it was open before the
+    // SAFETY: The caller has found the descriptor open. Nothing else in this process owns it: it was open before the
     // program began, and a record names each descriptor once.
     let fd = unsafe { OwnedFd::from_raw_fd(fd) };
     fcntl_setfd(&fd, FdFlags::CLOEXEC)?;

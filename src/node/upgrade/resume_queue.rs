@@ -1,0 +1,146 @@
+//! The order in which the successor resumes its WebSockets: in batches, with waiting clients ahead of idle ones.
+//!
+//! A client is *waiting* if it has sent something, or if one of its rooms has had an event since the pause. Most clients
+//! are idle, and do not notice when they are resumed. The order affects only latency: each client gets its whole replay.
+
+use std::{collections::HashSet, os::fd::OwnedFd};
+
+use moim_raft::{
+    Store,
+    command::{ClusterEventKind, Namespace, Position, Room, Sid},
+    events::{EventCursor, EventScope},
+};
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+
+use super::successor_record::WebSocketUpgradeRecord;
+
+/// Number of batches over which the idle clients are spread. A client that begins to wait is delayed by one of them.
+const IDLE_BATCHES_MAX: usize = 16;
+/// Smallest number of idle clients in a batch, because each batch costs a commit.
+const IDLE_BATCH_CLIENTS_MIN: usize = 256;
+/// Largest number of events that are read before a batch.
+const EVENTS_PER_BATCH_MAX: usize = 10_000;
+/// Size above which a room's events do not change the order. Listing its sessions would delay more clients than it helps.
+const PRIORITY_ROOM_SIZE_MAX: u64 = 1000;
+
+/// An inherited WebSocket that is not served yet.
+pub(super) struct PausedWebSocket {
+    pub socket: OwnedFd,
+    pub record: WebSocketUpgradeRecord,
+}
+
+/// The WebSockets that still have to be resumed.
+pub(super) struct ResumeQueue {
+    paused: Vec<PausedWebSocket>,
+    idle_per_batch: usize,
+    is_first_batch: bool,
+}
+
+impl ResumeQueue {
+    pub fn new(paused: Vec<PausedWebSocket>) -> Self {
+        let idle_per_batch = paused.len().div_ceil(IDLE_BATCHES_MAX).max(IDLE_BATCH_CLIENTS_MIN);
+        Self { paused, idle_per_batch, is_first_batch: true }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.paused.is_empty()
+    }
+
+    /// Takes all clients that have input or output, followed by some idle ones.
+    pub fn next_batch(&mut self, has_output: impl Fn(&WebSocketUpgradeRecord) -> bool) -> Vec<PausedWebSocket> {
+        let mut readable = self.readable_sockets().into_iter();
+        let is_waiting = |client: &mut PausedWebSocket| {
+            readable.next() == Some(true) || !client.record.unread.is_empty() || has_output(&client.record)
+        };
+        let mut batch: Vec<_> = self.paused.extract_if(.., is_waiting).collect();
+        let remaining = self.paused.len().saturating_sub(self.idle_per_batch);
+        // The first clients have waited through the whole pause, so they share their batch only if it is also the last.
+        if !self.is_first_batch || remaining == 0 {
+            batch.extend(self.paused.drain(remaining..));
+        }
+        self.is_first_batch = false;
+        batch
+    }
+
+    /// Whether each socket has input, or has been closed.
+    fn readable_sockets(&self) -> Vec<bool> {
+        let mut sockets: Vec<_> = self.paused.iter().map(|client| PollFd::new(&client.socket, PollFlags::IN)).collect();
+        // After an error, all sockets count as idle until the next batch.
+        _ = poll(&mut sockets, Some(&Timespec::default()));
+        sockets.iter().map(|socket| !socket.revents().is_empty()).collect()
+    }
+}
+
+/// Follows the cluster's events from the pause on, to find the sessions that have output.
+pub(super) struct ActiveRooms {
+    cursor: EventCursor,
+    seen: HashSet<(Namespace, Room)>,
+}
+
+impl ActiveRooms {
+    pub fn after(played: Position) -> Self {
+        Self { cursor: EventCursor::after(played), seen: HashSet::new() }
+    }
+
+    /// The sessions of the rooms that have had their first event since the last call.
+    pub fn take_new_receivers(&mut self, store: &Store) -> HashSet<Sid> {
+        let batch = store.events().read(EventScope::All, &mut self.cursor, EVENTS_PER_BATCH_MAX).unwrap_or_default();
+        let mut receivers = HashSet::new();
+        for (ns, room) in batch.events.iter().filter_map(|event| notified_room(&event.kind)) {
+            if !self.seen.insert((ns.clone(), room.clone())) {
+                continue;
+            }
+            store.read(|state| {
+                if state.room(ns, room).is_some_and(|room| room.members + room.entered <= PRIORITY_ROOM_SIZE_MAX) {
+                    receivers.extend(state.sids_in_room(ns, room));
+                }
+            });
+        }
+        receivers
+    }
+}
+
+/// The room whose receivers all get this event.
+fn notified_room(event: &ClusterEventKind) -> Option<(&Namespace, &Room)> {
+    match event {
+        ClusterEventKind::Entry { ns, room, .. } | ClusterEventKind::Changed { ns, room, .. } => Some((ns, room)),
+        ClusterEventKind::ByOperator(event) => notified_room(event),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{io::Write, os::unix::net::UnixStream};
+
+    use serde_json::json;
+
+    use super::*;
+
+    /// A client whose record has its number in place of the descriptor.
+    fn paused_client(number: usize, socket: &UnixStream) -> PausedWebSocket {
+        let record = json!({
+            "fd": number, "peer": "127.0.0.1:1", "client": "127.0.0.1:1", "unread": [], "uri": "/", "headers": [], "seats": [],
+        });
+        PausedWebSocket { socket: socket.try_clone().unwrap().into(), record: serde_json::from_value(record).unwrap() }
+    }
+
+    #[test]
+    fn waiting_clients_go_ahead_of_idle_ones() {
+        crate::limits::file_descriptors::raise_file_limit_quietly();
+        let (idle, _idle_peer) = UnixStream::pair().unwrap();
+        let (active, mut active_peer) = UnixStream::pair().unwrap();
+        let socket_of = |number| if number == 3 { &active } else { &idle };
+        let mut clients: Vec<_> = (0..IDLE_BATCH_CLIENTS_MIN + 5).map(|n| paused_client(n, socket_of(n))).collect();
+        clients[1].record.unread = vec![0x81];
+        let mut queue = ResumeQueue::new(clients);
+        let mut next_batch = || Vec::from_iter(queue.next_batch(|record| record.fd == 2).iter().map(|it| it.record.fd));
+
+        assert_eq!(next_batch(), [1, 2]);
+        active_peer.write_all(b"x").unwrap();
+        let second = next_batch();
+        assert_eq!((second[0], second.len()), (3, 1 + IDLE_BATCH_CLIENTS_MIN));
+        assert_eq!(next_batch(), [0, 4]);
+        assert!(queue.is_empty());
+    }
+}
