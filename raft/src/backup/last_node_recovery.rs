@@ -191,7 +191,7 @@ impl SurvivingNode {
                     return Err(unresolved_node_refusal(&voter.peer.addr));
                 }
             }
-            let NodeFiles { identity, space: _, log, snapshots, mut checkpoints, initial_state: before } = self.files;
+            let NodeFiles { identity, log, snapshots, mut checkpoints, initial_state: before, .. } = self.files;
             let folder = identity.folder();
             let size =
                 snapshots.newest_header().and_then(|(path, _)| path.metadata().ok()).map_or(0, |file| file.len());

@@ -207,18 +207,25 @@ impl EventBuffer {
         }
     }
 
-    /// Reads the saved events if they lead to this state. The file is removed, so that it outlives no compaction.
-    pub(crate) fn load(&self, data: &Path, state_hash: u128) -> Result<()> {
-        let path = data.join(EVENTS_FILE);
-        let bytes = disk::read_if_exists(&path).ok().flatten().unwrap_or_default();
-        match codec::decode::<(u128, EventRings)>(EnvelopeKind::Events, &bytes) {
-            Ok((hash, rings))
-                if hash == state_hash && rings.by_scope[0].upto == self.cursor_at_end(EventScope::All).after =>
-            {
-                *self.rings.lock() = rings
-            }
-            _ => {}
+    /// Takes over the saved events if they lead to this state. The file is removed, so that it outlives no compaction.
+    pub(crate) fn load(&self, saved: SavedEvents, data: &Path, state_hash: u128) -> Result<()> {
+        if let Some((hash, rings)) = saved.0
+            && hash == state_hash
+            && rings.by_scope[0].upto == self.cursor_at_end(EventScope::All).after
+        {
+            *self.rings.lock() = rings;
         }
-        disk::remove_file_if_exists(&path)
+        disk::remove_file_if_exists(&data.join(EVENTS_FILE))
+    }
+}
+
+/// The contents of that file, unless it is missing or damaged.
+#[derive(Default)]
+pub(crate) struct SavedEvents(Option<(u128, EventRings)>);
+
+impl SavedEvents {
+    pub fn read(data: &Path) -> Self {
+        let bytes = disk::read_if_exists(&data.join(EVENTS_FILE)).ok().flatten();
+        Self(bytes.and_then(|bytes| codec::decode(EnvelopeKind::Events, &bytes).ok()))
     }
 }

@@ -16,6 +16,7 @@ mod ring;
 #[cfg(test)]
 mod tests;
 
+pub(crate) use self::buffer::SavedEvents;
 pub use self::{
     buffer::{BackfillPage, EventBuffer, EventScope},
     ring::{EventBatch, EventCursor},

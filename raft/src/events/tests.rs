@@ -107,7 +107,7 @@ fn saved_events_are_loaded_once_and_only_for_the_same_state() {
     commands(&stopped, 1..=2, 1);
     let start = |hash| {
         let buffer = buffer_at(2);
-        buffer.load(folder.path(), hash).unwrap();
+        buffer.load(super::SavedEvents::read(folder.path()), folder.path(), hash).unwrap();
         read(&buffer, &mut buffer.cursor_at_start(All), 9)
     };
     stopped.save(folder.path(), 77);

@@ -14,6 +14,7 @@ use crate::{
         wal,
     },
     error::{Error, Result},
+    events::SavedEvents,
     net::remove_stale_snapshots,
     observe::MetricsObserverHandle,
     raft::{LogId, NodeId, Vote},
@@ -28,6 +29,7 @@ pub(crate) struct NodeFiles {
     pub checkpoints: Checkpoints,
     /// State from which this start continues.
     pub initial_state: LoadedCheckpoint,
+    pub events: SavedEvents,
 }
 
 impl NodeFiles {
@@ -43,11 +45,15 @@ impl NodeFiles {
         if identity.is_used() && !wal::folder_has_wal(&folder)? {
             return Err(missing_log_error(&folder));
         }
-        // The checkpoint opens on another thread while the log is read. sled also needs most of a stack, and the caller has used
-        // part of this one.
+        // The checkpoint and the events are read on other threads, in parallel with the log. sled also needs most of a stack,
+        // and the caller has used part of this one.
         let (state, files) = (data.join("state"), snapshots.clone());
         let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&state, &files));
-        let (log, opened) = (Log::open(&folder, wal::WalOptions::default()), opening.await);
+        let data_folder = data.to_path_buf();
+        let reading_events = tokio::task::spawn_blocking(move || SavedEvents::read(&data_folder));
+        let log = Log::open(&folder, wal::WalOptions::default());
+        let opened = opening.await;
+        let events = reading_events.await.unwrap_or_default();
         let log = log?;
         log.sync_timer().report_to(observer.clone());
         let (checkpoints, found) = opened.map_err(Error::fatal)??;
@@ -63,7 +69,7 @@ impl NodeFiles {
         remove_stale_snapshots(data, checkpoint.unwrap_or_default())
             .map_err(|e| Error::fatal(format!("cannot tidy {}: {e}", data.display())))?;
         let space = SpaceMonitor::new(data, disk, checkpoints.state_size().clone());
-        Ok(Self { identity, space, log, snapshots, checkpoints, initial_state: found })
+        Ok(Self { identity, space, log, snapshots, checkpoints, initial_state: found, events })
     }
 }
 

@@ -132,7 +132,7 @@ impl StartedRaftParts {
         feed: mpsc::Sender<Play>,
         stop: CancellationToken,
     ) -> Result<Self> {
-        let NodeFiles { identity, space, log, snapshots, checkpoints, initial_state: found } = files;
+        let NodeFiles { identity, space, log, snapshots, checkpoints, initial_state: found, events } = files;
         let (node, levels) = (identity.node(), config.info.levels);
         let peer = Peer { name: config.info.name.clone(), addr: config.info.peer.clone() };
         let mut local = LocalNode::new(identity, peer, config.secret.clone());
@@ -145,7 +145,7 @@ impl StartedRaftParts {
         let (mut machine, machine_dropped) = machine?;
         machine.set_payload_loader(log.defer_payloads());
         let (replica, health) = (machine.replica(), machine.health());
-        replica.events.load(&config.data, replica.read(|state| state.hash()))?;
+        replica.events.load(events, &config.data, replica.read(|state| state.hash()))?;
         log.protect_committed();
         replica.refuse_gaps();
         // Unacknowledged appends can delay an election by their grace period, so it is a fraction of the timeout.
