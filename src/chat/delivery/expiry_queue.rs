@@ -1,7 +1,8 @@
 //! The rooms whose seats have not got `moim:expired` yet.
 //!
 //! A full room drops a message for each new one, so an event for each would double the traffic. The queue has a room only once,
-//! and the player takes from it at a limited rate.
+//! and the player takes from it at a limited rate. It takes one room at a time, because each may need a read from the disk, which
+//! delays all acks.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -10,8 +11,8 @@ use std::{
 
 use moim_raft::{command::Position, state::RoomName};
 
-/// Number of seats after which the player pauses its announcements.
-pub(super) const EXPIRY_BATCH_SEATS: usize = 100;
+/// Shortest time in which the player works through the queue, and so between two events for one room.
+const EXPIRY_ROUND: Duration = Duration::from_millis(500);
 /// Pause for each seat that was notified. It limits a node to 200 events a second.
 const PAUSE_PER_SEAT: Duration = Duration::from_millis(5);
 
@@ -24,9 +25,11 @@ pub(crate) struct ExpiryQueue {
 
 impl ExpiryQueue {
     pub fn push(&mut self, room: RoomName, floor: Position) {
-        if self.floors.insert(room.clone(), floor).is_none() {
-            self.order.push_back(room);
-        }
+        let queued = self.floors.entry(room).or_insert_with_key(|room| {
+            self.order.push_back(room.clone());
+            floor
+        });
+        *queued = floor.max(*queued);
     }
 
     pub fn pop(&mut self) -> Option<(RoomName, Position)> {
@@ -36,11 +39,12 @@ impl ExpiryQueue {
     pub fn is_empty(&self) -> bool {
         self.order.is_empty()
     }
-}
 
-/// The pause after a batch that has notified this many seats.
-pub(super) fn pause_after_expiries(seats: usize) -> Duration {
-    PAUSE_PER_SEAT * seats.max(EXPIRY_BATCH_SEATS) as u32
+    /// The pause after the last room that was taken, in which this many seats were notified.
+    pub fn pause_after(&self, seats: usize) -> Duration {
+        let rooms = self.order.len() + 1;
+        (PAUSE_PER_SEAT * seats as u32).max(EXPIRY_ROUND / rooms as u32)
+    }
 }
 
 #[cfg(test)]
@@ -53,10 +57,20 @@ mod tests {
     fn queued_room_keeps_its_order_and_gets_the_newest_floor() {
         let room = |name| (Namespace::new("/").unwrap(), Room::new(name).unwrap());
         let mut queue = ExpiryQueue::default();
-        for (name, floor) in [("b", 1), ("a", 2), ("b", 3)] {
+        for (name, floor) in [("b", 1), ("a", 2), ("b", 3), ("a", 1)] {
             queue.push(room(name), Position(floor));
         }
         let all: Vec<_> = std::iter::from_fn(|| queue.pop()).collect();
         assert_eq!(all, [(room("b"), Position(3)), (room("a"), Position(2))]);
+    }
+
+    #[test]
+    fn the_pause_limits_the_rate_of_the_node_and_of_each_room() {
+        let mut queue = ExpiryQueue::default();
+        assert_eq!([1, 1000].map(|seats| queue.pause_after(seats).as_millis()), [500, 5000]);
+        for number in 1..50 {
+            queue.push((Namespace::new("/").unwrap(), Room::new(&number.to_string()).unwrap()), Position(1));
+        }
+        assert_eq!([1, 20].map(|seats| queue.pause_after(seats).as_millis()), [10, 100]);
     }
 }

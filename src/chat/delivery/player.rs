@@ -26,10 +26,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-use super::{
-    expiry_queue::{EXPIRY_BATCH_SEATS, pause_after_expiries},
-    seats::{FanoutWriter, Seats},
-};
+use super::seats::{FanoutWriter, Seats};
 use crate::{
     observe::session_attach_history::SessionAttachHistory,
     session::{backpressure::BackpressureBudget, effect_consumer::EffectConsumer},
@@ -60,7 +57,8 @@ pub async fn play(
     let mut stop_position = None;
     loop {
         if stop_position.is_some_and(|position| player.played >= position) {
-            player.flush_before_upgrade();
+            // The successor keeps the connections, so clients would not ask what they missed.
+            player.fanout.flush_reactions();
             break;
         }
         tokio::select! {
@@ -68,7 +66,7 @@ pub async fn play(
             position = &mut last, if stop_position.is_none() => stop_position = Some(position),
             () = sleep_until_due(player.seat_flush_due) => player.flush_seats().await,
             () = sleep_until_due(player.reactions_due()) => player.flush_reactions().await,
-            () = sleep_until_due(player.expiries_due()) => player.announce_expiries().await,
+            () = sleep_until_due(player.expiry_due()) => player.announce_expiry().await,
             item = feed.recv() => match item {
                 Some(item) => player.play_item(item, &feed).await,
                 None => break,
@@ -91,8 +89,8 @@ struct Player<'a> {
     seat_flush_due: Option<Instant>,
     /// Earliest time for the next flush of merged reactions.
     next_reaction_flush: Instant,
-    /// Earliest time for the next batch of expiry announcements.
-    next_expiry_batch: Instant,
+    /// Earliest time for the next `moim:expired`.
+    next_expiry: Instant,
 }
 
 impl<'a> Player<'a> {
@@ -106,7 +104,7 @@ impl<'a> Player<'a> {
             played: Position(0),
             seat_flush_due: None,
             next_reaction_flush: now,
-            next_expiry_batch: now,
+            next_expiry: now,
         }
     }
 
@@ -131,6 +129,10 @@ impl<'a> Player<'a> {
             self.fanout.flush_messages();
             self.wait_for_capacity().await;
         }
+        self.schedule_seat_flush();
+    }
+
+    fn schedule_seat_flush(&mut self) {
         if self.seat_flush_due.is_none() && !self.fanout.holding.is_empty() {
             self.seat_flush_due = Some(Instant::now() + SEAT_FLUSH_DELAY);
         }
@@ -194,21 +196,15 @@ impl<'a> Player<'a> {
         self.wait_for_capacity().await;
     }
 
-    fn expiries_due(&self) -> Option<Instant> {
-        if self.fanout.expiries.is_empty() { None } else { Some(self.next_expiry_batch) }
+    fn expiry_due(&self) -> Option<Instant> {
+        self.seats.has_expiries().then_some(self.next_expiry)
     }
 
-    async fn announce_expiries(&mut self) {
-        let notified = self.seats.announce_expiries(self.played, EXPIRY_BATCH_SEATS, &mut self.fanout);
-        self.fanout.flush();
-        self.next_expiry_batch = Instant::now() + pause_after_expiries(notified);
+    async fn announce_expiry(&mut self) {
+        let pause = self.seats.announce_next_expiry(self.played, &mut self.fanout);
+        self.next_expiry = Instant::now() + pause;
+        self.schedule_seat_flush();
         self.wait_for_capacity().await;
-    }
-
-    /// Sends what is still pending. The successor keeps the connections, so clients would not ask what they missed.
-    fn flush_before_upgrade(&mut self) {
-        self.seats.announce_expiries(self.played, usize::MAX, &mut self.fanout);
-        self.fanout.flush_reactions();
     }
 
     /// Gives the writers of half-full seats a short time to catch up.

@@ -28,7 +28,10 @@ use prometheus::IntCounter;
 
 pub use self::fanout::FanoutWriter;
 use self::tables::{PendingAttach, SeatTables, SeatWithRooms};
-use super::{read_barriers::ReadBarriers, typing_throttle::TypingThrottle, user_patterns::UserPatternScope};
+use super::{
+    expiry_queue::ExpiryQueue, read_barriers::ReadBarriers, typing_throttle::TypingThrottle,
+    user_patterns::UserPatternScope,
+};
 use crate::{
     auth::Rights,
     observe::metrics::Metrics,
@@ -54,6 +57,7 @@ pub struct Seats {
     /// The list from which each seat is removed at its end.
     pub(crate) clients: Clients,
     typing: Mutex<TypingThrottle>,
+    expiries: Mutex<ExpiryQueue>,
     /// Source of the room summaries in events. Without it, events have none.
     store: Option<Store>,
     /// True if clients get the read marks of other users.
@@ -75,6 +79,7 @@ impl Seats {
             tables: Mutex::default(),
             clients: Clients::default(),
             typing: Mutex::default(),
+            expiries: Mutex::default(),
             store: None,
             has_receipts: false,
             user_patterns: UserPatternScope::Everybody,

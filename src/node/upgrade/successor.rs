@@ -261,7 +261,8 @@ impl InheritedStateInner {
         service: ClientPortService,
         serving: &mpsc::Sender<InheritedConnection>,
     ) -> ResumedClients {
-        let Self { record: UpgradeRecord { played, online, clients, polling, .. }, sockets, proxied, .. } = self;
+        let Self { record: UpgradeRecord { played, online, clients, polling, expiries, .. }, sockets, proxied, .. } =
+            self;
         let local = async {
             let mut resuming = InheritedClientResumer::new(node, changes, played, service, serving);
             // The requests of polling clients wait at the port, and must find their sessions.
@@ -272,6 +273,9 @@ impl InheritedStateInner {
             resuming.resume_websockets(websockets.collect()).await;
             let resumed = resuming.wait_until_resumed().await;
             node.workers.end_unkept_sockets();
+            for ((ns, room), floor) in expiries {
+                node.chat.seats.queue_expiry(ns, room, floor);
+            }
             if resumed.kept + resumed.leaving.len() > 0 {
                 presence::emit_presence_changes(node, &online, played);
             }

@@ -12,7 +12,7 @@ use std::{
     time::SystemTime,
 };
 
-use moim_raft::{command::Position, level::Level};
+use moim_raft::{command::Position, level::Level, state::RoomName};
 use rustix::{
     fs::{FileType, fstat},
     io::{FdFlags, fcntl_setfd},
@@ -50,6 +50,9 @@ pub struct UpgradeRecord {
     /// The links to workers, and the state of their clients.
     #[serde(default)]
     pub(crate) workers: Option<Box<RawValue>>,
+    /// Rooms that still wait for `moim:expired`, each with the newest message that it has dropped.
+    #[serde(default)]
+    pub(crate) expiries: Vec<(RoomName, Position)>,
     /// The predecessor, for a rollback if the successor cannot start.
     #[serde(default)]
     pub former: Option<PredecessorFds>,

@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use crate::{
-    chat::delivery::expiry_queue::ExpiryQueue,
     session::{
         offsets::EventEncodings,
         seat::{MergeableReaction, Seat, SeatGone, SeatWriteOutcome},
@@ -36,7 +35,6 @@ pub struct FanoutWriter {
     stale_offsets: Vec<Arc<Seat>>,
     /// Seats that hold reactions.
     merging: Vec<Arc<Seat>>,
-    pub(crate) expiries: ExpiryQueue,
 }
 
 impl FanoutWriter {

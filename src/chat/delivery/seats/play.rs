@@ -26,7 +26,7 @@ impl Seats {
             Effect::Entry { ns, room, entry: entry @ RoomEntry { what: RoomEntryBody::Deleted { message }, .. } } => {
                 self.play_deletion(&ns, SummaryEvent::deleted(&room, message, entry.position), position, fanout)
             }
-            Effect::Expired { ns, room, floor } => self.queue_expiry(ns, room, floor, fanout),
+            Effect::Expired { ns, room, floor } => self.queue_expiry(ns, room, floor),
             Effect::Entry { ns, room, entry } => self.play_room_entry(&ns, &room, &entry, fanout),
             Effect::Presence { ns, user, rooms, online, seen } => {
                 rooms.iter().for_each(|room| self.play_presence(&ns, room, &user, online, seen, fanout));

@@ -1,8 +1,11 @@
 //! Plays the events that carry a room's last message and unread count: read marks, deletions and expiries.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, iter, sync::Arc, time::Duration};
 
-use moim_raft::command::{Namespace, Position, ReadMark, Room, User};
+use moim_raft::{
+    command::{Namespace, Position, ReadMark, Room, User},
+    state::RoomName,
+};
 
 use super::{CROWDED_ROOM_SEATS_MIN, FanoutWriter, Seats};
 use crate::{
@@ -43,24 +46,30 @@ impl Seats {
         }
     }
 
-    pub(super) fn queue_expiry(&self, ns: Namespace, room: Room, floor: Position, fanout: &mut FanoutWriter) {
+    /// Queues `moim:expired` for a room's seats. The player notices it with the next command at the latest.
+    pub(crate) fn queue_expiry(&self, ns: Namespace, room: Room, floor: Position) {
         if self.count_in_room(&ns, &room) > 0 {
-            fanout.expiries.push((ns, room), floor);
+            self.expiries.lock().push((ns, room), floor);
         }
     }
 
-    /// Sends `moim:expired` to the queued rooms, until `seats_max` seats have got it. Returns the number of these seats.
-    pub(crate) fn announce_expiries(&self, played: Position, seats_max: usize, fanout: &mut FanoutWriter) -> usize {
-        let mut notified = 0;
-        while notified < seats_max
-            && let Some(((ns, room), floor)) = fanout.expiries.pop()
-        {
-            let seats = self.in_room(&ns, &room);
-            notified += seats.len();
-            let event = SummaryEvent::expired(&room, floor, played);
-            self.write_with_summaries(&ns, event, seats, fanout);
-        }
-        notified
+    pub(crate) fn has_expiries(&self) -> bool {
+        !self.expiries.lock().is_empty()
+    }
+
+    /// Takes the queued rooms, for the successor of an upgrade in place.
+    pub(crate) fn take_expiries(&self) -> Vec<(RoomName, Position)> {
+        let mut expiries = self.expiries.lock();
+        iter::from_fn(|| expiries.pop()).collect()
+    }
+
+    /// Sends `moim:expired` to the next queued room. Returns the pause before the one after it.
+    pub(crate) fn announce_next_expiry(&self, played: Position, fanout: &mut FanoutWriter) -> Duration {
+        let Some(((ns, room), floor)) = self.expiries.lock().pop() else { return Duration::ZERO };
+        let seats = self.in_room(&ns, &room);
+        let pause = self.expiries.lock().pause_after(seats.len());
+        self.write_with_summaries(&ns, SummaryEvent::expired(&room, floor, played), seats, fanout);
+        pause
     }
 
     /// Writes an event to each seat with the summary of its user. Seats with the same count share one encoding.

@@ -107,6 +107,7 @@ impl NodePausedForUpgrade<'_> {
             polling,
             relayed: proxied.to_upgrade_record(),
             workers,
+            expiries: self.node.chat.seats.take_expiries(),
             former: None,
             former_max_level: Some(level::KNOWN.max),
             failed: None,
