@@ -28,6 +28,7 @@
 pub(crate) mod app;
 mod changed_settings;
 mod client_resumer;
+mod inherited_state;
 mod leaving_clients;
 mod predecessor;
 mod preflight;
@@ -39,9 +40,9 @@ mod successor;
 pub mod successor_record;
 mod successor_settings;
 
+pub use inherited_state::InheritedState;
 pub use predecessor::{PendingUpgradeExec, UPGRADE_START_TIMEOUT};
 pub use preflight::{FullNodePlan, NodePlan};
-pub use successor::InheritedState;
 pub(crate) use {predecessor::await_upgrade_and_pause, preflight::plan_deploy, successor::resume_inherited_clients};
 
 use std::{fmt, net::SocketAddr};

@@ -1,0 +1,203 @@
+//! The connections and files that the successor inherits, and their return to the predecessor in a rollback.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    net::{SocketAddr, TcpListener},
+    os::fd::{AsFd, AsRawFd, OwnedFd, RawFd},
+    path::Path,
+    sync::Arc,
+};
+
+use moim_raft::command::Namespace;
+use parking_lot::Mutex;
+use tokio::net::TcpStream;
+
+use super::{
+    changed_settings::{ChangedSettings, FormerSettings, was_written_since_process_start},
+    program_check_and_exec::UpgradableProgram,
+    proxied_websockets::InheritedProxyState,
+    successor_record::{RollbackProgramFiles, UpgradeRecord, adopt_inherited_socket},
+};
+use crate::{config::open_connections::needed_connections, node::Node};
+
+/// Everything that this process has inherited from its predecessor. The node takes it when it can serve the clients.
+/// Until then, a rollback can return it to the predecessor. Clones share it.
+#[derive(Clone)]
+pub struct InheritedState(Arc<Mutex<Option<Inheritance>>>);
+
+/// The contents of an [`InheritedState`].
+pub(super) struct Inheritance {
+    pub record: UpgradeRecord,
+    /// The client port. `None` once it is closed, because the new settings change its address.
+    listener: Option<TcpListener>,
+    /// Connections that waited at the client port when it was closed.
+    accepted: Vec<std::net::TcpStream>,
+    /// The open, paused connections of clients, in the order of the record.
+    pub sockets: Vec<OwnedFd>,
+    pub proxied: InheritedProxyState,
+    predecessor: Option<RollbackProgramFiles>,
+    former_settings: FormerSettings,
+}
+
+impl InheritedState {
+    /// Takes ownership of the record in this descriptor, and of every descriptor in the record.
+    ///
+    /// # Errors
+    /// If the descriptor is not a record, or the record has another format.
+    pub fn open(fd: RawFd) -> io::Result<Self> {
+        let record = UpgradeRecord::read(fd)?;
+        let listener = record.listener.map(adopt_inherited_socket).transpose()?.map(Into::into);
+        let sockets =
+            record.clients.iter().map(|client| adopt_inherited_socket(client.fd)).collect::<io::Result<_>>()?;
+        let proxied = InheritedProxyState::adopt(&record.relayed)?;
+        let predecessor = record.former.map(RollbackProgramFiles::adopt).transpose()?;
+        let former_settings = match predecessor.as_ref().map(RollbackProgramFiles::read_settings) {
+            Some(Ok(settings)) => FormerSettings::Known(Box::new(settings)),
+            Some(Err(_)) => FormerSettings::Unknown,
+            None => FormerSettings::Same,
+        };
+        let inheritance =
+            Inheritance { record, listener, accepted: Vec::new(), sockets, proxied, predecessor, former_settings };
+        Ok(Self(Arc::new(Mutex::new(Some(inheritance)))))
+    }
+
+    /// Reads the contents. `None` once they were taken.
+    pub(super) fn read<T>(&self, read: impl FnOnce(&Inheritance) -> Option<T>) -> Option<T> {
+        self.0.lock().as_ref().and_then(read)
+    }
+
+    /// Takes the contents. No clone can roll back after that.
+    pub(super) fn take(&self) -> Option<Inheritance> {
+        self.0.lock().take()
+    }
+
+    /// Takes note of the settings file. It is the only evidence of a change if the predecessor's version leaves no settings.
+    pub fn note_settings_file(&self, file: &Path) {
+        let mut inner = self.0.lock();
+        if let Some(inner) = inner.as_mut()
+            && inner.predecessor.is_none()
+            && inner.record.failed.is_none()
+            && was_written_since_process_start(file)
+        {
+            inner.former_settings = FormerSettings::Unknown;
+        }
+    }
+
+    /// The inherited client port, if it has this address. Otherwise it is closed, because the new one may have the same
+    /// number.
+    pub(crate) fn client_listener_at(&self, address: SocketAddr) -> Option<TcpListener> {
+        let mut inner = self.0.lock();
+        let listener = &mut inner.as_mut()?.listener;
+        let is_same = |open: &TcpListener| open.local_addr().is_ok_and(|open| open == address || address.port() == 0);
+        *listener = listener.take().filter(is_same);
+        listener.as_ref()?.try_clone().ok()
+    }
+
+    /// Closes the client port, so that it can be opened again. The connections that wait there are kept.
+    pub(crate) fn close_listener(&self) {
+        let mut inner = self.0.lock();
+        let Some(Inheritance { listener, accepted, .. }) = inner.as_mut() else { return };
+        if let Some(listener) = listener.take().filter(|listener| listener.set_nonblocking(true).is_ok()) {
+            accepted.extend(listener.incoming().map_while(Result::ok));
+        }
+    }
+
+    /// Takes the connections that [`close_listener`](Self::close_listener) has kept.
+    pub(crate) fn take_accepted_connections(&self) -> Vec<TcpStream> {
+        let accepted = self.0.lock().as_mut().map(|inner| std::mem::take(&mut inner.accepted)).unwrap_or_default();
+        accepted
+            .into_iter()
+            .filter_map(|tcp| tcp.set_nonblocking(true).and_then(|()| TcpStream::from_std(tcp)).ok())
+            .collect()
+    }
+
+    /// Namespaces that the clients are in.
+    pub(crate) fn client_namespaces(&self) -> BTreeSet<Namespace> {
+        let Some(Inheritance { record, .. }) = &*self.0.lock() else { return BTreeSet::new() };
+        let websockets = record.clients.iter().map(|client| (&client.seats, &client.worker_sockets));
+        let polling = record.polling.iter().map(|client| (&client.seats, &client.worker_sockets));
+        let mut namespaces = BTreeSet::new();
+        for (seats, worker_sockets) in websockets.chain(polling) {
+            namespaces.extend(seats.iter().map(|seat| seat.ns.clone()));
+            namespaces.extend(worker_sockets.iter().filter_map(|socket| Namespace::new(&socket.ns)));
+        }
+        namespaces
+    }
+
+    /// Restores the links to workers, and the state of their clients.
+    pub(crate) fn restore_workers(&self, node: &Node) {
+        let inner = self.0.lock();
+        let tables = inner.as_ref().and_then(|inner| inner.record.workers.as_ref());
+        if let Some(tables) = tables
+            && node.workers.is_enabled()
+        {
+            node.workers.import_tables(tables);
+        }
+    }
+
+    /// True if a rollback to the predecessor is possible.
+    pub fn can_roll_back(&self) -> bool {
+        self.0.lock().as_ref().is_some_and(Inheritance::can_roll_back)
+    }
+
+    /// Rolls back: replaces this process with its predecessor, which resumes the clients. `why` is reported to the
+    /// operator. Returns only if that fails.
+    pub fn roll_back(&self, why: &str) -> io::Error {
+        match UpgradableProgram::of_this_process() {
+            Ok(program) => self.exec_predecessor(&program, why),
+            Err(error) => error,
+        }
+    }
+
+    pub(super) fn exec_predecessor(&self, program: &UpgradableProgram, why: &str) -> io::Error {
+        match self.take() {
+            Some(inheritance) => inheritance.exec_predecessor(program, why),
+            None => no_predecessor_error(),
+        }
+    }
+}
+
+impl Inheritance {
+    pub fn client_count(&self) -> usize {
+        self.websocket_count() + self.record.polling.len()
+    }
+
+    fn websocket_count(&self) -> usize {
+        self.sockets.len() + self.proxied.websocket_count()
+    }
+
+    pub fn can_roll_back(&self) -> bool {
+        self.predecessor.is_some()
+    }
+
+    pub fn changed_settings(&self, node: &Node) -> ChangedSettings {
+        let connections = needed_connections(self.websocket_count(), self.record.polling.len());
+        ChangedSettings::new(&self.former_settings, &node.config, connections)
+    }
+
+    pub fn drop_clients(&mut self) {
+        self.sockets.clear();
+        self.record.polling.clear();
+        self.proxied = InheritedProxyState::default();
+    }
+
+    /// Replaces this process with the predecessor, which gets all connections back. Returns only if that fails.
+    fn exec_predecessor(mut self, program: &UpgradableProgram, why: &str) -> io::Error {
+        let Some(predecessor) = &self.predecessor else { return no_predecessor_error() };
+        self.record.former = None;
+        self.record.failed = Some(why.to_owned());
+        self.record.listener = self.listener.as_ref().map(AsRawFd::as_raw_fd);
+        let mut kept: Vec<_> = self.sockets.iter().map(AsFd::as_fd).collect();
+        kept.extend(self.proxied.fds());
+        kept.extend(self.listener.as_ref().map(AsFd::as_fd));
+        match self.record.write() {
+            Ok(record) => program.roll_back(predecessor, &record, &kept),
+            Err(error) => error,
+        }
+    }
+}
+
+fn no_predecessor_error() -> io::Error {
+    io::Error::other("there is no predecessor to roll back to")
+}
