@@ -184,6 +184,33 @@ mod tests {
     }
 
     #[test]
+    fn a_scan_continues_across_reads_and_returns_all_bytes_after_damage() {
+        let dir = tempfile::tempdir().unwrap();
+        let header = SegmentHeader::for_next_segment(WalPosition::default(), LogIndexRange::default());
+        let mut bytes = header.encode();
+        let mut offsets = Vec::new();
+        // The first read ends within the header of the second record, and the third record needs several reads.
+        for length in [SEGMENT_READ_BYTES - 20, 100, 3 * SEGMENT_READ_BYTES, 1] {
+            offsets.push(bytes.len());
+            WalRecord::Vote(vec![7; length].into()).frame(&mut bytes, header.salted_offset(0));
+        }
+        let scan = |bytes: &[u8]| {
+            fs::write(segment_path(dir.path(), header.number), bytes).unwrap();
+            let mut visited = Vec::new();
+            let visit = |_: WalRecord<'_>, position: WalPosition| {
+                visited.push(position.offset as usize);
+                Ok(())
+            };
+            let (end, tail) = scan_segment_records(dir.path(), &header, visit).unwrap();
+            assert!(tail == bytes[end.offset as usize..]);
+            (visited, end.offset as usize)
+        };
+        assert_eq!(scan(&bytes), (offsets.clone(), bytes.len()));
+        bytes[offsets[2] - 1] ^= 1;
+        assert_eq!(scan(&bytes), (vec![offsets[0]], offsets[1]));
+    }
+
+    #[test]
     fn only_wal_segment_files_are_listed() {
         let dir = tempfile::tempdir().unwrap();
         for name in

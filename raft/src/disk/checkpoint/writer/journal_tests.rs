@@ -149,6 +149,22 @@ fn random_checkpoints_merges_rewrites_and_restarts_keep_the_pairs() {
 }
 
 #[test]
+fn a_table_counts_as_empty_only_while_no_layer_has_a_row_of_it() {
+    let mut state = ModelledWriter::new();
+    let keys: [&[u8]; 3] = [b"sled", b"journal", b"overlay"];
+    for (key, policy) in keys.into_iter().zip([ALWAYS_MERGE, NEVER_MERGE]) {
+        state.put(key.to_vec(), 1);
+        state.checkpoint(policy);
+    }
+    state = state.restart();
+    assert_eq!(keys.map(|key| state.kv.has(key)), [true, true, false]);
+    state.put(b"overlay".to_vec(), 1);
+    assert_eq!(keys.map(|key| state.kv.scan(&key[..1]).count()), [1; 3]);
+    keys.into_iter().for_each(|key| state.delete(key));
+    state.check();
+}
+
+#[test]
 fn a_start_uses_the_checkpoints_before_damage_in_the_journal() {
     let mut state = ModelledWriter::new();
     let damages: [fn(&mut Vec<u8>, usize); 3] =
