@@ -1,5 +1,6 @@
 // Parts that several benchmarks share.
 import { readFileSync } from "node:fs";
+import { importHistory, proseGenerator, roomNames } from "../harness/aged.mjs";
 import { http } from "../harness/http.mjs";
 import { PATIENCE, eventually, sleep } from "../harness/wait.mjs";
 
@@ -38,4 +39,27 @@ export function writesSettled(nodes) {
     await sleep(5000);
     return sum(nodes.map(writtenBytes)) - before < 1 << 20;
   });
+}
+
+/** Imports this many messages into 10,000 rooms, and waits until the nodes have stored them. */
+export async function addHistory(cluster, messages) {
+  if (messages === 0) return;
+  const rooms = roomNames(10_000);
+  const prose = proseGenerator();
+  await importHistory(await cluster.leader(), { rooms, perRoom: Math.ceil(messages / rooms.length), text: () => prose(100) });
+  await writesSettled(cluster.nodes);
+}
+
+/**
+ * Prints the ratios between the results of runs, and returns true if all are within their limits. Each limit is a row of: a figure,
+ * the run that has it, the run that it is compared with, and the largest ratio.
+ */
+export function checkRatios(results, limits) {
+  let areWithin = true;
+  for (const [figure, run, base, max] of limits.filter(([, run, base]) => results[run] && results[base])) {
+    const ratio = results[run][figure] / results[base][figure];
+    console.log(`${figure}, ${run} / ${base}: ${ratio.toFixed(2)}, limit ${max}`);
+    areWithin &&= ratio <= max;
+  }
+  return areWithin;
 }

@@ -7,11 +7,10 @@
 import { spawn } from "node:child_process";
 import { json } from "node:stream/consumers";
 import { parseArgs } from "node:util";
-import { importHistory, proseGenerator, roomNames } from "../harness/aged.mjs";
 import { BIN, Cluster } from "../harness/cluster.mjs";
 import { skipWithoutRelease, unpack } from "../harness/releases.mjs";
 import { superviseOnce } from "../harness/rolling_restart.mjs";
-import { writesSettled } from "./common.mjs";
+import { addHistory, checkRatios } from "./common.mjs";
 import { IdleCrowd } from "./idle_crowd.mjs";
 
 const ROLLS = {
@@ -20,7 +19,6 @@ const ROLLS = {
   idle: { chatting: 3000, idle: 27_000 },
   release: { chatting: 18_000, isRelease: true },
 };
-/** Rows of: a figure, the roll that has it, the roll that it is compared with, and the largest ratio. */
 const LIMITS = [
   ["gap_p99_ms", "chatting", "small", 3],
   ["gap_p99_ms", "idle", "small", 3],
@@ -33,17 +31,9 @@ const LIMITS = [
 const FIGURES = ["gap_p50_ms", "gap_p99_ms", "ack_p50_ms", "ack_p99_ms", "restart_seconds", "disconnects", "unacked", "lost", "doubled"];
 const SETTINGS = { "drain.delay": "1s", "drain.window": "10s" };
 const MESSAGES_PER_SECOND = 300;
-const HISTORY_ROOMS = 10_000;
 
 const options = { history: { type: "string", default: "1000000" }, release: { type: "string", default: "48a3ec7" } };
 const { values, positionals } = parseArgs({ options, allowPositionals: true });
-
-async function addHistory(cluster) {
-  const [perRoom, prose] = [Math.ceil(Number(values.history) / HISTORY_ROOMS), proseGenerator()];
-  if (perRoom === 0) return;
-  await importHistory(await cluster.leader(), { rooms: roomNames(HISTORY_ROOMS), perRoom, text: () => prose(100) });
-  await writesSettled(cluster.nodes);
-}
 
 async function measure({ chatting, idle = 0, isRelease }) {
   const cluster = await Cluster.start({ settings: SETTINGS, encrypted: true, start: false });
@@ -52,7 +42,7 @@ async function measure({ chatting, idle = 0, isRelease }) {
     const bin = isRelease ? unpack(values.release, cluster.folder) : BIN;
     for (const node of cluster.nodes) Object.assign(node, { bin }).start();
     await cluster.allReady();
-    await addHistory(cluster);
+    await addHistory(cluster, Number(values.history));
     if (idle > 0) crowd = new IdleCrowd({ count: idle, nodes: cluster.nodes });
     await crowd?.allConnected();
     // A client moves to the next URL. With the URLs in the order of the restarts, the last node gets all clients: the worst case.
@@ -76,10 +66,5 @@ for (const name of positionals.length > 0 ? positionals : Object.keys(ROLLS)) {
   else results[name] = await measure(ROLLS[name]);
 }
 console.table(results, FIGURES);
-let hasFailed = Object.entries(results).some(([name, { lost, doubled }]) => !ROLLS[name].isRelease && lost + doubled > 0);
-for (const [figure, roll, base, max] of LIMITS.filter(([, roll, base]) => results[roll] && results[base])) {
-  const ratio = results[roll][figure] / results[base][figure];
-  console.log(`${figure}, ${roll} / ${base}: ${ratio.toFixed(2)}, limit ${max}`);
-  hasFailed ||= ratio > max;
-}
-process.exit(hasFailed ? 1 : 0);
+const hasFaults = Object.entries(results).some(([name, { lost, doubled }]) => !ROLLS[name].isRelease && lost + doubled > 0);
+process.exit(checkRatios(results, LIMITS) && !hasFaults ? 0 : 1);

@@ -14,6 +14,7 @@ const USAGE = `scripts/bench-peer.sh [OPTIONS] [SCENARIO…]     all scenarios u
   --peers NAME,…   node, socketioxide, or none (node,socketioxide)
   --seconds N      duration of a measurement (5)
   --runs N         runs of each scenario; the summary has the medians (1)
+  --history N      messages that moim has stored before it is compared with the peers (0)
   --messages N     history of the aged cluster, which is compared with an empty moim (1000000)
   --rooms N        rooms of these two clusters; a room keeps 1,000 messages (10000)
 
@@ -34,7 +35,7 @@ function refuse(reason) {
 function parseCommandLine() {
   const text = (value) => ({ type: "string", default: value });
   const sizes = { messages: text("1000000"), rooms: text("10000") };
-  const options = { peers: text("node,socketioxide"), seconds: text("5"), runs: text("1"), ...sizes, help: { type: "boolean" } };
+  const options = { peers: text("node,socketioxide"), seconds: text("5"), runs: text("1"), history: text("0"), ...sizes, help: { type: "boolean" } };
   try {
     return parseArgs({ allowPositionals: true, options });
   } catch (error) {
@@ -69,6 +70,8 @@ const [seconds, runCount] = [Number(values.seconds), Number(values.runs)];
 if (![seconds, runCount].every((number) => Number.isInteger(number) && number >= 1)) refuse("--seconds and --runs are whole numbers from 1");
 const sizes = { messages: Number(values.messages), roomCount: Number(values.rooms) };
 if (!Object.values(sizes).every((number) => Number.isInteger(number) && number >= 1)) refuse("--messages and --rooms are whole numbers from 1");
+const history = Number(values.history);
+if (!Number.isInteger(history) || history < 0) refuse("--history is a whole number");
 const namedPeers = values.peers === "none" ? [] : values.peers.split(",");
 for (const name of namedPeers) if (!Object.hasOwn(PEERS, name)) refuse(`there is no peer ${name}; --help lists them`);
 const scenarios = positionals.length === 0 || positionals.includes("all") ? Object.keys(SCENARIOS) : positionals;
@@ -89,7 +92,7 @@ async function runTrial({ title, roundTrip, baseline, settings, measure }) {
   for (const name of ["moim", ...(baseline ? [baseline] : peers)]) {
     const stack = new Stack({ name, generator, roundTrip });
     try {
-      await (name === "moim" || name === baseline ? stack.startMoim(settings) : stack.startPeer(...commands[name]));
+      await (name === "moim" || name === baseline ? stack.startMoim(settings, baseline ? 0 : history) : stack.startPeer(...commands[name]));
       figures[name] = await measure(stack, seconds, sizes);
     } catch (error) {
       console.error(`bench-peer.sh: ${name} failed in "${title}": ${error.message}`);

@@ -15,6 +15,7 @@ const fanout = (title, sockets, rate, duration = 1) => ({
       "p50, ms": figures.p50_ms,
       "p99, ms": figures.p99_ms,
       "CPU of a message, ms": figures.cpu_seconds_per_1000_deliveries * sockets,
+      "CPU of a message in the busiest process, ms": figures.cpu_seconds_per_1000_deliveries * sockets * figures.busiest_share,
       "missing deliveries": figures.missing || undefined,
     };
   },
@@ -29,6 +30,7 @@ const connect = {
     return {
       "memory of an idle connection, of 5,000, KiB": crowd.kib_per_socket,
       "CPU of one at 1,000 a second, ms": crowd.cpu_seconds_per_1000_connects,
+      "CPU of one at 1,000 a second in the busiest process, ms": crowd.cpu_seconds_per_1000_connects * crowd.busiest_share,
       "CPU of one at 300 a second, ms": await cpuAt(300),
       "CPU of one at 100 a second, ms": await cpuAt(100),
       "one after another, p50, ms": (await stack.bench("connect --sockets 500")).p50_ms,
@@ -41,7 +43,11 @@ const rooms = {
   async measure(stack, seconds) {
     await stack.bench("rooms --seconds 3"); // A warm-up.
     const figures = await stack.bench(`rooms --seconds ${seconds}`);
-    return { "requests a second": figures.requests_per_second, "CPU of one, ms": figures.cpu_seconds_per_1000_requests };
+    return {
+      "requests a second": figures.requests_per_second,
+      "CPU of one, ms": figures.cpu_seconds_per_1000_requests,
+      "CPU of one in the busiest process, ms": figures.cpu_seconds_per_1000_requests * figures.busiest_share,
+    };
   },
 };
 

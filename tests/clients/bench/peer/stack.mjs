@@ -11,6 +11,7 @@ import { spawnGuarded } from "../../harness/guard.mjs";
 import { freePort } from "../../harness/ports.mjs";
 import { eventually } from "../../harness/wait.mjs";
 import { compile } from "../../hosts/command.mjs";
+import { addHistory, processorTime, sum } from "../common.mjs";
 
 /// Settings that make Redis as durable as moim: a write is on disk before it is acknowledged.
 const DURABLE = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""];
@@ -26,12 +27,13 @@ export class Stack {
     Object.assign(this, { name, generator, roundTrip });
   }
 
-  async startMoim(settings) {
+  async startMoim(settings, history) {
     const cluster = (this.cluster = await Cluster.start({ start: false, settings }));
     for (const node of cluster.nodes) node.advertised = await this.delayed(node.peer);
     cluster.join = cluster.nodes.map(({ advertised }) => `127.0.0.1:${advertised}`);
     for (const node of cluster.nodes) node.start();
     await cluster.allReady();
+    await addHistory(cluster, history);
     const leader = await cluster.leader();
     this.urls = [leader, ...cluster.others(leader)].map(({ url }) => url);
   }
@@ -69,7 +71,11 @@ export class Stack {
   /// Runs `moim bench` with these arguments. Prints its figures to stderr, and returns them.
   async bench(command) {
     const args = ["bench", ...command.split(" "), "--json", "--url", this.urls.join(), ...(this.redis ? ["--pid", this.redis.pid] : [])];
+    const processes = this.cluster?.nodes ?? this.children;
+    const before = processes.map(processorTime);
     const { bench, ...figures } = JSON.parse((await promisify(execFile)(this.generator, args)).stdout);
+    const used = processes.map((each, nth) => processorTime(each) - before[nth]);
+    figures.busiest_share = Math.max(...used) / sum(used);
     const shown = Object.entries(figures).map(([name, value]) => `${name}=${Number(value?.toPrecision(4))}`);
     console.error(`== ${this.name} ${command}\n${shown.join(" ")}`);
     return figures;
