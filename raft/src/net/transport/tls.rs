@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use rcgen::generate_simple_self_signed;
+use rcgen::{CertificateParams, KeyPair, PKCS_ECDSA_P256_SHA256};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
     client::{
@@ -57,10 +57,13 @@ impl PeerTlsConfig {
     /// Makes a self-signed certificate, which lives as long as the process and is presented while `certificates` has
     /// none.
     pub fn new(certificates: Certificates) -> Result<Self> {
-        let made = generate_simple_self_signed([SELF_SIGNED_CERT_NAME.to_owned()]).map_err(Error::fatal)?;
-        let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
+        // Each proxied WebSocket needs a handshake, which takes several times as long with rcgen's default, P-384.
+        let key_pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(Error::fatal)?;
+        let params = CertificateParams::new([SELF_SIGNED_CERT_NAME.to_owned()]).map_err(Error::fatal)?;
+        let certificate = params.self_signed(&key_pair).map_err(Error::fatal)?;
+        let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key_pair.serialize_der()));
         let provider = crypto_provider();
-        let made = CertifiedKey::from_der(vec![made.cert.into()], key, &provider).map_err(Error::fatal)?;
+        let made = CertifiedKey::from_der(vec![certificate.into()], key, &provider).map_err(Error::fatal)?;
         let resolver =
             Arc::new(CertificateResolver { self_signed: Arc::new(made), certificates: certificates.clone() });
         let any = Arc::new(AnyCertificateVerifier { provider: provider.clone(), certificates });
