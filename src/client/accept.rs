@@ -17,6 +17,7 @@ mod connection_setup;
 pub mod health_and_admission;
 mod http_connection;
 mod idle_connections;
+pub(crate) mod inherited_connections;
 pub mod listener;
 pub mod origins;
 

@@ -11,7 +11,7 @@
 //! other connections, but the client address that the other node reports is trusted, and they have a separate idle
 //! timeout.
 
-use std::{convert::Infallible, io, net::IpAddr, sync::Arc, time::Duration};
+use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use futures_util::future::BoxFuture;
@@ -19,7 +19,7 @@ use http::{Request, Response};
 use hyper::body::Incoming;
 use tokio::{
     net::{TcpListener, TcpStream},
-    sync::{OwnedSemaphorePermit, mpsc, watch},
+    sync::{mpsc, watch},
     time::{Instant, sleep, timeout_at},
 };
 use tokio_util::{future::FutureExt as _, sync::CancellationToken, task::TaskTracker};
@@ -34,11 +34,7 @@ use super::{
     origins::AllowedOrigins,
 };
 use crate::{
-    client::{
-        address::TrustedProxies,
-        address_limit::{AddressConnectionLimit, AddressSlot},
-        pending_work_tracker::JobTracker,
-    },
+    client::{address::TrustedProxies, address_limit::AddressConnectionLimit, pending_work_tracker::JobTracker},
     limits::{address_quota::AddressQuota, capacity::ConnectionCapacity, outcomes::OutcomeCounters},
     tls::PortTls,
 };
@@ -116,8 +112,8 @@ pub struct ConnectionSources {
     pub(crate) routes: AppRouteRequestTracker,
     /// Connections on which other nodes forward their clients' requests.
     pub(crate) tunnels: mpsc::Receiver<TcpStream>,
-    /// Connections that are inherited from the predecessor in an upgrade in place.
-    pub(crate) inherited: mpsc::Receiver<InheritedConnection>,
+    /// Tasks of the connections that are inherited from the predecessor in an upgrade in place.
+    pub(crate) inherited: mpsc::Receiver<BoxFuture<'static, ()>>,
 }
 
 impl ConnectionSources {
@@ -152,13 +148,6 @@ pub struct AppRouteRequestTracker {
     pub(crate) in_flight: JobTracker,
     /// Closes the port, and each connection as soon as it is idle.
     pub(crate) close: CancellationToken,
-}
-
-/// An inherited connection that waits for its slots in the node's capacity and in the limit per address.
-pub(crate) struct InheritedConnection {
-    pub client: IpAddr,
-    /// Serves the connection until it ends.
-    pub serve: Box<dyn FnOnce(OwnedSemaphorePermit, AddressSlot) -> BoxFuture<'static, ()> + Send>,
 }
 
 /// Serves `service` on connections of all these sources, until `token` is cancelled. This function then accepts no more
@@ -199,12 +188,8 @@ pub async fn serve_client_port<S>(
             }
             tcp = accept_connection(&listener, localhost.as_ref()), if is_open => (tcp, false),
             Some(tcp) = tunnels.recv(), if has_opened => (tcp, true),
-            Some(InheritedConnection { client, serve }) = inherited.recv() => {
-                // A connection that gets no slots is closed, and its client reconnects like after any restart.
-                let slots = (limits.capacity.try_acquire(), limits.address_limit.try_acquire(client, &limits.proxies));
-                if let (Some(slot), Ok(address_slot)) = slots {
-                    tasks.spawn(serve(slot, address_slot).with_cancellation_token_owned(token.clone()));
-                }
+            Some(task) = inherited.recv() => {
+                tasks.spawn(task.with_cancellation_token_owned(token.clone()));
                 continue;
             }
         };

@@ -1,15 +1,10 @@
 //! Resumes the successor's own clients from their records. Each counts against the connection limits.
 
-use std::{io, mem, net::SocketAddr, time::Duration};
+use std::{io, mem, os::fd::OwnedFd, time::Duration};
 
-use futures_util::FutureExt;
 use http::{HeaderName, HeaderValue, Request, Uri};
 use moim_raft::command::Position;
-use tokio::{
-    net::TcpStream,
-    sync::{OwnedSemaphorePermit, mpsc},
-    time::timeout,
-};
+use tokio::{net::TcpStream, sync::mpsc, time::timeout};
 use tokio_util::task::TaskTracker;
 
 use super::{
@@ -21,8 +16,7 @@ use super::{
 use crate::{
     client::{
         Transport,
-        accept::listener::InheritedConnection,
-        address_limit::AddressSlot,
+        accept::inherited_connections::InheritedConnections,
         engineio::inherited_sessions::{InheritedPollingSession, InheritedWebSocket},
     },
     node::Node,
@@ -47,7 +41,7 @@ pub(super) struct InheritedClientResumer<'a> {
     /// One token for each client of that batch, until it is served again or closed.
     batch: TaskTracker,
     service: ClientPortService,
-    serving: &'a mpsc::Sender<InheritedConnection>,
+    serving: &'a InheritedConnections,
     /// One message for each client that is served again: `None` if it is kept, or else the client, which has to reconnect.
     resumed_tx: mpsc::UnboundedSender<Option<ResumedClient>>,
     resumed_rx: mpsc::UnboundedReceiver<Option<ResumedClient>>,
@@ -67,7 +61,7 @@ impl<'a> InheritedClientResumer<'a> {
         changes: &'a ChangedSettings,
         played: Position,
         service: ClientPortService,
-        serving: &'a mpsc::Sender<InheritedConnection>,
+        serving: &'a InheritedConnections,
     ) -> Self {
         let (resumed_tx, resumed_rx) = mpsc::unbounded_channel();
         Self {
@@ -106,20 +100,29 @@ impl<'a> InheritedClientResumer<'a> {
             let Some(on_resumed) = self.recheck(&seats) else { continue };
             let opened = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
             let (service, unnamed) = (self.service.clone(), unnamed.clone());
-            let serve = move |_slot, permit| async move {
+            let Some(slots) = self.serving.reserve(client.ip()) else { continue };
+            let serve = async move {
                 let (request, namespaces) = opened?;
                 let session = InheritedPollingSession { secret, client, unpolled, namespaces, request };
-                service.take_over_polling(session, permit, || drop(unnamed)).await.map(on_resumed)
+                service.take_over_polling(session, slots.address, || drop(unnamed)).await.map(on_resumed)
             };
-            serve_with_connection_slot(self.serving, client, serve).await;
+            self.serving.spawn(serve).await;
         }
         drop(unnamed);
         all_named.recv().await;
     }
 
+    /// Reserves the slots of all WebSockets, so that new clients cannot displace those that are resumed last.
+    pub fn queue_websockets(&self, clients: impl Iterator<Item = (OwnedFd, WebSocketUpgradeRecord)>) -> ResumeQueue {
+        let paused = clients.filter_map(|(socket, record)| {
+            let slots = self.serving.reserve(record.client.ip())?;
+            Some(PausedWebSocket { socket, record, slots })
+        });
+        ResumeQueue::new(paused.collect())
+    }
+
     /// Starts resuming WebSockets, one batch after another.
-    pub async fn resume_websockets(&mut self, clients: Vec<PausedWebSocket>) {
-        let mut queue = ResumeQueue::new(clients);
+    pub async fn resume_websockets(&mut self, mut queue: ResumeQueue) {
         let mut rooms = ActiveRooms::after(self.played);
         while !queue.is_empty() {
             let receivers = rooms.take_new_receivers(&self.node.store);
@@ -139,7 +142,7 @@ impl<'a> InheritedClientResumer<'a> {
             || client.seats.iter().any(|seat| self.node.chat.team.for_namespace(seat.ns.as_str()).is_some())
     }
 
-    async fn resume_websocket(&self, PausedWebSocket { socket, record }: PausedWebSocket) {
+    async fn resume_websocket(&self, PausedWebSocket { socket, record, slots }: PausedWebSocket) {
         let WebSocketUpgradeRecord { peer, client, unread, uri, headers, seats, worker_sockets, relayed_as, .. } =
             record;
         let seats = SeatRecord::merge(seats, worker_sockets);
@@ -147,14 +150,14 @@ impl<'a> InheritedClientResumer<'a> {
         // The URI stays as the client has sent it. socketioxide takes a WebSocket even if its URI names long-polling.
         let opened = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
         let service = self.service.clone();
-        let serve = move |slot, permit| async move {
+        let serve = async move {
             let (request, namespaces) = opened?;
             let tcp = TcpStream::from_std(socket.into())?;
             let websocket =
                 InheritedWebSocket { tcp, peer, client, unread, namespaces, request, proxied_id: relayed_as };
-            service.take_over_websocket(websocket, slot, permit, on_resumed).await
+            service.take_over_websocket(websocket, slots.capacity, slots.address, on_resumed).await
         };
-        serve_with_connection_slot(self.serving, client, serve).await;
+        self.serving.spawn(serve).await;
     }
 
     /// Lets the clients of the current batch propose their sessions, and waits until they are served.
@@ -178,29 +181,6 @@ impl<'a> InheritedClientResumer<'a> {
         }
         resumed
     }
-}
-
-/// Runs `serve` on the client port, with a connection slot and a permit for the address of `client`.
-pub(super) async fn serve_with_connection_slot<F: Future<Output = io::Result<()>> + Send + 'static>(
-    serving: &mpsc::Sender<InheritedConnection>,
-    client: SocketAddr,
-    serve: impl FnOnce(OwnedSemaphorePermit, AddressSlot) -> F + Send + 'static,
-) {
-    let serve = Box::new(|slot, permit| {
-        serve(slot, permit)
-            .map(|served| {
-                if let Err(error) = served {
-                    log_dropped_connection(&error);
-                }
-            })
-            .boxed()
-    });
-    // An error means that the node stops.
-    _ = serving.send(InheritedConnection { client: client.ip(), serve }).await;
-}
-
-pub(super) fn log_dropped_connection(error: &dyn std::error::Error) {
-    tracing::info!(%error, "a client connection could not be kept and was closed. The client will reconnect");
 }
 
 /// Builds the request that reopens a client's session, and lists the namespaces that the client is in.

@@ -16,14 +16,11 @@ use serde::{Deserialize, Serialize};
 use tokio::{net::TcpStream, sync::mpsc};
 use tokio_util::sync::CancellationToken;
 
-use super::{
-    client_resumer::{log_dropped_connection, serve_with_connection_slot},
-    leaving_clients::ResumedClient,
-    successor_record::adopt_inherited_socket,
-};
+use super::{leaving_clients::ResumedClient, successor_record::adopt_inherited_socket};
 use crate::{
     client::{
-        accept::listener::InheritedConnection, proxy::DetachedProxiedWebSocket,
+        accept::inherited_connections::{InheritedConnections, log_dropped_connection},
+        proxy::DetachedProxiedWebSocket,
         transport::connection::DetachedConnection,
     },
     node::Node,
@@ -137,20 +134,24 @@ impl InheritedProxyState {
 
     /// Resumes proxying the WebSockets, and resumes all tunnels. Returns the WebSockets that are served again, and the number of
     /// tunnels that were lost.
-    pub async fn resume(self, node: &Node, serving: &mpsc::Sender<InheritedConnection>) -> (Vec<ResumedClient>, usize) {
+    pub async fn resume(self, node: &Node, serving: &InheritedConnections) -> (Vec<ResumedClient>, usize) {
         let (resumed_tx, mut resumed_rx) = mpsc::unbounded_channel();
         for (ProxiedSocketUpgradeRecord { peer, to, id, .. }, fds) in self.websockets {
             let (proxy, resumed_tx) = (node.proxy.clone(), resumed_tx.clone());
-            let serve = move |slot, permit| async move {
-                let (_permit, [client, tunnel]) = (permit, fds.map(|fd| TcpStream::from_std(fd.into())));
+            let Some(slots) = serving.reserve(peer.ip()) else { continue };
+            let serve = async move {
+                let _address_slot = slots.address;
+                let [client, tunnel] = fds.map(|fd| TcpStream::from_std(fd.into()));
                 let websocket = DetachedProxiedWebSocket { client: client?, peer, tunnel: tunnel?, to, id: id.clone() };
                 let end = CancellationToken::new();
                 let _end = end.drop_guard_ref();
                 _ = resumed_tx.send(ResumedClient::Proxied { to, id, end: end.clone() });
                 drop(resumed_tx);
-                end.run_until_cancelled(proxy.serve_inherited_websocket(websocket, slot)).await.unwrap_or(Ok(()))
+                end.run_until_cancelled(proxy.serve_inherited_websocket(websocket, slots.capacity))
+                    .await
+                    .unwrap_or(Ok(()))
             };
-            serve_with_connection_slot(serving, peer, serve).await;
+            serving.spawn(serve).await;
         }
         drop(resumed_tx);
         let resumed = stream::iter(self.tunnels).map(|tunnel| node.store.resume_tunnel(tunnel));

@@ -13,6 +13,7 @@ use moim_raft::{
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::successor_record::WebSocketUpgradeRecord;
+use crate::client::accept::inherited_connections::ConnectionSlots;
 
 /// Number of batches over which the idle clients are spread. A client that begins to wait is delayed by one of them.
 const IDLE_BATCHES_MAX: usize = 16;
@@ -27,6 +28,7 @@ const PRIORITY_ROOM_SIZE_MAX: u64 = 1000;
 pub(super) struct PausedWebSocket {
     pub socket: OwnedFd,
     pub record: WebSocketUpgradeRecord,
+    pub slots: ConnectionSlots,
 }
 
 /// The WebSockets that still have to be resumed.
@@ -116,13 +118,19 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::client::accept::inherited_connections::InheritedConnections;
 
     /// A client whose record has its number in place of the descriptor.
     fn paused_client(number: usize, socket: &UnixStream) -> PausedWebSocket {
         let record = json!({
             "fd": number, "peer": "127.0.0.1:1", "client": "127.0.0.1:1", "unread": [], "uri": "/", "headers": [], "seats": [],
         });
-        PausedWebSocket { socket: socket.try_clone().unwrap().into(), record: serde_json::from_value(record).unwrap() }
+        let slots = InheritedConnections::new(Default::default()).0.reserve([127, 0, 0, 1].into()).unwrap();
+        PausedWebSocket {
+            slots,
+            socket: socket.try_clone().unwrap().into(),
+            record: serde_json::from_value(record).unwrap(),
+        }
     }
 
     #[test]

@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use moim_raft::level;
-use tokio::{
-    sync::mpsc,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::{
     UpgradeClientImpact,
@@ -15,10 +12,9 @@ use super::{
     inherited_state::{Inheritance, InheritedState},
     leaving_clients::close_leaving_clients,
     presence,
-    resume_queue::PausedWebSocket,
 };
 use crate::{
-    client::accept::listener::InheritedConnection, node::Node, observe::health::Cause,
+    client::accept::inherited_connections::InheritedConnections, node::Node, observe::health::Cause,
     socketio::service::ClientPortService,
 };
 
@@ -34,7 +30,7 @@ pub(crate) async fn resume_inherited_clients(
     node: &Node,
     state: InheritedState,
     service: ClientPortService,
-    serving: mpsc::Sender<InheritedConnection>,
+    serving: InheritedConnections,
 ) {
     let is_ready = timeout(UPGRADE_REJOIN_TIMEOUT, wait_until_ready(node)).await.is_ok();
     if !is_ready && let Some(why) = state.read(|inheritance| rollback_reason(node, inheritance)) {
@@ -104,17 +100,15 @@ async fn resume_clients(
     Inheritance { record, sockets, proxied, .. }: Inheritance,
     changes: &ChangedSettings,
     service: ClientPortService,
-    serving: &mpsc::Sender<InheritedConnection>,
+    serving: &InheritedConnections,
 ) -> ResumedClients {
     let own_clients = async {
         let mut resumer = InheritedClientResumer::new(node, changes, record.played, service, serving);
         // The requests of polling clients wait at the port, and must find their sessions.
         resumer.resume_polling(record.polling).await;
+        let websockets = resumer.queue_websockets(sockets.into_iter().zip(record.clients));
         node.upgrade.accept_switch.send_replace(true);
-        let websockets = sockets.into_iter().zip(record.clients);
-        resumer
-            .resume_websockets(websockets.map(|(socket, record)| PausedWebSocket { socket, record }).collect())
-            .await;
+        resumer.resume_websockets(websockets).await;
         let resumed = resumer.wait_until_resumed().await;
 
         node.workers.end_unkept_sockets();

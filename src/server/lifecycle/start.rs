@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use axum::Router;
-use futures_util::FutureExt;
+use futures_util::{FutureExt, future::BoxFuture};
 use moim_raft::{Feeds, Result, disk::address_file, resolver};
 use sd_notify::NotifyState;
 use tokio::{net::TcpListener, sync::mpsc};
@@ -16,7 +16,9 @@ use super::{NodeLauncher, RunningNode};
 use crate::{
     admin,
     chat::app::session_end_dispatch::run_session_end_handlers,
-    client::{self, AllowedOrigins, ConnectionSources, TrustedProxies, accept::listener::InheritedConnection},
+    client::{
+        self, AllowedOrigins, ConnectionSources, TrustedProxies, accept::inherited_connections::InheritedConnections,
+    },
     config::{ExplicitDefaults, FullConfig},
     limits::file_descriptors,
     node::{
@@ -38,9 +40,6 @@ use crate::{
     tls::{PortTls, peer::PeerTls},
     web,
 };
-
-/// Maximum number of inherited connections that are queued to be served.
-const INHERITED_ACCEPT_QUEUE_MAX: usize = 64;
 
 impl NodeLauncher {
     /// # Errors
@@ -86,7 +85,7 @@ impl NodeLauncher {
             routes,
             accept_control: node.upgrade.accept_control(),
             tunnels,
-            inherited: tasks.resume_inherited_clients(&node, inheritance.clone(), &service),
+            inherited: tasks.resume_inherited_clients(&node, inheritance.clone(), &service, &limits),
         };
         let listener = Arc::downgrade(&sources.listener);
         tasks.spawn_graceful(|stop| {
@@ -163,8 +162,9 @@ impl NodeTasks {
         node: &Arc<Node>,
         inheritance: Option<InheritedState>,
         service: &ClientPortService,
-    ) -> mpsc::Receiver<InheritedConnection> {
-        let (sender, connections) = mpsc::channel(INHERITED_ACCEPT_QUEUE_MAX);
+        limits: &client::ClientPortLimits,
+    ) -> mpsc::Receiver<BoxFuture<'static, ()>> {
+        let (sender, connections) = InheritedConnections::new(limits.clone());
         if let Some(inheritance) = inheritance {
             inheritance.restore_workers(node);
             let (node, service) = (node.clone(), service.clone());

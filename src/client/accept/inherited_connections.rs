@@ -1,0 +1,49 @@
+//! Passes the connections that an upgrade in place has inherited to the client port, within the port's limits.
+
+use std::{io, net::IpAddr};
+
+use futures_util::{FutureExt, future::BoxFuture};
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+
+use super::listener::ClientPortLimits;
+use crate::client::address_limit::AddressSlot;
+
+/// Maximum number of inherited connections that are queued to be served.
+const INHERITED_ACCEPT_QUEUE_MAX: usize = 64;
+
+/// A connection's slots in the node's capacity and in the limit per address.
+pub(crate) struct ConnectionSlots {
+    pub capacity: OwnedSemaphorePermit,
+    pub address: AddressSlot,
+}
+
+pub(crate) struct InheritedConnections {
+    limits: ClientPortLimits,
+    sender: mpsc::Sender<BoxFuture<'static, ()>>,
+}
+
+impl InheritedConnections {
+    /// Also returns the queue from which the client port takes a task for each connection.
+    pub fn new(limits: ClientPortLimits) -> (Self, mpsc::Receiver<BoxFuture<'static, ()>>) {
+        let (sender, receiver) = mpsc::channel(INHERITED_ACCEPT_QUEUE_MAX);
+        (Self { limits, sender }, receiver)
+    }
+
+    /// Reserves the slots of one connection. Without them it is closed, and its client reconnects as after a restart.
+    pub fn reserve(&self, client: IpAddr) -> Option<ConnectionSlots> {
+        let capacity = self.limits.capacity.try_acquire()?;
+        let address = self.limits.address_limit.try_acquire(client, &self.limits.proxies).ok()?;
+        Some(ConnectionSlots { capacity, address })
+    }
+
+    /// Spawns a task on the client port that serves one connection until it ends.
+    pub async fn spawn(&self, serve: impl Future<Output = io::Result<()>> + Send + 'static) {
+        let task = serve.map(|served| served.unwrap_or_else(|error| log_dropped_connection(&error)));
+        // An error means that the node stops.
+        _ = self.sender.send(task.boxed()).await;
+    }
+}
+
+pub(crate) fn log_dropped_connection(error: &dyn std::error::Error) {
+    tracing::info!(%error, "a client connection could not be kept and was closed. The client will reconnect");
+}
