@@ -3,6 +3,7 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `listener` | accepts, limits and tracks connections |
+//! | `inherited_connections` | the connections that an upgrade in place passes to the listener |
 //! | `connection_setup` | the start of a connection: PROXY header and TLS |
 //! | `http_connection` | serves the requests of one connection, and checks each before its response |
 //! | `client_path` | maps the path at which clients connect to the internal one |

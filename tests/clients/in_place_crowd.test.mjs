@@ -1,4 +1,4 @@
-// An upgrade in place of a node with more clients than it resumes in one batch.
+// What happens to clients between the pause of an upgrade in place and their turn to be resumed.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
@@ -8,7 +8,10 @@ import { open } from "node:fs/promises";
 import { join } from "node:path";
 import { Client } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
+import { http } from "./harness/http.mjs";
 import { LEFT, logOf, stayed, upgrade } from "./harness/in_place.mjs";
+import { Raw } from "./harness/raw.mjs";
+import { eventually } from "./harness/wait.mjs";
 
 const CLIENTS = 800;
 const range = (length) => Array.from({ length }, (_, nth) => nth);
@@ -74,6 +77,49 @@ test(
       assert.equal(client.messages("few").length, readers.includes(client) ? 1 : 0);
       stayed(client);
     }
+  }),
+);
+
+test(
+  "new clients do not displace those that are resumed last",
+  withCluster({ nodes: 1, start: false, settings: { "limits.connections": 320 } }, async ({ cluster }) => {
+    const [node] = cluster.nodes;
+    const duringPause = holdSuccessor(node, cluster.folder);
+    node.start();
+    await cluster.allReady();
+    const clients = await Promise.all(range(300).map((nth) => Client.ready(node.url, { user: `user-${nth}` })));
+    let newcomers = [];
+    const arrivals = duringPause(() => {
+      newcomers = range(100).map(() => Raw.dial(node.client, ""));
+      return Promise.all(newcomers.map(({ socket }) => once(socket, "connect")));
+    });
+    try {
+      assert.deepEqual((await Promise.all([upgrade(node), arrivals]))[0], [clients.length, 0]);
+    } finally {
+      for (const newcomer of newcomers) newcomer.destroy();
+    }
+  }),
+);
+
+test(
+  "an operator's disconnect during the pause takes effect, and an emit is delivered or reported",
+  withCluster({ start: false }, async ({ cluster }) => {
+    const [node, other] = cluster.nodes;
+    const duringPause = holdSuccessor(node, cluster.folder);
+    for (const each of cluster.nodes) each.start();
+    await cluster.allReady();
+    const [ada, bob] = await Promise.all(["ada", "bob"].map((user) => Client.ready(node.url, { user })));
+    const post = async (path, body) => (await http(other.admin, path, { method: "POST", body })).json;
+    const emit = () => post("/v1/emit", { users: ["bob"], event: "notice" });
+    const emitted = duringPause(() => post("/v1/users/ada/disconnect", { reconnect: true })).then(() =>
+      eventually("the node responds", () => emit().then((result) => result.unreachable.length === 0 && result), {
+        every: 1,
+      }),
+    );
+    const [outcome, { sockets }] = await Promise.all([upgrade(node), emitted]);
+    assert.deepEqual([outcome, sockets], [[1, 1], 1]);
+    assert.equal((await ada.waitReady(2)).recovered, true);
+    stayed(bob);
   }),
 );
 

@@ -44,9 +44,7 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
         PeerRequest::Drain { force } => local_actions::drain_self(node, force).await,
         PeerRequest::Undrain => local_actions::undrain_self(node).await,
         PeerRequest::HandOver { to } => local_actions::transfer_own_leadership(node, to).await,
-        PeerRequest::Emit(emit) => emit.parse().map_or(PeerResponse::Unknown, |emit: EmitRequest| {
-            PeerResponse::Emitted { sockets: emit.send_locally(&node.chat) }
-        }),
+        PeerRequest::Emit(emit) => emit.parse().map_or(PeerResponse::Unknown, |emit| emit_locally(node, emit)),
         PeerRequest::Upgrade => local_actions::upgrade_self(node).await,
         PeerRequest::Check => match local_actions::plan_own_deploy(node, false).await {
             PeerResponse::Plan(_) => PeerResponse::Done,
@@ -59,6 +57,14 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
         PeerRequest::Connects => PeerResponse::Connects(node.sessions.transports.connects_in_progress()),
         of_adapter => node.sessions.hub.handle_adapter_request(of_adapter).await,
     }
+}
+
+/// Clients that an upgrade in place has not resumed yet miss the event. The response has no count then, so that the sender
+/// reports this node as unreachable.
+fn emit_locally(node: &Node, emit: EmitRequest) -> PeerResponse {
+    let is_incomplete = node.upgrade.is_resuming_clients();
+    let sockets = emit.send_locally(&node.chat);
+    if is_incomplete { PeerResponse::Done } else { PeerResponse::Emitted { sockets } }
 }
 
 /// Sends a request to a node, which may be this one. Returns `None` if no response came in time.

@@ -31,6 +31,10 @@ impl Chat {
     ) -> Result<(), TransientFailure> {
         let InheritedSeat { holder: epoch, ns, recovery, rights, expires, key, auth, info } = seat;
         let before = self.sessions.inherited_session(&epoch)?;
+        // A polling session may also be reported as lost by the predecessor, which cuts its last request.
+        if before.lost_at.is_some() && connect.transport.is_websocket() {
+            return Err(TransientFailure("it was disconnected during the pause"));
+        }
         let client = IdentifiedClient {
             ns,
             user: before.user.clone(),

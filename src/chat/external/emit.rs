@@ -86,7 +86,7 @@ struct EmitExceptions {
 pub struct EmitResponse {
     /// Number of sockets that the event was sent to.
     pub sockets: usize,
-    /// Nodes that did not respond.
+    /// Nodes that did not respond, or were still resuming their clients after an upgrade in place.
     pub unreachable: Vec<String>,
 }
 
