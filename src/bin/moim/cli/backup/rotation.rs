@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use chrono::{DateTime, Datelike, NaiveDateTime, Timelike};
+use jiff::{Timestamp, civil::DateTime};
 use moim_raft::backup::BackupHeader;
 
 use crate::cli::{
@@ -24,6 +24,7 @@ use crate::cli::{
 };
 
 const ROTATION_DRAFT_PREFIX: &str = ".moim-backup-";
+const NAME_TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
 /// A locked folder of backups.
 pub struct BackupFolder {
@@ -130,15 +131,14 @@ struct BackupName {
 impl BackupName {
     /// `None` if a later run would not recognise the name.
     fn new(number: u64, made_at_ms: u64, cluster: &str) -> Option<Self> {
-        let at = DateTime::from_timestamp_millis(made_at_ms.try_into().ok()?)?;
-        let date = format!("{:04}{:02}{:02}", at.year(), at.month(), at.day());
-        let time = format!("{:02}{:02}{:02}", at.hour(), at.minute(), at.second());
-        Self::parse(&format!("moim-{number:06}-{date}T{time}Z-{cluster}.backup"))
+        let time = Timestamp::from_millisecond(made_at_ms.try_into().ok()?).ok()?.strftime(NAME_TIME_FORMAT);
+        Self::parse(&format!("moim-{number:06}-{time}-{cluster}.backup"))
     }
 
     fn parse(file: &str) -> Option<Self> {
         let (number, rest) = file.strip_prefix("moim-")?.strip_suffix(".backup")?.split_once('-')?;
-        let (_, cluster) = NaiveDateTime::parse_and_remainder(rest, "%Y%m%dT%H%M%SZ-").ok()?;
+        let (time, cluster) = rest.split_once('-')?;
+        DateTime::strptime(NAME_TIME_FORMAT, time).ok()?;
         let name = Self { number: number.parse().ok()?, cluster: cluster.to_owned(), file: file.to_owned() };
         cluster.bytes().all(|byte| byte.is_ascii_alphanumeric()).then_some(name)
     }

@@ -1,17 +1,21 @@
 //! Reads the times of exported messages. A time zone and the order of day and month are never guessed.
 
-use chrono::{DateTime, Datelike, FixedOffset, NaiveDateTime};
+use std::sync::LazyLock;
+
 use clap::Args;
-use jiff::{
-    Timestamp,
-    fmt::temporal::DateTimeParser,
-    tz::{Offset, TimeZone},
+use jiff::{fmt::temporal::DateTimeParser, tz::TimeZone};
+
+use super::{
+    extended_json::{unwrap_date, unwrap_scalar},
+    time_format::{ParsedTime, TimeFormat},
 };
 
-use super::extended_json::{unwrap_date, unwrap_scalar};
-
-/// Formats without a time zone that have only one meaning.
-const LOCAL_FORMATS: [&str; 6] = ["%F %T%.f", "%FT%T%.f", "%F %R", "%FT%R", "%Y/%m/%d %T%.f", "%Y/%m/%d %R"];
+/// Formats that have only one meaning, and so need no `--time-format`.
+static STANDARD_FORMATS: LazyLock<Vec<TimeFormat>> = LazyLock::new(|| {
+    let with_offset = ["%FT%T%.f%z", "%F %T%.f%z", "%Ft%T%.f%z"];
+    let local = ["%F %T%.f", "%FT%T%.f", "%F %R", "%FT%R", "%Y/%m/%d %T%.f", "%Y/%m/%d %R"];
+    with_offset.into_iter().chain(local).map(TimeFormat::new).collect()
+});
 
 #[derive(Args, Default, PartialEq)]
 pub struct TimeOptions {
@@ -20,7 +24,7 @@ pub struct TimeOptions {
     time_zone: Option<TimeZone>,
     /// Format (strftime) for times that do not begin with the year, such as "%d/%m/%Y %H:%M"
     #[arg(long, value_name = "FORMAT", value_parser = parse_format)]
-    time_format: Option<String>,
+    time_format: Option<TimeFormat>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -45,20 +49,19 @@ impl TimeOptions {
 
     fn parse_text(&self, text: &str) -> Result<Time, &'static str> {
         if let Some(format) = &self.time_format
-            && let Ok(local) = NaiveDateTime::parse_from_str(text, format)
+            && let Some(time) = format.parse(text)
         {
-            return match DateTime::parse_from_str(text, format) {
-                _ if (0..100).contains(&local.year()) => Err("has a two-digit year; write %y for it in --time-format"),
-                Ok(date) => from_micros(date.timestamp_micros()),
-                Err(_) => self.resolve(local),
-            };
+            if (0..100).contains(&time.local.year()) {
+                return Err("has a two-digit year; write %y for it in --time-format");
+            }
+            return self.resolve(time);
         }
-        if let Some(micros) = epoch_micros(text).or_else(|| date_micros(text)) {
+        if let Some(micros) = epoch_micros(text) {
             return from_micros(micros);
         }
         let leading_digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        match LOCAL_FORMATS.iter().find_map(|format| NaiveDateTime::parse_from_str(text, format).ok()) {
-            Some(local) if leading_digits == 4 => self.resolve(local),
+        match STANDARD_FORMATS.iter().find_map(|format| format.parse(text)) {
+            Some(time) if leading_digits == 4 || time.offset.is_some() => self.resolve(time),
             _ if self.time_format.is_some() => {
                 Err("does not match --time-format, which needs a date and a time of day")
             }
@@ -76,12 +79,13 @@ impl TimeOptions {
         }
     }
 
-    /// Applies `--time-zone`.
-    fn resolve(&self, local: NaiveDateTime) -> Result<Time, &'static str> {
-        let zone = self.time_zone.as_ref().ok_or("has no time zone; specify one, as in --time-zone UTC")?;
+    /// Applies the time's own offset, or else `--time-zone`.
+    fn resolve(&self, ParsedTime { local, offset }: ParsedTime) -> Result<Time, &'static str> {
         let out_of_range = |_| "is too far from today";
-        let as_utc = Timestamp::from_microsecond(local.and_utc().timestamp_micros()).map_err(out_of_range)?;
-        let local = Offset::UTC.to_datetime(as_utc);
+        if let Some(offset) = offset {
+            return from_micros(offset.to_timestamp(local).map_err(out_of_range)?.as_microsecond());
+        }
+        let zone = self.time_zone.as_ref().ok_or("has no time zone; specify one, as in --time-zone UTC")?;
         let candidates = zone.to_ambiguous_timestamp(local);
         let is_ambiguous = candidates.is_ambiguous();
         let earlier = candidates.earlier().map_err(out_of_range)?;
@@ -93,7 +97,7 @@ impl TimeOptions {
 }
 
 /// Refuses a format whose only time zone is `%Z`, because the parser skips that name.
-fn parse_format(format: &str) -> Result<String, &'static str> {
+fn parse_format(format: &str) -> Result<TimeFormat, &'static str> {
     let has = |specifier| format.split("%%").any(|part| part.contains(specifier));
     if has("%Z") && !["%z", "%:z", "%#z"].into_iter().any(has) {
         return Err(
@@ -101,7 +105,7 @@ fn parse_format(format: &str) -> Result<String, &'static str> {
              or write the name itself in the format and give its offset in --time-zone",
         );
     }
-    Ok(format.to_owned())
+    Ok(TimeFormat::new(format))
 }
 
 fn parse_zone(text: &str) -> Result<TimeZone, &'static str> {
@@ -130,12 +134,6 @@ fn epoch_micros(text: &str) -> Option<i64> {
     Some(micros.round() as i64)
 }
 
-fn date_micros(text: &str) -> Option<i64> {
-    // PostgreSQL writes an offset without its minutes.
-    let date = text.parse::<DateTime<FixedOffset>>().or_else(|_| DateTime::parse_from_str(text, "%F %T%.f%#z"));
-    Some(date.ok()?.timestamp_micros())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -145,7 +143,7 @@ mod tests {
     }
 
     fn parse_in(zone: &str, format: Option<&str>, text: &str) -> Result<Time, String> {
-        TimeOptions { time_zone: Some(parse_zone(zone)?), time_format: format.map(str::to_owned) }.parse(text)
+        TimeOptions { time_zone: Some(parse_zone(zone)?), time_format: format.map(TimeFormat::new) }.parse(text)
     }
 
     #[test]
@@ -165,6 +163,32 @@ mod tests {
         }
         assert!(parse_zone("UTC+9").is_err() && parse_zone("Berlin").is_err());
         assert!(parse_in("UTC", None, "01/02/24 09:30").unwrap_err().contains("order of day and month"));
+    }
+
+    #[test]
+    fn formats_match_leniently() {
+        for (format, text) in [
+            ("%d.%m.%Y %R%z", "01.05.2024 10:30 +01:00"),
+            ("%d.%m.%Y %R %:z", "01.05.2024 08:30 \u{2212}0100"),
+            ("%d.%m.%Y %R%#z", "01.05.2024 10:30+01"),
+            ("%d.%m.%Y %R%#z", "01.05.2024 09:30Z"),
+            ("%d.%m.%Y %R %z %Z", "01.05.2024 11:30 +0200 CEST"),
+            ("%A, %-d %B %Y %X", "Wed, 1 May 2024 18:30:00"),
+            ("%x %r", "5/1/24 6:30:00\u{202f}PM"),
+            ("%c", "Wed May  1 18:30:00 2024"),
+            ("%v %R %%z", "1-May-2024 18:30 %z"),
+            ("[%+]", "[2024-05-01T10:30:00+01:00]"),
+            ("@%s", "@1714555800"),
+        ] {
+            assert_eq!(parse_in("Asia/Seoul", Some(format), text).map(|time| time.micros), Ok(1_714_555_800_000_000));
+        }
+    }
+
+    #[test]
+    fn time_of_day_is_never_guessed() {
+        for (format, text) in [("%D", "5/1/24"), ("%D %H", "5/1/24 6"), ("%D %-I:%M", "5/1/24 6:30")] {
+            assert!(parse_in("UTC", Some(format), text).is_err(), "{format}");
+        }
     }
 
     #[test]
