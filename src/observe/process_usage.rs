@@ -1,5 +1,7 @@
 //! The CPU time, memory and files of this process. They are known only on Linux with `/proc`.
 
+use std::time::Duration;
+
 use prometheus::{Counter, Gauge, core::Collector, proto::MetricFamily};
 
 pub struct ProcessUsage {
@@ -13,7 +15,7 @@ pub struct ProcessUsage {
 
 #[cfg(target_os = "linux")]
 mod system {
-    use procfs::process::Process;
+    use procfs::{Current, Uptime, process::Process};
 
     use super::ProcessUsage;
 
@@ -33,6 +35,10 @@ mod system {
         Process::myself().ok()?.fd_count().ok()
     }
 
+    pub fn uptime_seconds() -> Option<f64> {
+        Some(Uptime::current().ok()?.uptime)
+    }
+
     /// The time is read once, because it moves with the wall clock, and a changed start time would look like a restart.
     pub fn boot_time() -> Option<u64> {
         static BOOT_TIME: std::sync::LazyLock<Option<u64>> = std::sync::LazyLock::new(|| procfs::boot_time_secs().ok());
@@ -50,12 +56,21 @@ mod system {
         None
     }
 
+    pub fn uptime_seconds() -> Option<f64> {
+        None
+    }
+
     pub fn boot_time() -> Option<u64> {
         None
     }
 }
 
 pub use system::process_usage;
+
+/// Time since the process started. An upgrade in place does not reset it.
+pub fn process_age() -> Option<Duration> {
+    Duration::try_from_secs_f64(system::uptime_seconds()? - process_usage()?.start_seconds).ok()
+}
 
 /// The metrics that Prometheus' client libraries export for a process. Those that are not known are left out.
 pub(super) fn process_metrics() -> prometheus::Result<Vec<MetricFamily>> {

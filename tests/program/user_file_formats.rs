@@ -8,25 +8,21 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ECD
 use super::layers::for_each_source_file;
 
 /// Source files that read only files of moim itself or of the system, and so need no tolerant reader.
-const RAW_FILE_READ_ALLOWLIST: [&str; 18] = [
+const RAW_FILE_READ_ALLOWLIST: [&str; 14] = [
     "raft/src/user_file.rs",
     "raft/src/disk/",
     "raft/src/net/replication/snapshot_transfer.rs",
     "raft/src/backup/",
     "raft/src/golden/",
-    "src/node/upgrade/changed_settings.rs",
     "src/node/upgrade/successor_record.rs",
     "src/config/mod.rs",
     // A backup is binary. An import may not fit into memory, so each of its lines goes through `user_file::text`.
     "src/bin/moim/cli/file_argument.rs",
     "src/bin/moim/cli/backup/rotation.rs",
-    "src/bin/moim/cli/rolling_restart/shell_command.rs",
-    "src/bin/moim/cli/stop_signal.rs",
     "src/bin/moim/dev/data_directory.rs",
     "src/bin/moim/dev/node.rs",
     "src/bin/moim/dev/registry.rs",
     "src/bin/moim/dev/keyboard.rs",
-    "src/bin/moim/bench/server_usage.rs",
     // The source watcher only hashes the bytes of its files.
     "src/bin/moim/dev/worker/source_watcher.rs",
 ];

@@ -9,6 +9,7 @@ use crate::{
         open_connections::{OpenConnections, effects_of_changes},
     },
     node::{Node, drain::last_notice_time},
+    observe::process_usage::process_age,
     session::inherited_seats::SeatRecord,
 };
 
@@ -91,15 +92,6 @@ pub(super) fn was_written_since_process_start(file: &Path) -> bool {
     )]
     let age = changed.map(|changed| crate::auth::now().saturating_sub(changed));
     age.zip(process_age()).is_none_or(|(file, process)| file + START_TIME_PRECISION < process)
-}
-
-fn process_age() -> Option<Duration> {
-    /// Index of `starttime` among the fields that follow the name of the program. It counts hundredths of a second.
-    const START_TIME_FIELD: usize = 19;
-    let [stat, uptime] = ["/proc/self/stat", "/proc/uptime"].map(|file| fs::read_to_string(file).unwrap_or_default());
-    let started: u64 = stat.rsplit_once(')')?.1.split_whitespace().nth(START_TIME_FIELD)?.parse().ok()?;
-    let uptime = Duration::try_from_secs_f64(uptime.split_whitespace().next()?.parse().ok()?).ok()?;
-    uptime.checked_sub(Duration::from_millis(started * 10))
 }
 
 #[cfg(test)]

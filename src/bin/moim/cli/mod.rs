@@ -24,6 +24,7 @@ mod log_setup;
 mod node_membership;
 mod output;
 mod probe;
+pub mod processes;
 mod progress;
 mod recover_cluster;
 mod restore;

@@ -1,14 +1,11 @@
 //! The signals that end a command which has to clean up first.
 
-use std::{
-    fs,
-    io::{IsTerminal, stderr},
-};
+use std::io::{IsTerminal, stderr};
 
 use futures_util::future::select_all;
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::CliError;
+use super::{CliError, processes::is_signal_ignored};
 
 /// Catches SIGINT, SIGTERM and SIGHUP from now on. The future completes at the first of them.
 pub fn catch_stop_signal() -> Result<impl Future<Output = ()>, CliError> {
@@ -20,7 +17,5 @@ pub fn catch_stop_signal() -> Result<impl Future<Output = ()>, CliError> {
 
 /// True if the command runs under `nohup`. Only Linux tells; elsewhere the sign is that `nohup` takes the terminal away.
 fn is_hangup_ignored() -> bool {
-    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let mask = status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
-    mask.map_or_else(|| !stderr().is_terminal(), |mask| mask >> (SignalKind::hangup().as_raw_value() - 1) & 1 == 1)
+    is_signal_ignored(SignalKind::hangup().as_raw_value()).unwrap_or_else(|| !stderr().is_terminal())
 }

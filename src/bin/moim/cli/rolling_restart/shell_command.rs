@@ -1,6 +1,6 @@
 //! Runs the operator's command that restarts a node.
 
-use std::{fs, io, process::Stdio, time::Duration};
+use std::{io, process::Stdio, time::Duration};
 
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::{
@@ -8,7 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-use crate::cli::CliError;
+use crate::cli::{CliError, processes::parent_ids};
 
 /// Returns the command for one node.
 pub fn shell_command_for(template: &str, name: &str) -> Result<String, CliError> {
@@ -57,15 +57,11 @@ impl Drop for RunningShell {
 
 /// The descendants of a process, each after its parent. Only Linux lists them.
 fn descendants_of(ancestor: u32) -> Vec<u32> {
-    let id_and_parent = |entry: fs::DirEntry| -> Option<(u32, u32)> {
-        let (id, stat) =
-            (entry.file_name().to_str()?.parse().ok()?, fs::read_to_string(entry.path().join("stat")).ok()?);
-        Some((id, stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?))
-    };
-    let all: Vec<_> = fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(id_and_parent).collect();
-    let (mut found, mut next) = (vec![ancestor], 0);
+    let parents = parent_ids();
+    let mut found = vec![ancestor];
+    let mut next = 0;
     while let Some(&parent) = found.get(next) {
-        found.extend(all.iter().filter(|(_, of)| *of == parent).map(|(id, _)| *id));
+        found.extend(parents.iter().filter(|(_, of)| **of == parent).map(|(id, _)| *id));
         next += 1;
     }
     found.split_off(1)
