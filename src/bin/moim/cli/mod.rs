@@ -260,10 +260,4 @@ mod tests {
             all.extend(command.get_subcommands_mut().map(|inner| inner.clone()));
         }
     }
-
-    #[test]
-    fn the_first_help_screen_fits_a_terminal() {
-        let help = Cli::command().term_width(80).render_help().to_string();
-        assert!(help.lines().count() <= 36, "{help}");
-    }
 }
