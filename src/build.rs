@@ -20,7 +20,7 @@ fn main() -> io::Result<()> {
     if env::var_os("CARGO_FEATURE_CLI").is_some() { write_npm_file_list() } else { Ok(()) }
 }
 
-/// Writes the expression that `src/bin/moim/npm_package.rs` includes.
+/// Writes the expression that `src/cli/npm_package.rs` includes.
 fn write_npm_file_list() -> io::Result<()> {
     println!("cargo::rerun-if-changed={NPM_PACKAGE_FOLDER}");
     let mut files = BTreeMap::from(LICENSE_FILES.map(|name| (name.to_owned(), name.to_owned())));

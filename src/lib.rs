@@ -48,13 +48,15 @@
 //! [`design`] (`src/docs/develop/design.md`) explains how the server works, and where to begin reading.
 //! `src/docs/develop/tests.md` shows how to run and add a test.
 
-// Applications rely on `config`, `handlers` and `server`, and on the manual. Hidden items are public for the program and the tests of
-// this package.
+// Applications rely on `config`, `handlers` and `server`, and on the manual. Hidden items are public only because a release
+// made them so. Keep new ones private: `scripts/api.sh` shows each addition.
 pub mod admin;
 mod aliases;
 pub mod auth;
 pub mod backend;
 pub mod chat;
+#[cfg(feature = "cli")]
+mod cli;
 #[doc(hidden)]
 pub mod client;
 pub mod config;
@@ -118,6 +120,9 @@ pub use self::{
 
 #[doc(hidden)]
 pub use crate::aliases::root::*;
+#[cfg(feature = "cli")]
+#[doc(hidden)]
+pub use crate::cli::run_cli;
 
 /// Types of handlers under the names of the first release. New applications take them from [`moim`](crate) itself.
 pub mod adapter {

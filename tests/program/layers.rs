@@ -10,7 +10,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     (
         "src",
         "json limits tls http_client packet workarounds client peer socketio protocol config backend auth observe \
-         session workers chat handlers node web admin server aliases",
+         session workers chat handlers node web admin server cli aliases",
     ),
     ("src/chat", "budget wire delivery app request connect external owner"),
     (
@@ -45,7 +45,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     ),
 ];
 /// Modules that stand above all layers of their folder.
-const MODULES_ABOVE_ALL_LAYERS: [&str; 6] = ["lib", "mod", "bin", "examples", "docs", "build"];
+const MODULES_ABOVE_ALL_LAYERS: [&str; 6] = ["lib", "mod", "main", "examples", "docs", "build"];
 
 /// A path from the root of its crate, such as `["chat", "wire", "payload"]`.
 type ModulePath = Vec<String>;

@@ -17,14 +17,14 @@ const RAW_FILE_READ_ALLOWLIST: [&str; 14] = [
     "src/node/upgrade/successor_record.rs",
     "src/config/mod.rs",
     // A backup is binary. An import may not fit into memory, so each of its lines goes through `user_file::text`.
-    "src/bin/moim/cli/file_argument.rs",
-    "src/bin/moim/cli/backup/rotation.rs",
-    "src/bin/moim/dev/data_directory.rs",
-    "src/bin/moim/dev/node.rs",
-    "src/bin/moim/dev/registry.rs",
-    "src/bin/moim/dev/keyboard.rs",
+    "src/cli/data/file_argument.rs",
+    "src/cli/data/backup/rotation.rs",
+    "src/cli/dev/data_directory.rs",
+    "src/cli/dev/node.rs",
+    "src/cli/dev/registry.rs",
+    "src/cli/dev/keyboard.rs",
     // The source watcher only hashes the bytes of its files.
-    "src/bin/moim/dev/worker/source_watcher.rs",
+    "src/cli/dev/worker/source_watcher.rs",
 ];
 
 /// A form that a text may have in a file, and the function that gives it that form.

@@ -1,0 +1,518 @@
+//! Client of the admin port for all commands. Any member can respond for the cluster, so a request goes to one address
+//! after the other until a node serves it.
+
+pub(super) mod address;
+mod args;
+mod cluster_poller;
+mod cluster_status;
+mod local_node;
+mod target;
+
+use std::{fmt, time::Duration};
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, StatusCode};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use self::cluster_status::{is_status_of_non_member, is_unique_admin_address};
+pub use self::{
+    args::AdminConnectionArgs,
+    cluster_poller::{ClusterPoller, STATUS_POLL_INTERVAL},
+    cluster_status::{
+        CAUGHT_UP_LAG_ENTRIES_MAX, ClusterStatus, NO_LEADER_TABLE_NOTE, NodeStatus, UpgradeClientImpact,
+        describe_upgrade_outcome, no_quorum_reason, node_readiness,
+    },
+};
+use super::{
+    CliError,
+    http_request::{
+        DownloadTimeouts, HttpRequestOptions, download_body, fetch_http_response, fetch_http_with_options,
+        server_sent_events::{self, ServerSentEvent},
+        start_download,
+    },
+};
+use crate::node::upgrade::{FullNodePlan, UPGRADE_START_TIMEOUT};
+
+/// Timeout of a request. A node itself waits up to 500 ms for the other nodes, so this leaves a margin for a busy one.
+const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout of a change of the cluster's nodes, which may need a leadership transfer first.
+const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of a deletion that scans all rooms.
+const DELETION_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Timeout of the probe before a download. It is generous, because a busy node may be the only one.
+const LIVENESS_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout of a request for an upgrade in place. It outlasts that of a node which proxies the request.
+const UPGRADE_REQUEST_TIMEOUT: Duration = UPGRADE_START_TIMEOUT.saturating_add(Duration::from_secs(1));
+/// Time for which an idempotent request is retried, and the delay between two attempts.
+const IDEMPOTENT_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+const IDEMPOTENT_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Timeout for the head of an event stream. A node that lags first waits until it has the last event that the reader has.
+const EVENT_STREAM_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
+const STATUS_PATH: &str = "/v1/cluster";
+/// Error code of a node that permanently refuses an upgrade in place.
+const NEEDS_RESTART_ERROR_CODE: &str = "needs_restart";
+
+/// Client of a cluster's admin ports: the addresses of its nodes, and the token.
+#[derive(Clone)]
+pub struct AdminClient {
+    addresses: Vec<String>,
+    /// Value of the `Authorization` header.
+    authorization: Option<HeaderValue>,
+}
+
+/// The response of one node.
+struct AdminResponse<'a> {
+    status: StatusCode,
+    body: Bytes,
+    /// Address of the node that has responded.
+    address: &'a str,
+}
+
+/// Formats the addresses as another command takes them after `--admin`.
+impl fmt::Display for AdminClient {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.addresses.join(","))
+    }
+}
+
+impl AdminClient {
+    /// Returns a client for one node that requires no token.
+    pub fn for_address(address: String) -> Self {
+        Self::for_addresses(vec![address])
+    }
+
+    /// Returns a client for nodes that require no token.
+    pub fn for_addresses(addresses: Vec<String>) -> Self {
+        Self { addresses, authorization: None }
+    }
+
+    /// Returns a client with the same token for one address.
+    pub fn at_address(&self, address: &str) -> Self {
+        Self { addresses: vec![address.to_owned()], authorization: self.authorization.clone() }
+    }
+
+    /// Scheme for the addresses that nodes report, which are host and port only. If one given address uses TLS, the
+    /// others are assumed to use it too.
+    fn url_scheme(&self) -> &'static str {
+        if self.addresses.iter().any(|address| address.starts_with("https://")) { "https://" } else { "" }
+    }
+
+    /// True if the client has only one address, so a response can only come from there.
+    pub fn has_one_address(&self) -> bool {
+        self.addresses.len() == 1
+    }
+
+    /// True if each address of the client is among these.
+    pub fn has_only_addresses_of(&self, cluster: &[String]) -> bool {
+        self.addresses.iter().all(|address| cluster.contains(address))
+    }
+
+    pub async fn cluster_status(&self) -> Result<ClusterStatus, CliError> {
+        Ok(self.status_and_responder().await?.0)
+    }
+
+    /// Reads the status from the first member of a cluster, or else from the first node that responds.
+    pub async fn status_and_responder<T: DeserializeOwned>(&self) -> Result<(T, &str), CliError> {
+        let first = self.request(Method::GET, STATUS_PATH).await?;
+        let responder = first.address;
+        if is_status_of_non_member(&first.body) {
+            for address in self.addresses.iter().skip_while(|address| *address != responder).skip(1) {
+                if let Ok(response) = self.at_address(address).request(Method::GET, STATUS_PATH).await
+                    && response.status == StatusCode::OK
+                    && !is_status_of_non_member(&response.body)
+                {
+                    return Ok((Self::read_json_response(STATUS_PATH, response)?, address));
+                }
+            }
+        }
+        Ok((Self::read_json_response(STATUS_PATH, first)?, responder))
+    }
+
+    /// Reads JSON from the first node that serves the request.
+    pub async fn get_json<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
+        Self::read_json_response(path, self.request(Method::GET, path).await?)
+    }
+
+    /// Like [`AdminClient::get_json`], but returns `None` for status 404.
+    pub async fn get_json_if_found<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, CliError> {
+        match self.request(Method::GET, path).await? {
+            AdminResponse { status: StatusCode::NOT_FOUND, .. } => Ok(None),
+            response => Self::read_json_response(path, response).map(Some),
+        }
+    }
+
+    /// Like [`AdminClient::get_json`], but reads `fallback` after status 400, which an earlier version gives for a parameter
+    /// that it does not know.
+    pub async fn get_json_with_fallback<T: DeserializeOwned>(&self, path: &str, fallback: &str) -> Result<T, CliError> {
+        match self.request(Method::GET, path).await? {
+            AdminResponse { status: StatusCode::BAD_REQUEST, .. } => self.get_json(fallback).await,
+            response => Self::read_json_response(path, response),
+        }
+    }
+
+    fn read_json_response<T: DeserializeOwned>(
+        path: &str,
+        AdminResponse { status, body, address }: AdminResponse<'_>,
+    ) -> Result<T, CliError> {
+        if !status.is_success() {
+            return Err(CliError::failed(format!(
+                "{address} responds to GET {path} with {}",
+                describe_http_error(status, &body)
+            )));
+        }
+        serde_json::from_slice(&body).map_err(|error| {
+            CliError::failed(format!(
+                "{address} responds to GET {path} with something that moim's admin port would not send: {error}"
+            ))
+        })
+    }
+
+    /// Sends `POST path`. Status 409 means that the cluster refuses; the error then has its reason.
+    pub async fn post(&self, path: &str) -> Result<(), CliError> {
+        let AdminResponse { status, body, address } = self.request(Method::POST, path).await?;
+        check_http_status(status, &body, || format!("{address} responds to POST {path}"))
+    }
+
+    /// Sends a change with the longer timeout and an optional body, and returns the response. Status 404 means that
+    /// there is no node of that name.
+    pub async fn send_change_request<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<&Value>,
+    ) -> Result<T, CliError> {
+        let sent = body.map(|body| body.to_string()).unwrap_or_default();
+        let response = self.send_with_failover(method.clone(), path, sent.into(), MEMBERSHIP_CHANGE_TIMEOUT).await?;
+        Self::read_change_response(&method, path, response)
+    }
+
+    /// Sends a deletion that a node makes in many steps. It goes to a node that has just responded, because a frozen one
+    /// would cost the long timeout.
+    pub async fn delete_in_steps<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
+        let node = self.at_address(self.status_and_responder::<ClusterStatus>().await?.1);
+        let response = node.send_with_failover(Method::DELETE, path, Bytes::new(), DELETION_TIMEOUT).await;
+        match response {
+            Ok(AdminResponse { status: status @ StatusCode::SERVICE_UNAVAILABLE, body, .. }) => {
+                Err(unfinished_deletion(describe_http_error(status, &body)))
+            }
+            Ok(AdminResponse { status: status @ StatusCode::NOT_FOUND, body, .. }) => {
+                Err(CliError::failed(describe_http_error(status, &body)))
+            }
+            Ok(response) => Self::read_change_response(&Method::DELETE, path, response),
+            Err(why) => Err(unfinished_deletion(why)),
+        }
+    }
+
+    /// Runs the preflight of a node. Returns its plan, or `None` if its version has none.
+    pub async fn request_plan(
+        &self,
+        cluster: &ClusterStatus,
+        name: &str,
+        in_place: bool,
+    ) -> Result<Option<FullNodePlan>, CliError> {
+        #[derive(serde::Deserialize)]
+        struct PreflightResponse {
+            plan: Option<FullNodePlan>,
+        }
+        let (path, body) = (format!("/v1/nodes/{name}/check"), serde_json::json!({ "in_place": in_place }));
+        match self.send_change_request::<PreflightResponse>(Method::POST, &path, Some(&body)).await {
+            // `Usage` is the 404 of an earlier version, which cannot check its settings.
+            Err(CliError::Usage(_)) => Ok(None),
+            response => {
+                let mut plan = response?.plan;
+                if let (Some(plan), Some(in_force)) =
+                    (&mut plan, cluster.chat.as_ref().and_then(|chat| chat.history_limits()))
+                {
+                    plan.compare_with(&in_force);
+                }
+                Ok(plan)
+            }
+        }
+    }
+
+    /// Requests an upgrade in place. The response comes when the node has paused its clients.
+    pub async fn request_upgrade(&self, name: &str) -> Result<Value, CliError> {
+        let path = format!("/v1/nodes/{name}/upgrade");
+        let response = self.send_with_failover(Method::POST, &path, Bytes::new(), UPGRADE_REQUEST_TIMEOUT).await?;
+        Self::read_change_response(&Method::POST, &path, response)
+    }
+
+    /// Like [`AdminClient::send_change_request`], for a request that may be repeated. It is retried while no node responds
+    /// or the status is 503, so that a long command outlasts an election or a restart. The node that responds is tried first
+    /// from then on, so a frozen node costs only one timeout.
+    pub async fn send_idempotent<T: DeserializeOwned>(
+        &mut self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+    ) -> Result<T, CliError> {
+        let deadline = tokio::time::Instant::now() + IDEMPOTENT_RETRY_TIMEOUT;
+        loop {
+            let response = self.send_with_failover(method.clone(), path, body.clone(), MEMBERSHIP_CHANGE_TIMEOUT).await;
+            let is_transient =
+                matches!(response, Err(_) | Ok(AdminResponse { status: StatusCode::SERVICE_UNAVAILABLE, .. }));
+            let responder =
+                response.as_ref().ok().and_then(|response| self.addresses.iter().position(|it| it == response.address));
+            let result = response.and_then(|response| Self::read_change_response(&method, path, response));
+            self.addresses.rotate_left(responder.unwrap_or_default() + usize::from(is_transient));
+            if !is_transient || tokio::time::Instant::now() >= deadline {
+                return result;
+            }
+            tokio::time::sleep(IDEMPOTENT_RETRY_DELAY).await;
+        }
+    }
+
+    fn read_change_response<T: DeserializeOwned>(
+        method: &Method,
+        path: &str,
+        AdminResponse { status, body, address }: AdminResponse<'_>,
+    ) -> Result<T, CliError> {
+        if status == StatusCode::NOT_FOUND {
+            return Err(CliError::Usage(
+                error_response_field(&body, "message").unwrap_or(format!("{address} does not support {method} {path}")),
+            ));
+        }
+        check_http_status(status, &body, || format!("{address} responds to {method} {path}"))?;
+        serde_json::from_slice(&body).map_err(|error| {
+            CliError::failed(format!("{address} responds to {method} {path} with an unexpected body: {error}"))
+        })
+    }
+
+    async fn request(&self, method: Method, path: &str) -> Result<AdminResponse<'_>, CliError> {
+        self.send_with_failover(method, path, Bytes::new(), ADMIN_REQUEST_TIMEOUT).await
+    }
+
+    /// Returns the first response. The next node is tried if the previous one did not respond or [`may_fail_over`], never
+    /// after a refusal.
+    async fn send_with_failover(
+        &self,
+        method: Method,
+        path: &str,
+        body: Bytes,
+        timeout: Duration,
+    ) -> Result<AdminResponse<'_>, CliError> {
+        let (mut tried, mut has_response) = (Vec::new(), false);
+        let extra = HttpRequestOptions { body, authorization: self.authorization.clone() };
+        for address in &self.addresses {
+            match fetch_http_with_options(method.clone(), address, path, extra.clone(), timeout).await {
+                Ok((status, body)) if may_fail_over(&method, status, &body) => {
+                    has_response = true;
+                    tried.push(format!(
+                        "{address} responds to {method} {path} with {}",
+                        describe_http_error(status, &body)
+                    ));
+                }
+                Ok((status, body)) => return Ok(AdminResponse { status, body, address }),
+                Err(why) => tried.push(why),
+            }
+        }
+        Err(all_nodes_failed_error(&tried, has_response))
+    }
+
+    /// Passes the events of one node to `on_event` until its response ends, and returns the index of that node. The
+    /// node at index `first` is tried first, then those after it. Each request continues after `last_id`, the id of the
+    /// last event so far.
+    pub async fn stream_events(
+        &self,
+        first: usize,
+        path: &str,
+        last_id: &mut String,
+        mut on_event: impl FnMut(&ServerSentEvent),
+    ) -> Result<usize, CliError> {
+        let (mut tried, mut has_response) = (Vec::new(), false);
+        for number in (first..).take(self.addresses.len()) {
+            let (address, path) = (&self.addresses[number % self.addresses.len()], format!("{path}&after={last_id}"));
+            let on_event = |event: &ServerSentEvent| {
+                if !event.id.is_empty() {
+                    last_id.clone_from(&event.id);
+                }
+                on_event(event);
+            };
+            let read = async {
+                match start_download(address, &path, self.authorization.clone(), EVENT_STREAM_HEAD_TIMEOUT).await? {
+                    Ok(response) => server_sent_events::read_event_stream(response, on_event).await.map(|()| None),
+                    Err((status, body)) => Ok(Some((status, describe_http_error(status, &body)))),
+                }
+            };
+            match read.await {
+                Ok(None) => return Ok(number),
+                Ok(Some((StatusCode::SERVICE_UNAVAILABLE, why))) => {
+                    has_response = true;
+                    tried.push(format!("{address} responds with {why}"));
+                }
+                Ok(Some((_, refused))) => return Err(CliError::Usage(format!("{address} responds with {refused}"))),
+                Err(why) => tried.push(format!("{address}: {why}")),
+            }
+        }
+        Err(all_nodes_failed_error(&tried, has_response))
+    }
+
+    /// Returns a client that tries the given addresses first, and then those that the cluster's nodes report.
+    pub fn with_discovered_nodes(&self, cluster: &ClusterStatus) -> Self {
+        let reported = cluster.nodes.iter().filter_map(|node| node.admin.as_deref());
+        let others = reported
+            .filter(|address| is_unique_admin_address(cluster, address))
+            .map(|address| format!("{}{address}", self.url_scheme()))
+            .filter(|address| !self.addresses.contains(address));
+        Self {
+            addresses: self.addresses.iter().cloned().chain(others).collect(),
+            authorization: self.authorization.clone(),
+        }
+    }
+
+    /// Streams a response of any length to `on_chunk`, from the first node that sends one. Returns that node's address.
+    pub async fn download(
+        &self,
+        path: &str,
+        timeouts: DownloadTimeouts,
+        mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
+    ) -> Result<&str, CliError> {
+        let (mut begun, mut tried) = (false, Vec::new());
+        for address in &self.addresses {
+            // A frozen node would otherwise cost the long timeout of the download's head.
+            if let Err(why) = fetch_http_response(Method::GET, address, "/livez", LIVENESS_PROBE_TIMEOUT).await {
+                tried.push(why);
+                continue;
+            }
+            let write_chunk = |bytes: &[u8]| {
+                begun = true;
+                on_chunk(bytes)
+            };
+            match download_body(address, path, self.authorization.clone(), timeouts, write_chunk).await {
+                Ok((StatusCode::OK, _)) => return Ok(address),
+                // Another node may have a quorum, or more capacity.
+                Ok((status, body)) => {
+                    tried.push(format!("{address} responds to GET {path} with {}", describe_http_error(status, &body)))
+                }
+                Err(why) if begun => return Err(CliError::Failed(why)),
+                Err(why) => tried.push(why),
+            }
+        }
+        Err(CliError::Failed(tried.join("; ")))
+    }
+}
+
+fn unfinished_deletion(why: impl fmt::Display) -> CliError {
+    CliError::failed(format!("{why}. The deletion may be unfinished: run the command again"))
+}
+
+/// True for a 503 after which another node may get the request: it changes nothing, or was not executed.
+fn may_fail_over(method: &Method, status: StatusCode, body: &[u8]) -> bool {
+    let is_unexecuted = || serde_json::from_slice::<Value>(body).is_ok_and(|body| body["error"]["executed"] == false);
+    status == StatusCode::SERVICE_UNAVAILABLE && (method.is_safe() || is_unexecuted())
+}
+
+/// The error after each address was tried. `has_response` is true if a node runs, but could not serve the request.
+fn all_nodes_failed_error(tried: &[String], has_response: bool) -> CliError {
+    if has_response {
+        return CliError::Failed(tried.join("; "));
+    }
+    CliError::failed(format!(
+        "no node responds ({}). Start the node, or give a node's address with --admin HOST:PORT",
+        tried.join("; ")
+    ))
+}
+
+/// Turns the status of a response into a result. Status 409 means that the cluster refuses.
+fn check_http_status(status: StatusCode, body: &[u8], context: impl Fn() -> String) -> Result<(), CliError> {
+    let why = || error_response_field(body, "message").unwrap_or("the cluster gives no reason".into());
+    match status {
+        status if status.is_success() => Ok(()),
+        StatusCode::CONFLICT
+            if error_response_field(body, "code").is_some_and(|code| code == NEEDS_RESTART_ERROR_CODE) =>
+        {
+            Err(CliError::NeedsRestart(why()))
+        }
+        StatusCode::CONFLICT => Err(CliError::Unsafe(why())),
+        StatusCode::BAD_REQUEST => Err(CliError::Usage(why())),
+        status => Err(CliError::failed(format!("{} with {}", context(), describe_http_error(status, body)))),
+    }
+}
+
+fn describe_http_error(status: StatusCode, body: &[u8]) -> String {
+    match error_response_field(body, "message") {
+        Some(message) => format!("{}: {message}", status.as_u16()),
+        None if status == StatusCode::NOT_FOUND => format!("{status}: is that the admin port of a node?"),
+        None => status.to_string(),
+    }
+}
+
+/// Extracts the `code` or the `message` of `{ error: { code, message } }`.
+fn error_response_field(body: &[u8], which: &str) -> Option<String> {
+    let value: Value = serde_json::from_slice(body).ok()?;
+    Some(value.get("error")?.get(which)?.as_str()?.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncBufReadExt, AsyncWriteExt, BufReader},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    #[test]
+    fn bad_request_is_a_usage_error_and_a_wrong_port_is_named() {
+        let body = br#"{ "error": { "code": "bad_request", "message": "for must be longer than 0s" } }"#;
+        let refused = check_http_status(StatusCode::BAD_REQUEST, body, String::new);
+        assert!(matches!(refused, Err(CliError::Usage(why)) if why == "for must be longer than 0s"));
+        assert!(describe_http_error(StatusCode::NOT_FOUND, b"").contains("is that the admin port of a node?"));
+    }
+
+    /// Serves one request with `body` and closes the connection. The response is cut off unless it `is_complete`. Returns
+    /// the request's first line.
+    async fn serve_events(listener: &TcpListener, body: &str, is_complete: bool) -> String {
+        let mut stream = BufReader::new(listener.accept().await.unwrap().0);
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
+        }
+        let length = body.len() + usize::from(!is_complete);
+        stream
+            .write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}").as_bytes())
+            .await
+            .unwrap();
+        head.lines().next().unwrap().to_owned()
+    }
+
+    #[tokio::test]
+    async fn events_continue_after_the_last_one_when_a_node_dies_or_hangs() {
+        let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let [dying, hanging, healthy] = [bind().await, bind().await, bind().await];
+        let addresses = [&dying, &hanging, &healthy].map(|node| node.local_addr().unwrap().to_string()).to_vec();
+        let (admin, mut last_id, mut seen) =
+            (AdminClient { addresses, authorization: None }, "1".to_owned(), Vec::new());
+        let read = admin.stream_events(0, "/v1/events?type=", &mut last_id, |event| seen.push(event.data.clone()));
+        let all = async {
+            tokio::join!(
+                read,
+                serve_events(&dying, "id: 2\ndata: a\n\n", false),
+                serve_events(&healthy, "id: 3\ndata: b\n\n", true),
+            )
+        };
+        let (node, first, second) = tokio::time::timeout(Duration::from_secs(120), all).await.unwrap();
+        assert_eq!((node.ok(), seen), (Some(2), vec!["a".to_owned(), "b".to_owned()]));
+        assert_eq!([first, second], ["1", "2"].map(|id| format!("GET /v1/events?type=&after={id} HTTP/1.1")));
+    }
+
+    #[test]
+    fn reported_addresses_that_lead_to_one_node_follow_the_given_ones() {
+        let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_string).to_vec();
+        let admin = AdminClient { addresses, authorization: None };
+        let nodes = |a: &str, b: &str| {
+            let nodes = serde_json::json!([{ "name": "a", "admin": a }, { "name": "b", "admin": b }]);
+            serde_json::from_value::<ClusterStatus>(serde_json::json!({ "nodes": nodes })).expect("a response")
+        };
+        let named = nodes("127.0.0.1:1", "127.0.0.1:3");
+        assert_eq!(admin.with_discovered_nodes(&named).addresses, ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
+        let unnamed = nodes("0.0.0.0:3100", "0.0.0.0:3101");
+        assert_eq!(admin.with_discovered_nodes(&unnamed).addresses, admin.addresses, "what was given is all there is");
+        let secure = AdminClient { addresses: vec!["https://node1:3100".to_owned()], authorization: None };
+        assert_eq!(secure.with_discovered_nodes(&named).addresses[1..], ["https://127.0.0.1:1", "https://127.0.0.1:3"]);
+        let loopback = nodes("127.0.0.1:3100", "127.0.0.1:3100");
+        assert_eq!(admin.with_discovered_nodes(&loopback).addresses, admin.addresses, "each on its own machine");
+    }
+}

@@ -1,0 +1,181 @@
+//! Options of all commands that send requests to nodes: addresses, token and trusted certificates.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use clap::Args;
+use http::HeaderValue;
+use moim_raft::user_file;
+use rustls::ClientConfig;
+
+use super::{
+    AdminClient,
+    address::{default_admin_address, parse_admin_addresses},
+    target::{Caller, Target, find_target, read_target},
+};
+use crate::cli::{CliError, dev::running_dev_clusters, http_request::trusted_certs, print_error};
+
+/// Options to reach the admin port: addresses, token and trusted certificates.
+#[derive(Args, Clone, Default)]
+pub struct AdminConnectionArgs {
+    /// Node admin addresses; the first that responds is used [env: MOIM_NODES, MOIM_ADMIN] [default: the local node, or
+    /// else a running "moim dev"]
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
+    admin: Vec<String>,
+    /// Settings file to read the local node's admin address from [env: MOIM_CONFIG] [default: /etc/moim/moim.toml]
+    #[arg(long, value_name = "FILE", conflicts_with = "admin")]
+    config: Option<PathBuf>,
+    /// File containing your token, if the nodes set admin-tokens-file [env: MOIM_ADMIN_TOKEN_FILE, or the token in
+    /// MOIM_TOKEN] [default for the local node: admin.token next to its settings file]
+    #[arg(long, value_name = "FILE", visible_alias = "token-file")]
+    admin_token_file: Option<PathBuf>,
+    /// Trust only these PEM certificates for https://HOST:PORT [env: MOIM_ADMIN_CA] [default: the system's, or
+    /// admin-ca.pem next to the settings file]
+    #[arg(long, value_name = "FILE", visible_alias = "ca-file", value_parser = trusted_certs::read_tls_config)]
+    admin_ca: Option<Arc<ClientConfig>>,
+}
+
+/// The purpose for which a command opens a client. It decides how much the command says on standard error about the cluster that
+/// it uses: each variant says more than the one before it.
+#[derive(Clone, Copy, PartialEq, PartialOrd)]
+enum Purpose {
+    Read,
+    Display,
+    Change,
+}
+
+impl AdminConnectionArgs {
+    /// Opens a client for a command whose output a script may read. Only the choice of `moim dev` is reported.
+    ///
+    /// # Errors
+    /// `Usage` if an address is wrong, or a file cannot be read.
+    pub async fn open_client(self) -> Result<AdminClient, CliError> {
+        self.open(Purpose::Read).await
+    }
+
+    /// Like [`AdminConnectionArgs::open_client`], for output that a person reads. Each cluster that was found is reported.
+    pub async fn open_client_for_display(self) -> Result<AdminClient, CliError> {
+        self.open(Purpose::Display).await
+    }
+
+    /// Like [`AdminConnectionArgs::open_client`], for a command that changes the cluster. Addresses from the environment are
+    /// reported too, because another cluster may be meant.
+    pub async fn open_client_for_change(self) -> Result<AdminClient, CliError> {
+        self.open(Purpose::Change).await
+    }
+
+    /// True if a command with these options uses a cluster of `moim dev`.
+    pub async fn finds_dev_cluster(&self) -> bool {
+        let caller = Caller { has_token: !matches!(self.named_token(), Ok(None)), changes_cluster: true };
+        matches!(self.choose_target(caller).await, Ok(Target::Dev(_)))
+    }
+
+    async fn open(self, purpose: Purpose) -> Result<AdminClient, CliError> {
+        let say = |level: Purpose, text: String| {
+            if purpose >= level {
+                print_error(&text);
+            }
+        };
+        let mut authorization = self.named_token()?.as_deref().map(bearer_header).transpose()?;
+        let caller = Caller { has_token: authorization.is_some(), changes_cluster: purpose == Purpose::Change };
+        let target = self.choose_target(caller).await?;
+        let (token_file, certificates_file) = match &target {
+            Target::LocalNode(node, _) => (node.token_file(), node.certificates_file()),
+            _ => (None, None),
+        };
+        self.trust_certificates(certificates_file)?;
+        let local_node = |url: String| {
+            say(Purpose::Display, format!("using the local node at {url}"));
+            for dev in running_dev_clusters() {
+                say(Purpose::Display, format!("to use \"moim dev\" instead, add --admin {}", dev.first_address()));
+            }
+            vec![url]
+        };
+        let addresses = match target {
+            Target::Flag(addresses) => addresses,
+            Target::Variable(addresses) => {
+                say(Purpose::Change, format!("asking {}", addresses.join(",")));
+                addresses
+            }
+            Target::LocalNode(node, listener) => local_node(node.responding_url(listener, authorization.clone()).await),
+            Target::DefaultAddress => local_node(default_admin_address().to_string()),
+            Target::Dev(dev) => {
+                say(Purpose::Read, format!("using the \"moim dev\" cluster at {}", dev.first_address()));
+                dev.admin_addresses
+            }
+        };
+        if let (None, Some(file)) = (&authorization, token_file) {
+            authorization = Some(bearer_header(&read_local_token(&file)?)?);
+        }
+        Ok(AdminClient { addresses, authorization })
+    }
+
+    /// A flag wins over a variable, and addresses win over a settings file.
+    async fn choose_target(&self, caller: Caller) -> Result<Target, CliError> {
+        if !self.admin.is_empty() {
+            Ok(Target::Flag(parse_admin_addresses(&self.admin.join(","))?))
+        } else if let Some(file) = &self.config {
+            read_target(file).await
+        } else if let Some(list) = variable("MOIM_NODES").or_else(|| variable("MOIM_ADMIN")) {
+            Ok(Target::Variable(parse_admin_addresses(&list)?))
+        } else if let Some(file) = variable("MOIM_CONFIG") {
+            read_target(Path::new(&file)).await
+        } else {
+            find_target(caller).await
+        }
+    }
+
+    fn trust_certificates(&self, local_file: Option<PathBuf>) -> Result<(), CliError> {
+        let read = |source: &str, file: &str| {
+            trusted_certs::read_tls_config(file).map_err(|why| CliError::Usage(format!("{source}: {why}")))
+        };
+        let trusted = match (&self.admin_ca, variable("MOIM_ADMIN_CA"), local_file) {
+            (Some(given), ..) => given.clone(),
+            (None, Some(file), _) => read("MOIM_ADMIN_CA", &file)?,
+            (None, None, Some(file)) => read(&file.to_string_lossy(), &file.to_string_lossy())?,
+            (None, None, None) => return Ok(()),
+        };
+        trusted_certs::set_cli_tls_config(trusted);
+        Ok(())
+    }
+
+    /// The token that a flag or a variable names.
+    fn named_token(&self) -> Result<Option<String>, CliError> {
+        let file = self.admin_token_file.clone().or_else(|| variable("MOIM_ADMIN_TOKEN_FILE").map(PathBuf::from));
+        let Some(file) = file else { return Ok(variable("MOIM_TOKEN")) };
+        let problem = |why| CliError::Usage(format!("--admin-token-file {}: {why}", user_file::redacted_path(&file)));
+        read_admin_token_file(&file).map(Some).map_err(problem)
+    }
+}
+
+fn read_local_token(file: &Path) -> Result<String, CliError> {
+    read_admin_token_file(file).map_err(|why| {
+        CliError::Usage(format!(
+            "{}: {why}. For this node, use sudo, or pass a token with --admin-token-file",
+            file.display()
+        ))
+    })
+}
+
+/// The value of an environment variable. An empty one counts as not set.
+fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|text| !text.is_empty())
+}
+
+/// Reads the token from the first line of a file. The second line may be the one for `admin-tokens-file`, as
+/// `moim token admin` writes them.
+fn read_admin_token_file(file: &Path) -> Result<String, String> {
+    let text = user_file::read(file).and_then(|content| user_file::text(&content))?;
+    let token = text.lines().map(user_file::extract_bare_secret).find(|line| !line.is_empty());
+    token.map(str::to_owned).ok_or_else(|| "it is empty; \"moim token admin\" writes a token".to_owned())
+}
+
+fn bearer_header(token: &str) -> Result<HeaderValue, CliError> {
+    let value = HeaderValue::from_str(&format!("Bearer {}", user_file::extract_bare_secret(token)));
+    let mut value =
+        value.map_err(|_| CliError::Usage("a token cannot contain spaces or control characters".to_owned()))?;
+    value.set_sensitive(true);
+    Ok(value)
+}

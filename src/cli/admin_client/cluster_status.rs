@@ -1,0 +1,65 @@
+//! Interprets the cluster status that a node reports: quorum, readiness, addresses, and the outcome of an upgrade.
+
+use std::net::SocketAddr;
+
+use crate::cli::{pluralize, terminal::output::sanitize_for_terminal};
+pub use crate::{
+    admin::status_types::{ClusterStatus, NodeStatus},
+    node::upgrade::UpgradeClientImpact,
+};
+
+/// A node counts as caught up if it is fewer log entries behind than this.
+pub const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 100;
+/// Text below a table of nodes if none of them is the leader.
+pub const NO_LEADER_TABLE_NOTE: &str = "there is no leader with a quorum now: writes and membership changes are \
+    blocked until more voters are back. If their disks are permanently lost: \"moim node recover --help\"\n";
+/// Text below a table of nodes if the responding node has no contact with any other.
+pub const ISOLATED_NODE_TABLE_NOTE: &str = "this node cannot reach any of the others: they are down, or it is cut off \
+    and they continue without it. Try another one (--admin HOST:PORT). If their disks are permanently lost: \"moim \
+    node recover --help\"\n";
+
+/// Reason why nothing can be written, as far as the responding node knows; `None` if there is a leader with a quorum.
+pub fn no_quorum_reason(cluster: &ClusterStatus) -> Option<&'static str> {
+    let others = || cluster.nodes.iter().filter(|node| node.name != cluster.node);
+    match cluster.has_leader() {
+        true => None,
+        false if !cluster.node.is_empty() && others().count() > 0 && others().all(|node| node.ready.is_none()) => {
+            Some(ISOLATED_NODE_TABLE_NOTE)
+        }
+        false => Some(NO_LEADER_TABLE_NOTE),
+    }
+}
+
+/// True for the JSON of a node's status, if that node is no member of a cluster. An earlier version only lacks the
+/// cluster's id then.
+pub fn is_status_of_non_member(json: &[u8]) -> bool {
+    serde_json::from_slice::<ClusterStatus>(json)
+        .is_ok_and(|status| status.not_member.is_some() || status.cluster.is_none())
+}
+
+/// True if this address leads to exactly one node. A node that listens on every address reports no usable one. If
+/// several nodes report the same loopback address, each means its own machine, so the address leads to the caller's
+/// machine.
+pub fn is_unique_admin_address(cluster: &ClusterStatus, address: &str) -> bool {
+    let unspecified = address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
+    !unspecified && cluster.nodes.iter().filter(|node| node.admin.as_deref() == Some(address)).count() == 1
+}
+
+/// Returns `Ok` if the node is ready, otherwise the reasons in one line.
+pub fn node_readiness(node: &NodeStatus) -> Result<(), String> {
+    match (node.ready, node.why.as_deref().unwrap_or_default()) {
+        (Some(true), _) => Ok(()),
+        (Some(false), []) => Err("not ready".to_owned()),
+        (Some(false), why) => Err(why.join("; ")),
+        (None, _) => Err("no answer".to_owned()),
+    }
+}
+
+/// Describes the effect of an upgrade in place on a node's clients.
+pub fn describe_upgrade_outcome(
+    UpgradeClientImpact { kept, closed, changed, silence_ms, .. }: &UpgradeClientImpact,
+) -> String {
+    let cause = if changed.is_empty() { String::new() } else { format!(" due to changed {}", changed.join(" and ")) };
+    let kept = pluralize(*kept as u64, "connection");
+    sanitize_for_terminal(format!("{kept} kept, {closed} closed{cause}, silent for {silence_ms} ms"))
+}

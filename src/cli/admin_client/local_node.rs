@@ -1,0 +1,134 @@
+//! The node of this machine: its admin address according to its settings file, and the credentials beside that file.
+
+use std::{
+    io,
+    net::{SocketAddr, UdpSocket},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use http::{HeaderValue, Method, StatusCode};
+use tokio::{net::TcpStream, time::timeout};
+
+use super::{
+    AdminClient,
+    address::{default_admin_address, reachable_address},
+};
+use crate::{
+    cli::{CliError, http_request::fetch_http_response, print_error},
+    config::{Config, Settings},
+};
+
+/// Settings that say which node it is, and how its admin port is reached. No others are read, so that a mistake in them does not
+/// lock the operator out.
+const READ_SETTINGS: [&str; 6] = ["name", "client", "admin", "advertise-admin", "admin-tokens-file", "admin-tls.cert"];
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The address at which a process listens that may be the node.
+#[derive(Clone, Copy)]
+pub enum Listener {
+    /// The address in the node's settings.
+    Configured,
+    /// The default address, while nothing listens at the configured one.
+    Default,
+    Absent,
+}
+
+pub struct LocalNode {
+    config: Config,
+    settings_file: PathBuf,
+}
+
+impl LocalNode {
+    /// # Errors
+    /// `Usage` if the file cannot be read, or describes a node of another machine.
+    pub fn read(settings_file: &Path) -> Result<Self, CliError> {
+        let unusable =
+            |why: String| CliError::Usage(format!("{why}. To bypass that file, specify a node with --admin HOST:PORT"));
+        let config =
+            Settings::read_some(settings_file, &READ_SETTINGS).map_err(|problem| unusable(problem.to_string()))?;
+        let ip = config.admin.ip();
+        if UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
+            let (file, admin) = (settings_file.display(), config.admin);
+            return Err(unusable(format!("{file} has the admin address {admin}, but this machine is not {ip}")));
+        }
+        Ok(Self { config, settings_file: settings_file.to_owned() })
+    }
+
+    /// The file with the token for commands on this machine, if the node needs a token.
+    pub fn token_file(&self) -> Option<PathBuf> {
+        self.file_beside_settings("admin.token").filter(|_| self.config.admin_tokens_file.is_some())
+    }
+
+    /// The file with the certificates that commands on this machine trust, if there is one.
+    pub fn certificates_file(&self) -> Option<PathBuf> {
+        self.file_beside_settings("admin-ca.pem")
+    }
+
+    fn file_beside_settings(&self, name: &str) -> Option<PathBuf> {
+        Some(self.settings_file.with_file_name(name)).filter(|file| file.exists())
+    }
+
+    /// The address that the settings give the admin port.
+    pub fn address(&self) -> SocketAddr {
+        reachable_address(self.config.admin)
+    }
+
+    /// Probes the configured address, and the default address only if nothing listens there.
+    pub async fn find_listener(&self) -> Listener {
+        if is_listening(self.address()).await {
+            Listener::Configured
+        } else if is_listening(default_admin_address()).await {
+            Listener::Default
+        } else {
+            Listener::Absent
+        }
+    }
+
+    /// The URL at which the node responds, or else the URL that its settings describe. They differ while a change of `admin` or
+    /// `admin-tls` waits for a reload. `own_token` is a token that the operator has named.
+    pub async fn responding_url(&self, listener: Listener, own_token: Option<HeaderValue>) -> String {
+        let mut urls = self.urls();
+        match listener {
+            Listener::Configured => {
+                for url in &urls {
+                    let response = fetch_http_response(Method::GET, url, "/livez", PROBE_TIMEOUT).await;
+                    if matches!(response, Ok((StatusCode::OK, _))) {
+                        return url.clone();
+                    }
+                }
+            }
+            Listener::Default => {
+                // Another node may have the default address, so the name decides.
+                let default =
+                    AdminClient { addresses: vec![default_admin_address().to_string()], authorization: own_token };
+                if default.cluster_status().await.is_ok_and(|status| status.node == self.config.name) {
+                    return default.to_string();
+                }
+                print_error(&format!(
+                    "a node is listening at {default}, not at {}. To use it, add --admin {default}, and \
+                     --admin-token-file if it has tokens",
+                    self.address()
+                ));
+            }
+            Listener::Absent => {}
+        }
+        urls.swap_remove(0)
+    }
+
+    /// The possible URLs, the most likely first. A certificate usually has the advertised name. Plain HTTP goes only to the
+    /// node's own address, so that a token does not leave the machine in the clear.
+    fn urls(&self) -> Vec<String> {
+        let (plain, secure) = (self.address().to_string(), format!("https://{}", self.address()));
+        let advertised = self.config.advertise_admin.iter().map(|name| format!("https://{name}"));
+        match self.config.admin_tls.cert {
+            Some(_) => advertised.chain([secure, plain]).collect(),
+            None => [plain].into_iter().chain(advertised).chain([secure]).collect(),
+        }
+    }
+}
+
+/// True if a process accepts connections at this address.
+pub async fn is_listening(address: SocketAddr) -> bool {
+    matches!(timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await, Ok(Ok(_)))
+}

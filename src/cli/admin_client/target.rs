@@ -1,0 +1,275 @@
+//! Chooses the cluster of a command whose options and variables name none.
+//!
+//! A node that is down must never lead a command to another cluster: a backup would then hold the wrong chat. So the choice depends
+//! on what is installed on this machine, and `moim dev` is used only where no other node can be meant.
+
+use std::{net::SocketAddr, path::Path};
+
+use rustix::fs::{Access, access};
+
+use super::{
+    address::default_admin_address,
+    local_node::{Listener, LocalNode, is_listening},
+};
+use crate::cli::{
+    CliError,
+    dev::{RunningDevCluster, running_dev_clusters},
+    print_error,
+    settings::setting_flags::INSTALLED_SETTINGS_FILE,
+};
+
+/// Folder that systemd makes at the first start of the installed node.
+const INSTALLED_STATE_FOLDER: &str = "/var/lib/moim";
+
+/// The cluster that a command uses, and how it was chosen.
+pub enum Target {
+    Flag(Vec<String>),
+    Variable(Vec<String>),
+    /// The node that a settings file describes, and the result of the probes for it.
+    LocalNode(Box<LocalNode>, Listener),
+    /// The node at the default address, about which nothing else is known.
+    DefaultAddress,
+    Dev(RunningDevCluster),
+}
+
+/// Facts about a command that bear on the choice of its cluster.
+#[derive(Clone, Copy)]
+pub struct Caller {
+    /// True if the operator has named a token. `moim dev` has no tokens, so such a command is not for it.
+    pub has_token: bool,
+    pub changes_cluster: bool,
+}
+
+/// The results of the probes of this machine.
+struct Machine {
+    settings: InstalledSettings,
+    is_default_in_use: bool,
+    has_state_folder: bool,
+    /// The first admin address of each running `moim dev`.
+    dev_addresses: Vec<String>,
+}
+
+/// The state of the installed settings file.
+enum InstalledSettings {
+    Missing,
+    Unusable { why: String, is_readable: bool },
+    Usable { address: SocketAddr, is_listening: bool },
+}
+
+#[derive(Debug, PartialEq)]
+enum Choice {
+    /// The node of the installed settings.
+    InstalledNode,
+    DefaultAddress {
+        warning: Option<String>,
+    },
+    /// The only running `moim dev`.
+    Dev,
+}
+
+/// Returns the node of a settings file that the operator has named.
+///
+/// # Errors
+/// The same as for [`LocalNode::read`].
+pub async fn read_target(settings_file: &Path) -> Result<Target, CliError> {
+    let node = LocalNode::read(settings_file)?;
+    let listener = node.find_listener().await;
+    Ok(Target::LocalNode(node.into(), listener))
+}
+
+/// Finds the node of this machine, or else a running `moim dev`.
+///
+/// # Errors
+/// `Usage` if several clusters may be meant, or if the installed settings cannot be used.
+pub async fn find_target(caller: Caller) -> Result<Target, CliError> {
+    let is_default_in_use = is_listening(default_admin_address()).await;
+    let (settings, node) = probe_installed_node(is_default_in_use).await;
+    let mut dev_clusters = running_dev_clusters();
+    let machine = Machine {
+        settings,
+        is_default_in_use,
+        has_state_folder: Path::new(INSTALLED_STATE_FOLDER).exists(),
+        dev_addresses: dev_clusters.iter().map(|dev| dev.first_address().to_owned()).collect(),
+    };
+    let target = match machine.choose(caller).map_err(CliError::Usage)? {
+        Choice::InstalledNode => node.map(|node| Target::LocalNode(node.into(), machine.listener())),
+        Choice::Dev => dev_clusters.pop().map(Target::Dev),
+        Choice::DefaultAddress { warning } => {
+            if let Some(warning) = warning {
+                print_error(&format!("warning: {warning}"));
+            }
+            None
+        }
+    };
+    Ok(target.unwrap_or(Target::DefaultAddress))
+}
+
+/// Reads the installed settings, and probes their address unless it is the default one.
+async fn probe_installed_node(is_default_in_use: bool) -> (InstalledSettings, Option<LocalNode>) {
+    let file = Path::new(INSTALLED_SETTINGS_FILE);
+    if matches!(file.try_exists(), Ok(false)) {
+        return (InstalledSettings::Missing, None);
+    }
+    match LocalNode::read(file) {
+        Ok(node) => {
+            let address = node.address();
+            let is_listening =
+                if address == default_admin_address() { is_default_in_use } else { is_listening(address).await };
+            (InstalledSettings::Usable { address, is_listening }, Some(node))
+        }
+        Err(unusable) => {
+            let is_readable = access(file, Access::READ_OK).is_ok();
+            (InstalledSettings::Unusable { why: unusable.to_string(), is_readable }, None)
+        }
+    }
+}
+
+impl Machine {
+    /// Chooses the cluster, or returns the reason why the operator must name one.
+    fn choose(&self, caller: Caller) -> Result<Choice, String> {
+        let default = default_admin_address();
+        let (node, is_node_expected) = match &self.settings {
+            InstalledSettings::Missing => (Choice::DefaultAddress { warning: None }, false),
+            InstalledSettings::Unusable { why, .. } if !self.is_default_in_use => return Err(why.clone()),
+            // A node at the default address needs no file, and not every user may read the file.
+            InstalledSettings::Unusable { is_readable: false, .. } => (Choice::DefaultAddress { warning: None }, true),
+            InstalledSettings::Unusable { why, .. } if caller.changes_cluster => return Err(why.clone()),
+            // A health check must not fail because somebody is editing the file.
+            InstalledSettings::Unusable { why, .. } => (Choice::DefaultAddress { warning: Some(why.clone()) }, true),
+            // A node that listens on every address responds at both, so only another port proves that there are two nodes.
+            InstalledSettings::Usable { address, is_listening: true }
+                if self.is_default_in_use && address.port() != default.port() =>
+            {
+                return Err(format!(
+                    "two nodes are running on this machine; choose --config {INSTALLED_SETTINGS_FILE} or --admin \
+                     {default}"
+                ));
+            }
+            InstalledSettings::Usable { address, .. } => {
+                (Choice::InstalledNode, self.has_state_folder || *address != default)
+            }
+        };
+        if is_node_expected || self.is_default_in_use || caller.has_token {
+            return Ok(node);
+        }
+        match &self.dev_addresses[..] {
+            [] => Ok(node),
+            [_] => Ok(Choice::Dev),
+            several => {
+                Err(format!("more than one \"moim dev\" is running; choose --admin {}", several.join(" or --admin ")))
+            }
+        }
+    }
+
+    /// The listener that may be the installed node.
+    fn listener(&self) -> Listener {
+        match self.settings {
+            InstalledSettings::Usable { is_listening: true, .. } => Listener::Configured,
+            _ if self.is_default_in_use => Listener::Default,
+            _ => Listener::Absent,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const READ: Caller = Caller { has_token: false, changes_cluster: false };
+    const CHANGE: Caller = Caller { changes_cluster: true, ..READ };
+    const DEFAULT_ADDRESS: Result<Choice, String> = Ok(Choice::DefaultAddress { warning: None });
+
+    /// A machine on which one `moim dev` runs, and no node has ever run.
+    fn with_dev(settings: InstalledSettings) -> Machine {
+        let dev_addresses = vec!["127.0.0.1:3101".to_owned()];
+        Machine { settings, is_default_in_use: false, has_state_folder: false, dev_addresses }
+    }
+
+    fn with_default_in_use(settings: InstalledSettings) -> Machine {
+        Machine { is_default_in_use: true, ..with_dev(settings) }
+    }
+
+    fn node_up(address: &str) -> InstalledSettings {
+        InstalledSettings::Usable { address: address.parse().unwrap(), is_listening: true }
+    }
+
+    fn node_down(address: &str) -> InstalledSettings {
+        InstalledSettings::Usable { address: address.parse().unwrap(), is_listening: false }
+    }
+
+    #[test]
+    fn dev_is_chosen_if_no_node_has_ever_run() {
+        for settings in [InstalledSettings::Missing, node_down("127.0.0.1:3100")] {
+            assert_eq!(with_dev(settings).choose(CHANGE), Ok(Choice::Dev));
+        }
+        let uninstalled = Machine { has_state_folder: true, ..with_dev(InstalledSettings::Missing) };
+        assert_eq!(uninstalled.choose(CHANGE), Ok(Choice::Dev));
+    }
+
+    #[test]
+    fn node_of_the_machine_is_chosen_if_nothing_runs() {
+        let idle = |settings| Machine { dev_addresses: Vec::new(), ..with_dev(settings) };
+        assert_eq!(idle(InstalledSettings::Missing).choose(READ), DEFAULT_ADDRESS);
+        assert_eq!(idle(node_down("127.0.0.1:3100")).choose(READ), Ok(Choice::InstalledNode));
+    }
+
+    #[test]
+    fn token_or_listener_at_the_default_address_rules_out_dev() {
+        assert_eq!(with_dev(InstalledSettings::Missing).choose(Caller { has_token: true, ..READ }), DEFAULT_ADDRESS);
+        assert_eq!(with_default_in_use(InstalledSettings::Missing).choose(READ), DEFAULT_ADDRESS);
+    }
+
+    #[test]
+    fn node_that_is_down_does_not_lead_to_dev() {
+        let has_run = Machine { has_state_folder: true, ..with_dev(node_down("127.0.0.1:3100")) };
+        for machine in [has_run, with_dev(node_down("127.0.0.1:3110")), with_dev(node_down("127.0.0.2:3100"))] {
+            assert_eq!(machine.choose(READ), Ok(Choice::InstalledNode));
+        }
+    }
+
+    #[test]
+    fn several_dev_clusters_are_refused_unless_a_node_is_meant() {
+        let mut machine = with_dev(InstalledSettings::Missing);
+        machine.dev_addresses.push("127.0.0.1:4101".to_owned());
+        assert!(machine.choose(READ).unwrap_err().ends_with("choose --admin 127.0.0.1:3101 or --admin 127.0.0.1:4101"));
+        machine.is_default_in_use = true;
+        assert_eq!(machine.choose(READ), DEFAULT_ADDRESS);
+    }
+
+    #[test]
+    fn only_listeners_at_two_ports_are_two_nodes() {
+        assert!(
+            with_default_in_use(node_up("127.0.0.1:3110"))
+                .choose(READ)
+                .unwrap_err()
+                .starts_with("two nodes are running")
+        );
+        for settings in [node_up("127.0.0.1:3100"), node_up("127.0.0.2:3100"), node_down("127.0.0.1:3110")] {
+            assert_eq!(with_default_in_use(settings).choose(READ), Ok(Choice::InstalledNode));
+        }
+        assert_eq!(with_dev(node_up("127.0.0.1:3110")).choose(READ), Ok(Choice::InstalledNode));
+    }
+
+    #[test]
+    fn wrong_settings_allow_only_reads_at_the_default_address() {
+        let wrong = || InstalledSettings::Unusable { why: "no TOML".to_owned(), is_readable: true };
+        let warning = Some("no TOML".to_owned());
+        assert_eq!(with_default_in_use(wrong()).choose(READ), Ok(Choice::DefaultAddress { warning }));
+        assert_eq!(with_default_in_use(wrong()).choose(CHANGE), Err("no TOML".to_owned()));
+        assert_eq!(with_dev(wrong()).choose(READ), Err("no TOML".to_owned()));
+    }
+
+    #[test]
+    fn node_at_the_default_address_needs_no_readable_settings() {
+        let unreadable = || InstalledSettings::Unusable { why: "denied".to_owned(), is_readable: false };
+        assert_eq!(with_default_in_use(unreadable()).choose(CHANGE), DEFAULT_ADDRESS);
+        assert_eq!(with_dev(unreadable()).choose(READ), Err("denied".to_owned()));
+    }
+
+    #[test]
+    fn listener_at_the_configured_address_wins_over_the_default() {
+        assert!(matches!(with_default_in_use(node_up("127.0.0.2:3100")).listener(), Listener::Configured));
+        assert!(matches!(with_default_in_use(node_down("127.0.0.1:3110")).listener(), Listener::Default));
+        assert!(matches!(with_dev(node_down("127.0.0.1:3110")).listener(), Listener::Absent));
+    }
+}

@@ -1,0 +1,80 @@
+//! Connects sockets one after another, or at a steady rate. Measures how long a client waits, the processor time of a
+//! connect, and how much memory an idle connection takes.
+
+use std::{
+    pin::pin,
+    time::{Duration, Instant},
+};
+
+use clap::Args;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::sleep_until;
+
+use super::{
+    BENCH_PROGRESS_INTERVAL, BenchClient, CommonBenchArgs, parse_positive, print_progress,
+    result_figures::{BenchFigures, LatencyHistogram},
+};
+use crate::cli::CliError;
+
+/// Time for a server's memory to settle, while it frees and refills its own buffers.
+const MEMORY_SETTLE_DELAY: Duration = Duration::from_secs(2);
+
+#[derive(Args)]
+pub struct ConnectBench {
+    #[command(flatten)]
+    pub common: CommonBenchArgs,
+    /// Number of connections, all kept open until the end
+    #[arg(long, default_value_t = 1000, value_parser = parse_positive::<usize>)]
+    sockets: usize,
+    /// Connections to open per second, concurrently [default: one after another]
+    #[arg(long, value_parser = parse_positive::<u32>)]
+    rate: Option<u32>,
+}
+
+impl ConnectBench {
+    pub async fn run(&self) -> Result<BenchFigures, CliError> {
+        let servers = self.common.server_processes();
+        // The first connection of a process is not measured, because it also sets up what all later ones share.
+        drop(BenchClient::connect(self.common.connect_target(self.sockets), None).await?);
+        tokio::time::sleep(MEMORY_SETTLE_DELAY).await;
+        let (resident, cpu) = (servers.resident_kib(), servers.cpu_seconds());
+        let (total, tcp, upgrade, ready) =
+            (LatencyHistogram::new(), LatencyHistogram::new(), LatencyHistogram::new(), LatencyHistogram::new());
+        let mut held = Vec::new();
+        let (begun, mut reported) = (Instant::now(), Instant::now());
+        let due = stream::iter(0..self.sockets).then(async |number| {
+            if let Some(rate) = self.rate {
+                sleep_until((begun + Duration::from_secs(number as u64) / rate).into()).await;
+            }
+            number
+        });
+        let connects = due.map(|number| BenchClient::connect(self.common.connect_target(number), None));
+        let mut connected = pin!(connects.buffer_unordered(self.rate.map_or(1, |_| self.sockets)));
+        while let Some((client, timing)) = connected.try_next().await? {
+            held.push(client);
+            total.record(timing.total());
+            tcp.record(timing.tcp);
+            upgrade.record(timing.upgrade);
+            ready.record(timing.ready);
+            if reported.elapsed() >= BENCH_PROGRESS_INTERVAL {
+                print_progress(&format!("{} of {} connected", held.len(), self.sockets));
+                reported = Instant::now();
+            }
+        }
+        let (took, cpu) = (begun.elapsed(), servers.cpu_seconds() - cpu);
+        tokio::time::sleep(MEMORY_SETTLE_DELAY).await;
+        let mut report = BenchFigures::new("connect");
+        report.add("sockets", self.sockets as f64);
+        report.add("connects_per_second", self.sockets as f64 / took.as_secs_f64());
+        report.add_percentiles("", &total);
+        report.add_percentiles("tcp_", &tcp);
+        report.add_percentiles("upgrade_", &upgrade);
+        report.add_percentiles("ready_", &ready);
+        if !servers.is_empty() {
+            let kib = servers.resident_kib().saturating_sub(resident) as f64;
+            report.add("kib_per_socket", kib / self.sockets as f64);
+            report.add("cpu_seconds_per_1000_connects", cpu * 1000.0 / self.sockets as f64);
+        }
+        Ok(report)
+    }
+}

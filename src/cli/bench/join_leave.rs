@@ -1,0 +1,86 @@
+//! Join and leave requests. Each socket sends one, waits for the ack, and sends the next.
+
+use std::{
+    sync::atomic::{AtomicU64, Ordering},
+    time::{Duration, Instant},
+};
+
+use clap::Args;
+use futures_util::future::{join, try_join_all};
+
+use super::{
+    BENCH_PROGRESS_INTERVAL, BenchClient, CommonBenchArgs, parse_positive, parse_run_seconds, print_progress,
+    result_figures::{BenchFigures, LatencyHistogram},
+};
+use crate::cli::CliError;
+
+/// Number of rooms that each socket joins and leaves, one after another.
+const ROOMS_PER_SOCKET: usize = 16;
+
+#[derive(Args)]
+pub struct JoinLeaveBench {
+    #[command(flatten)]
+    pub common: CommonBenchArgs,
+    #[arg(long, default_value_t = 32, value_parser = parse_positive::<usize>)]
+    sockets: usize,
+    #[arg(long, default_value_t = 10, value_parser = parse_run_seconds)]
+    seconds: u64,
+}
+
+impl JoinLeaveBench {
+    pub async fn run(&self) -> Result<BenchFigures, CliError> {
+        let clients = self.common.connect_clients(self.sockets).await?;
+        let servers = self.common.server_processes();
+        let (latency, done) = (LatencyHistogram::new(), AtomicU64::new(0));
+        let (begun, cpu) = (Instant::now(), servers.cpu_seconds());
+        let end = begun + Duration::from_secs(self.seconds);
+        let work = try_join_all(clients.into_iter().map(|client| run_join_leave_loop(client, end, &latency, &done)));
+        let (worked, ()) = join(work, print_request_rate(end, &done)).await;
+        worked?;
+        let (took, cpu) = (begun.elapsed().as_secs_f64(), servers.cpu_seconds() - cpu);
+        let requests = done.into_inner() as f64;
+        let mut report = BenchFigures::new("rooms");
+        report.add("sockets", self.sockets as f64);
+        report.add("requests_per_second", requests / took);
+        report.add_percentiles("", &latency);
+        if !servers.is_empty() {
+            report.add("cpu_seconds_per_1000_requests", cpu * 1000.0 / requests);
+        }
+        Ok(report)
+    }
+}
+
+/// Joins and leaves rooms until the end.
+async fn run_join_leave_loop(
+    mut client: BenchClient,
+    end: Instant,
+    latency: &LatencyHistogram,
+    done: &AtomicU64,
+) -> Result<(), CliError> {
+    let mut latency = latency.recorder();
+    for room in (0..ROOMS_PER_SOCKET).cycle() {
+        // Each user has rooms of its own, so that the bench measures the requests and not the events that other members
+        // get.
+        let room = format!("\"{}-{room}\"", client.target.user);
+        for event in ["join", "leave"] {
+            let begun = Instant::now();
+            if begun >= end {
+                return Ok(());
+            }
+            client.emit_and_await_ok(event, &room).await?;
+            latency.record(begun.elapsed());
+            done.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+    Ok(())
+}
+
+async fn print_request_rate(end: Instant, done: &AtomicU64) {
+    let mut before = 0;
+    while Instant::now() + BENCH_PROGRESS_INTERVAL < end {
+        tokio::time::sleep(BENCH_PROGRESS_INTERVAL).await;
+        let now = done.load(Ordering::Relaxed);
+        print_progress(&format!("{} requests in the last second", now - before));
+        before = now;
+    }
+}

@@ -1,0 +1,245 @@
+//! Sends messages to rooms at a steady rate, and measures their delivery to all members.
+//!
+//! The rate does not depend on the server (an open loop). A latency is measured from the time at which the message was
+//! due, so a slow server cannot hide its delay.
+
+use std::{
+    pin::pin,
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::{
+    sync::oneshot,
+    task::JoinSet,
+    time::{Instant, sleep, sleep_until},
+};
+
+use super::{
+    BENCH_PROGRESS_INTERVAL, BenchClient, MeasuredServerPids,
+    client::{ReceivedBenchPacket, is_ok_ack},
+    print_progress,
+    result_figures::{LatencyHistogram, LatencyRecorder},
+};
+use crate::cli::{CliError, pad_right};
+
+/// Time after the end of the run in which the last messages can still arrive.
+const DELIVERY_GRACE_PERIOD: Duration = Duration::from_secs(2);
+/// Interval between two checks whether the last messages have arrived.
+const COMPLETION_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Character before and after the time in a message's text.
+const TIMESTAMP_DELIMITER: char = '~';
+
+/// Parameters of a run. Sockets with consecutive numbers share a room, so that its members are on different servers.
+#[derive(Clone, Copy)]
+pub struct MessageLoad {
+    pub rooms: usize,
+    /// Sockets in each room.
+    pub members: usize,
+    /// Members of each room that send. The others only receive.
+    pub senders: usize,
+    /// Messages a second, in all rooms together.
+    pub rate: u64,
+    pub seconds: u64,
+    pub text_length: usize,
+}
+
+/// Measurements of a run.
+pub struct LoadOutcome {
+    pub latency: LatencyHistogram,
+    pub sent: u64,
+    pub acked: u64,
+    /// Deliveries that had not arrived at the end of the grace period.
+    pub missing: u64,
+    pub deliveries_per_second: f64,
+    pub cpu_seconds_per_delivery: f64,
+}
+
+/// Data that all sockets of a run share.
+struct LoadRun {
+    load: MessageLoad,
+    start: Instant,
+    latency: LatencyHistogram,
+    sent: AtomicU64,
+    acked: AtomicU64,
+    received: AtomicU64,
+    /// The first ack that was an error.
+    refusal: OnceLock<String>,
+}
+
+impl MessageLoad {
+    /// Returns the room of the socket with this number.
+    pub fn room_of(&self, number: usize) -> String {
+        format!("bench-{}-{}", std::process::id(), number / self.members)
+    }
+
+    /// Runs the load on clients that have joined their rooms. They stay connected, and keep their order.
+    ///
+    /// # Errors
+    /// Fails if a connection ends.
+    pub async fn run(
+        self,
+        clients: &mut Vec<BenchClient>,
+        servers: &MeasuredServerPids,
+    ) -> Result<LoadOutcome, CliError> {
+        let cpu = servers.cpu_seconds();
+        let run = Arc::new(LoadRun {
+            load: self,
+            start: Instant::now(),
+            latency: LatencyHistogram::new(),
+            sent: AtomicU64::new(0),
+            acked: AtomicU64::new(0),
+            received: AtomicU64::new(0),
+            refusal: OnceLock::new(),
+        });
+        let (mut tasks, mut stops) = (JoinSet::new(), Vec::new());
+        for (number, client) in clients.drain(..).enumerate() {
+            let (stop, stopped) = oneshot::channel();
+            stops.push(stop);
+            tasks.spawn(run.clone().send_and_receive(number, client, stopped));
+        }
+        run.report_progress().await;
+        let (in_time, cpu) = (run.received.load(Ordering::Relaxed) as f64, servers.cpu_seconds() - cpu);
+        let deliveries_per_second = in_time / run.start.elapsed().as_secs_f64();
+        while !run.is_complete() && Instant::now() < run.end() + DELIVERY_GRACE_PERIOD {
+            sleep(COMPLETION_POLL_INTERVAL).await;
+        }
+        drop(stops);
+        let mut numbered = tasks.join_all().await.into_iter().collect::<Result<Vec<_>, _>>()?;
+        numbered.sort_by_key(|(number, _)| *number);
+        clients.extend(numbered.into_iter().map(|(_, client)| client));
+        if let Some(refusal) = run.refusal.get() {
+            print_progress(&format!(
+                "the server refused messages, which count as missing. The first response: {refusal}"
+            ));
+        }
+        let sent = run.sent.load(Ordering::Relaxed);
+        Ok(LoadOutcome {
+            latency: run.latency.clone(),
+            sent,
+            acked: run.acked.load(Ordering::Relaxed),
+            missing: (sent * self.members as u64).saturating_sub(run.received.load(Ordering::Relaxed)),
+            deliveries_per_second,
+            cpu_seconds_per_delivery: cpu / in_time,
+        })
+    }
+
+    fn message_count(&self) -> u64 {
+        self.rate.saturating_mul(self.seconds)
+    }
+
+    /// Returns the times, from the start, at which a socket sends. The messages of all sockets are evenly spread over
+    /// time, and go to the rooms round-robin.
+    fn schedule(self, number: usize) -> impl Iterator<Item = Duration> {
+        let (room, member) = (number / self.members, number % self.members);
+        let first = (member * self.rooms + room) as u64;
+        let end = if member < self.senders { self.message_count() } else { 0 };
+        let messages = (first..end).step_by(self.senders * self.rooms);
+        messages.map(move |message| Duration::from_secs_f64(message as f64 / self.rate as f64))
+    }
+
+    fn timestamped_message(&self, room: &str, due: Duration) -> String {
+        let stamp = format!("{TIMESTAMP_DELIMITER}{}{TIMESTAMP_DELIMITER}", due.as_micros());
+        format!("{{\"room\":\"{room}\",\"text\":\"{}\"}}", pad_right(&stamp, 'x', self.text_length))
+    }
+}
+
+impl LoadRun {
+    fn end(&self) -> Instant {
+        self.start + Duration::from_secs(self.load.seconds)
+    }
+
+    fn is_complete(&self) -> bool {
+        let messages = self.load.message_count();
+        self.acked.load(Ordering::Relaxed) >= messages
+            && self.received.load(Ordering::Relaxed) >= messages * self.load.members as u64
+    }
+
+    async fn send_and_receive(
+        self: Arc<Self>,
+        number: usize,
+        mut client: BenchClient,
+        mut stopped: oneshot::Receiver<()>,
+    ) -> Result<(usize, BenchClient), CliError> {
+        let (room, mut latency) = (self.load.room_of(number), self.latency.recorder());
+        let mut schedule = self.load.schedule(number);
+        let mut next = pin!(self.wait_until_due(schedule.next()));
+        loop {
+            tokio::select! {
+                packet = client.next_packet() => self.record_delivery(&packet?, &mut latency),
+                due = &mut next => {
+                    client.emit("message", &self.load.timestamped_message(&room, due)).await?;
+                    self.sent.fetch_add(1, Ordering::Relaxed);
+                    next.set(self.wait_until_due(schedule.next()));
+                }
+                _ = &mut stopped => return Ok((number, client)),
+            }
+        }
+    }
+
+    /// Returns `due` when that time has come. Never returns if it is `None`.
+    async fn wait_until_due(&self, due: Option<Duration>) -> Duration {
+        let Some(due) = due else { return std::future::pending().await };
+        sleep_until(self.start + due).await;
+        due
+    }
+
+    fn record_delivery(&self, packet: &ReceivedBenchPacket, latency: &mut LatencyRecorder) {
+        match packet {
+            ReceivedBenchPacket::Ack { body, .. } if is_ok_ack(body) => _ = self.acked.fetch_add(1, Ordering::Relaxed),
+            ReceivedBenchPacket::Ack { body, .. } => _ = self.refusal.get_or_init(|| body.to_string()),
+            ReceivedBenchPacket::Event(body) => {
+                let Some(due) = parse_message_send_time(body) else { return };
+                latency.record(self.start.elapsed().saturating_sub(due));
+                self.received.fetch_add(1, Ordering::Relaxed);
+            }
+        }
+    }
+
+    /// Prints progress until the end.
+    async fn report_progress(&self) {
+        let mut before = 0;
+        while Instant::now() < self.end() {
+            sleep(BENCH_PROGRESS_INTERVAL.min(self.end() - Instant::now())).await;
+            let now = self.received.load(Ordering::Relaxed);
+            print_progress(&format!("{} deliveries in the last second", now - before));
+            before = now;
+        }
+    }
+}
+
+/// Returns the time at which a message was due, measured from the start of the run. `None` if the event is not a
+/// message of this bench.
+fn parse_message_send_time(body: &str) -> Option<Duration> {
+    let (_, rest) = body.split_once(TIMESTAMP_DELIMITER)?;
+    Some(Duration::from_micros(rest.split_once(TIMESTAMP_DELIMITER)?.0.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LOAD: MessageLoad = MessageLoad { rooms: 2, members: 3, senders: 2, rate: 4, seconds: 2, text_length: 40 };
+
+    #[test]
+    fn messages_are_evenly_spread_over_time_and_rooms() {
+        let times: Vec<Vec<u128>> =
+            (0..6).map(|number| LOAD.schedule(number).map(|due| due.as_millis()).collect()).collect();
+        assert_eq!(times, [vec![0, 1000], vec![500, 1500], vec![], vec![250, 1250], vec![750, 1750], vec![]]);
+        assert_eq!(LOAD.room_of(0), LOAD.room_of(2));
+        assert_ne!(LOAD.room_of(2), LOAD.room_of(3));
+    }
+
+    #[test]
+    fn bench_message_carries_its_send_time() {
+        let message =
+            MessageLoad { text_length: 70_000, ..LOAD }.timestamped_message("r", Duration::from_micros(1_234_567));
+        assert_eq!(parse_message_send_time(&message), Some(Duration::from_micros(1_234_567)));
+        let text = serde_json::from_str::<serde_json::Value>(&message).unwrap()["text"].as_str().unwrap().len();
+        assert_eq!(text, 70_000);
+        assert_eq!(parse_message_send_time("[\"joined\",{\"user\":\"a\"}]"), None);
+    }
+}

@@ -1,0 +1,129 @@
+//! Sends messages to many small rooms, and raises the rate step by step until the servers are saturated.
+
+use std::{ops::ControlFlow, time::Duration};
+
+use clap::Args;
+
+use super::{
+    CommonBenchArgs, message_load::MessageLoad, parse_positive, parse_run_seconds, print_progress,
+    result_figures::BenchFigures, text_length_parser,
+};
+use crate::cli::CliError;
+
+/// Number of steps in which the rate doubles.
+const STEPS_PER_DOUBLING: f64 = 3.0;
+
+#[derive(Args)]
+pub struct RampBench {
+    #[command(flatten)]
+    pub common: CommonBenchArgs,
+    /// Number of rooms
+    #[arg(long, default_value_t = 200, value_parser = parse_positive::<usize>)]
+    rooms: usize,
+    /// Members per room; all of them send
+    #[arg(long, default_value_t = 5, value_parser = parse_positive::<usize>)]
+    members: usize,
+    /// Total messages per second in the first step; the rate doubles every three steps
+    #[arg(long, default_value_t = 1000, value_parser = parse_positive::<u64>)]
+    rate: u64,
+    /// Duration of a step
+    #[arg(long, default_value_t = 3, value_parser = parse_run_seconds)]
+    seconds: u64,
+    /// Maximum number of steps
+    #[arg(long, default_value_t = 30, value_parser = parse_positive::<u32>)]
+    steps: u32,
+    /// Highest p99 at which a rate counts as sustained; the run ends after two slower steps in a row, or a missing
+    /// message
+    #[arg(long, value_name = "MS", default_value_t = 250, value_parser = parse_positive::<u64>)]
+    p99_ms: u64,
+    /// Message length in characters
+    #[arg(long, default_value_t = 100, value_parser = text_length_parser())]
+    text: usize,
+}
+
+impl RampBench {
+    pub async fn run(&self) -> Result<BenchFigures, CliError> {
+        let Self { rooms, members, rate, seconds, .. } = *self;
+        let load = MessageLoad { rooms, members, senders: members, rate, seconds, text_length: self.text };
+        let sockets = rooms.saturating_mul(members);
+        let mut clients = self.common.connect_and_join(sockets, |number| load.room_of(number)).await?;
+        let servers = self.common.server_processes();
+        let mut report = BenchFigures::new("ramp");
+        report.add("sockets", sockets as f64);
+        let mut search = SaturationSearch::new(Duration::from_millis(self.p99_ms));
+        for rate in (0..self.steps).map(|step| rate_of_step(rate, step)) {
+            print_progress(&format!("{rate} messages per second"));
+            let outcome = MessageLoad { rate, ..load }.run(&mut clients, &servers).await?;
+            report.add_percentiles(&format!("at_{rate}_"), &outcome.latency);
+            report.add(format!("at_{rate}_missing"), outcome.missing as f64);
+            if !servers.is_empty() {
+                let cpu = outcome.cpu_seconds_per_delivery * members as f64;
+                report.add(format!("at_{rate}_cpu_seconds_per_1000_messages"), cpu * 1000.0);
+            }
+            if search.record_step(rate, outcome.latency.quantile(0.99), outcome.missing).is_break() {
+                break;
+            }
+        }
+        report.add("sustained_messages_per_second", search.sustained_rate as f64);
+        Ok(report)
+    }
+}
+
+/// Returns the rate of a step. It rises by at least one, because the names of the figures contain it.
+fn rate_of_step(first: u64, step: u32) -> u64 {
+    let rate = first as f64 * (f64::from(step) / STEPS_PER_DOUBLING).exp2();
+    (rate.round() as u64).max(first.saturating_add(step.into()))
+}
+
+/// Finds the highest rate at which all messages arrive within the limit on the p99.
+struct SaturationSearch {
+    p99_max: Duration,
+    sustained_rate: u64,
+    was_slow: bool,
+}
+
+impl SaturationSearch {
+    fn new(p99_max: Duration) -> Self {
+        Self { p99_max, sustained_rate: 0, was_slow: false }
+    }
+
+    /// Decides whether another step follows. One slow step does not end the run, because a single stall causes it.
+    /// Missing deliveries do, because they would arrive in the next step.
+    fn record_step(&mut self, rate: u64, p99: Duration, missing: u64) -> ControlFlow<()> {
+        let is_slow = p99 > self.p99_max;
+        if missing > 0 || (is_slow && self.was_slow) {
+            return ControlFlow::Break(());
+        }
+        if !is_slow {
+            self.sustained_rate = rate;
+        }
+        self.was_slow = is_slow;
+        ControlFlow::Continue(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ramp_rate_doubles_every_three_steps_and_never_repeats() {
+        assert_eq!([0, 1, 2, 3].map(|step| rate_of_step(1000, step)), [1000, 1260, 1587, 2000]);
+        assert!((0..30).map(|step| rate_of_step(1, step)).is_sorted_by(|a, b| a < b));
+    }
+
+    #[test]
+    fn ramp_ends_after_two_slow_steps_in_a_row_or_a_missing_delivery() {
+        let sustained = |steps: &[(u64, u64)]| {
+            let mut search = SaturationSearch::new(Duration::from_millis(100));
+            _ = (1..)
+                .zip(steps)
+                .try_for_each(|(rate, &(p99, missing))| search.record_step(rate, Duration::from_millis(p99), missing));
+            search.sustained_rate
+        };
+        let (fast, slow, incomplete) = ((100, 0), (101, 0), (1, 1));
+        assert_eq!(sustained(&[slow, fast, slow, fast, slow, slow, fast]), 4);
+        assert_eq!(sustained(&[fast, incomplete, fast]), 1);
+        assert_eq!(sustained(&[slow, slow, fast]), 0);
+    }
+}

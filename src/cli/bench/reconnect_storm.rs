@@ -1,0 +1,128 @@
+//! Cuts all connections at once and reconnects them at once, as happens when a balancer or a node fails.
+
+use std::time::Instant;
+
+use clap::Args;
+use futures_util::{FutureExt, future::join_all};
+use serde_json::json;
+use tokio::task::unconstrained;
+
+use super::{
+    BenchClient, BenchConnectTarget, CommonBenchArgs,
+    client::{ClientResumeState, ReceivedBenchPacket, event_recovery_offset},
+    parse_positive, print_progress,
+    result_figures::{BenchFigures, LatencyHistogram},
+};
+use crate::cli::CliError;
+
+/// Number of members of a room. Each join is announced to all of them.
+const STORM_MEMBERS_PER_ROOM: usize = 20;
+
+#[derive(Args)]
+pub struct ReconnectStormBench {
+    #[command(flatten)]
+    pub common: CommonBenchArgs,
+    #[arg(long, default_value_t = 1000, value_parser = parse_positive::<usize>)]
+    sockets: usize,
+    /// Number of rounds; the figures cover all of them
+    #[arg(long, default_value_t = 3, value_parser = parse_positive::<usize>)]
+    rounds: usize,
+    /// Send a message to each room before each round: Socket.IO on Node.js only recovers clients that have an offset
+    #[arg(long)]
+    message: bool,
+}
+
+/// A client without a connection.
+struct DisconnectedBenchClient {
+    target: BenchConnectTarget,
+    recovery: Option<ClientResumeState>,
+}
+
+impl ReconnectStormBench {
+    pub async fn run(&self) -> Result<BenchFigures, CliError> {
+        let mut clients = self.common.connect_and_join(self.sockets, storm_room_of).await?;
+        let servers = self.common.server_processes();
+        let cpu = servers.cpu_seconds();
+        let (latency, last, mut recovered) = (LatencyHistogram::new(), LatencyHistogram::new(), 0);
+        let mut offsets: Vec<Option<String>> = vec![None; self.sockets];
+        for round in 1..=self.rounds {
+            if self.message {
+                send_to_each_room(&mut clients, &mut offsets).await?;
+            }
+            let away = cut_bench_connections(std::mem::take(&mut clients), &mut offsets).await;
+            let begun = Instant::now();
+            let back = away.into_iter().map(|away| tokio::spawn(reconnect_bench_client(away, begun, latency.clone())));
+            let back = join_all(back).await.into_iter().map(|task| task.map_err(CliError::failed)?);
+            let back = back.collect::<Result<Vec<_>, _>>()?;
+            last.record(begun.elapsed());
+            print_progress(&format!("round {round}: all back after {} ms", begun.elapsed().as_millis()));
+            for (number, (mut client, again)) in back.into_iter().enumerate() {
+                recovered += usize::from(again);
+                // A new session may have no rooms, and would then miss the next round's message.
+                if self.message && !again {
+                    client.emit_and_await_ok("join", &json!(storm_room_of(number)).to_string()).await?;
+                }
+                clients.push(client);
+            }
+        }
+        let connects = (self.sockets * self.rounds) as f64;
+        let mut report = BenchFigures::new("storm");
+        report.add("sockets", self.sockets as f64);
+        report.add_percentiles("", &latency);
+        report.add_percentiles("all_", &last);
+        report.add("recovered", recovered as f64 / connects);
+        if !servers.is_empty() {
+            report.add("cpu_seconds_per_1000_connects", (servers.cpu_seconds() - cpu) * 1000.0 / connects);
+        }
+        Ok(report)
+    }
+}
+
+fn storm_room_of(number: usize) -> String {
+    format!("bench-{}-{}", std::process::id(), number / STORM_MEMBERS_PER_ROOM)
+}
+
+/// Sends one message to each room, and records its offset for each member.
+async fn send_to_each_room(clients: &mut [BenchClient], offsets: &mut [Option<String>]) -> Result<(), CliError> {
+    for (number, client) in clients.iter_mut().enumerate().step_by(STORM_MEMBERS_PER_ROOM) {
+        client.emit("message", &json!({ "room": storm_room_of(number), "text": "x" }).to_string()).await?;
+    }
+    for (client, seen) in clients.iter_mut().zip(offsets) {
+        *seen = event_recovery_offset(&client.wait_for_event("message").await?);
+    }
+    Ok(())
+}
+
+/// Cuts all connections. Reads the packets that have arrived first, to find the last offset of each client.
+async fn cut_bench_connections(
+    clients: Vec<BenchClient>,
+    offsets: &mut [Option<String>],
+) -> Vec<DisconnectedBenchClient> {
+    let mut away = Vec::with_capacity(clients.len());
+    for (mut client, seen) in clients.into_iter().zip(offsets) {
+        // `unconstrained` lifts tokio's limit on how much a task reads in one go, so that every packet that has arrived
+        // is read.
+        while let Some(Ok(packet)) = unconstrained(client.next_packet()).now_or_never() {
+            if let ReceivedBenchPacket::Event(body) = packet {
+                *seen = event_recovery_offset(&body).or(seen.take());
+            }
+        }
+        away.push(DisconnectedBenchClient {
+            target: client.target.clone(),
+            recovery: client.recovery_state(seen.clone()),
+        });
+        // The client sends no disconnect packet, so the server sees a cut connection.
+        drop(client);
+    }
+    away
+}
+
+async fn reconnect_bench_client(
+    away: DisconnectedBenchClient,
+    begun: Instant,
+    latency: LatencyHistogram,
+) -> Result<(BenchClient, bool), CliError> {
+    let (client, timing) = BenchClient::connect(away.target, away.recovery).await?;
+    latency.record(begun.elapsed());
+    Ok((client, timing.recovered))
+}

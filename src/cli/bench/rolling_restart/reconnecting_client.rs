@@ -1,0 +1,226 @@
+//! One client of the bench, which reconnects whenever its connection ends.
+
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicU32, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use tokio::{
+    sync::SetOnce,
+    time::{Instant, sleep, sleep_until},
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::cli::bench::{
+    BenchClient, BenchConnectTarget,
+    client::{ClientResumeState, ReceivedBenchPacket, event_recovery_offset, is_event_named, is_ok_ack},
+    result_figures::LatencyHistogram,
+};
+
+/// Number of members of a room.
+pub const BENCH_MEMBERS_PER_ROOM: usize = 20;
+/// Character before and after the number and the time in a message's text.
+const TIMESTAMP_DELIMITER: char = '~';
+/// First delay of the exponential backoff before a reconnect. Each failed attempt doubles it, up to `RECONNECT_BACKOFF_MAX`. The
+/// jitter is a random factor from 0.5 to 1.5.
+const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(50);
+const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(500);
+
+/// Data that all clients of a run share.
+pub struct RestartBenchState {
+    /// Number of messages so far, which is also the number of the next one.
+    pub emitted: AtomicU32,
+    /// Longest time that a message took to reach a member, in milliseconds.
+    pub silence_ms: AtomicU64,
+    pub refused_connects: AtomicU64,
+    pub new_sessions: AtomicU64,
+    /// The acknowledged messages of each room.
+    pub acked: Mutex<HashMap<usize, Vec<u32>>>,
+    pub gaps: LatencyHistogram,
+    /// Times from an emit to its ack. Only a client that has kept its connection meanwhile gets one.
+    pub acks: LatencyHistogram,
+    pub sending_began: SetOnce<Instant>,
+    /// Cancelled when clients must stop sending.
+    pub stop_sending: CancellationToken,
+    pub finished: CancellationToken,
+}
+
+impl RestartBenchState {
+    pub fn new() -> Self {
+        Self {
+            emitted: AtomicU32::new(0),
+            silence_ms: AtomicU64::new(0),
+            refused_connects: AtomicU64::new(0),
+            new_sessions: AtomicU64::new(0),
+            acked: Mutex::default(),
+            gaps: LatencyHistogram::new(),
+            acks: LatencyHistogram::new(),
+            sending_began: SetOnce::new(),
+            stop_sending: CancellationToken::new(),
+            finished: CancellationToken::new(),
+        }
+    }
+
+    /// Waits until this time after the first message. Never returns once the clients have stopped sending.
+    async fn wait_for_send_time(&self, time: Duration) {
+        sleep_until(*self.sending_began.wait().await + time).await;
+        if self.stop_sending.is_cancelled() {
+            std::future::pending().await
+        }
+    }
+}
+
+/// One client, across all its connections.
+pub struct ReconnectingClient {
+    pub run: Arc<RestartBenchState>,
+    pub number: usize,
+    pub targets: Vec<BenchConnectTarget>,
+    /// Time of the next message, from the first message of the run.
+    pub next_send: Duration,
+    pub send_interval: Duration,
+    pub recovery: Option<ClientResumeState>,
+    /// Time at which the client lost its connection. `None` while it is connected.
+    pub disconnected_at: Option<Instant>,
+    /// Numbers of the received messages.
+    pub received: Vec<u32>,
+}
+
+impl ReconnectingClient {
+    pub fn room_number(&self) -> usize {
+        self.number / BENCH_MEMBERS_PER_ROOM
+    }
+
+    pub fn room_name_json(&self) -> String {
+        format!("\"bench-{}-{}\"", std::process::id(), self.room_number())
+    }
+
+    pub async fn run(mut self, mut client: BenchClient) -> Self {
+        let finished = self.run.finished.clone();
+        // A client whose session was not recovered is in no room, and must join again.
+        let mut joined = true;
+        loop {
+            let connected = async {
+                if !joined && client.emit_and_await_ok("join", &self.room_name_json()).await.is_err() {
+                    return;
+                }
+                self.exchange_messages(&mut client).await;
+            };
+            if finished.run_until_cancelled(connected).await.is_none() {
+                return self;
+            }
+            self.disconnected_at = Some(Instant::now());
+            self.recovery = client.recovery_state(self.recovery.take().and_then(|last| last.offset));
+            // The client closes its end of the connection too, because the server waits for that.
+            drop(client);
+            match finished.run_until_cancelled(self.reconnect()).await {
+                Some((back, recovered)) => (client, joined) = (back, recovered),
+                None => return self,
+            }
+        }
+    }
+
+    /// Sends and receives messages until the connection ends.
+    async fn exchange_messages(&mut self, client: &mut BenchClient) {
+        let run = self.run.clone();
+        let mut unacked: HashMap<u64, (u32, Instant)> = HashMap::new();
+        loop {
+            tokio::select! {
+                packet = client.next_packet() => match packet {
+                    Ok(ReceivedBenchPacket::Event(body)) => self.record_event(&body),
+                    Ok(ReceivedBenchPacket::Ack { id, body }) => {
+                        if let Some((message, sent_at)) = unacked.remove(&id) && is_ok_ack(&body) {
+                            run.acks.record(sent_at.elapsed());
+                            run.acked.lock().entry(self.room_number()).or_default().push(message);
+                        }
+                    }
+                    Err(_) => return,
+                },
+                // A message that was due without a connection is sent now, as a stock client sends its buffer.
+                () = run.wait_for_send_time(self.next_send) => {
+                    self.next_send += self.send_interval;
+                    let message = run.emitted.fetch_add(1, Ordering::Relaxed);
+                    let Ok(id) = client.emit("message", &self.message_json(message)).await else { return };
+                    unacked.insert(id, (message, Instant::now()));
+                }
+            }
+        }
+    }
+
+    fn message_json(&self, message: u32) -> String {
+        let text = format!("{TIMESTAMP_DELIMITER}{message} {}{TIMESTAMP_DELIMITER}", process_elapsed_ms());
+        format!("{{\"room\":{},\"text\":\"{text}\"}}", self.room_name_json())
+    }
+
+    fn record_event(&mut self, body: &str) {
+        if let Some(offset) = event_recovery_offset(body) {
+            let pid = self.recovery.take().map(|last| last.pid).unwrap_or_default();
+            self.recovery = Some(ClientResumeState { pid, offset: Some(offset) });
+        }
+        if let Some((message, sent_ms)) = parse_bench_message(body) {
+            self.received.push(message);
+            self.run.silence_ms.fetch_max(process_elapsed_ms().saturating_sub(sent_ms), Ordering::Relaxed);
+        }
+    }
+
+    /// Reconnects. Returns the connection, and true if the session was recovered.
+    async fn reconnect(&mut self) -> (BenchClient, bool) {
+        let mut backoff = RECONNECT_BACKOFF_MIN;
+        for attempt in 1.. {
+            sleep(backoff.mul_f64(0.5 + f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX))).await;
+            let target = self.targets[attempt % self.targets.len()].clone();
+            match BenchClient::connect(target, self.recovery.clone()).await {
+                Ok((client, timing)) => {
+                    if let Some(away) = self.disconnected_at.take() {
+                        self.run.gaps.record(away.elapsed());
+                    }
+                    self.run.new_sessions.fetch_add(u64::from(!timing.recovered), Ordering::Relaxed);
+                    return (client, timing.recovered);
+                }
+                Err(_) => {
+                    self.run.refused_connects.fetch_add(1, Ordering::Relaxed);
+                    backoff = (backoff * 2).min(RECONNECT_BACKOFF_MAX);
+                }
+            }
+        }
+        unreachable!("it tries for ever")
+    }
+}
+
+/// Time in this process, in milliseconds.
+fn process_elapsed_ms() -> u64 {
+    static PROCESS_START_TIME: LazyLock<Instant> = LazyLock::new(Instant::now);
+    PROCESS_START_TIME.elapsed().as_millis() as u64
+}
+
+/// Returns the number of a message and the time at which it was sent. `None` if the event is not a message of this bench.
+fn parse_bench_message(body: &str) -> Option<(u32, u64)> {
+    // Other events quote the last message of their room.
+    if !is_event_named(body, "message") {
+        return None;
+    }
+    let (_, rest) = body.split_once(TIMESTAMP_DELIMITER)?;
+    let (message, sent_ms) = rest.split_once(TIMESTAMP_DELIMITER)?.0.split_once(' ')?;
+    Some((message.parse().ok()?, sent_ms.parse().ok()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn message_number_and_send_time_are_parsed() {
+        assert_eq!(
+            parse_bench_message(
+                "[\"message\",{\"room\":\"bench-1-2\",\"text\":\"~812 1503~\"},\"m1.abcd.00000000007\"]"
+            ),
+            Some((812, 1503))
+        );
+        assert_eq!(parse_bench_message("[\"joined\",{\"user\":\"a\"}]"), None);
+        assert_eq!(parse_bench_message(r#"["moim:expired",{"last":{"text":"~812 1503~"}}]"#), None);
+    }
+}

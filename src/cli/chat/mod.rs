@@ -1,0 +1,6 @@
+//! Commands for rooms, users and the webhook.
+
+pub mod listing;
+pub mod room;
+pub mod user;
+pub mod webhook;

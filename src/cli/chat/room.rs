@@ -1,0 +1,162 @@
+//! `moim room`: lists rooms, and shows one with its members and its newest messages.
+
+use clap::{Args, Subcommand};
+use serde::Deserialize;
+use serde_json::value::RawValue;
+
+use super::listing::{
+    ListArgs, PageArgs, format_utc, path_of, percent_encode, presence_word, print_json, print_next_page_hint,
+};
+use crate::cli::{CliError, format_table, pluralize, print_stdout, terminal::output::sanitize_for_terminal};
+
+/// Number of characters that are shown of a text.
+const TEXT_CHARS_MAX: usize = 200;
+
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  moim room list --prefix team-
+  moim room show lobby --messages 50")]
+pub struct RoomCommand {
+    #[command(subcommand)]
+    action: RoomAction,
+}
+
+#[derive(Subcommand)]
+enum RoomAction {
+    /// List rooms and direct conversations by name
+    List(ListArgs),
+    /// Show a room's members and its newest messages
+    Show {
+        /// The room's name
+        name: String,
+        /// Number of messages to show, up to 100. --json shows none
+        #[arg(long, value_name = "NUMBER", default_value_t = 10, conflicts_with = "json", value_parser = clap::value_parser!(u8).range(..=100))]
+        messages: u8,
+        #[command(flatten)]
+        page: PageArgs,
+    },
+}
+
+#[derive(Deserialize)]
+struct RoomList {
+    rooms: Vec<ListedRoom>,
+    next: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct ListedRoom {
+    room: String,
+    members: u64,
+    sids: u64,
+    entries: u64,
+    direct: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+struct RoomDetails {
+    room: String,
+    members: u64,
+    /// Older nodes omit it.
+    online: Option<u64>,
+    direct: Option<Vec<String>>,
+    data: Option<Box<RawValue>>,
+    users: Vec<Member>,
+    next: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Member {
+    user: String,
+    online: bool,
+}
+
+#[derive(Deserialize)]
+struct History {
+    messages: Vec<Entry>,
+}
+
+#[derive(Deserialize)]
+struct Entry {
+    id: String,
+    at: i64,
+    user: Option<String>,
+    what: String,
+    text: Option<Box<RawValue>>,
+}
+
+impl RoomCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        match self.action {
+            RoomAction::List(list) => list.print("/v1/rooms", print_rooms).await,
+            RoomAction::Show { name, messages, page } => show_room(&name, messages, page).await,
+        }
+    }
+}
+
+fn print_rooms(RoomList { rooms, next }: RoomList) {
+    let row = |ListedRoom { room, members, sids, entries, direct }| {
+        [room_label(room, direct), members.to_string(), sids.to_string(), entries.to_string()]
+    };
+    let rows: Vec<_> = rooms.into_iter().map(row).collect();
+    print_stdout(&format_table(["ROOM", "MEMBERS", "SESSIONS", "ENTRIES"], &rows));
+    print_next_page_hint(next);
+}
+
+/// A room's name, with the users if it is a direct conversation.
+pub(super) fn room_label(room: String, direct: Option<Vec<String>>) -> String {
+    match direct {
+        Some(users) => format!("{room} (direct: {})", users.join(", ")),
+        None => room,
+    }
+}
+
+async fn show_room(name: &str, messages: u8, page: PageArgs) -> Result<(), CliError> {
+    let room_path = path_of("room", name)?;
+    let details_path = format!("{room_path}?{}", page.query());
+    let admin = page.admin.open_client().await?;
+    if page.json {
+        return print_json(&admin, &details_path).await;
+    }
+    let missing = || CliError::failed(format!("the namespace {} has no such room; see \"moim room list\"", page.ns));
+    let RoomDetails { room, members, online, direct, data, users, next } =
+        admin.get_json_if_found(&details_path).await?.ok_or_else(missing)?;
+    print_stdout(&format!(
+        "{} has {}.\n",
+        sanitize_for_terminal(room_label(room, direct)),
+        pluralize(members, "member")
+    ));
+    if let Some(online) = online {
+        print_stdout(&format!("Online: {online}\n"));
+    }
+    if let Some(data) = data {
+        print_stdout(&format!("Data: {}\n", sanitize_for_terminal(excerpt(&data))));
+    }
+    let rows: Vec<_> = users.into_iter().map(|Member { user, online }| [user, presence_word(online)]).collect();
+    print_stdout(&format!("\n{}", format_table(["MEMBER", "STATE"], &rows)));
+    print_next_page_hint(next);
+    if messages > 0 {
+        let path = format!("{room_path}/messages?ns={}&limit={messages}", percent_encode(&page.ns));
+        // A node before 0.3.0 refuses `what`. Its page also has joins and leaves.
+        let history: History = admin.get_json_with_fallback(&format!("{path}&what=message"), &path).await?;
+        let row = |Entry { id, at, user, what, text }| {
+            let text = match what.as_str() {
+                "message" => excerpt(text.as_deref().unwrap_or(RawValue::NULL)),
+                _ => format!("({what})"),
+            };
+            [id, format_utc(at), user.unwrap_or_default(), text]
+        };
+        let rows: Vec<_> = history.messages.into_iter().map(row).collect();
+        print_stdout(&format!("\n{}", format_table(["MESSAGE", "TIME", "USER", "TEXT"], &rows)));
+    }
+    Ok(())
+}
+
+/// The beginning of a JSON value. A string is shown without its quotes.
+fn excerpt(json: &RawValue) -> String {
+    let text = serde_json::from_str::<String>(json.get()).unwrap_or_else(|_| json.get().to_owned());
+    match text.char_indices().nth(TEXT_CHARS_MAX) {
+        Some((end, _)) => format!("{}…", &text[..end]),
+        None => text,
+    }
+}

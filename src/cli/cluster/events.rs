@@ -1,0 +1,166 @@
+//! `moim events`: shows what happens in a cluster, one line for each event.
+
+use std::{io::IsTerminal, time::Duration};
+
+use clap::Args;
+use serde_json::Value;
+use tokio::time::sleep;
+
+use crate::{
+    cli::{
+        CliError,
+        admin_client::AdminConnectionArgs,
+        http_request::server_sent_events::ServerSentEvent,
+        print_error,
+        terminal::output::{print_or_exit_if_closed, sanitize_for_terminal},
+    },
+    json,
+};
+
+/// Delay before the next node is tried when a node is gone.
+const EVENT_STREAM_RETRY_DELAY: Duration = Duration::from_millis(200);
+
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  moim events --follow
+  moim events --type draining,up,down,leader
+  moim events --follow --type message --json | while read -r line; do …; done")]
+pub struct EventsCommand {
+    #[command(flatten)]
+    admin: AdminConnectionArgs,
+    /// Keep streaming new events, even across node restarts
+    #[arg(long, short)]
+    follow: bool,
+    /// Only these types, such as message or joined,left
+    #[arg(long = "type", value_name = "TYPE,…", value_delimiter = ',')]
+    types: Vec<String>,
+    /// Print each event as one line of JSON
+    #[arg(long)]
+    json: bool,
+}
+
+impl EventsCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        let admin = self.admin.open_client().await?;
+        let show = match self.json {
+            true => format_event_json as fn(&ServerSentEvent) -> String,
+            false => format_event_line,
+        };
+        let print = |event: &ServerSentEvent| {
+            if !event.data.is_empty() {
+                print_or_exit_if_closed(&show(event));
+            }
+        };
+        let path = |follow: bool| format!("/v1/events?type={}&follow={follow}", self.types.join(","));
+        // The first request has no id, so its response has all retained events.
+        let mut last_id = String::new();
+        admin.stream_events(0, &path(false), &mut last_id, print).await?;
+        // A node that restarts ends its response. The others have the same events.
+        let all_nodes = match self.follow {
+            true => admin.with_discovered_nodes(&admin.cluster_status().await?),
+            false => return Ok(()),
+        };
+        let (mut is_silent, mut first) = (false, 0);
+        loop {
+            match all_nodes.stream_events(first, &path(true), &mut last_id, print).await {
+                // A node that has ended its response is not ready, so the next one is tried first.
+                Ok(ended) => (is_silent, first) = (false, ended + 1),
+                Err(CliError::Failed(why)) if !is_silent => {
+                    is_silent = true;
+                    if std::io::stderr().is_terminal() {
+                        print_error(&format!("{why}; retrying"));
+                    }
+                }
+                Err(CliError::Failed(_)) => {}
+                Err(other) => return Err(other),
+            }
+            sleep(EVENT_STREAM_RETRY_DELAY).await;
+        }
+    }
+}
+
+fn format_event_json(event: &ServerSentEvent) -> String {
+    let mut data = parse_event_data(event);
+    data["type"] = Value::from(&*event.name);
+    format!("{data}\n")
+}
+
+fn parse_event_data(event: &ServerSentEvent) -> Value {
+    serde_json::from_str(&json::replace_lone_surrogates(&event.data)).unwrap_or_default()
+}
+
+/// Formats an event as one line: time, type and subject.
+fn format_event_line(event: &ServerSentEvent) -> String {
+    let data = parse_event_data(event);
+    let text = |name: &str| data[name].as_str().map(sanitize_for_terminal).unwrap_or_default();
+    let what = match &*event.name {
+        "message" | "edited" => {
+            let user = if data["user"].is_null() { "the server".to_owned() } else { text("user") };
+            let origin =
+                if data["moim"]["by"] == "operator" && !data["user"].is_null() { " (by an operator)" } else { "" };
+            format!(
+                "{user}{origin} in {}: {}",
+                text("room"),
+                sanitize_for_terminal(message_display_text(&data["text"]))
+            )
+        }
+        "deleted" | "reacted" => format!("a message in {}", text("room")),
+        "joined" | "left" | "read" => format!("{} {} {}", text("user"), event.name, text("room")),
+        "blocked" => {
+            format!("{} {}blocked {}", text("user"), if data["removed"] == true { "un" } else { "" }, text("other"))
+        }
+        "opened" => format!("{} on {}", text("user"), text("node")),
+        "resumed" => match data["gap_ms"].as_u64() {
+            Some(ms) => format!("{} on {}, after {ms} ms", text("user"), text("node")),
+            None => format!("{} on {}", text("user"), text("node")),
+        },
+        "closed" => format!("{}, by the {}", text("user"), text("by")),
+        "lost" | "expired" | "online" | "offline" | "user_deleted" => text("user"),
+        "room_deleted" => text("room"),
+        "gap" => text("why"),
+        _ => text("node"),
+    };
+    format!(
+        "{}  {:<9}  {what}\n",
+        format_utc_time_of_day(data["moim"]["edited"].as_u64().or(data["at"].as_u64())),
+        event.name
+    )
+}
+
+/// A message's text, or its JSON if it is not a string.
+fn message_display_text(text: &Value) -> String {
+    text.as_str().map_or_else(|| text.to_string(), str::to_owned)
+}
+
+/// Time of the day in UTC.
+fn format_utc_time_of_day(at: Option<u64>) -> String {
+    let Some(seconds) = at.map(|ms| ms / 1000 % 86_400) else { return " ".repeat(9) };
+    format!("{:02}:{:02}:{:02}Z", seconds / 3600, seconds / 60 % 60, seconds % 60)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample_server_sent_event(name: &str, data: &str) -> ServerSentEvent {
+        ServerSentEvent { id: String::new(), name: name.to_owned(), data: data.to_owned() }
+    }
+
+    #[test]
+    fn event_prints_as_one_line_without_control_characters() {
+        let message = sample_server_sent_event(
+            "message",
+            r#"{"at":1700000000000,"room":"lobby","user":"a\u001b[2J","text":"two\nlines"}"#,
+        );
+        assert_eq!(format_event_line(&message), "22:13:20Z  message    a [2J in lobby: two lines\n");
+        assert_eq!(
+            format_event_line(&sample_server_sent_event("draining", r#"{"at":0,"node":"n2"}"#)),
+            "00:00:00Z  draining   n2\n"
+        );
+        assert_eq!(
+            format_event_json(&sample_server_sent_event("up", r#"{"at":0,"node":"n2"}"#)),
+            "{\"at\":0,\"node\":\"n2\",\"type\":\"up\"}\n"
+        );
+    }
+}

@@ -1,0 +1,386 @@
+//! `moim node`: lists the nodes of the cluster, and changes them.
+//!
+//! A node that is started with `--join` joins by itself. It also gets a vote by itself, up to the number of voters that
+//! the cluster expects. So `add` starts nothing: it prints the command to run, and waits for the node. Each other
+//! subcommand is one request to the leader.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+use http::Method;
+use moim_raft::cluster::majority;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::recover_cluster::RecoverClusterCommand;
+use crate::{
+    admin::status_types::{ListedNode, NodeList},
+    cli::{
+        CliError,
+        admin_client::{AdminClient, AdminConnectionArgs, ClusterPoller, NO_LEADER_TABLE_NOTE},
+        deploy::drain::{request_drain, wait_until_drained},
+        format_table, print_stdout, print_wrapped,
+    },
+    config::value,
+};
+
+const NODE_LIST_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Interval between two lines that report the reason for the wait.
+const WAIT_REASON_PRINT_INTERVAL: Duration = Duration::from_secs(10);
+const VOTER_ROLE: &str = "voter";
+
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  moim node list --admin 127.0.0.1:3101
+  moim node add node4 --voter
+  moim node replace node2        an empty disk replaces the lost one
+  moim node remove node3
+  moim node recover --data DIR   after permanently losing the majority")]
+pub struct NodeMembershipCommand {
+    #[command(subcommand)]
+    what: NodeSubcommand,
+}
+
+#[derive(Subcommand)]
+enum NodeSubcommand {
+    /// List voters and learners, and why each learner is not a voter
+    List {
+        #[command(flatten)]
+        admin: AdminConnectionArgs,
+        /// Print the node's response as JSON
+        #[arg(long)]
+        json: bool,
+    },
+    /// Show how to start a new node, and wait until it has joined
+    Add {
+        /// The new node's name
+        #[arg(value_parser = parse_node_name)]
+        name: String,
+        #[command(flatten)]
+        admin: AdminConnectionArgs,
+        /// Make it a voter, even beyond the expected number of voters
+        #[arg(long)]
+        voter: bool,
+        /// Seconds to wait for it
+        #[arg(long, value_name = "SECONDS", default_value_t = 300)]
+        wait: u64,
+    },
+    /// Promote a learner to voter
+    Promote {
+        /// The node's name, or its id
+        #[arg(value_parser = parse_node_name)]
+        name: String,
+        #[command(flatten)]
+        admin: AdminConnectionArgs,
+    },
+    /// Transfer a node's vote to another node, and permanently remove the old one
+    Replace {
+        /// Node that loses its vote: name or id
+        #[arg(value_parser = parse_node_name)]
+        old: String,
+        /// Node that gets the vote: name or id [default: the new node of the same name]
+        #[arg(long, value_name = "NODE", value_parser = parse_node_name)]
+        by: Option<String>,
+        #[command(flatten)]
+        admin: AdminConnectionArgs,
+    },
+    /// Remove a node permanently
+    Remove {
+        /// The node's name, or its id
+        #[arg(value_parser = parse_node_name)]
+        name: String,
+        #[command(flatten)]
+        admin: AdminConnectionArgs,
+    },
+    /// Create a new cluster from the last surviving node's data
+    Recover(RecoverClusterCommand),
+}
+
+/// Node that was changed.
+#[derive(Deserialize)]
+struct NodeChangeResponse {
+    id: String,
+    name: String,
+}
+
+impl NodeMembershipCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        match self.what {
+            NodeSubcommand::List { admin, json } => print_node_list(&admin.open_client().await?, json).await,
+            NodeSubcommand::Add { name, admin, voter, wait } => {
+                add_node(&admin.open_client_for_change().await?, &name, voter, Duration::from_secs(wait)).await
+            }
+            NodeSubcommand::Promote { name, admin } => {
+                promote_node(&admin.open_client_for_change().await?, &name).await
+            }
+            NodeSubcommand::Replace { old, by, admin } => {
+                replace_node(&admin.open_client_for_change().await?, &old, by.as_deref().unwrap_or(&old)).await
+            }
+            NodeSubcommand::Remove { name, admin } => remove_node(&admin.open_client_for_change().await?, &name).await,
+            NodeSubcommand::Recover(recover) => recover.run().await,
+        }
+    }
+}
+
+async fn fetch_node_list(admin: &AdminClient) -> Result<NodeList, CliError> {
+    admin.get_json("/v1/nodes").await
+}
+
+async fn print_node_list(admin: &AdminClient, json: bool) -> Result<(), CliError> {
+    if json {
+        let response: Value = admin.get_json("/v1/nodes").await?;
+        print_stdout(&format!("{response:#}\n"));
+    } else {
+        print_wrapped(&render_node_table(&fetch_node_list(admin).await?));
+    }
+    Ok(())
+}
+
+fn render_node_table(nodes: &NodeList) -> String {
+    let unknown = || "-".to_owned();
+    let row = |node: &ListedNode| {
+        [
+            node.name.clone(),
+            node.role.to_string(),
+            if node.leader { "*" } else { "" }.to_owned(),
+            node.up.map_or_else(unknown, |up| if up { "yes" } else { "no" }.to_owned()),
+            node.lag.map_or_else(unknown, |lag| lag.to_string()),
+            node.peer.clone(),
+            node.id.clone(),
+        ]
+    };
+    let rows: Vec<_> = nodes.nodes.iter().map(row).collect();
+    let mut text = format_table(["NAME", "ROLE", "LEADER", "UP", "LAG", "PEER", "ID"], &rows);
+    for (node, note) in nodes.nodes.iter().filter_map(|node| Some((node, node.note.as_ref()?))) {
+        text += &format!("{} ({}): {note}\n", node.name, node.role);
+    }
+    text + &match nodes.voters {
+        0 => "this node has not joined a cluster yet; \"moim status\" shows what it is waiting for\n".to_owned(),
+        // There is no quorum now, so the number of voters that may fail is not shown.
+        _ if !nodes.nodes.iter().any(|node| node.leader) => NO_LEADER_TABLE_NOTE.to_owned(),
+        _ => format!("{}\n", voter_summary(nodes)),
+    }
+}
+
+/// Summarises the number of voters, and how many of them may fail now. A voter that is down or draining counts as
+/// failed already.
+fn voter_summary(nodes: &NodeList) -> String {
+    let missing = |node: &&ListedNode| node.role == VOTER_ROLE && (node.up == Some(false) || node.draining);
+    let missing: Vec<&str> = nodes.nodes.iter().filter(missing).map(|node| node.name.as_str()).collect();
+    let (reason, whom) = match missing.is_empty() {
+        true => (String::new(), "them"),
+        false => (format!("without {}, ", missing.join(" and ")), "the others"),
+    };
+    let may_fail = match nodes.voters.saturating_sub(majority(nodes.voters) + missing.len()) {
+        0 => format!("{reason}none of {whom} may fail"),
+        some => format!("{reason}can tolerate losing {some} of {whom}"),
+    };
+    let voters = if nodes.voters == 1 { "1 voter".to_owned() } else { format!("{} voters", nodes.voters) };
+    match nodes.expected.filter(|expected| *expected != nodes.voters as u64) {
+        Some(expected) => format!("{voters}, {expected} were expected; {may_fail}"),
+        None => format!("{voters}; {may_fail}"),
+    }
+}
+
+/// Finds the node of that name, once it has joined. A node that was known before is down, and a new one replaces it.
+/// The known one also counts if it comes up: then it had just joined when the command began, and the leader had no
+/// contact with it yet.
+fn find_added_node<'a>(nodes: &'a NodeList, name: &str, known: &[String]) -> Option<&'a ListedNode> {
+    nodes.nodes.iter().find(|node| node.name == name && (node.up == Some(true) || !known.contains(&node.id)))
+}
+
+/// Returns the list without a removed node. The responding node may be that one, and would not know of its removal.
+fn drop_node_from_list(mut nodes: NodeList, id: &str) -> NodeList {
+    nodes.nodes.retain(|node| node.id != id);
+    nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
+    nodes
+}
+
+/// Returns the list with this node as a voter.
+fn mark_node_as_voter(mut nodes: NodeList, id: &str) -> NodeList {
+    nodes.nodes.iter_mut().filter(|node| node.id == id).for_each(|node| node.role = VOTER_ROLE.into());
+    nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
+    nodes
+}
+
+async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) -> Result<(), CliError> {
+    let before = fetch_node_list(admin).await?;
+    let known: Vec<String> = before.nodes.iter().map(|node| node.id.clone()).collect();
+    if before.nodes.iter().any(|node| node.name == name && node.up == Some(true)) {
+        return Err(CliError::Usage(format!(
+            "a node named {name} is already running; \"moim node promote {name}\" makes a learner a voter"
+        )));
+    }
+    let join: Vec<&str> = before.nodes.iter().map(|node| node.peer.as_str()).collect();
+    print_wrapped(&format!(
+        "Start it on its machine, with an empty data directory and the cluster's secret:\n\n  moim serve --name {name} \
+         --join {} --peer ADDR --cluster-secret-file FILE --auth …\n\nWaiting up to {} s for it.\n",
+        join.join(","),
+        wait.as_secs()
+    ));
+    let deadline = Instant::now() + wait;
+    let (mut joined, mut reported) = (None, Instant::now());
+    let mut why = format!("{name} has not joined; its log says what it is waiting for");
+    loop {
+        let now = fetch_node_list(admin).await?;
+        if let Some(node) = find_added_node(&now, name, &known) {
+            if joined.is_none() {
+                print_wrapped(&format!("{name} has joined (id {}).\n", node.id));
+            }
+            joined = Some(node.id.clone());
+            if node.role == VOTER_ROLE {
+                print_wrapped(&format!("{name} votes: {}.\n", voter_summary(&now)));
+                return Ok(());
+            }
+            if !voter {
+                let note = node.note.clone().unwrap_or_default();
+                print_wrapped(&format!("It serves clients as a learner: {note}\n"));
+                return Ok(());
+            }
+            match request_promotion(admin, json!({ "id": node.id })).await {
+                Ok(_) => continue,
+                // The node is usually still catching up. The last refusal is the one to report.
+                Err(CliError::Unsafe(refused)) => why = refused,
+                Err(e) => return Err(e),
+            }
+        }
+        if Instant::now() >= deadline {
+            return Err(CliError::failed(format!("{why}. \"moim node list\" shows its state")));
+        }
+        if reported.elapsed() >= WAIT_REASON_PRINT_INTERVAL {
+            reported = Instant::now();
+            print_wrapped(&format!("Still waiting, for up to {} s: {why}.\n", (deadline - reported).as_secs()));
+        }
+        sleep(NODE_LIST_POLL_INTERVAL).await;
+    }
+}
+
+async fn promote_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
+    let before = fetch_node_list(admin).await?;
+    let changed = request_promotion(admin, json!({ "name": name })).await?;
+    print_wrapped(&format!("{} votes: {}.\n", changed.name, voter_summary(&mark_node_as_voter(before, &changed.id))));
+    Ok(())
+}
+
+async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), CliError> {
+    let before = fetch_node_list(admin).await?;
+    let changed = request_promotion(admin, json!({ "name": by, "replace": old })).await?;
+    let is_old = |node: &&ListedNode| node.id != changed.id && (node.id == old || node.name == old);
+    let gone = before.nodes.iter().find(is_old).map(|node| node.id.clone()).unwrap_or_default();
+    print_wrapped(&format!(
+        "{} (id {}) is now a voter in place of {old}, which was removed for good: {}.\n",
+        changed.name,
+        changed.id,
+        voter_summary(&mark_node_as_voter(drop_node_from_list(before, &gone), &changed.id))
+    ));
+    Ok(())
+}
+
+async fn request_promotion(admin: &AdminClient, wanted: Value) -> Result<NodeChangeResponse, CliError> {
+    admin.send_change_request(Method::POST, "/v1/nodes", Some(&wanted)).await
+}
+
+async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
+    let before = fetch_node_list(admin).await?;
+    let drained = drain_node_and_wait(admin, name).await;
+    let removed =
+        admin.send_change_request::<NodeChangeResponse>(Method::DELETE, &format!("/v1/nodes/{name}"), None).await;
+    if removed.is_err() && drained {
+        // The node stays, so it takes clients again. If that fails too, `moim status` shows that it is drained.
+        _ = admin.post(&format!("/v1/nodes/{name}/undrain")).await;
+    }
+    let removed = removed?;
+    print_wrapped(&format!(
+        "{} (id {}) was removed for good: {}.\nIf its process is still running, it will exit. With an empty data \
+         directory the machine can come back as a new node.\n",
+        removed.name,
+        removed.id,
+        voter_summary(&drop_node_from_list(before, &removed.id))
+    ));
+    Ok(())
+}
+
+/// Moves the clients of a node to the others, as before a restart. Returns true if the drain began. A node that is down
+/// has no clients. One that cannot be drained is removed anyway, and its clients recover.
+async fn drain_node_and_wait(admin: &AdminClient, name: &str) -> bool {
+    let Ok(mut poller) = ClusterPoller::open(admin.clone()).await else { return false };
+    let Some(node) = poller.latest().nodes.iter().find(|node| node.name == name).cloned() else { return false };
+    let Some(first @ 1..) = node.sockets else { return false };
+    if let Err(why) = request_drain(admin, name).await {
+        print_wrapped(&format!("The {first} clients of {name} could not be moved first: {why}\n"));
+        return false;
+    }
+    print_wrapped(&format!("Moving {first} clients of {name} to the others.\n"));
+    if let Err(why) = wait_until_drained(&mut poller, &node, None).await {
+        print_wrapped(&format!("Its remaining clients could not be moved first: {why}\n"));
+    }
+    true
+}
+
+/// Parses a node's name on the command line. An empty one is refused, although it means the default in the settings.
+pub fn parse_node_name(text: &str) -> Result<String, String> {
+    match text {
+        "" => Err("a node name cannot be empty".to_owned()),
+        _ => value::name::parse(text),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_that_had_just_joined_counts_as_added_when_it_is_up() {
+        let nodes = |up: Value| -> NodeList {
+            let node =
+                json!({ "id": "44", "name": "node4", "peer": "d:1", "role": "learner", "leader": false, "up": up });
+            serde_json::from_value(json!({ "voters": 3, "nodes": [node] })).expect("a response")
+        };
+        let (known, added) = (["44".to_owned()], |nodes: NodeList, known: &[String]| {
+            super::find_added_node(&nodes, "node4", known).is_some()
+        });
+        assert!(!added(nodes(json!(false)), &known) && !added(nodes(Value::Null), &known));
+        assert!(added(nodes(json!(true)), &known));
+        assert!(added(nodes(json!(false)), &[]), "a new node has joined, even if it is not up yet");
+    }
+
+    #[test]
+    fn node_list_shows_voters_and_what_a_learner_waits_for() {
+        let nodes: NodeList = serde_json::from_value(json!({
+            "applied": 7, "consistency": "local", "expected": 3, "voters": 3,
+            "nodes": [
+                { "id": "11", "name": "a", "peer": "a:1", "role": "voter", "leader": true, "up": true, "lag": 0, "note": null },
+                { "id": "22", "name": "b", "peer": "b:1", "role": "voter", "leader": false, "up": false, "lag": 12, "note": null },
+                { "id": "33", "name": "b", "peer": "b:1", "role": "learner", "leader": false, "up": null, "lag": null,
+                  "note": "it waits" },
+            ],
+        }))
+        .expect("a response");
+        let expected = "\
+NAME  ROLE     LEADER  UP   LAG  PEER  ID
+a     voter    *       yes  0    a:1   11
+b     voter            no   12   b:1   22
+b     learner          -    -    b:1   33
+b (learner): it waits
+3 voters; without b, none of the others may fail
+";
+        assert_eq!(render_node_table(&nodes), expected);
+        let left = drop_node_from_list(NodeList { nodes: nodes.nodes.clone(), ..nodes }, "22");
+        assert_eq!(super::voter_summary(&left), "1 voter, 3 were expected; none of them may fail");
+        assert_eq!(
+            super::voter_summary(&mark_node_as_voter(left, "33")),
+            "2 voters, 3 were expected; none of them may fail"
+        );
+        let unled = nodes.nodes.iter().map(|node| ListedNode { leader: false, ..node.clone() }).collect();
+        let text = render_node_table(&NodeList { nodes: unled, ..nodes });
+        assert!(text.contains("\nthere is no leader with a quorum now: ") && !text.contains("3 voters"), "{text}");
+        let text = render_node_table(&NodeList { expected: None, voters: 0, nodes: Vec::new() });
+        assert!(text.contains("\nthis node has not joined a cluster yet") && !text.contains("leader"), "{text}");
+        let sum = |voters, expected| super::voter_summary(&NodeList { expected, voters, nodes: Vec::new() });
+        assert_eq!(sum(2, Some(3)), "2 voters, 3 were expected; none of them may fail");
+        assert_eq!(sum(5, None), "5 voters; can tolerate losing 2 of them");
+        assert_eq!(sum(1, Some(1)), "1 voter; none of them may fail");
+    }
+}

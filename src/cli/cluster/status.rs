@@ -1,0 +1,289 @@
+//! `moim status`: shows the nodes of a cluster, as one of them sees them.
+
+pub mod worker_stops;
+mod worker_table;
+
+use std::{
+    io::{IsTerminal, stdout},
+    path::PathBuf,
+    time::Duration,
+};
+
+use clap::Args;
+use serde_json::Value;
+use tokio::time::sleep;
+
+use crate::{
+    cli::{
+        CliError,
+        admin_client::{
+            AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, no_quorum_reason,
+            node_readiness,
+        },
+        deploy::deploy_check::{check_all_nodes, read_saved_status},
+        format_table, print_stdout,
+        terminal::{
+            output::{pluralize, print_or_exit_if_closed, terminal_line_width, wrap_lines},
+            stop_signal::catch_stop_signal,
+            terminal_screen::{AlternateScreen, TerminalColour, colour_lines},
+        },
+    },
+    limits::outcomes::{NodeOutcomes, Outcomes},
+};
+
+/// Interval between two updates of `--watch`.
+const STATUS_WATCH_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  moim status --watch                 the local node, or \"moim dev\"
+  moim status --admin a:3100,b:3100 --json | jq '.nodes[].lag'
+  moim status --check && deploy       exit code 1 without a quorum
+  moim status --check-all && restart  exit code 1 unless all nodes are healthy
+  moim status --json > before.json    and after each step of a rollout:
+  moim status --check-all --since before.json")]
+pub struct StatusCommand {
+    #[command(flatten)]
+    admin: AdminConnectionArgs,
+    /// Print the node's response as JSON
+    #[arg(long)]
+    json: bool,
+    /// Refresh every second until Ctrl-C
+    #[arg(long, conflicts_with = "json")]
+    watch: bool,
+    /// Succeed silently if there is a quorum
+    #[arg(long, conflicts_with_all = ["json", "watch"])]
+    check: bool,
+    /// Succeed silently if every node is ready, caught up and serving its clients
+    #[arg(long, conflicts_with_all = ["json", "watch"])]
+    check_all: bool,
+    /// With --check-all: report only problems that are new since this saved --json output
+    #[arg(long, value_name = "FILE", requires = "check_all")]
+    since: Option<PathBuf>,
+    /// With --check-all: pass even if clients are refused or do not reconnect
+    #[arg(long, requires = "check_all")]
+    allow_refusals: bool,
+}
+
+impl StatusCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        let admin = match self.json || self.check || self.check_all {
+            true => self.admin.open_client().await?,
+            false => self.admin.open_client_for_display().await?,
+        };
+        if self.watch {
+            return watch_cluster_status(admin).await;
+        }
+        if self.check_all {
+            let before = self.since.as_deref().map(read_saved_status).transpose()?;
+            return check_all_nodes(ClusterPoller::open(admin).await?, before, self.allow_refusals).await;
+        }
+        let (response, _) = admin.status_and_responder::<Value>().await?;
+        if self.json {
+            print_stdout(&format!("{response:#}\n"));
+        }
+        let cluster: ClusterStatus = serde_json::from_value(response).map_err(CliError::failed)?;
+        let no_quorum = no_quorum_reason(&cluster);
+        match (self.json, self.check, no_quorum) {
+            (true, ..) | (false, true, None) => {}
+            (false, true, Some(why)) => return Err(CliError::failed(why.trim_end())),
+            (false, false, _) => print_cluster_status(&cluster),
+        }
+        // The table already shows the reason.
+        if no_quorum.is_some() { Err(CliError::Reported(1)) } else { Ok(()) }
+    }
+}
+
+/// Writes the table, with colours in a terminal.
+fn print_cluster_status(cluster: &ClusterStatus) {
+    match stdout().is_terminal() {
+        true => {
+            print_stdout(&colour_lines(&wrap_lines(&render_status_table(cluster), terminal_line_width()), |line| {
+                status_line_colour(cluster, line)
+            }))
+        }
+        false => print_stdout(&render_status_table(cluster)),
+    }
+}
+
+/// Polls the cluster's status and redraws it in the terminal. Fails over to the other nodes when one is down.
+async fn watch_cluster_status(admin: AdminClient) -> Result<(), CliError> {
+    let mut admin = admin.with_discovered_nodes(&admin.cluster_status().await?);
+    let screen = AlternateScreen::open();
+    let polling = async {
+        loop {
+            let found = admin.cluster_status().await;
+            let text = match &found {
+                Ok(cluster) => render_status_table(cluster),
+                Err(failure) => format!("{failure}\n"),
+            };
+            match &screen {
+                Some(screen) => screen.show(&text, |line| status_line_colour(found.as_ref().ok()?, line)),
+                None => print_or_exit_if_closed(&format!("{text}\n")),
+            }
+            if let Ok(cluster) = found {
+                admin = admin.with_discovered_nodes(&cluster);
+            }
+            sleep(STATUS_WATCH_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = polling => Ok(()),
+        () = catch_stop_signal()? => Ok(()),
+    }
+}
+
+/// Colour of a line of [`render_status_table`]'s text. Only the rows of nodes that get no clients have one.
+fn status_line_colour(cluster: &ClusterStatus, line: usize) -> Option<TerminalColour> {
+    let node = cluster.nodes.get(line.checked_sub(1)?)?;
+    match (node.ready, node.draining) {
+        (_, Some(true)) => Some(TerminalColour::Yellow),
+        (Some(true), _) => None,
+        _ => Some(TerminalColour::Red),
+    }
+}
+
+/// Headings of the table. It fits into 80 columns if names have up to 6 characters, and the version names its commit.
+const STATUS_TABLE_HEADINGS: [&str; 9] =
+    ["NAME", "ROLE", "LEADER", "READY", "LAG", "SOCKETS", "RELAYED", "VERSION", "UPTIME"];
+
+fn render_status_table(cluster: &ClusterStatus) -> String {
+    let rows: Vec<_> = cluster.nodes.iter().map(node_status_row).collect();
+    let mut text = format_table(STATUS_TABLE_HEADINGS, &rows);
+    // Reasons are whole sentences, so they get lines of their own.
+    for node in &cluster.nodes {
+        if let Err(why) = node_readiness(node) {
+            text += &format!("{} is not ready: {why}\n", node.name);
+        }
+        if let Some(note) = &node.note {
+            text += &format!("{} is not a voter: {note}\n", node.name);
+        }
+        for warning in node.warnings.iter().flatten() {
+            text += &format!("{}: {warning}\n", node.name);
+        }
+    }
+    text.extend(cluster.nodes.iter().filter_map(describe_recent_outcomes));
+    // If there are no voters yet, the nodes' own reasons are more informative.
+    if let Some(why) = no_quorum_reason(cluster).filter(|_| cluster.nodes.iter().any(|node| node.role == "voter")) {
+        text += why;
+    }
+    if let Some(found) = &cluster.diverged {
+        let hashes: Vec<String> = found.hashes.iter().map(|(name, hash)| format!("{name} {hash}")).collect();
+        let wrong = if found.wrong.is_empty() { "unknown".to_owned() } else { found.wrong.join(", ") };
+        text += &format!("ALARM: the nodes have different states at index {}, wrong: {wrong}\n", found.index);
+        text += &format!("  {}\n", hashes.join("\n  "));
+    }
+    if let Some(warning) = cluster.chat.as_ref().and_then(|chat| chat.pending_fall_warning()) {
+        text += &format!("warning: {warning}\n");
+    }
+    if let Some(backup) = &cluster.last_backup {
+        text += &format!("last backup {} ago\n", format_duration(backup.ago / 1000));
+    }
+    text + &format!("term {}, applied {}\n", cluster.term, cluster.applied)
+        + &worker_table::render_worker_table(cluster)
+}
+
+/// A line about the clients and events of a node in the last minute, if it had any.
+fn describe_recent_outcomes(node: &NodeStatus) -> Option<String> {
+    let describe = |outcomes: &Outcomes, noun: &str, verb: &str| {
+        let causes: Vec<_> = outcomes.refused.iter().map(|(cause, count)| format!("{cause} {count}")).collect();
+        let refused =
+            (!causes.is_empty()).then(|| format!(", {} refused ({})", outcomes.refused_count(), causes.join(", ")));
+        format!("{} {verb}{}", pluralize(outcomes.accepted, noun), refused.unwrap_or_default())
+    };
+    let recent = Some(&node.service.as_ref()?.recent).filter(|recent| **recent != NodeOutcomes::default())?;
+    let (clients, events) =
+        (describe(&recent.clients, "client", "admitted"), describe(&recent.events, "event", "accepted"));
+    Some(format!("last minute on {}: {clients}; {events}\n", node.name))
+}
+
+fn node_status_row(node: &NodeStatus) -> [String; 9] {
+    let unknown = || "-".to_string();
+    let number = |value: Option<u64>| value.map_or_else(unknown, |value| value.to_string());
+    let ready = match (node.ready, node.draining) {
+        (_, Some(true)) => "draining",
+        (Some(true), _) => "yes",
+        (Some(false), _) => "no",
+        (None, _) => "?",
+    };
+    [
+        node.name.clone(),
+        node.role.to_string(),
+        if node.leader { "*" } else { "" }.into(),
+        ready.into(),
+        number(node.lag),
+        number(node.sockets.map(|count| count as u64)),
+        number(node.relayed.map(|count| count as u64)),
+        node.version.clone().unwrap_or_else(unknown),
+        node.uptime.map_or_else(unknown, format_duration),
+    ]
+}
+
+/// Formats a time in at most two units, such as `3d 4h` or `12m 5s`.
+pub fn format_duration(s: u64) -> String {
+    match s {
+        0..60 => format!("{s}s"),
+        60..3_600 => format!("{}m {}s", s / 60, s % 60),
+        3_600..86_400 => format!("{}h {}m", s / 3_600, s % 3_600 / 60),
+        _ => format!("{}d {}h", s / 86_400, s % 86_400 / 3_600),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn diverged_states_are_shown_as_an_alarm() {
+        let cluster = serde_json::json!({
+            "term": 3, "applied": 90, "nodes": [],
+            "diverged": { "index": 88, "wrong": ["n3"], "hashes": { "n1": "0a", "n3": "0b" } },
+        });
+        let text = render_status_table(&serde_json::from_value(cluster).expect("a response"));
+        assert!(
+            text.contains("ALARM: the nodes have different states at index 88, wrong: n3\n  n1 0a\n  n3 0b\n"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn table_explains_unresponsive_and_unready_nodes() {
+        let cluster: ClusterStatus = serde_json::from_value(serde_json::json!({
+            "term": 3, "applied": 90,
+            "nodes": [
+                { "name": "node1", "role": "voter", "leader": true, "ready": true, "applied": 90, "lag": 0, "sockets": 12, "relayed": 3,
+                  "version": "0.1.0", "uptime": 75, "draining": false,
+                  "service": { "clients": { "accepted": 1, "refused": { "expired": 1, "issuer": 3 } } } },
+                { "name": "node2", "role": "voter", "ready": false, "why": ["no leader", "behind"], "uptime": 90061 },
+                { "name": "n3", "role": "learner", "ready": null, "sockets": null, "note": "it is catching up" },
+            ],
+        }))
+        .expect("a response");
+        let text = render_status_table(&cluster);
+        let expected = "\
+NAME   ROLE     LEADER  READY  LAG  SOCKETS  RELAYED  VERSION  UPTIME
+node1  voter    *       yes    0    12       3        0.1.0    1m 15s
+node2  voter            no     -    -        -        -        1d 1h
+n3     learner          ?      -    -        -        -        -
+node2 is not ready: no leader; behind
+n3 is not ready: no answer
+n3 is not a voter: it is catching up
+last minute on node1: 1 client admitted, 4 refused (expired 1, issuer 3); 0 events accepted
+term 3, applied 90
+";
+        assert_eq!(text, expected);
+        let unled = ClusterStatus { nodes: cluster.nodes[1..].to_vec(), ..cluster };
+        assert!(
+            render_status_table(&unled).contains("\nthere is no leader with a quorum now: "),
+            "{}",
+            render_status_table(&unled)
+        );
+        let cut_off = ClusterStatus { node: "node2".to_owned(), ..unled };
+        assert!(
+            render_status_table(&cut_off).contains("\nthis node cannot reach any of the others: "),
+            "{}",
+            render_status_table(&cut_off)
+        );
+    }
+}

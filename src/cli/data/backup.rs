@@ -1,0 +1,214 @@
+//! `moim backup`: downloads a backup through any node, verifies it, and only then writes it to its file or stream.
+
+mod rotation;
+
+use std::{
+    fs::File,
+    io::{self, IsTerminal, Write},
+    num::NonZeroUsize,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use clap::Args;
+use http::Method;
+use moim_raft::backup::{Backup, BackupCounts, BackupHeader};
+use serde::de::IgnoredAny;
+
+use self::rotation::BackupFolder;
+use super::file_argument::{Output, STANDARD_STREAM_ARGUMENT, output_name};
+use crate::cli::{
+    CliError,
+    admin_client::{AdminClient, AdminConnectionArgs},
+    http_request::DownloadTimeouts,
+    pluralize, print_error,
+};
+
+/// Timeouts of the download. The first one is long, because a node writes a snapshot before it responds.
+const BACKUP_DOWNLOAD_TIMEOUTS: DownloadTimeouts =
+    DownloadTimeouts { head: Duration::from_secs(600), chunk: Duration::from_secs(60) };
+/// Interval between two updates of the progress line.
+const PROGRESS_REDRAW_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Args)]
+#[command(after_help = "\
+A backup contains the cluster's current rooms, members, messages, reactions, read marks, blocks and bans. The chat \
+keeps running.
+
+Examples:
+  moim backup chat.backup --admin 127.0.0.1:3101
+  moim backup --keep 7 /mnt/backups                   a new file in that directory
+  moim backup - | gzip > chat.backup.gz
+  moim restore chat.backup --data /var/lib/moim/node  create a new cluster from it")]
+pub struct BackupCommand {
+    /// File to write, or - for standard output; an earlier backup of that name is replaced once the new one is
+    /// complete. A symbolic link is followed and kept
+    file: PathBuf,
+    /// Treat FILE as a directory: add a backup to it, then delete all but this cluster's last N backups
+    #[arg(long, value_name = "N", conflicts_with = "stale", value_parser = parse_keep_count)]
+    keep: Option<NonZeroUsize>,
+    /// Back up one node's data even without a quorum; the latest messages may be missing
+    #[arg(long)]
+    stale: bool,
+    #[command(flatten)]
+    admin: AdminConnectionArgs,
+}
+
+impl BackupCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        let (admin, name) = (self.admin.open_client().await?, output_name(&self.file).display());
+        if self.keep.is_none() && self.file != Path::new(STANDARD_STREAM_ARGUMENT) && self.file.is_dir() {
+            return Err(CliError::Usage(format!(
+                "{name} is a directory; specify a file, or add --keep N to keep the last N backups in it"
+            )));
+        }
+        let folder = self.keep.map(|keep| BackupFolder::open(&self.file, keep)).transpose()?;
+        let mut path = folder.as_ref().map_or(Ok(self.file.clone()), BackupFolder::provisional_path)?;
+        let output = Output::open(&path, refuse_non_backup);
+        let mut output = output.map_err(|error| CliError::Usage(format!("cannot write {name}: {error}")))?;
+        let from = download_backup(&admin, self.stale, output.draft(), &output.draft_name()).await?;
+        let about = verify_download(&output)?;
+        if let Some(folder) = &folder {
+            path = folder.final_path(&about)?;
+            output.set_path(&path);
+        }
+        let name = output_name(&path).display();
+        output.commit().map_err(|error| CliError::failed(format!("cannot write {name}: {error}")))?;
+        let size = output.draft().metadata().map_or(0, |file| file.len());
+        output.print_summary(&format!(
+            "{name} contains {}, up to position {} of cluster {}: {}, from {from}.\n{}{}",
+            describe_backup_contents(&about.counts),
+            about.position,
+            about.cluster,
+            format_byte_size(size),
+            omitted_sessions_text(&about.counts),
+            stale_backup_warning(&about),
+        ));
+        if let Some(folder) = &folder {
+            folder.delete_oldest(&about.cluster)?;
+        }
+        if output.is_file() && !about.is_stale() {
+            // The addresses before this node have just failed, and may hang.
+            report_stored_backup(&mut admin.at_address(&from)).await;
+        }
+        Ok(())
+    }
+}
+
+fn parse_keep_count(text: &str) -> Result<NonZeroUsize, &'static str> {
+    text.parse().map_err(|_| "specify the number of backups to keep, at least 1")
+}
+
+/// Tells the cluster that it has a new backup. A failure is only a warning, because the backup itself is complete.
+async fn report_stored_backup(admin: &mut AdminClient) {
+    match admin.send_idempotent::<IgnoredAny>(Method::POST, "/v1/backup/done", Default::default()).await {
+        // `Usage` is the 404 of an earlier version, which keeps no record.
+        Ok(_) | Err(CliError::Usage(_)) => {}
+        Err(why) => print_error(&format!("the backup is complete, but the cluster has not recorded it: {why}")),
+    }
+}
+
+/// Refuses to replace a file that is no backup.
+fn refuse_non_backup(file: &Path) -> io::Result<()> {
+    Backup::open(file).map(drop).map_err(|_| io::Error::other("it exists and is not a backup, so choose another file"))
+}
+
+/// Writes a backup into a file that messages call `name`. Returns the address of the node.
+pub async fn download_backup(admin: &AdminClient, stale: bool, mut out: &File, name: &str) -> Result<String, CliError> {
+    let mut progress = DownloadProgressLine::begin();
+    // Versions that do not know the parameter refuse it.
+    let path = if stale { "/v1/backup?stale=true" } else { "/v1/backup" };
+    let from = admin.download(path, BACKUP_DOWNLOAD_TIMEOUTS, |chunk| {
+        progress.add_bytes(chunk.len());
+        out.write_all(chunk).map_err(|error| format!("cannot write {name}: {error}"))
+    });
+    let from = from.await.map(str::to_owned);
+    progress.clear();
+    from
+}
+
+/// Reads the whole download as a restore would.
+fn verify_download(output: &Output) -> Result<BackupHeader, CliError> {
+    let name = output.draft_name();
+    let draft = output.read_draft().map_err(|error| CliError::failed(format!("cannot read {name}: {error}")))?;
+    let checked = Backup::from_file(draft, Path::new(&name)).and_then(|backup| backup.check().map(|()| backup.about));
+    checked.map_err(|error| {
+        CliError::failed(format!("the download is not a complete backup, take it again: {}", error.why()))
+    })
+}
+
+/// A line on standard error with the number of bytes received so far, if that is a terminal.
+struct DownloadProgressLine {
+    is_visible: bool,
+    bytes: u64,
+    last_update: Instant,
+}
+
+impl DownloadProgressLine {
+    fn begin() -> Self {
+        let progress = Self { is_visible: io::stderr().is_terminal(), bytes: 0, last_update: Instant::now() };
+        progress.show("the node is writing a snapshot …");
+        progress
+    }
+
+    fn add_bytes(&mut self, bytes: usize) {
+        self.bytes += bytes as u64;
+        if self.last_update.elapsed() >= PROGRESS_REDRAW_INTERVAL {
+            self.last_update = Instant::now();
+            self.show(&self::format_byte_size(self.bytes));
+        }
+    }
+
+    fn clear(&self) {
+        self.show("");
+    }
+
+    fn show(&self, what: &str) {
+        if self.is_visible {
+            _ = write!(io::stderr(), "\r\x1b[K{what}");
+        }
+    }
+}
+
+/// Describes the contents of a backup.
+pub fn describe_backup_contents(counts: &BackupCounts) -> String {
+    let BackupCounts { rooms, members, messages, bans, .. } = *counts;
+    let all = [(rooms, "room"), (members, "membership"), (messages, "message"), (bans, "ban")];
+    all.map(|(number, noun)| pluralize(number, noun)).join(", ")
+}
+
+/// Warning for a backup that lacks the newest data; empty for any other.
+pub fn stale_backup_warning(about: &BackupHeader) -> &'static str {
+    match about.is_stale() {
+        true => "It was taken without a quorum: messages that only the other nodes have are missing.\n",
+        false => "",
+    }
+}
+
+fn omitted_sessions_text(counts: &BackupCounts) -> String {
+    match counts.sessions {
+        0 => String::new(),
+        1 => "1 session is not included: after a restore its client gets a new one.\n".to_owned(),
+        sessions => format!("{sessions} sessions are not included: after a restore their clients get new ones.\n"),
+    }
+}
+
+fn format_byte_size(bytes: u64) -> String {
+    match bytes {
+        0..1_048_576 => format!("{} KiB", bytes.div_ceil(1024)),
+        _ => format!("{:.1} MiB", bytes as f64 / 1_048_576.0),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_and_sizes_are_formatted() {
+        let counts = BackupCounts { rooms: 1, members: 2, messages: 0, bans: 1, sessions: 1 };
+        assert_eq!(describe_backup_contents(&counts), "1 room, 2 memberships, 0 messages, 1 ban");
+        assert!(omitted_sessions_text(&counts).starts_with("1 session is"));
+        assert_eq!((format_byte_size(1), format_byte_size(3 << 20)), ("1 KiB".to_owned(), "3.0 MiB".to_owned()));
+    }
+}

@@ -1,0 +1,162 @@
+//! The folder of `moim backup --keep`: names each new backup, and deletes the oldest ones.
+//!
+//! Invariants:
+//! - A sequence number in the name orders the backups. The time is only for people, because a clock may be wrong.
+//! - Only regular files with such a name are deleted, and only those of the new backup's cluster. So a cluster that has
+//!   lost its data and begun anew does not replace the good backups with empty ones.
+//! - One run uses the folder at a time. Its lock ends with its process, and the next run deletes its draft.
+
+use std::{
+    fs::{self, DirBuilder, File, TryLockError},
+    io,
+    num::NonZeroUsize,
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+use jiff::{Timestamp, civil::DateTime};
+use moim_raft::backup::BackupHeader;
+
+use crate::cli::{
+    CliError,
+    data::file_argument::{DRAFT_SUFFIX, STANDARD_STREAM_ARGUMENT},
+    pluralize, print_stdout,
+};
+
+const ROTATION_DRAFT_PREFIX: &str = ".moim-backup-";
+const NAME_TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
+
+/// A locked folder of backups.
+pub struct BackupFolder {
+    path: PathBuf,
+    keep: NonZeroUsize,
+    /// The backups from before this run, oldest first.
+    earlier: Vec<BackupName>,
+    _lock: File,
+}
+
+impl BackupFolder {
+    /// Locks the folder, and deletes the drafts of killed runs. Creates the folder, but not its parent, which may be a disk
+    /// that is not mounted.
+    pub fn open(path: &Path, keep: NonZeroUsize) -> Result<Self, CliError> {
+        let name = path.display();
+        if path == STANDARD_STREAM_ARGUMENT || (path.exists() && !path.is_dir()) {
+            return Err(CliError::Usage(format!("--keep needs a directory, but {name} is not one")));
+        }
+        let unusable = |error| CliError::failed(format!("cannot use the directory {name}: {error}"));
+        if let Err(error) = DirBuilder::new().mode(0o700).create(path)
+            && !path.is_dir()
+        {
+            return Err(unusable(error));
+        }
+        let lock = File::open(path).map_err(unusable)?;
+        lock.try_lock().map_err(|error| match error {
+            TryLockError::WouldBlock => {
+                CliError::failed(format!("another backup to {name} is running; wait until it ends"))
+            }
+            TryLockError::Error(error) => unusable(error),
+        })?;
+        let files = list_regular_files(path).map_err(unusable)?;
+        for draft in files.iter().filter(|file| file.starts_with(ROTATION_DRAFT_PREFIX) && file.ends_with(DRAFT_SUFFIX))
+        {
+            delete_file(&path.join(draft))?;
+        }
+        let mut earlier: Vec<_> = files.iter().filter_map(|file| BackupName::parse(file)).collect();
+        earlier.sort();
+        Ok(Self { path: path.to_owned(), keep, earlier, _lock: lock })
+    }
+
+    /// Path of the new backup until its header is known. It is random, because on a network file system the lock may not
+    /// exclude other machines.
+    pub fn provisional_path(&self) -> Result<PathBuf, CliError> {
+        let random = getrandom::u64().map_err(CliError::failed)?;
+        Ok(self.path.join(format!("{ROTATION_DRAFT_PREFIX}{random:016x}")))
+    }
+
+    /// Path of the new backup.
+    pub fn final_path(&self, about: &BackupHeader) -> Result<PathBuf, CliError> {
+        let number = self.earlier.last().map_or(1, |last| last.number.saturating_add(1));
+        let name = BackupName::new(number, about.made_at, &about.cluster);
+        let name = name
+            .ok_or_else(|| CliError::failed("the backup has an invalid time or cluster id; check the node's clock"))?;
+        Ok(self.path.join(name.file))
+    }
+
+    /// Deletes the backups that the new backup of `cluster` replaces. Call it only when that backup is verified and on disk.
+    pub fn delete_oldest(&self, cluster: &str) -> Result<(), CliError> {
+        let (own, foreign): (Vec<_>, Vec<_>) = self.earlier.iter().partition(|name| name.cluster == cluster);
+        for name in own.iter().rev().skip(self.keep.get() - 1) {
+            delete_file(&self.path.join(&name.file))?;
+            print_stdout(&format!("Deleted {}.\n", name.file));
+        }
+        if !foreign.is_empty() {
+            let count = pluralize(foreign.len() as u64, "backup");
+            print_stdout(&format!(
+                "The directory also contains {count} from other clusters, which --keep never deletes.\n"
+            ));
+        }
+        Ok(())
+    }
+}
+
+fn list_regular_files(folder: &Path) -> io::Result<Vec<String>> {
+    let mut names = Vec::new();
+    for entry in fs::read_dir(folder)? {
+        let entry = entry?;
+        if entry.file_type()?.is_file() {
+            names.extend(entry.file_name().into_string());
+        }
+    }
+    Ok(names)
+}
+
+/// Deletes a file, unless another program has moved it away meanwhile.
+fn delete_file(path: &Path) -> Result<(), CliError> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            Err(CliError::failed(format!("cannot delete {}: {error}", path.display())))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A file name of the form `moim-NUMBER-TIME-CLUSTER.backup`.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct BackupName {
+    number: u64,
+    cluster: String,
+    file: String,
+}
+
+impl BackupName {
+    /// `None` if a later run would not recognise the name.
+    fn new(number: u64, made_at_ms: u64, cluster: &str) -> Option<Self> {
+        let time = Timestamp::from_millisecond(made_at_ms.try_into().ok()?).ok()?.strftime(NAME_TIME_FORMAT);
+        Self::parse(&format!("moim-{number:06}-{time}-{cluster}.backup"))
+    }
+
+    fn parse(file: &str) -> Option<Self> {
+        let (number, rest) = file.strip_prefix("moim-")?.strip_suffix(".backup")?.split_once('-')?;
+        let (time, cluster) = rest.split_once('-')?;
+        DateTime::strptime(NAME_TIME_FORMAT, time).ok()?;
+        let name = Self { number: number.parse().ok()?, cluster: cluster.to_owned(), file: file.to_owned() };
+        cluster.bytes().all(|byte| byte.is_ascii_alphanumeric()).then_some(name)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_has_the_number_the_time_in_utc_and_the_cluster() {
+        let name = BackupName::new(12, 1_700_000_000_000, "t4bd").unwrap();
+        assert_eq!(name.file, "moim-000012-20231114T221320Z-t4bd.backup");
+        assert_eq!(BackupName::new(12, 0, "../t4bd"), None);
+    }
+
+    #[test]
+    fn numbers_stay_in_order_when_they_get_longer() {
+        assert!(BackupName::new(999_999, 5000, "a").unwrap() < BackupName::new(1_000_000, 0, "a").unwrap());
+    }
+}

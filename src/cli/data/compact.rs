@@ -1,0 +1,94 @@
+//! `moim compact`: removes deleted data from the files of all nodes, and waits for them.
+
+use std::time::Duration;
+
+use clap::Args;
+use http::Method;
+use serde::Deserialize;
+use tokio::time::sleep;
+
+use crate::cli::{
+    CliError,
+    admin_client::{AdminClient, AdminConnectionArgs},
+    format_table, print_progress, print_stdout, print_wrapped,
+    terminal::output::sanitize_for_terminal,
+};
+
+const COMPACTION_POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+#[derive(Args)]
+#[command(after_help = "Example:\n  moim compact --admin 127.0.0.1:3101")]
+pub struct CompactCommand {
+    /// Wait for the last compaction instead of starting a new one
+    #[arg(long)]
+    status: bool,
+    #[command(flatten)]
+    admin: AdminConnectionArgs,
+}
+
+#[derive(Deserialize)]
+struct CompactionReport {
+    position: u64,
+    done: bool,
+    warning: Option<String>,
+    nodes: Vec<NodeCompaction>,
+}
+
+#[derive(Deserialize)]
+struct NodeCompaction {
+    name: String,
+    state: String,
+    why: Option<String>,
+}
+
+impl CompactionReport {
+    async fn fetch(admin: &mut AdminClient) -> Result<Self, CliError> {
+        admin.send_idempotent(Method::GET, "/v1/compact?consistency=linearizable", Default::default()).await
+    }
+
+    fn names(&self, has_state: impl Fn(&str) -> bool) -> String {
+        let names: Vec<_> = self.nodes.iter().filter(|it| has_state(&it.state)).map(|it| it.name.as_str()).collect();
+        sanitize_for_terminal(names.join(", "))
+    }
+}
+
+impl CompactCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        let mut admin = self.admin.open_client_for_change().await?;
+        let mut report = match self.status {
+            true => CompactionReport::fetch(&mut admin).await?,
+            false => admin.send_change_request(Method::POST, "/v1/compact", None).await?,
+        };
+        if report.position == 0 {
+            return Err(CliError::failed("this cluster has never been compacted; run \"moim compact\""));
+        }
+        let mut shown = String::new();
+        while let Some(running) = Some(report.names(|state| state == "running")).filter(|names| !names.is_empty()) {
+            if running != shown {
+                print_progress(&format!("waiting for {running}; Ctrl-C does not stop the compaction"));
+                shown = running;
+            }
+            sleep(COMPACTION_POLL_INTERVAL).await;
+            report = CompactionReport::fetch(&mut admin).await?;
+        }
+        let row = |node: &NodeCompaction| {
+            let state = node.why.as_ref().map_or(node.state.clone(), |why| format!("{}: {why}", node.state));
+            [node.name.clone(), state].map(sanitize_for_terminal)
+        };
+        print_stdout(&format_table(["NODE", "COMPACTION"], &report.nodes.iter().map(row).collect::<Vec<_>>()));
+        if !report.done {
+            return Err(CliError::failed(format!(
+                "deleted data may still be on {}. A node compacts automatically as soon as it can; check with \"moim \
+                 compact --status\"",
+                report.names(|state| state != "done")
+            )));
+        }
+        if let Some(warning) = report.warning {
+            return Err(CliError::failed(sanitize_for_terminal(warning)));
+        }
+        print_wrapped(
+            "Data deleted before this compaction has been removed from all nodes. Earlier backups still contain it.\n",
+        );
+        Ok(())
+    }
+}

@@ -1,0 +1,225 @@
+//! `moim export`: writes the chat, or a part of it, as JSON Lines.
+//!
+//! ```text
+//! GET /v1/backup ─▶ temporary file ─▶ verified ─▶ records ─▶ lines
+//! ```
+//!
+//! The command does the conversion, not a node. So an export costs a cluster no more than a backup, and also works with
+//! an earlier version, or with only a backup file.
+
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, BufWriter, Read, Seek, Write},
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+use moim_raft::{
+    backup::{Backup, BackupHeader, ExportSelection, ExportSource},
+    command::{ExportRecord, Namespace, Room, User},
+};
+
+use super::{
+    backup::{download_backup, stale_backup_warning},
+    file_argument::{Output, open_input, output_name, temporary_file, temporary_file_name},
+    restore::open_backup,
+};
+use crate::{
+    admin::export_format::{ExportCounts, ExportHeader, is_header, write_end, write_header, write_record},
+    cli::{CliError, admin_client::AdminConnectionArgs, pluralize, terminal::progress::Progress},
+    socketio::invalid_name_message,
+};
+
+const WRITE_BUFFER_BYTES: usize = 256 << 10;
+/// Longest header of an export.
+const HEADER_BYTES_MAX: u64 = 4096;
+
+#[derive(Args)]
+#[command(after_help = "\
+An export is a consistent snapshot of rooms and their data, members, conversations, messages with their edits and \
+reactions, read marks, blocks and bans. The chat keeps running. Use \"moim import\" to load the file.
+
+Examples:
+  moim export chat.jsonl
+  moim export - | gzip > chat.jsonl.gz
+  moim export ada.jsonl --user ada
+  moim export lobby.jsonl --room lobby --from chat.backup")]
+pub struct ExportCommand {
+    /// File to write, or - for standard output; an existing export is replaced only once the new one is complete
+    file: PathBuf,
+    /// Export only this namespace
+    #[arg(long, value_name = "NS", value_parser = |name: &str| Namespace::new(name).ok_or_else(|| invalid_name_message("a name", name)))]
+    ns: Option<Namespace>,
+    /// Export only this room, from the / namespace unless --ns is given
+    #[arg(long, value_name = "ROOM", value_parser = |name: &str| Room::new(name).ok_or_else(|| invalid_name_message("a name", name)))]
+    room: Option<Room>,
+    /// Export only this user's own data and conversations, for example for a GDPR request
+    #[arg(long, value_name = "USER", value_parser = |name: &str| User::new(name).ok_or_else(|| invalid_name_message("a name", name)))]
+    user: Option<User>,
+    /// Read this backup file, or - for standard input, instead of a running cluster
+    #[arg(long, value_name = "BACKUP")]
+    from: Option<PathBuf>,
+    #[command(flatten)]
+    admin: AdminConnectionArgs,
+}
+
+impl ExportCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        let name = output_name(&self.file).display();
+        let write_error = |error: io::Error| format!("cannot write {name}: {error}");
+        if self.file.extension().is_some_and(|extension| extension == "gz") {
+            return Err(CliError::Usage(
+                "moim does not compress exports; run \"moim export - | gzip > FILE\"".to_owned(),
+            ));
+        }
+        let output = Output::open(&self.file, refuse_non_export).map_err(write_error).map_err(CliError::Usage)?;
+        let backup = match &self.from {
+            Some(file) => open_backup(file)?,
+            None => self.download().await?,
+        };
+        let source = ExportSource::open(&backup)?;
+        for selection in self.selections() {
+            let mut writer = ExportWriter::new(&output, &backup.about, selection.clone());
+            let withheld = source.write_records(&selection, &mut |record| {
+                writer.write(&record).map_err(write_error).map_err(moim_raft::Error::unavailable)
+            })?;
+            if writer.records > 0 || selection == ExportSelection::default() {
+                writer.finish().map_err(write_error).map_err(CliError::Failed)?;
+                output.print_summary(&self.summary(writer.counts, withheld, &backup.about));
+                return Ok(());
+            }
+        }
+        Err(CliError::failed(format!(
+            "nothing is stored for {}, so nothing was written; check the name",
+            self.subject()
+        )))
+    }
+
+    fn summary(&self, counts: ExportCounts, withheld: u64, backup: &BackupHeader) -> String {
+        let (name, contents) = (output_name(&self.file).display(), describe_counts(counts));
+        let mut text =
+            format!("{name} contains {contents}, up to position {} of cluster {}.\n", backup.position, backup.cluster);
+        if withheld > 0 {
+            text += &format!(
+                "The text of {} is null, because it may have been edited after the user lost access. Export the room to see it.\n",
+                pluralize(withheld, "message")
+            );
+        }
+        text + stale_backup_warning(backup)
+    }
+
+    async fn download(&self) -> Result<Backup, CliError> {
+        let admin = self.admin.clone().open_client().await?;
+        let (mut file, name) = (temporary_file().map_err(CliError::failed)?, temporary_file_name());
+        download_backup(&admin, false, &file, &name).await?;
+        file.rewind().map_err(|error| CliError::failed(format!("cannot read {name}: {error}")))?;
+        Ok(Backup::from_file(BufReader::new(file), Path::new("the download"))?)
+    }
+
+    fn namespace(&self) -> Option<Namespace> {
+        self.ns.clone().or(self.room.as_ref().and(Namespace::new("/")))
+    }
+
+    /// The selection as it was typed, and then with normalized names. Earlier versions have stored names in any form.
+    fn selections(&self) -> Vec<ExportSelection> {
+        let typed = ExportSelection { ns: self.namespace(), room: self.room.clone(), user: self.user.clone() };
+        let normalized = ExportSelection {
+            ns: self.namespace(),
+            room: self.room.clone().map(|room| room.normalized().unwrap_or(room)),
+            user: self.user.clone().map(|user| user.normalized().unwrap_or(user)),
+        };
+        if typed == normalized { vec![typed] } else { vec![typed, normalized] }
+    }
+
+    /// The selection in words.
+    fn subject(&self) -> String {
+        let parts = [
+            self.user.as_ref().map(|user| format!("the user {:?}", user.as_str())),
+            self.room.as_ref().map(|room| format!("the room {:?}", room.as_str())),
+            self.namespace().map(|ns| format!("the namespace {:?}", ns.as_str())),
+        ];
+        parts.into_iter().flatten().collect::<Vec<_>>().join(" in ")
+    }
+}
+
+struct ExportWriter<'a> {
+    output: &'a Output,
+    out: BufWriter<&'a File>,
+    /// The header, until it is written. A selection without records writes nothing.
+    header: Option<ExportHeader>,
+    records: u64,
+    counts: ExportCounts,
+    /// Number of all messages, if all are selected.
+    total: Option<u64>,
+    progress: Option<Progress>,
+}
+
+impl<'a> ExportWriter<'a> {
+    fn new(output: &'a Output, backup: &BackupHeader, selection: ExportSelection) -> Self {
+        let BackupHeader { cluster, position, made_at, counts, .. } = backup;
+        Self {
+            output,
+            out: BufWriter::with_capacity(WRITE_BUFFER_BYTES, output.stream_or_draft()),
+            total: (selection == ExportSelection::default()).then_some(counts.messages),
+            header: Some(ExportHeader { cluster: cluster.clone(), position: *position, at: *made_at, selection }),
+            records: 0,
+            counts: ExportCounts::default(),
+            progress: (!output.is_stderr()).then(Progress::delayed),
+        }
+    }
+
+    fn write(&mut self, record: &ExportRecord) -> io::Result<()> {
+        self.write_header_once()?;
+        write_record(&mut self.out, record)?;
+        self.records += 1;
+        self.counts += ExportCounts::of(record);
+        if let Some(progress) = &mut self.progress {
+            progress.show(|| progress_line(self.counts.messages, self.total));
+        }
+        Ok(())
+    }
+
+    fn finish(&mut self) -> io::Result<()> {
+        self.write_header_once()?;
+        write_end(&mut self.out, self.records)?;
+        self.out.flush()?;
+        self.output.commit()
+    }
+
+    fn write_header_once(&mut self) -> io::Result<()> {
+        self.header.take().map_or(Ok(()), |header| write_header(&mut self.out, &header))
+    }
+}
+
+fn progress_line(done: u64, total: Option<u64>) -> String {
+    match total {
+        Some(total @ 1..) => format!("{done} of {total} messages ({}%)", done * 100 / total),
+        _ => pluralize(done, "message"),
+    }
+}
+
+/// Refuses to replace a file that is no export.
+fn refuse_non_export(file: &Path) -> io::Result<()> {
+    let mut first_line = Vec::new();
+    open_input(file)?.take(HEADER_BYTES_MAX).read_until(b'\n', &mut first_line)?;
+    match str::from_utf8(&first_line).is_ok_and(is_header) {
+        true => Ok(()),
+        false => Err(io::Error::other("it already exists and is not a moim export; choose another file name")),
+    }
+}
+
+pub fn describe_counts(counts: ExportCounts) -> String {
+    counts.with_nouns().map(|(count, noun)| pluralize(count, noun)).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn progress_shows_a_percentage_only_of_a_known_total() {
+        assert_eq!(progress_line(2, Some(3)), "2 of 3 messages (66%)");
+        assert_eq!(progress_line(2, None), "2 messages");
+        assert_eq!(progress_line(0, Some(0)), "0 messages");
+    }
+}

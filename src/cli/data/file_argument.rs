@@ -1,0 +1,250 @@
+//! Files that `backup`, `restore`, `export` and `import` take as arguments: a path, a symbolic link, a pipe, or `-` for standard
+//! input or output.
+//!
+//! Output goes to a draft first, and reaches its target only when the command has checked it. So a file is replaced
+//! atomically, and a stream gets nothing from a command that fails before that.
+
+use std::{
+    fs::{self, File, Metadata, OpenOptions},
+    io::{self, BufRead, BufReader, IsTerminal, Seek, stderr, stdin, stdout},
+    os::{
+        fd::AsFd,
+        unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt},
+    },
+    path::{Path, PathBuf},
+    sync::mpsc,
+    thread,
+    time::Duration,
+};
+
+use moim_raft::user_file::link_chain;
+
+use crate::cli::{print_error, print_progress, print_stdout};
+
+pub const STANDARD_STREAM_ARGUMENT: &str = "-";
+/// Suffix of a file until its commit.
+pub const DRAFT_SUFFIX: &str = ".unfinished";
+/// Time after which a command says that it waits for the other end of a named pipe.
+const PIPE_NOTICE_DELAY: Duration = Duration::from_secs(1);
+/// Timeout for a named pipe to get a reader, so that a nightly job fails instead of hanging.
+const PIPE_READER_TIMEOUT: Duration = Duration::from_secs(5);
+/// First bytes of compressed files, and the commands that unpack them to standard output.
+const COMPRESSION_FORMATS: [(&[u8], &str); 5] = [
+    (b"\x1f\x8b", "gzip -dc"),
+    (b"\x28\xb5\x2f\xfd", "zstd -dc"),
+    (b"\xfd7zXZ", "xz -dc"),
+    (b"BZh", "bzip2 -dc"),
+    (b"PK", "unzip -p"),
+];
+
+/// Name of an input in messages.
+pub fn input_name(argument: &Path) -> &Path {
+    if argument == STANDARD_STREAM_ARGUMENT { Path::new("standard input") } else { argument }
+}
+
+/// Name of an output in messages.
+pub fn output_name(argument: &Path) -> &Path {
+    if argument == STANDARD_STREAM_ARGUMENT { Path::new("standard output") } else { argument }
+}
+
+/// Opens a file or a stream for reading. A named pipe may get its writer at any later time.
+pub fn open_input(argument: &Path) -> io::Result<BufReader<File>> {
+    let file = match standard_stream(argument, stdin())? {
+        Some(stream) => stream,
+        None => open_stream(argument, File::options().read(true), Duration::MAX)?,
+    };
+    match file.is_terminal() {
+        true => Err(io::Error::other("it is a terminal, so specify a file, or pipe one in")),
+        false => Ok(BufReader::new(file)),
+    }
+}
+
+/// Refuses compressed input, and names the command that unpacks it. Consumes nothing.
+pub fn refuse_compressed(input: &mut impl BufRead) -> io::Result<()> {
+    let start = input.fill_buf()?;
+    let Some((_, unpack)) = COMPRESSION_FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) else {
+        return Ok(());
+    };
+    Err(io::Error::other(format!(
+        "it is compressed, so unpack it first, or pipe \"{unpack} FILE\" in and pass - as the file"
+    )))
+}
+
+/// Creates a file without a name, which disappears with the process.
+pub fn temporary_file() -> io::Result<File> {
+    tempfile::tempfile().map_err(|error| {
+        io::Error::other(format!("a stream needs a temporary file: {error}; set TMPDIR to a writable directory"))
+    })
+}
+
+/// Location of a [`temporary_file`], for messages.
+pub fn temporary_file_name() -> String {
+    format!("a temporary file in {} (TMPDIR)", std::env::temp_dir().display())
+}
+
+/// A file or a stream that a command writes.
+pub struct Output {
+    /// The output so far, which only this user can read.
+    draft: File,
+    target: Target,
+}
+
+enum Target {
+    /// A regular file that the draft replaces. Its path is no link.
+    File { path: PathBuf, draft_path: PathBuf },
+    /// A pipe, a device or standard output, to which the draft is copied.
+    Stream(File),
+}
+
+impl Output {
+    /// Opens the target. `check_replaceable` refuses an existing file whose contents must not be lost.
+    pub fn open(argument: &Path, check_replaceable: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<Self> {
+        if let Some(stream) = standard_stream(argument, stdout())? {
+            return Self::for_stream(stream);
+        }
+        let path = link_chain(argument).last().unwrap_or_else(|| argument.to_owned());
+        match fs::metadata(argument) {
+            Ok(found) if is_stream(&found, &path) => {
+                return Self::for_stream(open_stream(argument, File::options().write(true), PIPE_READER_TIMEOUT)?);
+            }
+            Ok(found) if !found.is_file() => return Err(io::Error::other("it is neither a file nor a pipe")),
+            Ok(found) if found.len() > 0 => check_replaceable(&path)?,
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            Ok(_) | Err(_) => {}
+        }
+        let mut draft_path = path.clone().into_os_string();
+        draft_path.push(DRAFT_SUFFIX);
+        let draft = File::options().create(true).truncate(true).read(true).write(true).mode(0o600).open(&draft_path)?;
+        Ok(Self { draft, target: Target::File { path, draft_path: draft_path.into() } })
+    }
+
+    fn for_stream(stream: File) -> io::Result<Self> {
+        if stream.is_terminal() {
+            return Err(io::Error::other(
+                "it is a terminal, so specify a file, or pipe the output into another command",
+            ));
+        }
+        if stream.metadata().is_ok_and(|found| found.is_file() && found.len() > 0) {
+            return Err(io::Error::other("it is a file that is not empty, so redirect with > instead of >>"));
+        }
+        Ok(Self { draft: temporary_file()?, target: Target::Stream(stream) })
+    }
+
+    /// True if the target is a named file. The reader of a stream may still lose what it has read.
+    pub fn is_file(&self) -> bool {
+        matches!(self.target, Target::File { .. })
+    }
+
+    /// Changes the path that a file gets at the commit, within its folder.
+    pub fn set_path(&mut self, new_path: &Path) {
+        if let Target::File { path, .. } = &mut self.target {
+            new_path.clone_into(path);
+        }
+    }
+
+    pub fn draft(&self) -> &File {
+        &self.draft
+    }
+
+    /// The file for output that needs no check afterwards. A stream gets such output directly, and its draft stays empty.
+    pub fn stream_or_draft(&self) -> &File {
+        if let Target::Stream(stream) = &self.target { stream } else { &self.draft }
+    }
+
+    /// True after `2>&1`: a message would mix with the output.
+    pub fn is_stderr(&self) -> bool {
+        self.stream_or_draft().metadata().is_ok_and(|found| is_open_as(&found, stderr()))
+    }
+
+    /// Location of the draft, for messages.
+    pub fn draft_name(&self) -> String {
+        match &self.target {
+            Target::File { draft_path, .. } => draft_path.display().to_string(),
+            Target::Stream(_) => temporary_file_name(),
+        }
+    }
+
+    /// Reads the draft from its start.
+    pub fn read_draft(&self) -> io::Result<BufReader<File>> {
+        let mut draft = self.draft.try_clone()?;
+        draft.rewind()?;
+        Ok(BufReader::new(draft))
+    }
+
+    /// Puts the whole draft into the target. A closed pipe is an error here, because Rust programs ignore SIGPIPE.
+    pub fn commit(&self) -> io::Result<()> {
+        match &self.target {
+            Target::File { path, draft_path } => {
+                self.draft.sync_all()?;
+                fs::rename(draft_path, path)?;
+                let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
+                File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+            }
+            Target::Stream(stream) => {
+                io::copy(&mut self.read_draft()?, &mut &*stream)?;
+                // Some file systems report a full disk only at the sync.
+                if stream.metadata()?.is_file() { stream.sync_all() } else { Ok(()) }
+            }
+        }
+    }
+
+    /// Writes the command's summary where it cannot mix with the output. After `2>&1` there is no such stream.
+    pub fn print_summary(&self, text: &str) {
+        match &self.target {
+            Target::File { .. } => print_stdout(text),
+            Target::Stream(_) if self.is_stderr() => {}
+            Target::Stream(_) => print_progress(text.trim_end()),
+        }
+    }
+}
+
+impl Drop for Output {
+    fn drop(&mut self) {
+        if let Target::File { draft_path, .. } = &self.target {
+            // The draft is gone already after a commit.
+            _ = fs::remove_file(draft_path);
+        }
+    }
+}
+
+/// Returns the standard stream if the argument is `-` or leads to it. A path such as `/dev/stdout` is not opened again,
+/// because that fails for a socket, and for a pipe of another user.
+fn standard_stream(argument: &Path, stream: impl AsFd) -> io::Result<Option<File>> {
+    let is_meant =
+        argument == STANDARD_STREAM_ARGUMENT || fs::metadata(argument).is_ok_and(|found| is_open_as(&found, &stream));
+    is_meant.then(|| duplicate(stream)).transpose()
+}
+
+fn duplicate(stream: impl AsFd) -> io::Result<File> {
+    stream.as_fd().try_clone_to_owned().map(File::from)
+}
+
+fn is_open_as(file: &Metadata, stream: impl AsFd) -> bool {
+    duplicate(stream).and_then(|open| open.metadata()).is_ok_and(|open| is_same_file(file, &open))
+}
+
+fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
+    (one.dev(), one.ino()) == (other.dev(), other.ino())
+}
+
+/// True if a rename to `path` cannot replace the file. That includes a deleted file behind `/dev/fd/N`.
+fn is_stream(file: &Metadata, path: &Path) -> bool {
+    let kind = file.file_type();
+    kind.is_fifo() || kind.is_char_device() || !fs::metadata(path).is_ok_and(|named| is_same_file(file, &named))
+}
+
+/// Opens a path that may be a named pipe. That blocks until the pipe's other end is open, so a thread does it.
+fn open_stream(path: &Path, options: &OpenOptions, timeout: Duration) -> io::Result<File> {
+    if !fs::metadata(path)?.file_type().is_fifo() {
+        return options.open(path);
+    }
+    let (sender, opened) = mpsc::channel();
+    let (pipe, options) = (path.to_owned(), options.clone());
+    thread::Builder::new().spawn(move || sender.send(options.open(pipe)))?;
+    let opened = opened.recv_timeout(PIPE_NOTICE_DELAY).or_else(|_| {
+        print_error(&format!("waiting for a process to open the other end of the pipe {}", path.display()));
+        opened.recv_timeout(timeout.saturating_sub(PIPE_NOTICE_DELAY))
+    });
+    opened
+        .map_err(|_| io::Error::other("no process has opened the other end of the pipe, so start that process first"))?
+}

@@ -1,0 +1,58 @@
+//! Owner of a data folder. `restore` and `node recover` are often run as root. The node runs as a user of its own, and must be able to
+//! use what they wrote. If the parent directory is root's too, systemd sets the owner at the node's first start.
+
+use std::{
+    fs, io,
+    os::unix::fs::{MetadataExt, lchown},
+    path::Path,
+};
+
+use moim_raft::disk::{folder_marker, identity};
+
+use crate::cli::CliError;
+
+#[derive(Clone, Copy)]
+struct Owner {
+    user: u32,
+    group: u32,
+}
+
+/// Changes the owner of a node's folder, its contents and its marker to the owner of the folder, or of its parent if
+/// the folder is root's. Changes nothing if this process is not root, or there is no node in the folder.
+pub fn chown_data_folder(data: &Path) -> Result<(), CliError> {
+    if !rustix::process::geteuid().is_root() || !data.join(identity::IDENTITY_FILE).exists() {
+        return Ok(());
+    }
+    let marker = folder_marker::path(data);
+    let changed = find_folder_owner(data).and_then(|owner| match owner {
+        Some(owner) => {
+            [data, &marker].into_iter().filter(|path| path.exists()).try_for_each(|path| chown_recursive(path, owner))
+        }
+        None => Ok(()),
+    });
+    changed.map_err(|error| {
+        let (data, marker) = (data.display(), marker.display());
+        CliError::failed(format!("cannot give {data} to the user of the node ({error}): chown it and {marker}"))
+    })
+}
+
+/// User and group of the folder, or else of its parent; `None` if both are root's.
+fn find_folder_owner(data: &Path) -> io::Result<Option<Owner>> {
+    let data = data.canonicalize()?;
+    for dir in data.ancestors().take(2) {
+        let found = fs::metadata(dir)?;
+        if found.uid() != 0 {
+            return Ok(Some(Owner { user: found.uid(), group: found.gid() }));
+        }
+    }
+    Ok(None)
+}
+
+fn chown_recursive(path: &Path, owner: Owner) -> io::Result<()> {
+    if fs::symlink_metadata(path)?.is_dir() {
+        for inner in fs::read_dir(path)? {
+            chown_recursive(&inner?.path(), owner)?;
+        }
+    }
+    lchown(path, Some(owner.user), Some(owner.group))
+}

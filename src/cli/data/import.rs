@@ -1,0 +1,240 @@
+//! `moim import`: brings the history of another chat from a file of JSON or CSV. `own_export` takes the files of
+//! `moim export`.
+//!
+//! ```text
+//! file ─▶ decode ─▶ objects ─▶ record_parser ─▶ shared_ids ─┬▶ batches ─▶ sender ─▶ POST /v1/import
+//!           (lines, json_stream or csv)                     └▶ dry_run
+//! ```
+//!
+//! The whole file is checked and sorted before the first request, because a room keeps its messages in the order in which
+//! it gets them. One request is in flight at a time, so clients are served in between. The cluster recognises the
+//! messages that it has, so the command keeps no state between runs.
+
+mod backslashes;
+mod bad_lines;
+mod batches;
+mod cells;
+mod csv;
+mod decode;
+mod deletion_check;
+mod dry_run;
+mod extended_json;
+mod external_sort;
+mod extra_fields;
+mod field_map;
+mod json_stream;
+mod lines;
+mod objects;
+mod own_export;
+mod record;
+mod record_parser;
+mod room_totals;
+mod sender;
+mod shared_ids;
+mod time;
+mod time_format;
+mod warnings;
+
+use std::{io, path::PathBuf};
+
+use clap::Args;
+
+use self::{
+    bad_lines::BadLines,
+    batches::Batcher,
+    extra_fields::ExtraFields,
+    objects::Objects,
+    own_export::{CheckedExport, ExportImporter, ExportOptions},
+    record::{Location, Record},
+    record_parser::{ParseOptions, RecordParser},
+    room_totals::{RoomCounter, RoomTotals},
+    sender::BatchSender,
+    shared_ids::RecordSort,
+};
+use super::file_argument::{input_name, open_input};
+use crate::{
+    admin::{export_format::is_header, import_types::ImportCounts},
+    cli::{
+        CliError,
+        admin_client::{AdminClient, AdminConnectionArgs},
+        pluralize, print_error, print_wrapped,
+        terminal::progress::Progress,
+    },
+};
+
+/// Bytes of messages that are sorted in memory.
+const SORT_BUFFER_BYTES: usize = 8 << 20;
+
+#[derive(Args)]
+#[command(after_help = r#"Each JSON object or CSV row is one message:
+  {"room":"lobby","user":"ada","text":"hello","time":"2024-05-01T09:30:00Z"}
+
+Any extra fields are kept, and members can see them. The time can also be a
+Unix timestamp. Nobody is notified, and a second run adds only what is missing.
+The history.ttl and history.size settings must be high enough for the messages.
+
+A file written by "moim export" also restores members, conversations,
+reactions, read marks, blocks and bans, and its messages keep their ids.
+
+Examples:
+  moim import history.jsonl
+  moim import --dry-run --time-zone Europe/Berlin --map user=Author history.csv
+  moim import --room general --map user=author.name --map text=body log.json.gz"#)]
+pub struct ImportCommand {
+    #[command(flatten)]
+    source: ImportSource,
+    /// Check the file against the cluster's limits and list its extra fields, without importing it
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    export: ExportOptions,
+    #[command(flatten)]
+    admin: AdminConnectionArgs,
+}
+
+#[derive(Args)]
+struct ImportSource {
+    /// JSON Lines, a JSON array or CSV with a header, optionally gzipped; - reads standard input
+    #[arg(default_value = "-")]
+    file: PathBuf,
+    #[command(flatten)]
+    options: ParseOptions,
+}
+
+impl ImportCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        let input = open_input(&self.source.file).map_err(|error| self.source.read_error(error))?;
+        let mut admin = self.admin.clone().open_client_for_change().await?;
+        // A wrong address or token is reported before a large file is read.
+        admin.cluster_status().await?;
+        let mut objects =
+            Objects::open(input, &self.source.options.map).map_err(|error| self.source.read_error(error))?;
+        if let Some((_, Ok(first))) = objects.peek().map_err(|error| self.source.read_error(error))?
+            && is_header(first)
+        {
+            let is_superseded = own_export::is_superseded(&mut admin, first).await?;
+            return self.import_own_export(&mut admin, objects, is_superseded).await;
+        }
+        if self.export != ExportOptions::default() {
+            let why = "--allow-expired, --skip-existing and --replace apply only to files written by \"moim export\"";
+            return Err(CliError::Usage(why.to_owned()));
+        }
+        let (records, totals) = self.source.read(objects)?;
+        let (records, warning) = records.into_sorted().map_err(sort_error)?;
+        if let Some(warning) = warning {
+            print_error(&format!("warning: {warning}"));
+        }
+        if self.dry_run {
+            return dry_run::check(&mut admin, records).await;
+        }
+        let rooms = pluralize(totals.rooms, "room");
+        let ImportCounts { imported, skipped, out_of_order, .. } = send(&mut admin, records, totals).await?;
+        let imported = pluralize(imported, "message");
+        print_wrapped(&format!("Imported {imported} into {rooms}, and skipped {skipped} already in the cluster.\n"));
+        if out_of_order > 0 {
+            print_error(&format!(
+                "warning: the history shows {} after newer ones, because imports are appended to existing messages",
+                pluralize(out_of_order, "imported message")
+            ));
+        }
+        Ok(())
+    }
+
+    async fn import_own_export(
+        &self,
+        admin: &mut AdminClient,
+        objects: Objects,
+        is_superseded: bool,
+    ) -> Result<(), CliError> {
+        if !self.source.options.are_default() {
+            let why = "a moim export is imported as is, so leave out --ns, --room, --map and the time options. \
+                       To import only a part, export only that part";
+            return Err(CliError::Usage(why.to_owned()));
+        }
+        let export = CheckedExport::read(objects, is_superseded, |error| self.source.read_error(error))?;
+        ExportImporter { admin, export, options: self.export }.run(self.dry_run).await
+    }
+}
+
+impl ImportSource {
+    /// Reads all messages, and reports each bad line.
+    fn read(&self, mut objects: Objects) -> Result<(RecordSort, RoomTotals), CliError> {
+        let (mut records, mut counter) = (RecordSort::new(SORT_BUFFER_BYTES), RoomCounter::new());
+        let mut parser = RecordParser::new(&self.options, objects.is_csv());
+        let mut extra_fields = ExtraFields::default();
+        let mut location = Location::default();
+        let (mut bad_lines, mut progress) = (BadLines::default(), Progress::delayed());
+        while !bad_lines.are_too_many()
+            && let Some((line, text)) = objects.next_object().map_err(|error| self.read_error(error))?
+        {
+            location = location.next(line);
+            match text.and_then(|text| parser.parse(location, &text)) {
+                Ok(record) => {
+                    extra_fields.add(record.fields.as_deref().unwrap_or_default());
+                    counter.add(&record.room).map_err(sort_error)?;
+                    records.push(record.bytes(), record).map_err(sort_error)?;
+                }
+                Err(why) => bad_lines.report(location, why),
+            }
+            progress.show(|| format!("read up to {location}"));
+        }
+        objects.notices().iter().for_each(|notice| print_error(notice));
+        bad_lines.into_result()?;
+        if location.line == 0 {
+            print_error(&format!("warning: {} has no messages", input_name(&self.file).display()));
+        } else if let Err(why) = parser.check_fields_matched() {
+            return Err(CliError::Usage(format!("nothing was imported; {why}")));
+        }
+        parser.into_warnings().lines().for_each(|warning| print_error(&warning));
+        if let Some(notice) = extra_fields.notice() {
+            print_error(&notice);
+        }
+        Ok((records, counter.finish().map_err(sort_error)?))
+    }
+
+    fn read_error(&self, error: io::Error) -> CliError {
+        CliError::Usage(format!("cannot read {}: {error}; nothing was imported", input_name(&self.file).display()))
+    }
+}
+
+async fn send(
+    admin: &mut AdminClient,
+    records: impl Iterator<Item = io::Result<Record>>,
+    totals: RoomTotals,
+) -> Result<ImportCounts, CliError> {
+    let total = totals.messages;
+    let (mut batcher, mut sender) = (Batcher::new(records, totals), BatchSender::new(admin).await?);
+    let (mut sum, mut progress) = (ImportCounts::default(), Progress::immediate());
+    while let Some(batch) = batcher.next_batch().map_err(sort_error)? {
+        let counts = sender.send(batch).await.map_err(report_incomplete_import)?;
+        sum.imported += counts.imported;
+        sum.skipped += counts.skipped;
+        sum.out_of_order += counts.out_of_order;
+        let done = sum.imported + sum.skipped;
+        progress.show(|| format!("{done} of {total} messages ({}%)", done * 100 / total));
+    }
+    sender.warn_of_id_conflicts();
+    Ok(sum)
+}
+
+fn report_incomplete_import(error: CliError) -> CliError {
+    report_with_outcome(
+        error,
+        "the import is not complete; fix the cause and run it again, which creates no duplicates",
+    )
+}
+
+/// Prints an error, followed by what it means for the import.
+fn report_with_outcome(error: CliError, outcome: &str) -> CliError {
+    let code = error.print_and_get_exit_code();
+    print_error(outcome);
+    CliError::Reported(code)
+}
+
+fn sort_error(error: io::Error) -> CliError {
+    let folder = std::env::temp_dir();
+    CliError::failed(format!(
+        "cannot sort the messages in {}: {error}; set TMPDIR to another directory",
+        folder.display()
+    ))
+}

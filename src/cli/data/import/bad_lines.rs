@@ -1,0 +1,32 @@
+//! Reports the lines of a file that cannot be imported.
+
+use std::fmt::Display;
+
+use crate::cli::{CliError, pluralize, print_error, terminal::output::sanitize_for_terminal};
+
+/// Number of bad lines after which the rest of a file is not read.
+pub const BAD_LINES_MAX: u64 = 20;
+
+#[derive(Default)]
+pub struct BadLines(u64);
+
+impl BadLines {
+    pub fn report(&mut self, location: impl Display, why: String) {
+        self.0 += 1;
+        print_error(&format!("{location}: {}", sanitize_for_terminal(why)));
+    }
+
+    pub fn are_too_many(&self) -> bool {
+        self.0 >= BAD_LINES_MAX
+    }
+
+    /// Fails if any line was reported.
+    pub fn into_result(self) -> Result<(), CliError> {
+        if self.0 == 0 {
+            return Ok(());
+        }
+        let (bad, more) =
+            (pluralize(self.0, "bad line"), if self.are_too_many() { " and any more like them" } else { "" });
+        Err(CliError::Usage(format!("nothing was imported; fix the {bad}{more}, then try again")))
+    }
+}

@@ -1,0 +1,76 @@
+//! Groups sorted messages into requests.
+
+use std::{collections::HashMap, io, iter::Peekable};
+
+use moim_raft::{
+    command::{Stamp, content_digest},
+    state::RoomName,
+};
+use serde_json::value::{RawValue, to_raw_value};
+
+use super::{record::Record, room_totals::RoomTotals};
+use crate::admin::import_types::{IMPORT_MESSAGES_MAX, ImportMessage, ImportRequest, ImportRoom};
+
+/// Largest size of a request with several messages. Messages of clients wait behind it on the links between nodes.
+pub const REQUEST_BYTES_MAX: usize = 256 << 10;
+
+pub struct Batcher<I: Iterator> {
+    records: Peekable<I>,
+    totals: RoomTotals,
+    /// Room and time of the last message.
+    last: Option<(RoomName, Stamp)>,
+    /// Number of repeats of each user and text in that room and at that time. Equal lines are separate messages.
+    /// The key is a digest, so that the texts do not stay in memory.
+    repeats: HashMap<u64, u64>,
+}
+
+impl<I: Iterator<Item = io::Result<Record>>> Batcher<I> {
+    pub fn new(sorted: I, totals: RoomTotals) -> Self {
+        Self { records: sorted.peekable(), totals, last: None, repeats: HashMap::new() }
+    }
+
+    pub fn next_batch(&mut self) -> io::Result<Option<ImportRequest>> {
+        let (mut rooms, mut bytes) = (Vec::<ImportRoom>::new(), 0);
+        for _ in 0..IMPORT_MESSAGES_MAX {
+            let fits = |next: &io::Result<Record>| {
+                bytes == 0 || bytes + next.as_ref().map_or(0, Record::bytes) <= REQUEST_BYTES_MAX
+            };
+            let Some(record) = self.records.next_if(fits).transpose()? else { break };
+            bytes += record.bytes();
+            let name = record.room.clone();
+            let is_same_room = self.last.as_ref().is_some_and(|(last, _)| *last == name);
+            let message = self.number_message(record)?;
+            match rooms.last_mut().filter(|_| is_same_room) {
+                Some(room) => room.messages.push(message),
+                None => rooms.push(ImportRoom {
+                    ns: Some(name.0.to_string()),
+                    room: name.1.to_string(),
+                    total: self.totals.seek(&name)?,
+                    messages: vec![message],
+                }),
+            }
+        }
+        Ok((!rooms.is_empty()).then_some(ImportRequest { rooms, ..ImportRequest::default() }))
+    }
+
+    /// Converts a record, and numbers it among its equals.
+    fn number_message(
+        &mut self,
+        Record { room, micros, line, id, user, text, fields, .. }: Record,
+    ) -> io::Result<ImportMessage> {
+        let at = micros / 1000;
+        if self.last.replace((room, at)) != self.last {
+            self.repeats = HashMap::new();
+        }
+        let digest = content_digest(&user, &text, 0);
+        Ok(ImportMessage {
+            id: id.as_ref().map(to_raw_value).transpose()?,
+            user: user.name().map(str::to_owned),
+            repeat: *self.repeats.entry(digest).and_modify(|repeat| *repeat += 1).or_default(),
+            text: RawValue::from_string(text)?,
+            at,
+            fields: fields.map(RawValue::from_string).transpose()?,
+            line: Some(line),
+        })
+    }
+}

@@ -1,0 +1,106 @@
+//! Turns the bytes of a file into UTF-8: unpacks gzip, and converts UTF-16. Both are recognised by content, so pipes work.
+
+use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
+
+use flate2::bufread::MultiGzDecoder;
+
+use crate::cli::data::file_argument::refuse_compressed;
+
+/// Number of bytes that identify a type of file.
+const MAGIC_BYTES: usize = 16;
+const UTF16_CHUNK_BYTES: u64 = 8 << 10;
+/// A byte that UTF-8 never has. It replaces damaged UTF-16, so that the line with the damage is reported.
+const INVALID_UTF8: u8 = 0xff;
+
+pub type Input = Box<dyn BufRead>;
+
+/// The result is not validated: each reader calls [`text`], and so can name the bad line.
+pub fn decode(input: Input) -> io::Result<Input> {
+    let (mut magic, mut input) = peek(input, MAGIC_BYTES)?;
+    if magic.starts_with(b"\x1f\x8b") {
+        (magic, input) = peek(Box::new(BufReader::new(Gzip(MultiGzDecoder::new(input)))), MAGIC_BYTES)?;
+    }
+    let refuse = |why| Err(io::Error::other(why));
+    if let Some([b'0'..=b'9', ..]) = magic.strip_prefix(b"moim backup ") {
+        return refuse("it is a backup, so use \"moim restore\", or convert it with \"moim export --from\"");
+    }
+    let unit = match magic[..] {
+        [b'P', b'K', 3, 4, ..] => {
+            return refuse("it is a workbook or a ZIP archive, so save it as \"CSV UTF-8\", or unpack it with unzip");
+        }
+        // A header of CSV may begin with the same letters as a ZIP archive.
+        [b'P', b'K', ..] => return Ok(input),
+        [0xd0, 0xcf, 0x11, 0xe0, ..] => return refuse("it is a workbook, so save it as \"CSV UTF-8\""),
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return refuse("it is UTF-32, so save it as UTF-8"),
+        [0xff, 0xfe, ..] | [_, 0, ..] => u16::from_le_bytes,
+        [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
+        _ => return refuse_compressed(&mut &magic[..]).map(|()| input),
+    };
+    Ok(Box::new(BufReader::new(Utf16 { input, unit, decoded: Cursor::default() })))
+}
+
+/// Returns the first bytes of a stream, and the whole stream.
+pub fn peek(mut input: Input, bytes: usize) -> io::Result<(Vec<u8>, Input)> {
+    let mut start = Vec::new();
+    input.by_ref().take(bytes as u64).read_to_end(&mut start)?;
+    Ok((start.clone(), Box::new(Cursor::new(start).chain(input))))
+}
+
+/// Validates UTF-8. A legacy encoding is refused, because its bytes do not show which one it is.
+pub fn text(bytes: Vec<u8>) -> Result<String, String> {
+    String::from_utf8(bytes).map_err(|_| {
+        "a character cannot be read; save the file as UTF-8, or convert its encoding, as in \
+         \"iconv -f WINDOWS-1252 -t UTF-8\""
+            .to_owned()
+    })
+}
+
+/// A gzip decoder whose errors name gzip.
+struct Gzip(MultiGzDecoder<Input>);
+
+impl Read for Gzip {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.0.read(buffer).map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof => io::Error::other("its gzip data is cut short, so copy or export it again"),
+            ErrorKind::InvalidInput | ErrorKind::InvalidData => {
+                io::Error::other(format!("its gzip data is damaged ({error}), so copy or export it again"))
+            }
+            _ => error,
+        })
+    }
+}
+
+struct Utf16 {
+    input: Input,
+    unit: fn([u8; 2]) -> u16,
+    decoded: Cursor<Vec<u8>>,
+}
+
+impl Utf16 {
+    fn decode_chunk(&mut self) -> io::Result<Vec<u8>> {
+        let (mut bytes, mut decoded) = (Vec::new(), Vec::new());
+        self.input.by_ref().take(UTF16_CHUNK_BYTES).read_to_end(&mut bytes)?;
+        // A chunk must not end between the halves of a surrogate pair.
+        if bytes.last_chunk().is_some_and(|last| (0xd800..0xdc00).contains(&(self.unit)(*last))) {
+            self.input.by_ref().take(2).read_to_end(&mut bytes)?;
+        }
+        let (units, odd_byte) = bytes.as_chunks();
+        for char in char::decode_utf16(units.iter().copied().map(self.unit)) {
+            match char {
+                Ok(char) => decoded.extend_from_slice(char.encode_utf8(&mut [0; 4]).as_bytes()),
+                Err(_) => decoded.push(INVALID_UTF8),
+            }
+        }
+        decoded.extend(odd_byte.iter().map(|_| INVALID_UTF8));
+        Ok(decoded)
+    }
+}
+
+impl Read for Utf16 {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.decoded.fill_buf()?.is_empty() {
+            self.decoded = Cursor::new(self.decode_chunk()?);
+        }
+        self.decoded.read(buffer)
+    }
+}

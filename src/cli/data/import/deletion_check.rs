@@ -1,0 +1,51 @@
+//! Detects a room that is deleted between two batches of another chat's messages. The next batch creates the room again, so
+//! only its size shows the loss. This is a warning, because a moderator who deletes one message has the same effect.
+
+use serde::Deserialize;
+
+use crate::{
+    admin::import_types::{ImportRequest, ImportRoom},
+    cli::{CliError, admin_client::AdminClient, chat::listing::percent_encode, print_error},
+};
+
+/// Progress of the room that is being imported.
+#[derive(Default)]
+pub struct DeletionCheck {
+    sent: u64,
+    /// A lower bound, because a response does not say in which room messages were skipped.
+    imported: u64,
+}
+
+impl DeletionCheck {
+    pub async fn after_batch(&mut self, admin: &AdminClient, batch: &ImportRequest, skipped: u64) {
+        for ImportRoom { ns, room, total, messages } in &batch.rooms {
+            let is_resumed = self.sent > 0;
+            self.sent += messages.len() as u64;
+            self.imported += (messages.len() as u64).saturating_sub(skipped);
+            if Some(self.sent) < *total {
+                continue;
+            }
+            let Self { imported, .. } = std::mem::take(self);
+            // A node that restarts just now must not fail the import.
+            if is_resumed
+                && let Ok(entries) = room_entries(admin, ns.as_deref().unwrap_or("/"), room).await
+                && entries < imported
+            {
+                print_error(&format!(
+                    "warning: room {room:?} contains only {entries} of {imported} imported messages; if it was deleted \
+                     during its import, delete it again and repeat the import"
+                ));
+            }
+        }
+    }
+}
+
+/// Number of entries in a room's history, which is 0 if the room does not exist.
+pub async fn room_entries(admin: &AdminClient, ns: &str, room: &str) -> Result<u64, CliError> {
+    #[derive(Deserialize)]
+    struct RoomDetails {
+        entries: u64,
+    }
+    let path = format!("/v1/rooms/{}?ns={}&limit=1", percent_encode(room), percent_encode(ns));
+    Ok(admin.get_json_if_found(&path).await?.map_or(0, |RoomDetails { entries }| entries))
+}

@@ -1,0 +1,53 @@
+//! Lists the extra fields of a file's messages. Clients receive them, and raw dumps often contain addresses or tokens.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::value::RawValue;
+
+use crate::{cli::terminal::output::sanitize_for_terminal, json::RawJsonObject};
+
+/// Most top-level fields that are listed.
+const FIELDS_MAX: usize = 200;
+/// Most paths that are listed for one field, so that an object keyed by ids cannot crowd out the other fields.
+const PATHS_MAX: usize = 50;
+
+#[derive(Default)]
+pub struct ExtraFields {
+    /// The paths of all values, such as `author.email`, by top-level field.
+    paths: BTreeMap<String, BTreeSet<String>>,
+    is_truncated: bool,
+}
+
+impl ExtraFields {
+    /// `json` is the object with one message's extra fields. Its depth must have been checked.
+    pub fn add(&mut self, json: &str) {
+        for (name, json) in RawJsonObject::read(json).iter().flat_map(RawJsonObject::members) {
+            let name = format!("{name:.100}");
+            let has_capacity = self.paths.len() < FIELDS_MAX || self.paths.contains_key(&name);
+            let is_listed = has_capacity && add_paths(self.paths.entry(name.clone()).or_default(), &name, json);
+            self.is_truncated |= !is_listed;
+        }
+    }
+
+    pub fn notice(&self) -> Option<String> {
+        let paths: Vec<_> = self.paths.values().flatten().map(sanitize_for_terminal).collect();
+        let more = if self.is_truncated { ", and more" } else { "" };
+        (!paths.is_empty()).then(|| format!("members will also see these fields: {}{more}", paths.join(", ")))
+    }
+}
+
+/// Adds the path of each value in `json`. Returns false if they do not all fit.
+fn add_paths(paths: &mut BTreeSet<String>, path: &str, json: &str) -> bool {
+    if let Some(object) = RawJsonObject::read(json)
+        && object.members().next().is_some()
+    {
+        object.members().all(|(name, json)| add_paths(paths, &format!("{path}.{name:.100}"), json))
+    } else if json.starts_with('[')
+        && let Ok(elements) = serde_json::from_str::<Vec<&RawValue>>(json)
+        && !elements.is_empty()
+    {
+        elements.iter().all(|element| add_paths(paths, path, element.get()))
+    } else {
+        paths.contains(path) || paths.len() < PATHS_MAX && paths.insert(path.to_owned())
+    }
+}

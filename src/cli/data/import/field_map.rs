@@ -1,0 +1,127 @@
+//! Finds the fields of a message among the members of an object: by their usual names, or by those of `--map`.
+
+use std::fmt;
+
+use clap::Args;
+
+use crate::json::RawJsonObject;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Field {
+    Room,
+    User,
+    Text,
+    Time,
+    Id,
+    Ns,
+}
+
+impl Field {
+    const ALL: [Self; 6] = [Self::Room, Self::User, Self::Text, Self::Time, Self::Id, Self::Ns];
+
+    fn usual_names(self) -> &'static [&'static str] {
+        match self {
+            Self::Room => &["room"],
+            Self::User => &["user"],
+            Self::Text => &["text"],
+            Self::Time => &["time", "at", "ts", "timestamp"],
+            Self::Id => &["id", "_id"],
+            Self::Ns => &["ns", "namespace"],
+        }
+    }
+}
+
+impl fmt::Display for Field {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.usual_names()[0])
+    }
+}
+
+#[derive(Args, Default, PartialEq)]
+pub struct FieldMap {
+    /// Read room, user, text, time, id or ns from another field or column, such as user=author.name. If a field is
+    /// mapped several times, the first name with a value is used
+    #[arg(long = "map", value_name = "FIELD=NAME", value_parser = parse_mapping)]
+    mappings: Vec<(Field, String)>,
+}
+
+/// The member of an object that holds a field.
+#[derive(Clone, Copy)]
+pub struct Member<'a> {
+    /// `None` for a member of a nested object.
+    pub name: Option<&'a str>,
+    pub json: &'a str,
+    pub case: Case,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Case {
+    Exact,
+    Other,
+    /// Several members have the name in other cases.
+    Ambiguous,
+}
+
+impl FieldMap {
+    pub fn mapped_fields(&self) -> impl Iterator<Item = Field> {
+        self.mappings.iter().map(|(field, _)| *field)
+    }
+
+    pub fn is_mapped(&self, field: Field) -> bool {
+        self.mapped_fields().any(|mapped| mapped == field)
+    }
+
+    /// The names of a field, in the order in which they are tried.
+    pub fn names(&self, field: Field) -> impl Iterator<Item = &str> {
+        let usual = if self.is_mapped(field) { &[] } else { field.usual_names() };
+        let mapped = self.mappings.iter().filter(move |(mapped, _)| *mapped == field);
+        mapped.map(|(_, name)| name.as_str()).chain(usual.iter().copied())
+    }
+
+    pub fn matches(&self, field: Field, column: &str) -> bool {
+        self.names(field).any(|name| name.eq_ignore_ascii_case(column))
+    }
+
+    /// Prefers a value to `null`, then an exact name to another case, then the earlier name. An empty string is a value only
+    /// for the text.
+    pub fn find<'a>(&self, field: Field, object: &'a RawJsonObject) -> Option<Member<'a>> {
+        let members = self.names(field).filter_map(|name| find_path(object, name));
+        let is_empty = |json| field != Field::Text && json == "\"\"";
+        members.min_by_key(|member| (member.json == "null", is_empty(member.json), member.case != Case::Exact))
+    }
+}
+
+/// A name with dots is tried as a whole first, because CSV has columns such as `author.name`.
+fn find_path<'a>(object: &'a RawJsonObject, path: &str) -> Option<Member<'a>> {
+    if let Some((name, json, case)) = find_member(object, path) {
+        return Some(Member { name: Some(name), json, case });
+    }
+    let (first, rest) = path.split_once('.')?;
+    let child = |object: &RawJsonObject<'a>, name| {
+        find_member(object, name).filter(|(_, _, case)| *case != Case::Ambiguous).map(|(_, json, _)| json)
+    };
+    let json = rest.split('.').try_fold(child(object, first)?, |json, name| match json {
+        "null" => Some(json),
+        _ => child(&RawJsonObject::read(json)?, name),
+    })?;
+    Some(Member { name: None, json, case: Case::Exact })
+}
+
+/// The name and the JSON of a member. Of members with the same name the last one counts, as in `JSON.parse`.
+fn find_member<'a, 'json>(object: &'a RawJsonObject<'json>, wanted: &str) -> Option<(&'a str, &'json str, Case)> {
+    let members = object.members().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
+    members.fold(None, |found, (name, json)| match found {
+        _ if name == wanted => Some((name, json, Case::Exact)),
+        None => Some((name, json, Case::Other)),
+        Some((_, _, Case::Exact)) => found,
+        Some(_) => Some((name, json, Case::Ambiguous)),
+    })
+}
+
+fn parse_mapping(text: &str) -> Result<(Field, String), &'static str> {
+    let (field, name) = text.split_once('=').unwrap_or_default();
+    match Field::ALL.into_iter().find(|known| known.usual_names()[0] == field.trim()) {
+        Some(field) if !name.trim().is_empty() => Ok((field, name.trim().to_owned())),
+        _ => Err("expected FIELD=NAME, such as user=author, where FIELD is room, user, text, time, id or ns"),
+    }
+}

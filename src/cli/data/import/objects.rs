@@ -1,0 +1,215 @@
+//! Reads a file of any supported format as a sequence of JSON objects. The content shows the format, so pipes work.
+
+use std::io::{self, BufRead};
+
+use moim_raft::user_file::BYTE_ORDER_MARK;
+
+use super::{
+    csv::Csv,
+    decode::{decode, peek},
+    field_map::FieldMap,
+    json_stream::JsonStream,
+    lines::Lines,
+};
+use crate::json::RawJsonObject;
+
+/// Longest line, row or element. The largest message fits, even if all of its characters are escaped.
+pub const OBJECT_BYTES_MAX: usize = 16 << 20;
+/// Advice for an oversized JSON value, which is usually a whole chat in one object.
+pub const SPLIT_ADVICE: &str =
+    "write one object per message; to extract a nested array, use \"jq -c .messages[] FILE\"";
+/// Number of bytes from which the format is detected.
+const DETECTION_BYTES: usize = 64 << 10;
+
+/// Number of the line in which an object begins, and its JSON or the reason why it has none. The JSON is not validated.
+pub type Object = (u64, Result<String, String>);
+
+pub struct Objects {
+    reader: Reader,
+    peeked: Option<Object>,
+}
+
+enum Reader {
+    Lines(Lines),
+    JsonStream(JsonStream),
+    Csv(Csv),
+}
+
+impl Objects {
+    /// `map` has the names by which a header of CSV is recognised.
+    pub fn open(input: impl BufRead + 'static, map: &FieldMap) -> io::Result<Self> {
+        let (start, input) = peek(decode(Box::new(input))?, DETECTION_BYTES)?;
+        let text = String::from_utf8_lossy(&start).replace(BYTE_ORDER_MARK, "");
+        let reader = match text.trim_start() {
+            text if is_json_stream(text) => Reader::JsonStream(JsonStream::new(input)),
+            text if is_json_lines(text) => Reader::Lines(Lines::new(input)),
+            // A comment above an array is reported as a bad line.
+            text if text.lines().nth(1) == Some("[") => Reader::JsonStream(JsonStream::new(input)),
+            _ => Reader::Csv(Csv::new(&start, input, map)?),
+        };
+        Ok(Self { reader, peeked: None })
+    }
+
+    /// The next object. Reading can continue after a bad object, but not after an `io::Error`.
+    pub fn next_object(&mut self) -> io::Result<Option<Object>> {
+        self.peek()?;
+        Ok(self.peeked.take())
+    }
+
+    /// The object that [`Self::next_object`] returns next.
+    pub fn peek(&mut self) -> io::Result<Option<&Object>> {
+        if self.peeked.is_none() {
+            self.peeked = match &mut self.reader {
+                Reader::Lines(lines) => lines.next_object(),
+                Reader::JsonStream(stream) => stream.next_object(),
+                Reader::Csv(csv) => csv.next_object(),
+            }?;
+        }
+        Ok(self.peeked.as_ref())
+    }
+
+    pub fn is_csv(&self) -> bool {
+        matches!(self.reader, Reader::Csv(_))
+    }
+
+    /// See [`Csv::notices`].
+    pub fn notices(&self) -> Vec<String> {
+        if let Reader::Csv(csv) = &self.reader { csv.notices() } else { Vec::new() }
+    }
+}
+
+/// True for an array or a pretty-printed object. A title of CSV may begin with a bracket too, as in `[Draft] Chat`.
+fn is_json_stream(start: &str) -> bool {
+    match start.strip_prefix('[').map(str::trim_start) {
+        Some(elements) => elements.starts_with("null") || !elements.starts_with(char::is_alphabetic),
+        None => start.lines().next().is_some_and(|line| line.trim_end() == "{"),
+    }
+}
+
+/// Also true if a database client has printed a heading above the objects, so that the heading is reported as a bad line.
+fn is_json_lines(start: &str) -> bool {
+    let mut objects = start.lines().take(3).filter_map(RawJsonObject::read);
+    start.is_empty() || start.starts_with('{') || objects.any(|object| object.members().next().is_some())
+}
+
+/// The error for an object of [`OBJECT_BYTES_MAX`]. It ends the reading, because the object may be endless.
+pub fn too_large(what: &str, line: u64, advice: &str) -> io::Error {
+    io::Error::other(format!("{what} {line} is over {} MiB, so {advice}", OBJECT_BYTES_MAX >> 20))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::{BufReader, Cursor, Read},
+        iter,
+    };
+
+    use flate2::{Compression, read::GzEncoder};
+    use serde_json::Value;
+
+    use super::*;
+
+    /// Each object as `LINE JSON` or `LINE! CAUSE`.
+    fn read_from(input: impl BufRead + 'static) -> io::Result<Vec<String>> {
+        let mut objects = Objects::open(input, &FieldMap::default())?;
+        let show = |(line, json): Object| json.map_or_else(|why| format!("{line}! {why}"), |it| format!("{line} {it}"));
+        iter::from_fn(|| objects.next_object().transpose()).map(|object| object.map(show)).collect()
+    }
+
+    /// Reads from a pipe that delivers one byte at a time.
+    fn read(bytes: impl Into<Vec<u8>>) -> io::Result<Vec<String>> {
+        read_from(BufReader::with_capacity(1, Cursor::new(bytes.into())))
+    }
+
+    fn gzip(bytes: &[u8]) -> Vec<u8> {
+        let mut packed = Vec::new();
+        GzEncoder::new(bytes, Compression::fast()).read_to_end(&mut packed).unwrap();
+        packed
+    }
+
+    /// Checks a file in each encoding, both plain and as two members of gzip.
+    fn assert_reads(text: &str, expected: &[&str]) {
+        for text in [text.to_owned(), format!("{BYTE_ORDER_MARK}{text}")] {
+            let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
+            for bytes in [text.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+                assert_eq!(read([gzip(&bytes[..5]), gzip(&bytes[5..])].concat()).unwrap(), expected);
+                assert_eq!(read(bytes).unwrap(), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn json_lines_are_numbered() {
+        // In UTF-16, the first characters have the bytes of a line feed between them, and the others cross chunks.
+        let last = format!("\u{100}\u{a05}\u{100}{}", "🙂".repeat(3000));
+        assert_reads(&format!("{{}}\r\n \r\n\n{BYTE_ORDER_MARK}{last}"), &["1 {}", &format!("4 {last}")]);
+    }
+
+    #[test]
+    fn arrays_and_pretty_objects_are_split() {
+        let tricky = r#"{"a":"}],\"\\","b":[{}]}"#;
+        let text = format!("[{tricky},7][]\u{feff}[\n {{\n}},\n{{}}\n]\n");
+        assert_reads(&text, &[&format!("1 {tricky}"), "1 7", "2 {\n}", "4 {}"]);
+        assert_reads("// chat\n[\n{}]", &["1 // chat", "3 {}"]);
+        assert_reads("{\n}\n{\n}{}", &["1 {\n}", "3 {\n}", "4 {}"]);
+    }
+
+    #[test]
+    fn csv_is_read_as_spreadsheets_save_it() {
+        for (title, delimiter) in [("[Draft] Chat", ","), ("Chat, 2024;;", ";"), ("\"Chat\"", "\t"), ("sep=^", "^")] {
+            for end in ["\n", "\r\n", "\r"] {
+                let rows = "\n\nUser ,text,time,\nada,\"é,\n\"\"\",1,\n,,,\n\u{feff}User,text,time,\n007,,2,\"x\"";
+                let text = Value::from(format!("é{delimiter}{end}\""));
+                let first = format!(r#"4 {{"User":"ada","text":{text},"time":"1","column_4":null}}"#);
+                let second = r#"8 {"User":"007","text":null,"time":"2","column_4":"x"}"#;
+                assert_reads(&(title.to_owned() + &rows.replace(',', delimiter).replace('\n', end)), &[&first, second]);
+            }
+        }
+    }
+
+    #[test]
+    fn bad_object_is_reported_with_its_line() {
+        for (bytes, cause) in [
+            (&b"{}\ntw\xf6\n{}"[..], "UTF-8"),
+            (b"{\0}\0\n\0\0\xd8\n\0", "UTF-8"),
+            (b"[{},\n{\"\xf6\":1}]", "UTF-8"),
+            (b"user,time,text\na,1,tw\xf6", "UTF-8"),
+            (b"user,time,text\na,1,yes, no", "this row has 4"),
+            (b"user,time,text\na,1", "this row has 2"),
+            (b"user,time,text\na,1,\"yes\" or \"no\"", "quote"),
+            (b"user,time,text\na,1,\"open\nb,2,next\n", "quote"),
+        ] {
+            let objects = read(bytes).unwrap();
+            assert!(objects.iter().any(|it| it.starts_with("2! ") && it.contains(cause)), "{objects:?}");
+        }
+    }
+
+    #[test]
+    fn unreadable_file_names_its_cause() {
+        let packed = gzip(b"{}\n{}\n");
+        for (bytes, cause) in [
+            (&packed[..packed.len() - 1], "gzip data is cut short"),
+            (&[&packed[..packed.len() - 8], &[0; 8]].concat(), "gzip data is damaged"),
+            (b"\x28\xb5\x2f\xfd", "zstd -dc"),
+            (b"PK\x03\x04", "workbook"),
+            (b"[{},\n{},", "cut short in line 2"),
+            (b"[{\n\"a\":\"b\n}]", "string in line 2"),
+            (br#"[{"a":"5\\" disk"}]"#, "backslash"),
+            (b"Chat\nwho;text;time", "line 2 has [\"who\", \"text\", \"time\"]"),
+            (b"user,text,time,text", "\"text\" twice"),
+            (b"user,text,time,gr\xf6sse", "UTF-8"),
+            (b"hello", "not JSON"),
+        ] {
+            let why = read(bytes).unwrap_err().to_string();
+            assert!(why.contains(cause), "{why}");
+        }
+    }
+
+    #[test]
+    fn endless_object_is_refused() {
+        for (start, rest) in [("{}\n", b'x'), ("[\n{", b'['), ("user,text,time\n\"", b'\n'), ("user,text,at\n", b',')] {
+            let why = read_from(BufReader::new(start.as_bytes().chain(io::repeat(rest)))).unwrap_err().to_string();
+            assert!(why.contains("line 2 is over"), "{why}");
+        }
+    }
+}

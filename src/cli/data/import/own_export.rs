@@ -1,0 +1,260 @@
+//! Imports a file that `moim export` has written.
+//!
+//! ```text
+//! objects ─▶ checked_export (survey, room_index, spool) ─▶ check of the cluster ─▶ POST /v1/import/records
+//! ```
+//!
+//! The whole file is read before the first request. So a bad line, a missing end, a setting that is too low or a room that
+//! exists changes nothing.
+
+mod checked_export;
+mod restrictions;
+mod room_index;
+mod spool;
+mod survey;
+
+use std::{collections::BTreeSet, io};
+
+use clap::Args;
+use http::Method;
+use moim_raft::{command::Stamp, level};
+use serde::de::IgnoredAny;
+
+pub use self::checked_export::CheckedExport;
+use self::spool::Batch;
+use super::{report_incomplete_import, report_with_outcome, sender::all_nodes_support};
+use crate::{
+    admin::{
+        export_format::{ExportCounts, read_header},
+        record_import_types::{
+            ExistingRoom, ImportNeeds, ROOM_DELETED_MESSAGE, RecordImportRequest, RecordImportResponse,
+        },
+    },
+    cli::{
+        CliError,
+        admin_client::AdminClient,
+        chat::listing::percent_encode,
+        data::{export::describe_counts, file_argument::temporary_file_name},
+        pluralize, print_error, print_wrapped,
+        terminal::progress::Progress,
+    },
+};
+
+const RECORDS_PATH: &str = "/v1/import/records";
+
+#[derive(Args, Clone, Copy, Default, PartialEq)]
+pub struct ExportOptions {
+    /// Accept a moim export with messages older than history.ttl, which then expire
+    #[arg(long)]
+    allow_expired: bool,
+    /// Skip the rooms in a moim export that already exist with a different history
+    #[arg(long)]
+    skip_existing: bool,
+    /// Delete and reimport every room in a moim export that already exists
+    #[arg(long, conflicts_with = "skip_existing")]
+    replace: bool,
+}
+
+/// True if the export is an earlier state of this cluster. A bad header and outdated nodes are reported by later checks.
+pub async fn is_superseded(admin: &mut AdminClient, header_json: &str) -> Result<bool, CliError> {
+    let Ok(header) = read_header(header_json) else { return Ok(false) };
+    if admin.cluster_status().await?.cluster == Some(header.cluster) {
+        return Ok(true);
+    }
+    if !all_nodes_support(admin, level::RECORD_IMPORTS).await? {
+        return Ok(false);
+    }
+    // An empty `check` would count as absent.
+    let body = format!(r#"{{"header":{header_json},"check":{{"room_messages":0}}}}"#);
+    let response: RecordImportResponse = admin.send_idempotent(Method::POST, RECORDS_PATH, body.into()).await?;
+    Ok(response.predates_restore)
+}
+
+pub struct ExportImporter<'a> {
+    pub admin: &'a mut AdminClient,
+    pub export: CheckedExport,
+    pub options: ExportOptions,
+}
+
+impl ExportImporter<'_> {
+    pub async fn run(mut self, is_dry_run: bool) -> Result<(), CliError> {
+        self.check_cluster().await.map_err(|error| report_with_outcome(error, "nothing was imported"))?;
+        if is_dry_run {
+            let contents = describe_counts(self.export.survey.counts);
+            print_wrapped(&format!(
+                "The export contains {contents}. It fits the cluster's settings. Nothing was imported.\n"
+            ));
+            return Ok(());
+        }
+        let imported = self.send().await.map_err(report_incomplete_import)?;
+        print_wrapped(&summary(self.export.survey.counts, imported));
+        Ok(())
+    }
+
+    /// Refuses a cluster that would not take or keep all records.
+    async fn check_cluster(&mut self) -> Result<(), CliError> {
+        let ExportOptions { allow_expired, skip_existing, replace } = self.options;
+        let is_of_user = self.export.header.selection.user.is_some();
+        if replace && is_of_user {
+            let why = "a single user's export would replace everyone else's messages; leave --replace out";
+            return Err(CliError::Unsafe(why.to_owned()));
+        }
+        if !all_nodes_support(self.admin, level::RECORD_IMPORTS).await? {
+            return Err(CliError::Unsafe("some nodes are too old to import an export; upgrade all of them".to_owned()));
+        }
+        let needs = ImportNeeds {
+            oldest: self.export.survey.needs.oldest.filter(|_| !allow_expired),
+            rooms_per_user: self.export.rooms.rooms_per_user,
+            ..self.export.survey.needs
+        };
+        let mut existing = BTreeSet::new();
+        let mut incomplete = BTreeSet::new();
+        for batch in self.export.outline.take_batches().map_err(spool_error)? {
+            let response = self.post(&batch.map_err(spool_error)?, Some(needs)).await?;
+            existing.extend(response.result.existing);
+            incomplete.extend(response.incomplete);
+        }
+        for room in &existing {
+            let name = describe_room(room);
+            print_error(&if replace {
+                format!("{name} already exists")
+            } else if incomplete.contains(room) {
+                format!(
+                    "warning: {name} is incomplete because an earlier import was interrupted; import that file again, or use --replace"
+                )
+            } else {
+                format!("{name} has another history here")
+            });
+        }
+        match pluralize(existing.len() as u64, "room") {
+            _ if existing.is_empty() => {}
+            rooms if skip_existing => print_error(&format!("--skip-existing leaves {rooms} out")),
+            rooms if replace => print_error(&format!("--replace deletes {rooms}")),
+            rooms => {
+                let or_replace =
+                    if is_of_user { "" } else { ", or --replace to delete them and import the exported ones" };
+                return Err(CliError::Unsafe(format!(
+                    "the cluster already has {rooms} from the export, and histories cannot be merged. Add --skip-existing to \
+                     keep the cluster's rooms{or_replace}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Deletes the rooms that begin in a batch. This happens just before the batch, so that each room is missing only briefly.
+    async fn delete_rooms_of(&mut self, batch: &Batch, deleted: &mut Vec<ExistingRoom>) -> Result<(), CliError> {
+        let new_lines = batch.records.iter().skip(usize::from(batch.resumes));
+        let records: Vec<_> =
+            new_lines.filter(|record| self.export.rooms.digest_at(record.line).is_some()).cloned().collect();
+        if records.is_empty() {
+            return Ok(());
+        }
+        let response = self.post(&Batch { records, ..Batch::default() }, Some(ImportNeeds::default())).await?;
+        for existing in response.result.existing {
+            let ExistingRoom { ns, room, .. } = &existing;
+            let path = format!("/v1/rooms/{}?ns={}", percent_encode(room.as_str()), percent_encode(ns.as_str()));
+            self.admin.delete_in_steps::<IgnoredAny>(&path).await?;
+            deleted.push(existing);
+        }
+        Ok(())
+    }
+
+    async fn send(&mut self) -> Result<ExportCounts, CliError> {
+        let (mut imported, mut progress) = (ExportCounts::default(), Progress::immediate());
+        let total = self.export.lines.records();
+        let mut newest_sent = None;
+        for batch in self.export.lines.take_batches().map_err(spool_error)? {
+            let batch = batch.map_err(spool_error)?;
+            let Batch { records_so_far: done, newest_entry, .. } = batch;
+            let mut deleted = Vec::new();
+            let result = async {
+                if self.options.replace {
+                    self.delete_rooms_of(&batch, &mut deleted).await?;
+                }
+                self.import_batch(batch, newest_sent).await
+            };
+            imported += result.await.inspect_err(|_| {
+                for room in &deleted {
+                    print_error(&format!("{} was deleted and may not have been imported yet", describe_room(room)));
+                }
+            })?;
+            newest_sent = newest_entry;
+            progress.show(|| format!("{done} of {total} records ({}%)", done * 100 / total));
+        }
+        Ok(imported)
+    }
+
+    /// `newest_sent` is the previous batch's [`Batch::newest_entry`].
+    ///
+    /// The cluster refuses to resume a room that is gone, whether it was deleted or has expired. The import continues only if
+    /// all of the room's entries so far have expired, because nothing else is lost then.
+    async fn import_batch(&mut self, batch: Batch, newest_sent: Option<Stamp>) -> Result<ExportCounts, CliError> {
+        let error = match self.post(&batch, None).await {
+            Ok(response) => return Ok(response.result.imported),
+            Err(error) => error,
+        };
+        let is_room_gone = error.to_string().contains(ROOM_DELETED_MESSAGE);
+        if !(is_room_gone && self.options.allow_expired && self.has_expired(newest_sent).await?) {
+            return Err(error);
+        }
+        print_error(&format!("warning: {error}; continuing, because all of its messages so far had expired"));
+        let imported = self.post(&Batch { resumes: false, ..batch }, None).await?.result.imported;
+        // The room was counted when it was first created.
+        Ok(ExportCounts { rooms: imported.rooms.saturating_sub(1), ..imported })
+    }
+
+    /// True if a time is older than `history.ttl` by the cluster's clock.
+    async fn has_expired(&mut self, at: Option<Stamp>) -> Result<bool, CliError> {
+        match self.post(&Batch::default(), Some(ImportNeeds { oldest: at, ..ImportNeeds::default() })).await {
+            Err(CliError::Unsafe(_)) => Ok(true),
+            result => result.map(|_| false),
+        }
+    }
+
+    async fn post(&mut self, batch: &Batch, check: Option<ImportNeeds>) -> Result<RecordImportResponse, CliError> {
+        let mut records = batch.records.clone();
+        for record in &mut records {
+            record.digest = self.export.rooms.digest_at(record.line);
+        }
+        let request = RecordImportRequest {
+            header: self.export.header_json.clone(),
+            records,
+            resumes: batch.resumes,
+            continues: batch.continues,
+            skip_existing: self.options.skip_existing,
+            all_existing: self.options.replace,
+            check,
+        };
+        let body = serde_json::to_vec(&request).map_err(CliError::failed)?;
+        self.admin.send_idempotent(Method::POST, RECORDS_PATH, body.into()).await
+    }
+}
+
+fn describe_room(ExistingRoom { ns, room, users }: &ExistingRoom) -> String {
+    let subject = match &users[..] {
+        [one, other] => format!("the conversation {room} between {:?} and {:?}", one.as_str(), other.as_str()),
+        _ => format!("the room {:?}", room.as_str()),
+    };
+    format!("{subject} in {:?}", ns.as_str())
+}
+
+fn summary(all: ExportCounts, imported: ExportCounts) -> String {
+    let skipped = all.with_nouns().into_iter().zip(imported.with_nouns());
+    let skipped: Vec<String> = skipped
+        .filter(|((all, _), (new, _))| all > new)
+        .map(|((all, noun), (new, _))| pluralize(all - new, noun))
+        .collect();
+    let mut text = format!("Imported {}.\n", describe_counts(imported));
+    if !skipped.is_empty() {
+        text += &format!("Skipped {}.\n", skipped.join(", "));
+    }
+    text
+}
+
+fn spool_error(error: io::Error) -> CliError {
+    CliError::failed(format!(
+        "cannot buffer the export in {}: {error}; choose another directory",
+        temporary_file_name()
+    ))
+}

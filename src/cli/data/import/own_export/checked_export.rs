@@ -1,0 +1,98 @@
+//! Reads an export to its end, and keeps what its import needs.
+
+use std::io;
+
+use moim_raft::command::ExportRecord;
+use serde_json::value::RawValue;
+
+use super::{
+    restrictions::RestrictionFilter,
+    room_index::{RoomIndex, RoomIndexer},
+    spool::Spool,
+    spool_error,
+    survey::Survey,
+};
+use crate::{
+    admin::{
+        export_format::{ExportHeader, ExportLine, read_header, read_line},
+        record_import_types::NumberedRecord,
+    },
+    cli::{
+        CliError,
+        data::import::{bad_lines::BadLines, objects::Objects},
+        print_error,
+        terminal::{output::sanitize_for_terminal, progress::Progress},
+    },
+};
+
+pub struct CheckedExport {
+    pub header: ExportHeader,
+    pub header_json: Box<RawValue>,
+    pub survey: Survey,
+    pub rooms: RoomIndex,
+    pub lines: Spool,
+    /// The lines that the cluster checks beforehand: those of rooms, and those that begin a namespace.
+    pub outline: Spool,
+}
+
+impl CheckedExport {
+    /// Reads all lines, and reports each bad one. `is_superseded` is the result of [`super::is_superseded`].
+    pub fn read(
+        mut objects: Objects,
+        is_superseded: bool,
+        read_error: impl Fn(io::Error) -> CliError,
+    ) -> Result<Self, CliError> {
+        let refuse = |why: String| read_error(io::Error::other(sanitize_for_terminal(why)));
+        let first = objects.next_object().map_err(&read_error)?.and_then(|(_, json)| json.ok()).unwrap_or_default();
+        let header = read_header(&first).map_err(|why| refuse(format!("in its header, {why}")))?;
+        let (mut survey, mut rooms, mut last_ns) = (Survey::default(), RoomIndexer::new(), None);
+        let mut lines = Spool::new().map_err(CliError::failed)?;
+        let mut outline = Spool::new().map_err(CliError::failed)?;
+        let mut restrictions = RestrictionFilter::new(&header, is_superseded);
+        let mut keep = |record: ExportRecord, line: u64, json: String| {
+            if !restrictions.admit(&record) {
+                return Ok(());
+            }
+            let numbered = NumberedRecord { line, record: RawValue::from_string(json)?, digest: None };
+            let is_in_outline = match &record {
+                ExportRecord::OfUser { ns, .. } => last_ns.replace(ns.clone()).as_ref() != Some(ns),
+                other => matches!(other, ExportRecord::Room { .. }),
+            };
+            if is_in_outline {
+                outline.push(&record, numbered.clone())?;
+            }
+            rooms.add(line, &record)?;
+            lines.push(&record, numbered)
+        };
+        let (mut bad_lines, mut progress) = (BadLines::default(), Progress::delayed());
+        while !bad_lines.are_too_many()
+            && let Some((line, json)) = objects.next_object().map_err(&read_error)?
+        {
+            let checked = json.and_then(|json| {
+                let parsed = read_line(&json, &header)?;
+                survey.add(&parsed)?;
+                Ok((parsed, json))
+            });
+            match checked {
+                Ok((ExportLine::Record(record), json)) => keep(record, line, json).map_err(spool_error)?,
+                Ok((ExportLine::End { .. }, _)) => {}
+                Err(why) => {
+                    survey.add_bad_line();
+                    bad_lines.report(format_args!("line {line}"), why);
+                }
+            }
+            progress.show(|| format!("read up to line {line}"));
+        }
+        if !bad_lines.are_too_many() && !survey.has_ended() {
+            return Err(refuse("the export is cut short: its final \"end\" line is missing".to_owned()));
+        }
+        let rooms = rooms.finish(&mut bad_lines).map_err(spool_error)?;
+        bad_lines.into_result()?;
+        survey.warnings().for_each(|warning| print_error(&format!("warning: {warning}")));
+        if let Some(notice) = restrictions.notice() {
+            print_error(&notice);
+        }
+        let header_json = RawValue::from_string(first).map_err(CliError::failed)?;
+        Ok(Self { header, header_json, survey, rooms, lines, outline })
+    }
+}

@@ -1,0 +1,53 @@
+//! Keeps an import from reinstating bans and blocks that have been lifted since the export.
+//!
+//! The import decides this, not the export, because only the import knows the target cluster.
+
+use moim_raft::command::{ExportRecord, UserItem};
+
+use crate::admin::export_format::ExportHeader;
+
+/// Number of skipped bans and blocks that are named.
+const EXAMPLES_MAX: usize = 20;
+
+pub struct RestrictionFilter {
+    /// True if the export is an earlier state of the target cluster.
+    is_superseded: bool,
+    is_of_room: bool,
+    examples: Vec<String>,
+    has_more: bool,
+}
+
+impl RestrictionFilter {
+    pub fn new(header: &ExportHeader, is_superseded: bool) -> Self {
+        Self { is_superseded, is_of_room: header.selection.room.is_some(), examples: Vec::new(), has_more: false }
+    }
+
+    /// Returns false for a record that must be skipped, and remembers it for the notice.
+    pub fn admit(&mut self, record: &ExportRecord) -> bool {
+        let example = match record {
+            ExportRecord::Ban { user, .. } if self.is_superseded || self.is_of_room => {
+                format!("the ban on {:?}", user.as_str())
+            }
+            ExportRecord::OfUser { user, item: UserItem::Block(other), .. } if self.is_superseded => {
+                format!("the block of {:?} by {:?}", other.as_str(), user.as_str())
+            }
+            _ => return true,
+        };
+        if self.examples.len() < EXAMPLES_MAX {
+            self.examples.push(example);
+        } else {
+            self.has_more = true;
+        }
+        false
+    }
+
+    pub fn notice(&self) -> Option<String> {
+        let reason = if self.is_superseded {
+            "the export is an earlier state of this cluster, so the current bans and blocks are kept"
+        } else {
+            "bans apply to the whole cluster, so they are not imported with a single room"
+        };
+        let more = if self.has_more { ", and more" } else { "" };
+        (!self.examples.is_empty()).then(|| format!("{reason}; skipping {}{more}", self.examples.join(", ")))
+    }
+}

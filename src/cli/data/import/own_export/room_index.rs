@@ -1,0 +1,93 @@
+//! Facts about the rooms of an export that are known only after their last lines.
+
+use std::io;
+
+use moim_raft::{
+    codec,
+    command::{ExportRecord, Namespace, RoomItem, User},
+    state::RoomName,
+};
+use sha2::{Digest, Sha256};
+
+use crate::cli::data::import::{SORT_BUFFER_BYTES, bad_lines::BadLines, external_sort::ExternalSort};
+
+/// Upper bound of the memory for two names and a number.
+const SORTED_ITEM_BYTES: usize = 400;
+
+pub struct RoomIndex {
+    /// The digest of each finished room, after the number of its first line.
+    digests: Vec<(u64, u64)>,
+    /// Memberships of ordinary rooms that one user has at most.
+    pub rooms_per_user: u64,
+}
+
+impl RoomIndex {
+    /// The digest of the room that begins in this line, by which a cluster recognises a repeated import.
+    pub fn digest_at(&self, line: u64) -> Option<u64> {
+        self.digests.binary_search_by_key(&line, |(first, _)| *first).ok().map(|nth| self.digests[nth].1)
+    }
+}
+
+pub struct RoomIndexer {
+    digests: Vec<(u64, u64)>,
+    /// The first line of the current room, and the hash of its records so far.
+    current: Option<(u64, Sha256)>,
+    is_in_conversation: bool,
+    rooms: ExternalSort<(RoomName, u64)>,
+    members: ExternalSort<(Namespace, User)>,
+}
+
+impl RoomIndexer {
+    pub fn new() -> Self {
+        let (rooms, members) = (ExternalSort::new(SORT_BUFFER_BYTES), ExternalSort::new(SORT_BUFFER_BYTES));
+        Self { digests: Vec::new(), current: None, is_in_conversation: false, rooms, members }
+    }
+
+    pub fn add(&mut self, line: u64, record: &ExportRecord) -> io::Result<()> {
+        match record {
+            ExportRecord::Room { ns, room, about } => {
+                self.end_room();
+                (self.current, self.is_in_conversation) = (Some((line, Sha256::new())), about.conversation.is_some());
+                self.rooms.push(SORTED_ITEM_BYTES, ((ns.clone(), room.clone()), line))?;
+            }
+            ExportRecord::InRoom { ns, item: RoomItem::Member { user, .. }, .. } if !self.is_in_conversation => {
+                self.members.push(SORTED_ITEM_BYTES, (ns.clone(), user.clone()))?;
+            }
+            ExportRecord::InRoom { .. } => {}
+            ExportRecord::OfUser { .. } | ExportRecord::Ban { .. } => self.end_room(),
+        }
+        // The encoding of the log is the same in every version, and for any order of the fields in a line.
+        if let Some((_, hash)) = &mut self.current {
+            hash.update(codec::body(record)?);
+        }
+        Ok(())
+    }
+
+    fn end_room(&mut self) {
+        if let Some((line, hash)) = self.current.take() {
+            // Six bytes are exact as a JSON number.
+            self.digests
+                .push((line, hash.finalize()[..6].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))));
+        }
+    }
+
+    /// Also reports each room that begins a second time, as after a rename.
+    pub fn finish(mut self, bad_lines: &mut BadLines) -> io::Result<RoomIndex> {
+        self.end_room();
+        let mut previous = None;
+        for room in self.rooms.into_sorted()? {
+            let (name, line) = room?;
+            if previous.as_ref() == Some(&name) && !bad_lines.are_too_many() {
+                bad_lines.report(format_args!("line {line}"), "this room is in the file twice; rename it".to_owned());
+            }
+            previous = Some(name);
+        }
+        let (mut previous, mut rooms, mut rooms_per_user) = (None, 0, 0);
+        for member in self.members.into_sorted()? {
+            let member = Some(member?);
+            rooms = if member == previous { rooms + 1 } else { 1 };
+            (previous, rooms_per_user) = (member, rooms_per_user.max(rooms));
+        }
+        Ok(RoomIndex { digests: self.digests, rooms_per_user })
+    }
+}

@@ -1,0 +1,167 @@
+//! Checks the order of an export's lines, counts them, and finds the settings that a cluster needs for them.
+
+use moim_raft::{
+    command::{ExportRecord, ExportedRoom, Position, RoomItem, Stamp, User},
+    state::{HISTORY_ENTRY_OVERHEAD_BYTES, RoomName},
+};
+
+use crate::{
+    admin::{
+        export_format::{ExportCounts, ExportLine},
+        record_import_types::ImportNeeds,
+    },
+    cli::pluralize,
+};
+
+/// Latest time of a message: the year 5138. A later one has a wrong unit, and would keep its room from expiring.
+const TIME_MAX: Stamp = 100_000_000_000_000;
+
+#[derive(Default)]
+pub struct Survey {
+    pub records: u64,
+    pub counts: ExportCounts,
+    pub needs: ImportNeeds,
+    room: Option<RoomSurvey>,
+    has_bad_lines: bool,
+    is_past_rooms: bool,
+    lone_reactions: u64,
+    /// Number of records that the last line names.
+    exported_records: Option<u64>,
+}
+
+struct RoomSurvey {
+    name: RoomName,
+    /// The users of a conversation.
+    users: Option<Vec<User>>,
+    /// Id of the last message so far, or the room's floor.
+    last_id: Position,
+    messages: u64,
+    bytes: u64,
+    /// Bytes without the contents of edited messages.
+    unedited_bytes: u64,
+    /// Time of the last message so far.
+    last: Option<Stamp>,
+    /// Number of further members with which the room keeps its last message at any age.
+    missing_members: u64,
+}
+
+impl Survey {
+    pub fn add_bad_line(&mut self) {
+        self.has_bad_lines = true;
+    }
+
+    /// Takes the next line, or says why it cannot come here.
+    pub fn add(&mut self, line: &ExportLine) -> Result<(), &'static str> {
+        let record = match line {
+            _ if self.has_ended() => return Err("this line comes after the end of the export"),
+            ExportLine::Record(record) => record,
+            ExportLine::End { records } => {
+                self.end_room();
+                self.exported_records = Some(*records);
+                return Ok(());
+            }
+        };
+        self.records += 1;
+        self.counts += ExportCounts::of(record);
+        match record {
+            ExportRecord::Room { .. } if self.is_past_rooms => {
+                return Err("all rooms must come before the grants, read marks, blocks, profiles and bans");
+            }
+            ExportRecord::Room { ns, room, about } => {
+                self.end_room();
+                self.room = Some(RoomSurvey::new((ns.clone(), room.clone()), about));
+            }
+            ExportRecord::InRoom { ns, room, item } => {
+                match self.room.as_mut().filter(|current| current.name.0 == *ns && current.name.1 == *room) {
+                    Some(current) => current.add(item, &mut self.needs)?,
+                    // The room's own line may be among the bad ones.
+                    None if self.has_bad_lines => {}
+                    None => return Err("this line does not follow its room's \"room\" line"),
+                }
+                self.lone_reactions += u64::from(matches!(item, RoomItem::Reaction { .. }));
+            }
+            ExportRecord::OfUser { .. } | ExportRecord::Ban { .. } => {
+                self.end_room();
+                self.is_past_rooms = true;
+            }
+        }
+        Ok(())
+    }
+
+    fn end_room(&mut self) {
+        let (Some(room), needs) = (self.room.take(), &mut self.needs) else { return };
+        needs.room_messages = needs.room_messages.max(room.messages);
+        // A room keeps a single message of any size, and edits may grow it to twice the limit.
+        if room.messages > 1 {
+            needs.room_bytes = needs.room_bytes.max(room.unedited_bytes).max(room.bytes.div_ceil(2));
+        }
+        if room.missing_members > 0 {
+            needs.oldest = earlier(needs.oldest, room.last);
+        }
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.exported_records.is_some()
+    }
+
+    pub fn warnings(&self) -> impl Iterator<Item = String> {
+        let changed = self.exported_records.filter(|exported| *exported != self.records).map(|exported| {
+            format!("the export was written with {}, but this file has {}", pluralize(exported, "record"), self.records)
+        });
+        let reactions = (self.lone_reactions > 0).then(|| {
+            format!(
+                "the import leaves out {} to messages that are not in the export",
+                pluralize(self.lone_reactions, "reaction")
+            )
+        });
+        changed.into_iter().chain(reactions)
+    }
+}
+
+impl RoomSurvey {
+    fn new(name: RoomName, about: &ExportedRoom) -> Self {
+        let users = about.conversation.as_ref().map(|conversation| conversation.users.clone());
+        let missing_members = if users.is_some() { 2 } else { 1 };
+        Self {
+            name,
+            users,
+            last_id: about.floor,
+            messages: 0,
+            bytes: 0,
+            unedited_bytes: 0,
+            last: None,
+            missing_members,
+        }
+    }
+
+    fn add(&mut self, item: &RoomItem, needs: &mut ImportNeeds) -> Result<(), &'static str> {
+        match item {
+            RoomItem::Message(message) if message.id <= self.last_id => {
+                return Err("the id must be above those of the room's earlier messages, and above its \"expired\" id");
+            }
+            RoomItem::Message(message) if message.at > TIME_MAX => {
+                return Err("\"at\" must be milliseconds since 1970");
+            }
+            RoomItem::Member { user, .. } if self.users.as_ref().is_some_and(|users| !users.contains(user)) => {
+                return Err("this member is not among the users of the conversation");
+            }
+            RoomItem::Message(message) => {
+                let content = message.content().bytes();
+                self.last_id = message.id;
+                self.messages += 1;
+                self.bytes += HISTORY_ENTRY_OVERHEAD_BYTES + content as u64;
+                self.unedited_bytes +=
+                    HISTORY_ENTRY_OVERHEAD_BYTES + if message.edited.is_none() { content as u64 } else { 0 };
+                needs.message_bytes = needs.message_bytes.max(content);
+                needs.oldest = earlier(needs.oldest, self.last.replace(message.at));
+            }
+            RoomItem::Member { .. } => self.missing_members = self.missing_members.saturating_sub(1),
+            RoomItem::Deletion { .. } | RoomItem::Reaction { .. } | RoomItem::ImportKeys(_) => {}
+        }
+        Ok(())
+    }
+}
+
+fn earlier(one: Option<Stamp>, other: Option<Stamp>) -> Option<Stamp> {
+    one.into_iter().chain(other).min()
+}

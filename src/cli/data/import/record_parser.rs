@@ -1,0 +1,399 @@
+//! Reads one object of a file as a message.
+
+use std::collections::HashSet;
+
+use clap::Args;
+use moim_raft::{
+    command::{Namespace, Room, User, normalize_name},
+    propose::TEXT_BYTES_MAX,
+};
+
+use super::{
+    backslashes::{self, Backslashes},
+    cells,
+    extended_json::unwrap_scalar,
+    field_map::{Case, Field, FieldMap, Member},
+    record::{Location, Record},
+    time::TimeOptions,
+    warnings::Warnings,
+};
+use crate::{
+    admin::import_types::{check_imported_room, is_reserved_field, parse_source_id},
+    json::{JSON_TOO_DEEP_MESSAGE, RawJsonObject, is_nested_too_deep, minify_json, name_from_json},
+    socketio::invalid_name_message,
+};
+
+/// Prefix for a field whose name is the server's, such as `id`, or is taken.
+const FIELD_ESCAPE: &str = "original_";
+
+#[derive(Args)]
+pub struct ParseOptions {
+    /// Namespace for messages without "ns"
+    #[arg(long, value_name = "NS", default_value = "/")]
+    ns: String,
+    /// Room for messages without "room"
+    #[arg(long, value_name = "ROOM")]
+    room: Option<String>,
+    #[command(flatten)]
+    pub map: FieldMap,
+    #[command(flatten)]
+    time: TimeOptions,
+}
+
+impl ParseOptions {
+    pub fn are_default(&self) -> bool {
+        self.ns == "/" && self.room.is_none() && self.map == FieldMap::default() && self.time == TimeOptions::default()
+    }
+}
+
+pub struct RecordParser<'a> {
+    options: &'a ParseOptions,
+    is_csv: bool,
+    /// The text and the fields of `--map`, until an object has had them.
+    unmatched: Vec<Field>,
+    backslashes: Backslashes,
+    warnings: Warnings,
+}
+
+impl<'a> RecordParser<'a> {
+    pub fn new(options: &'a ParseOptions, is_csv: bool) -> Self {
+        let unmatched = options.map.mapped_fields().chain([Field::Text]).collect();
+        Self { options, is_csv, unmatched, backslashes: Backslashes::Absent, warnings: Warnings::default() }
+    }
+
+    pub fn parse(&mut self, Location { line, index }: Location, json: &str) -> Result<Record, String> {
+        let object: RawJsonObject =
+            serde_json::from_str(json).map_err(|error| describe_bad_json(line, json, &error))?;
+        self.backslashes.observe(line, json, self.is_csv);
+        let (options, is_csv) = (self.options, self.is_csv);
+        let (ns, room) = (self.find(Field::Ns, line, &object)?, self.find(Field::Room, line, &object)?);
+        let (user, text) = (self.find(Field::User, line, &object)?, self.find(Field::Text, line, &object)?);
+        let (time, id) = (self.find(Field::Time, line, &object)?, self.find(Field::Id, line, &object)?);
+        let missing = |field| describe_missing(field, &options.map, &object);
+        let name = |field, member, default: Option<&str>| match value(member) {
+            Some(json) if is_csv && let Some(id) = cells::object_id(json) => Ok(id.to_owned()),
+            Some(json) => parse_name(field, json),
+            None => default.map(str::to_owned).ok_or_else(|| missing(field)),
+        };
+        let ns = ns.filter(|ns| ns.json != "null" || ns.name == Some("ns"));
+        // The id stays among the fields, because replies name a message by it. Slack's `ts` is such an id too.
+        let used = [ns, room, user, text, time.filter(|time| time.name != Some("ts"))].map(|member| member?.name);
+        let record = Record {
+            room: (
+                checked_name(Field::Ns, name(Field::Ns, ns, Some(&options.ns))?, Namespace::new)?,
+                checked_name(Field::Room, name(Field::Room, room, options.room.as_deref())?, Room::new)?,
+            ),
+            user: match user {
+                Some(Member { json: "null", .. }) => User::SERVER,
+                _ => checked_name(Field::User, name(Field::User, user, None)?, User::new)?,
+            },
+            text: minify_json(value(text).unwrap_or("\"\"")),
+            micros: self.parse_time(line, value(time).ok_or_else(|| missing(Field::Time))?)?,
+            line,
+            index,
+            id: match value(id) {
+                Some(json) if is_csv && let Some(id) = cells::plain_id(json) => Some(id.to_owned()),
+                json => json.and_then(parse_source_id),
+            },
+            fields: other_fields(&object, |name, json| used.contains(&Some(name)) || self.is_csv && json == "null"),
+        };
+        if !is_csv && value(text).is_none() {
+            self.warnings.add(line, "the message has no text, so it is imported with an empty one");
+        }
+        check_record(&record).map(|()| record).map_err(str::to_owned)
+    }
+
+    /// Refuses a file in which no object had the text or a field of `--map`, because the name is probably wrong.
+    pub fn check_fields_matched(&self) -> Result<(), String> {
+        let Some(&field) = self.unmatched.first() else { return Ok(()) };
+        if !self.options.map.is_mapped(field) {
+            return Err(format!("\"{field}\" is missing from every line; name its field with --map {field}=NAME"));
+        }
+        let flags: Vec<_> = self.options.map.names(field).map(|name| format!("--map {field}={name}")).collect();
+        Err(format!("no line matches {}", flags.join(" or ")))
+    }
+
+    pub fn into_warnings(mut self) -> Warnings {
+        if let Backslashes::Doubled { first_line } = self.backslashes {
+            let effect = "Otherwise, line breaks are imported as a literal \\n";
+            self.warnings.add(first_line, &format!("{}. {effect}", backslashes::CAUSE));
+        }
+        self.warnings
+    }
+
+    /// The member that counts as a field.
+    fn find<'o>(&mut self, field: Field, line: u64, object: &'o RawJsonObject) -> Result<Option<Member<'o>>, String> {
+        let Some(member) = self.options.map.find(field, object) else { return Ok(None) };
+        self.unmatched.retain(|unmatched| *unmatched != field);
+        let has_default = field == Field::Ns || field == Field::Room && self.options.room.is_some();
+        if has_default && !self.options.map.is_mapped(field) {
+            // Slack's `room` describes a call.
+            if field == Field::Room && unwrap_scalar(member.json).starts_with('{') {
+                return Ok(None);
+            }
+            let is_loose = member.case != Case::Exact || field == Field::Room && member.json.starts_with('{');
+            if is_loose && self.is_complete_with_exact_names(object) {
+                let name = member.name.unwrap_or_default();
+                let advice = format!("to use it in place of --{field}, add --map {field}={name}");
+                self.warnings.add(line, &format!("\"{name}\" is only kept as a field; {advice}"));
+                return Ok(None);
+            }
+        }
+        if self.is_csv
+            && let Some(warning) = cells::doubt(field, member.json)
+        {
+            self.warnings.add(line, warning);
+        }
+        match member.case {
+            Case::Ambiguous if field == Field::Id && !self.options.map.is_mapped(field) => Ok(None),
+            Case::Ambiguous => Err(format!(
+                "\"{field}\" matches several names that differ only in case; choose one with --map {field}=NAME"
+            )),
+            _ if self.is_csv && field != Field::Text && cells::is_rounded(member.json) => Err(format!(
+                "\"{field}\" is {:.60}, which a spreadsheet has rounded; import the original file, or open it with this \
+                 column as text",
+                member.json
+            )),
+            _ => Ok(Some(member)),
+        }
+    }
+
+    /// True if JSON is a message without other cases and without Extended JSON. Every release imports such a line, so
+    /// its room must not change: a second import would double it.
+    fn is_complete_with_exact_names(&self, object: &RawJsonObject) -> bool {
+        let exact = |field| self.options.map.find(field, object).filter(|member| member.case == Case::Exact);
+        let is_plain = |field| exact(field).is_some_and(|member| !member.json.starts_with('{'));
+        let has_room = self.options.room.is_some() || is_plain(Field::Room);
+        // A message without a text belongs in the same room as its neighbours.
+        let is_text_exact = self.options.map.find(Field::Text, object).is_none_or(|text| text.case == Case::Exact);
+        !self.is_csv && has_room && is_plain(Field::User) && is_plain(Field::Time) && is_text_exact
+    }
+
+    fn parse_time(&mut self, line: u64, json: &str) -> Result<u64, String> {
+        let time = self.options.time.parse(json)?;
+        if time.is_ambiguous {
+            let warning = "this time occurred twice, because the clocks were set back, so the earlier one is used; \
+                           export times in UTC to tell them apart";
+            self.warnings.add(line, warning);
+        }
+        Ok(time.micros)
+    }
+}
+
+fn value(member: Option<Member<'_>>) -> Option<&str> {
+    member.map(|member| member.json).filter(|json| *json != "null")
+}
+
+/// Refuses what no cluster accepts.
+fn check_record(record: &Record) -> Result<(), &'static str> {
+    check_imported_room(&record.room.1)?;
+    if record.bytes() > TEXT_BYTES_MAX {
+        Err("the message is too large for any limits.text; shorten it")
+    } else if is_nested_too_deep(&record.text) || is_nested_too_deep(record.field_members()) {
+        Err(JSON_TOO_DEEP_MESSAGE)
+    } else {
+        Ok(())
+    }
+}
+
+fn parse_name(field: Field, json: &str) -> Result<String, String> {
+    match unwrap_scalar(json) {
+        // Ids of databases may have more digits than a number of JavaScript.
+        digits if digits.bytes().all(|byte| byte.is_ascii_digit()) => Ok(digits.to_owned()),
+        json if json.starts_with('{') => {
+            Err(format!("\"{field}\" is an object; select one of its fields, as in --map {field}={field}.name"))
+        }
+        json => name_from_json(json).map_err(|other| format!("\"{field}\" is {other}; expected a name in quotes")),
+    }
+}
+
+fn checked_name<T>(field: Field, name: String, new: fn(String) -> Option<T>) -> Result<T, String> {
+    let name = normalize_name(&name).unwrap_or(name);
+    new(name.clone()).ok_or_else(|| invalid_name_message(&format!("\"{field}\""), &name))
+}
+
+/// An object with the members that are not omitted, each under a key of its own. The members of an object `fields` count
+/// as the line's own, because the admin port writes messages in that form. They keep their names in a conflict.
+fn other_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool) -> Option<String> {
+    let nested = object.get("fields").and_then(RawJsonObject::read);
+    let mut members = distinct_members(object);
+    members.retain(|(name, json)| !is_omitted(name, json) && (*name != "fields" || nested.is_none()));
+    members.extend(nested.iter().flat_map(distinct_members));
+    let names: HashSet<&str> = members.iter().map(|(name, _)| *name).collect();
+    let (mut keys, mut written) = (HashSet::new(), Vec::new());
+    for (name, json) in members.into_iter().rev() {
+        let mut key = name.to_owned();
+        while is_reserved_field(&key.to_lowercase()) || keys.contains(&key) || key != name && names.contains(&*key) {
+            key.insert_str(0, FIELD_ESCAPE);
+        }
+        written.push(format!("\"{key}\":{}", minify_json(json)));
+        keys.insert(key);
+    }
+    written.reverse();
+    (!written.is_empty()).then(|| format!("{{{}}}", written.join(",")))
+}
+
+/// An object's members, each name once. The last value counts, as in `JSON.parse`.
+fn distinct_members<'a>(object: &'a RawJsonObject) -> Vec<(&'a str, &'a str)> {
+    let mut members: Vec<_> = object.members().collect();
+    let mut seen = HashSet::with_capacity(members.len());
+    members.reverse();
+    members.retain(|(name, _)| seen.insert(*name));
+    members.reverse();
+    members
+}
+
+fn describe_missing(field: Field, map: &FieldMap, object: &RawJsonObject) -> String {
+    let advice = if object.get("messages").is_some_and(|json| json.starts_with('[')) {
+        "to import this object's \"messages\" array, extract it with \"jq -c .messages[] FILE\"".to_owned()
+    } else if map.is_mapped(field) || map.find(field, object).is_some() {
+        format!("this line has no value in {}", map.names(field).collect::<Vec<_>>().join(" or "))
+    } else {
+        let alternative = if field == Field::Room { ", or add --room" } else { "" };
+        format!("name its field with --map {field}=NAME{alternative}")
+    };
+    format!("\"{field}\" is missing; {advice}")
+}
+
+fn describe_bad_json(line: u64, json: &str, error: &serde_json::Error) -> String {
+    let position = match error.line() as u64 {
+        0 | 1 => " at ".to_owned(),
+        inner => format!(" at line {} ", line + inner - 1),
+    };
+    let cause = if json.starts_with('[') {
+        "it is a JSON array; write one object for each message".to_owned()
+    } else if !json.starts_with('{') {
+        format!("it begins with `{json:.30}`; remove headings, comments and row counts")
+    } else if json.contains("}\r{") {
+        "the lines end with CR; save the file with LF or CRLF".to_owned()
+    } else if backslashes::has_doubled_quote_escape(json) {
+        backslashes::CAUSE.to_owned()
+    } else if error.is_eof() {
+        "the line is cut short".to_owned()
+    } else {
+        error.to_string().replace(&format!(" at line {} ", error.line()), &position)
+    };
+    format!("this is not a JSON object: {cause:.200}")
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser;
+
+    use super::*;
+
+    fn options(flags: &str) -> ParseOptions {
+        #[derive(Parser)]
+        struct Command {
+            #[command(flatten)]
+            options: ParseOptions,
+        }
+        Command::parse_from(["import"].into_iter().chain(flags.split_whitespace())).options
+    }
+
+    fn parse(flags: &str, json: &str) -> Result<Record, String> {
+        RecordParser::new(&options(flags), false).parse(Location::default().next(1), json)
+    }
+
+    #[test]
+    fn fields_are_found_in_other_cases_by_mappings_and_in_extended_json() {
+        for (flags, json) in [
+            ("--room x", r#"{"Room":"r","USER":"u","Text":"t","TimeStamp":1512085950,"ID":7}"#),
+            ("", r#"{"Room":"x","room":"r","user":"u","User":"x","text":"t","Time":1,"at":1512085950,"id":"7"}"#),
+            ("", r#"{"room":{"$oid":"r"},"user":{"$oid":"u"},"text":"t","at":1512085950,"_id":{"$numberLong":"7"}}"#),
+            (
+                "--map room=a.b --map user=user --map user=by.bot.name --map id=n",
+                r#"{"a.b":"r","user":null,"by":{"Bot":{"name":"u"}},"text":"t","at":1512085950,"id":1,"n":7.0}"#,
+            ),
+        ] {
+            let Record { room, user, text, micros, id, .. } = parse(flags, json).unwrap();
+            assert_eq!((room.1.as_str(), user.as_str(), &*text), ("r", "u", "\"t\""), "{json}");
+            assert_eq!((micros, id.as_deref()), (1_512_085_950_000_000, Some("7")), "{json}");
+        }
+    }
+
+    #[test]
+    fn line_that_is_complete_with_exact_names_keeps_its_room() {
+        let options = options("--room general");
+        let mut parser = RecordParser::new(&options, false);
+        let json = r#"{"Room":"r","NS":"/x","user":"u","text":"t","at":1512085950}"#;
+        let Record { room, fields, .. } = parser.parse(Location::default(), json).unwrap();
+        assert_eq!((room.0.as_str(), room.1.as_str()), ("/", "general"));
+        assert_eq!(fields.unwrap(), r#"{"original_Room":"r","NS":"/x"}"#);
+        assert!(parser.into_warnings().lines().any(|line| line.contains("--map room=Room")));
+    }
+
+    #[test]
+    fn cells_of_database_tools_are_understood_or_named() {
+        let options = options("");
+        let mut parser = RecordParser::new(&options, true);
+        for id in ["7.0", "ObjectId(7)"] {
+            let json = format!(r#"{{"room":"ObjectId(a1)","user":"5.0","text":"NULL","at":"1512085950","id":"{id}"}}"#);
+            let Record { room, user, id, .. } = parser.parse(Location::default().next(2), &json).unwrap();
+            assert_eq!((room.1.as_str(), user.as_str(), id.as_deref()), ("a1", "5.0", Some("7")));
+        }
+        let warnings: String = parser.into_warnings().lines().collect();
+        assert!(warnings.contains("line 2 and 1 other: NULL") && warnings.contains("not the name 7"), "{warnings}");
+    }
+
+    #[test]
+    fn no_key_is_stored_twice() {
+        let json = r#"{"user":"u","text":"","at":1512085950,"id":1,"a":2,"a":3,"fields":{"original_id":4,"a":5}}"#;
+        let fields = parse("--room r", json).unwrap().fields.unwrap();
+        assert_eq!(fields, r#"{"original_original_id":1,"original_a":3,"original_id":4,"a":5}"#);
+    }
+
+    #[test]
+    fn rounded_number_identifies_nothing() {
+        let json = |member| format!(r#"{{"room":"r","user":"u","text":"1.2E+18","at":1512085950,{member}}}"#);
+        let as_csv = |member| RecordParser::new(&options(""), true).parse(Location::default(), &json(member));
+        for member in [r#""id":"1.2E+18""#, r#""user":"1,2E+18""#, r#""at":"1.71456E+12""#] {
+            assert!(as_csv(member).unwrap_err().contains("rounded"), "{member}");
+        }
+        assert_eq!(as_csv(r#""id":"1e18""#).unwrap().id.unwrap(), "1e18");
+        assert_eq!(parse("", &json(r#""id":1.2e+18"#)).unwrap().id, None);
+    }
+
+    #[test]
+    fn other_fields_are_kept_and_reserved_names_are_escaped() {
+        let json =
+            r#"{"user":42,"text":"\u00e9","ts":"1512085950.000216","ID":12345678901234567890,"fields":{"n": 1.0}}"#;
+        let record = parse("--room general", json).unwrap();
+        assert_eq!((record.room.1.as_str(), record.user.as_str(), &*record.text), ("general", "42", "\"é\""));
+        assert_eq!(record.fields.unwrap(), r#"{"ts":"1512085950.000216","original_ID":12345678901234567890,"n":1.0}"#);
+    }
+
+    #[test]
+    fn no_field_of_an_export_is_lost() {
+        let json = r#"{"user":1234567890123456789,"text":"","time":1512085950,"room":{},"id":1,"original_id":2}"#;
+        let record = parse("--room general", json).unwrap();
+        assert_eq!((record.room.1.as_str(), record.user.as_str()), ("general", "1234567890123456789"));
+        assert_eq!(record.fields.unwrap(), r#"{"original_room":{},"original_original_id":1,"original_id":2}"#);
+        let json = r#"{"room":"r","user":"u","text":"","time":1512085950,"namespace":null}"#;
+        assert_eq!(parse("", json).unwrap().fields.unwrap(), r#"{"namespace":null}"#);
+    }
+
+    #[test]
+    fn bad_line_names_its_cause() {
+        for (json, cause) in [
+            ("[{}]", "JSON array"),
+            ("(3 rows)", "row counts"),
+            ("{}\r{}", "end with CR"),
+            (r#"{"text":"say \\"hi\\""}"#, "backslashes"),
+            (r#"{"name":"a","messages":[{}]}"#, "jq -c .messages[]"),
+            (r#"{"room":"a","User":"b","USER":"c"}"#, "--map user="),
+            ("{\n\"room\" 1}", "at line 2 column 8"),
+            (r#"{"room":"moim:x","user":"b","text":"","time":1512085950}"#, "another room"),
+            (r#"{"room":"a","#, "cut short"),
+            (r#"{"room":"a",,}"#, "at column 13"),
+            ("{}", "\"room\" is missing"),
+            (r#"{"room":""}"#, "is empty"),
+            (r#"{"room":"a"}"#, "\"user\" is missing"),
+            (r#"{"room":"a","user":{}}"#, "\"user\" is an object"),
+            (r#"{"room":"a","user":"b","text":""}"#, "\"time\" is missing"),
+        ] {
+            let why = parse("", json).unwrap_err();
+            assert!(why.contains(cause), "{json}: {why}");
+        }
+    }
+}

@@ -1,0 +1,10 @@
+//! Commands that save, load or remove stored data.
+
+pub mod backup;
+pub mod compact;
+pub mod export;
+pub mod file_argument;
+pub mod folder_owner;
+pub mod import;
+pub mod restore;
+pub mod retention;

@@ -1,0 +1,90 @@
+//! `moim restore`: makes the data folder of a new cluster's first node from a backup.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+};
+
+use clap::Args;
+use moim_raft::{
+    backup::{Backup, RestoredBackup},
+    cluster::clock::wall_clock,
+    resolver,
+};
+
+use super::{
+    backup::{describe_backup_contents, stale_backup_warning},
+    file_argument::{input_name, open_input, refuse_compressed, temporary_file},
+    folder_owner,
+};
+use crate::cli::{CliError, cluster::status::format_duration, print_error, print_stdout, terminal::output};
+
+#[derive(Args)]
+#[command(after_help = "\
+Start the other nodes with empty data directories, and they join this one.
+
+Examples:
+  gzip -dc chat.backup.gz | moim restore - --data /var/lib/moim/node
+  moim restore chat.backup --data /var/lib/moim/node --join a:3200,b:3200")]
+pub struct RestoreCommand {
+    /// File written by "moim backup", or - for standard input
+    file: PathBuf,
+    /// Data directory to restore into; must be empty or not exist yet
+    #[arg(long, value_name = "DIR")]
+    data: PathBuf,
+    /// Peer addresses of the cluster being replaced; the restore is refused while any of its nodes is up
+    #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
+    join: Vec<String>,
+}
+
+impl RestoreCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        let restored = self.restore().await.map_err(|error| match error {
+            CliError::Unsafe(why) => CliError::Unsafe(format!("{why}. Nothing was written")),
+            failure => failure,
+        })?;
+        self.join.iter().for_each(|address| warn_of_unknown_name(address));
+        folder_owner::chown_data_folder(&self.data)?;
+        let (about, data) = (&restored.about, self.data.display());
+        let argument = output::shell_quote(&data.to_string());
+        #[expect(clippy::disallowed_methods, reason = "the age is only shown")]
+        let age = wall_clock().saturating_sub(about.made_at) / 1000;
+        print_stdout(&format!(
+            "{data} contains {} from cluster {}, as they were {} ago.\nIt is the first node of the new cluster {}. \
+             Start it with\n\n  moim serve --data {argument} …\n\nand the others with empty directories, so that they \
+             join it. Clients get new sessions, in the same rooms.\n{}",
+            describe_backup_contents(&about.counts),
+            about.cluster,
+            format_duration(age),
+            restored.cluster,
+            stale_backup_warning(about),
+        ));
+        Ok(())
+    }
+
+    async fn restore(&self) -> Result<RestoredBackup, CliError> {
+        Ok(open_backup(&self.file)?.restore(&self.data, &self.join).await?)
+    }
+}
+
+/// Opens a backup that is a file or a stream.
+pub fn open_backup(file: &Path) -> Result<Backup, CliError> {
+    let name = input_name(file);
+    let unreadable = |error: io::Error| CliError::Unsafe(format!("cannot read {}: {error}", name.display()));
+    let mut input = open_input(file).map_err(unreadable)?;
+    refuse_compressed(&mut input).map_err(unreadable)?;
+    let backup = match input.get_ref().metadata().map_err(unreadable)?.is_file() {
+        true => Backup::from_file(input, name)?,
+        false => Backup::from_stream(input, name, temporary_file().map_err(CliError::failed)?)?,
+    };
+    Ok(backup)
+}
+
+/// Warns if the name of an old node does not exist. The node counts as down then, but the name may be mistyped.
+pub fn warn_of_unknown_name(address: &str) {
+    if resolver::host_and_port(address).is_ok_and(|(host, _)| host.is_unknown_name()) {
+        print_error(&format!(
+            "warning: the host name in {address} does not exist. Make sure that no node is running under another name"
+        ));
+    }
+}

@@ -1,0 +1,118 @@
+//! `moim drain` and `moim undrain`: take a node out of service without stopping it, and put it back.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use tokio::time::sleep;
+
+use super::drain_progress::DrainProgress;
+use crate::cli::{
+    CliError,
+    admin_client::{AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, STATUS_POLL_INTERVAL},
+    cluster::node_membership::parse_node_name,
+    pluralize, print_progress, print_wrapped,
+};
+
+#[derive(Args)]
+#[command(after_help = "\
+The command waits until the node's clients have moved. The drain continues after Ctrl-C or a timeout.
+
+Example:
+  moim drain node2 --admin 127.0.0.1:3101")]
+pub struct DrainCommand {
+    /// The node's name
+    #[arg(value_parser = parse_node_name)]
+    node: String,
+    #[command(flatten)]
+    admin: AdminConnectionArgs,
+    /// Seconds to wait [default: as long as clients keep moving]
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(1..))]
+    timeout: Option<u64>,
+}
+
+#[derive(Args)]
+#[command(after_help = "Example:\n  moim undrain node2 --admin 127.0.0.1:3101")]
+pub struct UndrainCommand {
+    /// The node's name
+    #[arg(value_parser = parse_node_name)]
+    node: String,
+    #[command(flatten)]
+    admin: AdminConnectionArgs,
+}
+
+impl DrainCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        let name = &self.node;
+        let admin = self.admin.open_client_for_change().await?;
+        let mut poller = ClusterPoller::open(admin.clone()).await?;
+        let node = find_node(poller.latest(), name)?.clone();
+        request_drain(&admin, name).await?;
+        print_wrapped(&format!(
+            "{name} is draining: its clients are moving to the other nodes. \"moim undrain {name}\" puts it back into \
+             service.\n"
+        ));
+        wait_until_drained(&mut poller, &node, self.timeout.map(Duration::from_secs)).await?;
+        print_wrapped(&match poller.latest().node_by_id(&node.id).and_then(|node| node.relayed) {
+            Some(relayed @ 1..) => format!(
+                "{name} is drained, but proxies {}, because the balancer still sends it requests. They reconnect when it stops.\n",
+                pluralize(relayed as u64, "WebSocket")
+            ),
+            _ => format!("{name} is drained.\n"),
+        });
+        Ok(())
+    }
+}
+
+/// Requests a drain of `node`. The cluster refuses if another node is draining or the quorum would be lost.
+pub async fn request_drain(admin: &AdminClient, node: &str) -> Result<(), CliError> {
+    admin.post(&format!("/v1/nodes/{node}/drain")).await
+}
+
+/// Waits until the node has no sockets, or its process has ended.
+pub async fn wait_until_drained(
+    poller: &mut ClusterPoller,
+    before: &NodeStatus,
+    timeout: Option<Duration>,
+) -> Result<(), CliError> {
+    let name = &before.name;
+    let mut progress = DrainProgress::new(before, timeout, Instant::now());
+    loop {
+        // A node may be silent for a moment, as during a leadership transfer.
+        let node = match poller.poll().await {
+            Ok(cluster) => cluster.node_by_id(&before.id).cloned().unwrap_or_default(),
+            Err(_) => NodeStatus { live: Some(true), ..NodeStatus::default() },
+        };
+        if node.incarnation > before.incarnation || node.ready.is_none() && node.live != Some(true) {
+            return Ok(());
+        }
+        if node.draining == Some(false) {
+            return Err(CliError::failed(format!(
+                "{name} was put back into service before all of its clients had moved"
+            )));
+        }
+        match progress.observe(&node, Instant::now(), print_progress) {
+            Ok(true) => return Ok(()),
+            Ok(false) => sleep(STATUS_POLL_INTERVAL).await,
+            Err(why) => return Err(CliError::failed(format!("{name} is still draining: {why}"))),
+        }
+    }
+}
+
+impl UndrainCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        let admin = self.admin.open_client_for_change().await?;
+        find_node(&admin.cluster_status().await?, &self.node)?;
+        // Only the node itself can accept clients again. Any other node forwards the request to it.
+        admin.post(&format!("/v1/nodes/{}/undrain", self.node)).await?;
+        print_wrapped(&format!("{} is in service again.\n", self.node));
+        Ok(())
+    }
+}
+
+fn find_node<'a>(cluster: &'a ClusterStatus, name: &str) -> Result<&'a NodeStatus, CliError> {
+    if let Some(node) = cluster.nodes.iter().find(|node| node.name == name) {
+        return Ok(node);
+    }
+    let names: Vec<&str> = cluster.nodes.iter().map(|node| node.name.as_str()).collect();
+    Err(CliError::Usage(format!("there is no node \"{name}\"; the nodes are {}", names.join(", "))))
+}

@@ -1,0 +1,133 @@
+//! Runs the golden scripts in `tests/gate`.
+//!
+//! | command | effect |
+//! | --- | --- |
+//! | `cluster NAME…` | makes healthy voters; the first one leads |
+//! | `begin [allow_refusals] [no_history]` | begins a deploy in the present state |
+//! | `restart NAME [PATH=VALUE…]` | the deploy restarts a node, which comes back with these fields |
+//! | `crash NAME` | a node starts again by itself; `assume_planned` counts that as a step of somebody else's deploy |
+//! | `set NAME PATH=VALUE…` | sets fields of a node's status; `*` names all nodes |
+//! | `problem NAME KIND [admits_nobody]` | gives a node a problem |
+//! | `after SECONDS` | lets time pass |
+//! | `ask PHASE [NAME] [moved=N] [returned=N] [earlier=N]` | prints the verdict |
+
+use std::error::Error;
+
+use goldenscript::{Argument, Command};
+use serde_json::{Value, json};
+
+use super::*;
+use crate::script_folder;
+
+type ScriptResult<T> = Result<T, Box<dyn Error>>;
+
+#[derive(Default)]
+struct GateRunner {
+    nodes: Vec<Value>,
+    gate: Option<Gate>,
+    now: Duration,
+}
+
+impl GateRunner {
+    fn status(&self) -> ScriptResult<ClusterStatus> {
+        Ok(serde_json::from_value(json!({ "nodes": self.nodes }))?)
+    }
+
+    fn gate(&mut self) -> ScriptResult<&mut Gate> {
+        Ok(self.gate.as_mut().ok_or("no deploy has begun")?)
+    }
+
+    fn change(&mut self, name: &str, change: impl Fn(&mut Value)) {
+        self.nodes.iter_mut().filter(|node| name == "*" || node["id"] == name).for_each(change);
+    }
+
+    fn set(&mut self, name: &str, fields: &[Argument]) {
+        for Argument { key, value, .. } in fields {
+            let value = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
+            let path = || key.iter().flat_map(|key| key.split('.'));
+            self.change(name, |node| *path().fold(node, |at, field| &mut at[field]) = value.clone());
+        }
+    }
+
+    fn start_again(&mut self, name: &str) {
+        self.change(name, |node| {
+            node["incarnation"] = json!(node["incarnation"].as_u64().map(|last| last + 1));
+            node["service"] = json!({ "rules": node["service"]["rules"].as_str().unwrap_or("old") });
+            (node["ready"], node["uptime"], node["warnings"]) = (json!(true), json!(1), json!([]));
+        });
+    }
+
+    fn ask(&mut self, command: &Command) -> ScriptResult<String> {
+        let mut args = command.consume_args();
+        let mut count = |name| args.lookup_parse(name).map(Option::unwrap_or_default);
+        let (moved, returned, returned_earlier) = (count("moved")?, count("returned")?, count("earlier")?);
+        let phase = match args.next_pos().ok_or("no phase")?.value.as_str() {
+            "begin" => Phase::Begin,
+            "before_drain" => Phase::BeforeDrain,
+            "draining" => Phase::Draining,
+            "before_stop" => Phase::BeforeStop,
+            "before_upgrade" => Phase::BeforeUpgrade,
+            "watch" => Phase::Watch,
+            "end" => Phase::End,
+            other => return Err(format!("unknown phase {other}").into()),
+        };
+        let node = args.next_pos().map(|node| node.value.as_str());
+        args.reject_rest()?;
+        let moves = StepMoves { moved, returned, returned_earlier, elapsed: Duration::from_secs(10) };
+        let (status, at) = (self.status()?, self.now);
+        Ok(match self.gate()?.judge(&status, Step { phase, node, moves }, at) {
+            Verdict::Continue => "continue".to_owned(),
+            Verdict::Wait(why) => format!("wait: {why}"),
+            Verdict::Stop { why, may_be_intended: false } => format!("stop: {why}"),
+            Verdict::Stop { why, may_be_intended: true } => format!("stop unless intended: {why}"),
+        })
+    }
+}
+
+impl goldenscript::Runner for GateRunner {
+    fn run(&mut self, command: &Command) -> ScriptResult<String> {
+        let words: Vec<_> = command.args.iter().filter(|arg| arg.key.is_none()).map(|arg| arg.value.as_str()).collect();
+        match (command.name.as_str(), &words[..]) {
+            ("cluster", names) => {
+                let node = |name: &&str| {
+                    json!({
+                        "id": name, "name": name, "role": "voter", "leader": *name == names[0], "ready": true, "live": true,
+                        "lag": 0, "incarnation": 1, "uptime": 1000, "version": "v1", "client": "host:3000",
+                        "service": { "rules": "old" },
+                    })
+                };
+                *self = Self { nodes: names.iter().map(node).collect(), ..Self::default() };
+            }
+            ("begin", options) => {
+                let before = Some(self.status()?).filter(|_| !options.contains(&"no_history"));
+                self.gate = Some(Gate::new(before, options.contains(&"allow_refusals")));
+            }
+            ("restart", [name]) => {
+                self.start_again(name);
+                self.set(name, &command.args[1..]);
+                let status = self.status()?;
+                self.gate()?.record_restart(status.node_by_id(name).ok_or("no such node")?);
+            }
+            ("crash", [name]) => self.start_again(name),
+            ("assume_planned", []) => {
+                let status = self.status()?;
+                self.gate()?.assume_planned_restarts(&status);
+            }
+            ("set", [name]) => self.set(name, &command.args[1..]),
+            ("problem", [name, kind, options @ ..]) => {
+                let problem =
+                    json!({ "kind": kind, "why": format!("{kind} fails"), "admits_nobody": !options.is_empty() });
+                self.change(name, |node| node["service"]["problems"] = json!([problem]));
+            }
+            ("after", [seconds]) => self.now += Duration::from_secs(seconds.parse()?),
+            ("ask", _) => return self.ask(command),
+            _ => return Err(format!("unknown command {command:?}").into()),
+        }
+        Ok(String::new())
+    }
+}
+
+#[test]
+fn gate_matches_the_golden_scripts() {
+    script_folder::run_golden_scripts("gate", GateRunner::default);
+}

@@ -1,0 +1,161 @@
+//! Measures what clients noticed of each restart.
+//!
+//! The numbers are the growth of the cluster's deploy record, which the dashboard shows, so the two agree.
+//! Each measurement continues where the last one ended: a client that returns
+//! late counts for the next node, and the sum is exact.
+
+use std::iter;
+
+use moim_raft::level;
+use serde::Deserialize;
+
+use crate::{
+    admin::status_types::DeploySummary,
+    cli::{
+        CliError,
+        admin_client::{ClusterPoller, ClusterStatus},
+    },
+};
+
+/// Clients that lost their connection because of a restart, and their outcomes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct ClientMoves {
+    pub moved: u64,
+    pub recovered: u64,
+    pub lost: u64,
+    pub gaps_ms: Vec<u64>,
+    /// Exact length of the longest gap. `gaps_ms` may be rounded down.
+    pub longest_gap_ms: Option<u64>,
+}
+
+impl ClientMoves {
+    /// Number of clients that are neither back nor lost yet.
+    pub fn away(&self) -> u64 {
+        self.moved.saturating_sub(self.recovered + self.lost)
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        self.moved += other.moved;
+        self.recovered += other.recovered;
+        self.lost += other.lost;
+        self.gaps_ms.extend(&other.gaps_ms);
+        self.longest_gap_ms = self.longest_gap_ms.max(other.longest_gap_ms);
+    }
+
+    /// Growth of the deploy record. All of `now` is new if another deploy has begun.
+    pub fn between(before: Option<&DeploySummary>, now: &DeploySummary) -> Self {
+        let before = before.filter(|before| before.at == now.at);
+        let growth = |count: fn(&DeploySummary) -> u64| count(now).saturating_sub(before.map_or(0, count));
+        let earlier = |ms| {
+            before.iter().flat_map(|before| &before.gaps).find(|bucket| bucket[0] == ms).map_or(0, |bucket| bucket[1])
+        };
+        let gaps_ms: Vec<u64> = now
+            .gaps
+            .iter()
+            .flat_map(|&[ms, clients]| iter::repeat_n(ms, clients.saturating_sub(earlier(ms)) as usize))
+            .collect();
+        let new_longest = now.longest_gap_ms().filter(|ms| Some(*ms) > before.and_then(DeploySummary::longest_gap_ms));
+        Self {
+            moved: growth(|deploy| deploy.moved),
+            recovered: growth(|deploy| deploy.recovered),
+            lost: growth(|deploy| deploy.lost),
+            longest_gap_ms: new_longest.or(gaps_ms.last().copied()),
+            gaps_ms,
+        }
+    }
+}
+
+/// The point up to which moves are measured.
+#[derive(Clone)]
+pub enum MoveCursor {
+    /// The deploy record, and the position of the state that had it.
+    Deploy { position: u64, record: Option<DeploySummary> },
+    /// A position in `GET /v1/gaps`. Below [`level::DEPLOY_MARKS`], the deploy record misses some clients.
+    Gaps { position: u64 },
+}
+
+/// Response to `GET /v1/gaps?after=<position>`: the sessions that were resumed or opened after that position.
+#[derive(Deserialize)]
+struct SessionGapsResponse {
+    /// Position of the last command that this response covers.
+    position: u64,
+    gaps: Vec<SessionGapRow>,
+    resumed: u64,
+    #[serde(default)]
+    fresh: u64,
+}
+
+#[derive(Deserialize)]
+struct SessionGapRow {
+    ms: u64,
+}
+
+impl MoveCursor {
+    /// Returns a cursor at the present. Ends the last deploy, so that the next record has only this command's restarts.
+    pub async fn begin(poller: &ClusterPoller) -> Result<Self, CliError> {
+        let (admin, cluster) = (poller.client(), poller.latest());
+        Ok(match cluster.level >= Some(level::DEPLOY_MARKS) {
+            true => {
+                admin.post("/v1/deploy/end").await?;
+                Self::Deploy { position: cluster.position, record: cluster.deploy.clone() }
+            }
+            false => Self::Gaps { position: admin.get_json::<SessionGapsResponse>("/v1/gaps?after=0").await?.position },
+        })
+    }
+
+    /// Reads the moves since the cursor, and returns them with the cursor behind them. `expected` is the number of clients that
+    /// the node had. `None` if the responding node is behind the cursor.
+    pub async fn read(&self, poller: &ClusterPoller, expected: u64) -> Result<Option<(ClientMoves, Self)>, CliError> {
+        match self {
+            Self::Deploy { position, record } => match poller.latest() {
+                ClusterStatus { position: now, deploy: Some(deploy), .. } if now >= position => Ok(Some((
+                    ClientMoves::between(record.as_ref(), deploy),
+                    Self::Deploy { position: *now, record: Some(deploy.clone()) },
+                ))),
+                _ => Ok(None),
+            },
+            Self::Gaps { position } => {
+                let seen: SessionGapsResponse = poller.client().get_json(&format!("/v1/gaps?after={position}")).await?;
+                let gaps_ms: Vec<u64> = seen.gaps.iter().map(|gap| gap.ms).collect();
+                let (recovered, longest_gap_ms) = (seen.resumed + seen.fresh, gaps_ms.iter().copied().max());
+                let moves = ClientMoves { moved: recovered.max(expected), recovered, lost: 0, gaps_ms, longest_gap_ms };
+                Ok(Some((moves, Self::Gaps { position: seen.position.max(*position) })))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn deploy(at: u64, [moved, recovered, lost]: [u64; 3], gaps: &[[u64; 2]], max: u64) -> DeploySummary {
+        serde_json::from_value(json!({
+            "nodes": [], "at": at, "took_ms": 0, "running": false, "moved": moved, "recovered": recovered, "lost": lost,
+            "away": 0, "gap_ms": { "p50": 0, "p99": 0, "max": max }, "gaps": gaps,
+        }))
+        .expect("a deploy")
+    }
+
+    #[test]
+    fn moves_are_the_growth_of_the_deploy_record() {
+        let first = deploy(1, [3, 2, 0], &[[50, 1], [992, 1]], 999);
+        let second = deploy(1, [7, 5, 1], &[[50, 3], [60, 1], [992, 1]], 999);
+        let moves = ClientMoves::between(Some(&first), &second);
+        assert_eq!(
+            moves,
+            ClientMoves { moved: 4, recovered: 3, lost: 1, gaps_ms: vec![50, 50, 60], longest_gap_ms: Some(60) }
+        );
+        let mut all = ClientMoves::between(None, &first);
+        all.add(&moves);
+        assert_eq!((all.moved, all.recovered, all.lost, all.away(), all.longest_gap_ms), (7, 5, 1, 1, Some(999)));
+    }
+
+    #[test]
+    fn record_of_another_deploy_counts_whole() {
+        let (old, new) = (deploy(1, [9, 9, 0], &[[50, 9]], 50), deploy(2, [1, 1, 0], &[[50, 1]], 50));
+        assert_eq!(ClientMoves::between(Some(&old), &new), ClientMoves::between(None, &new));
+    }
+}

@@ -1,0 +1,269 @@
+//! The plan of a deploy: what changes on each node, and what the operator must know before any node is touched.
+
+use std::{collections::BTreeMap, fmt};
+
+use moim_raft::level::{KNOWN, Level};
+use serde::Serialize;
+
+use super::RestartMethods;
+use crate::{
+    cli::{
+        CliError,
+        admin_client::{ClusterPoller, ClusterStatus, NodeStatus},
+        http_request::trusted_certs::cli_tls_config,
+        terminal::output::{pluralize, sanitize_for_terminal},
+    },
+    config::{
+        comparison::SettingChange,
+        limit_forecast::{LimitPlan, forecast_limits, is_cluster_limit},
+        open_connections::OpenConnections,
+    },
+    node::upgrade::{FullNodePlan, NodePlan},
+};
+
+/// Reason why a node that responds without a plan has none.
+const NO_PLAN_TEXT: &str = "a node running an earlier version cannot report what will change";
+
+#[derive(Serialize)]
+pub struct DeployPlan {
+    in_place: bool,
+    nodes: Vec<PlannedNode>,
+    /// Sentences about steps that cannot be undone, doubtful settings, and nodes that stay behind.
+    warnings: Vec<String>,
+}
+
+#[derive(Serialize)]
+struct PlannedNode {
+    #[serde(skip)]
+    id: String,
+    node: String,
+    /// The version that runs now.
+    version: Option<String>,
+    next: NodePlan,
+    #[serde(skip)]
+    warnings: Vec<String>,
+    #[serde(skip)]
+    limits: Option<LimitPlan>,
+}
+
+impl DeployPlan {
+    /// Runs the preflight of each node.
+    ///
+    /// # Errors
+    /// `Unsafe` if a node would not start, `NeedsRestart` if none of the methods works for it.
+    pub async fn request(poller: &ClusterPoller, methods: &RestartMethods) -> Result<Self, CliError> {
+        let (cluster, mut plans) = (poller.latest(), Vec::new());
+        for NodeStatus { name, .. } in &cluster.nodes {
+            let plan = match poller.client().request_plan(cluster, name, methods.in_place).await {
+                Err(CliError::Unsafe(why)) => {
+                    return Err(CliError::Unsafe(format!("{name}: {why}. No node was restarted")));
+                }
+                plan => plan?,
+            };
+            let unknown = || NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() }.into();
+            let plan = plan.unwrap_or_else(unknown);
+            if let Some(why) =
+                plan.base.needs_restart.as_ref().filter(|_| methods.in_place && methods.command.is_none())
+            {
+                return Err(CliError::NeedsRestart(format!("{name}: {why}")));
+            }
+            plans.push(plan);
+        }
+        Ok(Self::new(cluster, plans, methods.in_place))
+    }
+
+    /// `plans` are in the order of the cluster's nodes.
+    fn new(cluster: &ClusterStatus, plans: Vec<FullNodePlan>, in_place: bool) -> Self {
+        let planned = |(node, next): (&NodeStatus, FullNodePlan)| PlannedNode {
+            id: node.id.clone(),
+            node: node.name.clone(),
+            version: node.version.clone(),
+            next: next.base,
+            warnings: next.warnings,
+            limits: next.limits,
+        };
+        let nodes: Vec<_> = cluster.nodes.iter().zip(plans).map(planned).collect();
+        let warnings = [
+            level_warning(cluster, &nodes),
+            mixed_versions_warning(&nodes),
+            blind_gate_warning(cluster),
+            admin_tls_warning(&nodes),
+        ];
+        let limits = nodes.iter().filter_map(|node| Some((node.id.as_str(), node.limits.as_ref()?))).collect();
+        let warnings = warnings.into_iter().flatten().chain(config_warnings(&nodes)).chain(forecast_limits(&limits));
+        Self { in_place, warnings: warnings.collect(), nodes }
+    }
+
+    /// The highest format level of a node's next program, if that is known.
+    pub fn next_level(&self, id: &str, cluster: &ClusterStatus) -> Option<Level> {
+        // A restart may bring a program that no preflight has seen, such as a new image. Then the plan proves nothing.
+        let is_newer_than_planned = |PlannedNode { id, next, .. }: &PlannedNode| {
+            let now = cluster.node_by_id(id).and_then(|node| node.max_level);
+            !next.is_other_build && next.max_level.is_some() && now > next.max_level
+        };
+        if self.nodes.iter().any(is_newer_than_planned) {
+            return None;
+        }
+        self.nodes.iter().find(|node| node.id == id)?.next.max_level
+    }
+
+    /// Tells the poller where the admin ports will be.
+    pub fn announce_admin_ports(&self, poller: &mut ClusterPoller) {
+        let changes = || self.nodes.iter().flat_map(|node| &node.next.changes);
+        let moves = changes().filter(|change| ["admin", "advertise-admin"].contains(&change.setting.as_str()));
+        moves
+            .filter_map(|change| change.to.as_deref())
+            .filter(|to| !to.is_empty())
+            .for_each(|to| poller.expect_address(to));
+        if changes().any(|change| change.setting == "admin-tls.cert" && change.to.as_deref() == Some("")) {
+            poller.expect_plain_http();
+        }
+    }
+}
+
+/// Warns if the cluster's level rises. A program that is not known is assumed to be the one that runs this command.
+fn level_warning(cluster: &ClusterStatus, nodes: &[PlannedNode]) -> Option<String> {
+    let (level, next) = (cluster.level?, nodes.iter().map(|node| node.next.max_level.unwrap_or(KNOWN.max)).min()?);
+    let condition = match nodes.iter().all(|node| node.next.max_level.is_some()) {
+        true => String::new(),
+        false => format!("if the new binary is {}, ", crate::VERSION),
+    };
+    let step = if nodes.len() == 1 { "this step" } else { "the last step" };
+    (next > level).then(|| {
+        format!("{condition}{step} cannot be undone: format level {level} becomes {next}, which the older version cannot read")
+    })
+}
+
+/// The warnings of `moim config check`, each with the nodes that have it.
+fn config_warnings(nodes: &[PlannedNode]) -> Vec<String> {
+    let mut names_by_warning = BTreeMap::<_, Vec<_>>::new();
+    for node in nodes {
+        for warning in &node.warnings {
+            names_by_warning.entry(warning).or_default().push(node.node.as_str());
+        }
+    }
+    names_by_warning.into_iter().map(|(warning, names)| format!("{}: {warning}", names.join(", "))).collect()
+}
+
+fn mixed_versions_warning(nodes: &[PlannedNode]) -> Option<String> {
+    let is_new = |node: &&PlannedNode| node.next.version.is_some() && node.next.version != node.version;
+    let new = nodes.iter().find(is_new)?.next.version.as_ref()?;
+    let behind = nodes.iter().filter(|node| node.next.version.as_ref().is_some_and(|next| next != new));
+    let names: Vec<_> = behind.map(|node| node.node.as_str()).collect();
+    (!names.is_empty()).then(|| format!("the binary on the disk of {} is not {new}", names.join(" and ")))
+}
+
+fn admin_tls_warning(nodes: &[PlannedNode]) -> Option<String> {
+    let mut changes = nodes.iter().flat_map(|node| &node.next.changes);
+    let is_switched_on = changes.any(|change| change.setting == "admin-tls.cert" && change.from.as_deref() == Some(""));
+    let why = "the admin ports are switching to TLS: add --admin-ca FILE unless this machine trusts their certificate, \
+        or this command will lose contact with them";
+    (is_switched_on && cli_tls_config().is_none()).then(|| why.to_owned())
+}
+
+fn blind_gate_warning(cluster: &ClusterStatus) -> Option<String> {
+    let why = "nodes running an earlier version do not report refusals, so a wrong setting may go unnoticed: change \
+        settings in a later deploy";
+    cluster.nodes.iter().all(|node| node.service.is_none()).then(|| why.to_owned())
+}
+
+impl fmt::Display for DeployPlan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let nodes = pluralize(self.nodes.len() as u64, "node");
+        let mut lines = vec![match self.in_place {
+            true => format!("plan: upgrade {nodes} in place"),
+            false => format!("plan: restart {nodes}"),
+        }];
+        for PlannedNode { node, version, next, .. } in &self.nodes {
+            let version = version.as_deref().unwrap_or("?");
+            lines.push(match next.version.as_deref() {
+                Some(same) if same == version && next.is_other_build => format!("  {node}: {version}, different build"),
+                Some(same) if same == version && next.changes.is_empty() => format!("  {node}: {version}, unchanged"),
+                Some(same) if same == version => format!("  {node}: {version}, with changed settings"),
+                other => format!("  {node}: {version} -> {}", other.unwrap_or("?")),
+            });
+            let restart =
+                next.needs_restart.as_ref().filter(|_| self.in_place).map(|why| format!("it will be restarted: {why}"));
+            let stays_open = self.in_place && next.needs_restart.is_none();
+            let describe = |change| describe_change(change) + if stays_open { effect_note(change) } else { "" };
+            let notes = next.changes.iter().map(describe).chain(restart.or_else(|| next.unknown.clone()));
+            lines.extend(notes.map(|note| format!("    {note}")));
+        }
+        lines.extend(self.warnings.iter().map(|warning| format!("  warning: {warning}")));
+        f.write_str(&lines.iter().map(sanitize_for_terminal).collect::<Vec<_>>().join("\n"))
+    }
+}
+
+/// Says what a change means for the clients of an upgrade in place.
+fn effect_note(change: &SettingChange) -> &'static str {
+    match change.open_connections {
+        Some(OpenConnections::Stay) => "",
+        Some(OpenConnections::Recheck) => " (clients that it no longer admits reconnect)",
+        Some(OpenConnections::Reconnect) => " (clients reconnect)",
+        None => " (clients may reconnect)",
+    }
+}
+
+fn describe_change(SettingChange { setting, from, to, .. }: &SettingChange) -> String {
+    let (Some(from), Some(to)) = (from, to) else {
+        return format!("{setting} is set, which only the new version supports");
+    };
+    let concerns_balancer = match setting.as_str() {
+        "client" | "proxy-protocol" => true,
+        "tls.cert" => from.is_empty() || to.is_empty(),
+        _ => false,
+    };
+    let note = match () {
+        () if concerns_balancer => " (update the load balancer)",
+        () if from == to && is_cluster_limit(setting) => " (the cluster keeps its value)",
+        () if from == to => " (the hidden part changes)",
+        () => "",
+    };
+    format!("{setting}: \"{from}\" -> \"{to}\"{note}")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn plan_text(level: Level, plans: Value) -> String {
+        let plans: Vec<FullNodePlan> = serde_json::from_value(plans).expect("plans");
+        let nodes: Vec<_> = ["a", "b", "c"][..plans.len()]
+            .iter()
+            .map(|name| json!({ "name": name, "version": "1", "service": {} }))
+            .collect();
+        let cluster = serde_json::from_value(json!({ "level": level, "nodes": nodes })).expect("a response");
+        DeployPlan::new(&cluster, plans, true).to_string()
+    }
+
+    #[test]
+    fn plan_names_versions_changes_and_the_node_that_stays_behind() {
+        let changes = json!([{ "setting": "client", "from": "0.0.0.0:1", "to": "0.0.0.0:2", "open_connections": "reconnect" }, { "setting": "later" }]);
+        let plans = json!([
+            { "version": "2", "max_level": 4, "changes": changes },
+            { "version": "2", "max_level": 4, "needs_restart": "too old" },
+            { "version": "1", "max_level": 3 },
+        ]);
+        let expected = r#"plan: upgrade 3 nodes in place
+  a: 1 -> 2
+    client: "0.0.0.0:1" -> "0.0.0.0:2" (update the load balancer) (clients reconnect)
+    later is set, which only the new version supports (clients may reconnect)
+  b: 1 -> 2
+    it will be restarted: too old
+  c: 1, unchanged
+  warning: the binary on the disk of c is not 2"#;
+        assert_eq!(plan_text(3, plans), expected);
+    }
+
+    #[test]
+    fn plan_of_a_lone_node_says_what_cannot_be_undone() {
+        assert!(
+            plan_text(3, json!([{ "max_level": 4 }]))
+                .contains("warning: this step cannot be undone: format level 3 becomes 4")
+        );
+        assert!(plan_text(3, json!([{}])).contains("warning: if the new binary is"));
+        assert!(!plan_text(KNOWN.max, json!([{}])).contains("warning"));
+    }
+}

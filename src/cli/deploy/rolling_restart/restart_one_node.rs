@@ -1,0 +1,265 @@
+//! One step of a deploy: restarts one node or upgrades it in place, and asks the gate before, during and after that.
+
+use std::time::{Duration, Instant};
+
+use tokio::time::sleep;
+
+use super::{
+    Deploy, check_spare_voter,
+    client_moves::{ClientMoves, MoveCursor},
+    plan::DeployPlan,
+    report::NodeRestartReport,
+    shell_command::{run_shell_command, shell_command_for},
+    unrecovered::Unrecovered,
+};
+use crate::cli::{
+    CliError,
+    admin_client::{CAUGHT_UP_LAG_ENTRIES_MAX, NodeStatus, STATUS_POLL_INTERVAL, UpgradeClientImpact, node_readiness},
+    deploy::{
+        drain_progress::{DrainProgress, connections},
+        gate::{GATE_TIMEOUT, Phase, Step, StepMoves, Verdict},
+        upgrade::{upgrade_node, warn_if_upgrade_irreversible},
+    },
+    terminal::output::pluralize,
+};
+
+/// Timeout for clients that have not returned when their node is already back. It is needed because a client may have
+/// left permanently.
+const LATE_RETURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for the gate to name the cause of a failed request. The cluster declares a killed node down in this time.
+const CAUSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time after which the command says what it waits for.
+const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(1500);
+
+/// The step that is under way.
+pub struct CurrentStep {
+    /// The node before the step.
+    pub node: NodeStatus,
+    /// True from the request for a drain on.
+    pub is_drained: bool,
+    /// True once the node may have been stopped.
+    pub is_stopped: bool,
+    began: Instant,
+    /// Number of clients that are expected to move.
+    expected: u64,
+    /// The clients that have moved so far, and the cursor behind them.
+    moves: (ClientMoves, MoveCursor),
+    start: MoveCursor,
+    unrecovered: Unrecovered,
+}
+
+impl CurrentStep {
+    pub fn new(node: NodeStatus, start: MoveCursor) -> Self {
+        let moves = (ClientMoves::default(), start.clone());
+        Self {
+            node,
+            is_drained: false,
+            is_stopped: false,
+            began: Instant::now(),
+            expected: 0,
+            moves,
+            start,
+            unrecovered: Unrecovered::default(),
+        }
+    }
+
+    /// The cursor at which the next step begins.
+    pub fn end_cursor(&self) -> MoveCursor {
+        self.moves.1.clone()
+    }
+}
+
+impl Deploy {
+    /// Restarts one node, in place if that is wanted and possible.
+    pub(super) async fn run_step(&mut self, step: &mut CurrentStep, plan: &DeployPlan) -> Result<(), CliError> {
+        let id = step.node.id.clone();
+        let cluster = self.poller.latest();
+        warn_if_upgrade_irreversible(cluster, &id, plan.next_level(&id, cluster), self.options.progress).await;
+        let upgraded = match self.options.methods.in_place {
+            true => self.try_upgrade(step).await?,
+            false => None,
+        };
+        if upgraded.is_none() {
+            self.drain_and_restart(step).await?;
+        }
+        let took_ms = step.began.elapsed().as_millis() as u64;
+        let node = self.poller.latest().node_by_id(&id).cloned().unwrap_or_default();
+        self.gate.record_restart(&node);
+        self.done.push(id);
+        if node.client != step.node.client {
+            let address = node.client.as_deref().unwrap_or_default();
+            self.say(&format!("{}: now serves clients at {address}; update the load balancer", node.name));
+        }
+        let watched = self.watch(step).await;
+        let report =
+            NodeRestartReport::new(&node.name, step.moves.0.clone(), step.unrecovered, took_ms).in_place(upgraded);
+        self.say(&report.to_string());
+        self.reports.push(report);
+        watched
+    }
+
+    /// Upgrades a node in place. Returns `None` if it has to be restarted instead.
+    async fn try_upgrade(&mut self, step: &mut CurrentStep) -> Result<Option<UpgradeClientImpact>, CliError> {
+        self.pass_gate(step, Phase::BeforeUpgrade, |_, _| Ok(true)).await?;
+        self.say(&format!("{}: upgrading in place", step.node.name));
+        (step.began, step.is_stopped) = (Instant::now(), true);
+        let result = upgrade_node(&mut self.poller, &step.node, self.options.timeout).await;
+        step.is_stopped = !matches!(result, Err(CliError::NeedsRestart(_) | CliError::Unsafe(_)));
+        match result {
+            Ok((_, upgraded)) => {
+                step.expected = upgraded.closed as u64;
+                Ok(Some(upgraded))
+            }
+            Err(CliError::NeedsRestart(why)) if self.options.methods.command.is_some() => {
+                self.say(&format!("{why}; restarting it instead"));
+                check_spare_voter(self.poller.latest()).map(|()| None)
+            }
+            Err(failure) => Err(self.find_cause(step, Phase::BeforeUpgrade, failure).await),
+        }
+    }
+
+    async fn drain_and_restart(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
+        let (name, timeout) = (step.node.name.clone(), self.options.timeout);
+        let command = shell_command_for(self.options.methods.command.as_deref().unwrap_or_default(), &name)?;
+        self.pass_gate(step, Phase::BeforeDrain, |_, _| Ok(true)).await?;
+        let node = self.poller.latest().node_by_id(&step.node.id).unwrap_or(&step.node);
+        let sockets = node.sockets.unwrap_or(0) as u64;
+        let mut progress = DrainProgress::new(node, self.options.drain_timeout, Instant::now());
+        self.say(&format!("{name}: draining ({})", pluralize(connections(node).unwrap_or(0) as u64, "socket")));
+        (step.began, step.expected, step.is_drained) = (Instant::now(), sockets, true);
+        let drained = self.poller.send_node_action(&name, "drain").await;
+        step.is_drained = !matches!(drained, Err(CliError::Unsafe(_)));
+        if let Err(failure) = drained {
+            return Err(self.find_cause(step, Phase::Draining, failure).await);
+        }
+        let say = self.options.progress;
+        self.pass_gate(step, Phase::Draining, |node, _| progress.observe(node, Instant::now(), say)).await?;
+        self.pass_gate(step, Phase::BeforeStop, |_, _| Ok(true)).await?;
+
+        self.say(&format!("{name}: restarting"));
+        step.is_stopped = true;
+        run_shell_command(&command, timeout, self.options.is_json).await?;
+        self.wait_for_return(&step.node).await
+    }
+
+    /// Waits until the node is ready in a later incarnation. The gate is not asked, because nothing is left to prevent.
+    async fn wait_for_return(&mut self, before: &NodeStatus) -> Result<(), CliError> {
+        let is_back = |now: &NodeStatus| {
+            now.is_operational()
+                && now.lag.is_some_and(|lag| lag < CAUGHT_UP_LAG_ENTRIES_MAX)
+                // A learner may have become a voter meanwhile.
+                && (now.role == before.role || now.is_voter())
+                && now.incarnation > before.incarnation
+        };
+        let began = Instant::now();
+        loop {
+            let last = match self.poller.poll().await.map(|cluster| cluster.node_by_id(&before.id)) {
+                Ok(Some(node)) if is_back(node) => return Ok(()),
+                Ok(Some(node)) if node.ready.is_some() && node.incarnation == before.incarnation => {
+                    "its old process is still running: check that --restart restarts this node".to_owned()
+                }
+                Ok(Some(node)) => node_readiness(node).err().unwrap_or_else(|| "it is behind".to_owned()),
+                Ok(None) => "it is no longer in the cluster".to_owned(),
+                Err(failure) => failure.to_string(),
+            };
+            if began.elapsed() >= self.options.timeout {
+                let seconds = self.options.timeout.as_secs();
+                return Err(CliError::failed(format!("it did not become ready again within {seconds} s ({last})")));
+            }
+            sleep(STATUS_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Watches a node that is back for `--watch`, and until its clients have returned.
+    async fn watch(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
+        self.poller.prefer_newer_version().await;
+        let (began, watch, expected) = (Instant::now(), self.options.watch, step.expected);
+        let is_done = |_: &NodeStatus, moves: &ClientMoves| {
+            let are_back = moves.away() == 0 && moves.moved >= expected;
+            Ok(began.elapsed() >= if are_back { watch } else { watch.max(LATE_RETURN_TIMEOUT) })
+        };
+        let is_last = self.done.len() == self.before.nodes.len();
+        self.pass_gate(step, if is_last { Phase::End } else { Phase::Watch }, is_done).await
+    }
+
+    /// Asks the gate about each new status, until `is_done` is true and the gate lets the deploy continue. The end of a drain
+    /// needs only `is_done`, because the gate is asked again before the stop.
+    async fn pass_gate(
+        &mut self,
+        step: &mut CurrentStep,
+        phase: Phase,
+        mut is_done: impl FnMut(&NodeStatus, &ClientMoves) -> Result<bool, CliError>,
+    ) -> Result<(), CliError> {
+        let (mut responded_at, mut open_at, mut has_said_why) = (Instant::now(), Instant::now(), false);
+        loop {
+            match self.poll_moves(step).await {
+                // A node may be silent for a moment, as during a leadership transfer.
+                Err(failure) if responded_at.elapsed() >= self.options.timeout => return Err(failure),
+                Err(_) => {}
+                Ok(()) => {
+                    responded_at = Instant::now();
+                    let verdict = self.judge(step, phase);
+                    let node = self.poller.latest().node_by_id(&step.node.id);
+                    let is_done = match node {
+                        Some(node) if !matches!(verdict, Verdict::Stop { .. }) => is_done(node, &step.moves.0)?,
+                        _ => false,
+                    };
+                    match verdict {
+                        Verdict::Stop { why, may_be_intended } => {
+                            self.may_be_intended = may_be_intended;
+                            return Err(CliError::Failed(why));
+                        }
+                        Verdict::Continue if is_done => return Ok(()),
+                        Verdict::Continue => open_at = Instant::now(),
+                        Verdict::Wait(_) if is_done && phase == Phase::Draining => return Ok(()),
+                        Verdict::Wait(why) if open_at.elapsed() >= self.options.timeout.max(GATE_TIMEOUT) => {
+                            return Err(CliError::failed(format!("the cluster did not become stable ({why})")));
+                        }
+                        Verdict::Wait(why) if !has_said_why && open_at.elapsed() >= WAIT_NOTICE_DELAY => {
+                            has_said_why = true;
+                            self.say(&format!("waiting: {why}"));
+                        }
+                        Verdict::Wait(_) => {}
+                    }
+                }
+            }
+            sleep(STATUS_POLL_INTERVAL).await;
+        }
+    }
+
+    /// Replaces the failure of a request by the gate's reason, if it has one. A node that has just died makes a request fail
+    /// before the gate has seen that.
+    async fn find_cause(&mut self, step: &mut CurrentStep, phase: Phase, failure: CliError) -> CliError {
+        if self.done.is_empty() && !matches!(failure, CliError::Failed(_)) {
+            return failure;
+        }
+        let began = Instant::now();
+        while began.elapsed() < CAUSE_TIMEOUT && self.poll_moves(step).await.is_ok() {
+            let node = self.poller.latest().node_by_id(&step.node.id);
+            if !node.is_some_and(|node| node.ready.is_some() && node.incarnation == step.node.incarnation) {
+                break;
+            }
+            match self.judge(step, phase) {
+                Verdict::Continue => break,
+                Verdict::Wait(_) => sleep(STATUS_POLL_INTERVAL).await,
+                Verdict::Stop { why, .. } => return CliError::Failed(why),
+            }
+        }
+        failure
+    }
+
+    async fn poll_moves(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
+        step.unrecovered.add(self.unrecovered.advance(self.poller.poll().await?));
+        if let Some(moves) = step.start.read(&self.poller, step.expected).await? {
+            step.moves = moves;
+        }
+        Ok(())
+    }
+
+    fn judge(&mut self, step: &CurrentStep, phase: Phase) -> Verdict {
+        let ClientMoves { moved, recovered, .. } = step.moves.0;
+        let returned_earlier = self.reports.iter().map(NodeRestartReport::recovered).sum();
+        let moves = StepMoves { moved, returned: recovered, returned_earlier, elapsed: step.began.elapsed() };
+        self.gate.judge(self.poller.latest(), Step { phase, node: Some(&step.node.id), moves }, self.began.elapsed())
+    }
+}

@@ -1,0 +1,289 @@
+//! `moim upgrade`: replaces a node's process by the program that is on its disk now. Its clients stay connected.
+
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use moim_raft::level::{KNOWN, Level};
+use tokio::time::sleep;
+
+use super::deploy_check::new_problems_of_node;
+use crate::{
+    cli::{
+        CliError,
+        admin_client::{
+            AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, STATUS_POLL_INTERVAL,
+            UpgradeClientImpact, describe_upgrade_outcome, node_readiness,
+        },
+        cluster::node_membership::parse_node_name,
+        print_error, print_progress, print_stdout,
+        terminal::output::sanitize_for_terminal,
+    },
+    config::{comparison::SettingChange, limit_forecast::forecast_limits, open_connections::OpenConnections},
+};
+
+/// Timeout for the new process to become ready.
+const UPGRADE_READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Timeout for a ready node to report the effect on its clients.
+const UPGRADE_OUTCOME_TIMEOUT: Duration = Duration::from_secs(8);
+/// Delay after the warning that the upgrade is irreversible, so that the operator can stop the command.
+const IRREVERSIBLE_WARNING_DELAY: Duration = Duration::from_secs(3);
+
+#[derive(Args)]
+#[command(after_help = "\
+Install the new binary over the old one first. It is checked before anything is stopped.
+
+Examples:
+  moim upgrade                                 the local node
+  moim upgrade node2 --admin a:3100,b:3100,c:3100")]
+pub struct UpgradeCommand {
+    /// The node's name [default: the node at --admin, if that is a single address]
+    #[arg(value_parser = parse_node_name)]
+    node: Option<String>,
+    #[command(flatten)]
+    admin: AdminConnectionArgs,
+}
+
+impl UpgradeCommand {
+    pub async fn run(self) -> Result<(), CliError> {
+        let admin = self.admin.open_client_for_change().await?;
+        let has_one_address = admin.has_one_address();
+        let mut poller = ClusterPoller::open(admin).await?;
+        let node = choose_node_to_upgrade(poller.latest(), self.node.as_deref(), has_one_address)?.clone();
+        // A node of an earlier version may not know the levels of the others.
+        poller.prefer_newer_version().await;
+        // The upgrade itself reports a failed preflight.
+        let plan =
+            poller.client().request_plan(poller.latest(), &node.name, true).await.ok().flatten().unwrap_or_default();
+        if let Some(notice) = reconnect_notice(&plan.base.changes) {
+            print_progress(&sanitize_for_terminal(format!("{}: {notice}", node.name)));
+        }
+        let forecast = forecast_limits(&plan.limits.iter().map(|limits| (node.id.as_str(), limits)).collect());
+        for warning in plan.warnings.iter().chain(&forecast) {
+            print_error(&sanitize_for_terminal(format!("warning: {warning}")));
+        }
+        warn_if_upgrade_irreversible(poller.latest(), &node.id, plan.base.max_level, print_error).await;
+        print_stdout(&format!("{}\n", upgrade_and_describe(poller, &node).await?));
+        Ok(())
+    }
+}
+
+/// Upgrades the node whose admin port is at this address, as `moim upgrade` does. Returns the same line.
+pub async fn upgrade_at_address(address: String) -> Result<String, CliError> {
+    let poller = ClusterPoller::open(AdminClient::for_address(address)).await?;
+    let node = choose_node_to_upgrade(poller.latest(), None, true)?.clone();
+    upgrade_and_describe(poller, &node).await
+}
+
+async fn upgrade_and_describe(mut poller: ClusterPoller, node: &NodeStatus) -> Result<String, CliError> {
+    let before = poller.latest().clone();
+    let (version, upgraded) = upgrade_node(&mut poller, node, UPGRADE_READY_TIMEOUT).await?;
+    let line = format!("{} runs {version}: {}", node.name, describe_upgrade_outcome(&upgraded));
+    match new_problems_of_node(&mut poller, before, &node.id).await? {
+        None => Ok(line),
+        Some(why) => Err(CliError::failed(format!(
+            "{line}. But it has a new problem ({why}). Remove the cause or restore the previous settings, and upgrade \
+             it again"
+        ))),
+    }
+}
+
+/// Says which of these changes make clients reconnect, if any does.
+fn reconnect_notice(changes: &[SettingChange]) -> Option<String> {
+    let notice = |effect, who: &str| {
+        let causes = changes.iter().filter(|change| change.open_connections == effect);
+        let names: Vec<_> = causes.map(|change| change.setting.as_str()).collect();
+        let verb = if names.len() == 1 { "changes" } else { "change" };
+        (!names.is_empty()).then(|| format!("{who}, because {} {verb}", names.join(" and ")))
+    };
+    notice(Some(OpenConnections::Reconnect), "clients reconnect")
+        .or_else(|| notice(Some(OpenConnections::Recheck), "clients that are no longer admitted reconnect"))
+        .or_else(|| notice(None, "clients may reconnect"))
+}
+
+/// Finds the node with this name. Without a name, returns the node that responded, if no other node could have.
+fn choose_node_to_upgrade<'a>(
+    cluster: &'a ClusterStatus,
+    name: Option<&str>,
+    has_one_address: bool,
+) -> Result<&'a NodeStatus, CliError> {
+    let named = |name: &str| cluster.nodes.iter().find(|node| node.name == name);
+    let names = || cluster.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
+    match (name, &cluster.nodes[..]) {
+        (None, [node]) => Ok(node),
+        (None, _) => named(&cluster.node)
+            .filter(|_| has_one_address)
+            .ok_or_else(|| CliError::Usage(format!("specify a node: moim upgrade NAME; the nodes are {}", names()))),
+        (Some(name), _) => named(name)
+            .ok_or_else(|| CliError::Usage(format!("there is no node \"{name}\"; the nodes are {}", names()))),
+    }
+}
+
+/// Upgrades a node in place, and waits until it is ready again and the clients that have to reconnect have left. Returns its
+/// version, and the effect on its clients.
+///
+/// # Errors
+/// `NeedsRestart` if this can never be done with this node. `Unsafe` if something has to be fixed first; the node then
+/// continues as before.
+pub async fn upgrade_node(
+    poller: &mut ClusterPoller,
+    node: &NodeStatus,
+    timeout: Duration,
+) -> Result<(String, UpgradeClientImpact), CliError> {
+    let name = &node.name;
+    if node.ready.is_none() {
+        return Err(CliError::failed(format!("{name} does not respond: see its log, and start it if it is down")));
+    }
+    let no_response = match poller.client().request_upgrade(name).await {
+        Ok(response) => {
+            if let Some(address) = response["admin"].as_str() {
+                poller.expect_address(address);
+            }
+            None
+        }
+        // The response may be lost with the process.
+        Err(CliError::Failed(why)) => Some(why),
+        // The node's name is known, so the 404 means that its version does not know the route.
+        Err(CliError::Usage(_)) => {
+            return Err(CliError::NeedsRestart(format!("{name}: its version cannot be upgraded in place")));
+        }
+        Err(CliError::NeedsRestart(why)) => return Err(CliError::NeedsRestart(format!("{name}: {why}"))),
+        Err(CliError::Unsafe(why)) => return Err(CliError::Unsafe(format!("{name}: {why}"))),
+        Err(failure) => return Err(failure),
+    };
+    let (mut progress_at, mut ready_since) = (Instant::now(), None);
+    loop {
+        // A missing response is normal for a moment, because the polled node may be the one that is replaced.
+        // Its name may have changed with its settings.
+        let seen = poller.poll().await.map(|cluster| cluster.node_by_id(&node.id).cloned().unwrap_or_default());
+        match (seen.as_ref().ok().filter(|now| now.is_operational()).cloned(), &no_response) {
+            (Some(now), _) if now.incarnation > node.incarnation => match now.upgraded {
+                Some(ref upgraded @ UpgradeClientImpact { failed: Some(ref why), .. }) => {
+                    return Err(CliError::Unsafe(format!(
+                        "{name}: the new binary could not start, and the previous one continues with its settings: \
+                         {why} ({})",
+                        describe_upgrade_outcome(upgraded)
+                    )));
+                }
+                Some(upgraded) if upgraded.leaving == 0 => return Ok((now.version.unwrap_or_default(), upgraded)),
+                // The node closes these clients within its own deadline.
+                Some(_) => (progress_at, ready_since) = (Instant::now(), None),
+                None => _ = ready_since.get_or_insert_with(Instant::now),
+            },
+            // The old process is still there, so it is not being replaced.
+            (Some(_), Some(why)) => return Err(CliError::failed(why)),
+            _ => {}
+        }
+        if ready_since.is_some_and(|since: Instant| since.elapsed() > UPGRADE_OUTCOME_TIMEOUT) {
+            return Err(CliError::failed(format!(
+                "{name} is ready again, but its process was restarted: its clients have reconnected. See its log for \
+                 the reason"
+            )));
+        }
+        if progress_at.elapsed() > timeout && ready_since.is_none() {
+            let seconds = timeout.as_secs();
+            return Err(CliError::failed(match seen {
+                Ok(now) => format!(
+                    "{name} is not ready {seconds} s after its process was replaced ({}): see its log, and start it if it is down",
+                    node_readiness(&now).err().unwrap_or_else(|| "its old process is still running".to_owned())
+                ),
+                Err(why) => format!(
+                    "{name} cannot be reached {seconds} s after its process was replaced, but may be running: {why}"
+                ),
+            }));
+        }
+        sleep(STATUS_POLL_INTERVAL).await;
+    }
+}
+
+/// Warns if no rollback is possible once the node with this id runs the new version, and leaves a moment to stop. `next_level` is
+/// the highest level of that version, if it is known.
+pub async fn warn_if_upgrade_irreversible(
+    cluster: &ClusterStatus,
+    id: &str,
+    next_level: Option<Level>,
+    warn: impl Fn(&str),
+) {
+    if let Some(warning) = no_rollback_warning(cluster, id, next_level) {
+        warn(&warning);
+        sleep(IRREVERSIBLE_WARNING_DELAY).await;
+    }
+}
+
+/// Warning before the last node of an upgrade. The others can roll back to the older version as long as one node runs
+/// it. When all run the newer one, the cluster's level rises, and the older version no longer understands the data.
+fn no_rollback_warning(cluster: &ClusterStatus, id: &str, next_level: Option<Level>) -> Option<String> {
+    let level = cluster.level?;
+    let (last, others): (Vec<&NodeStatus>, Vec<&NodeStatus>) = cluster.nodes.iter().partition(|node| node.id == id);
+    // A program that is not known is assumed to be the one that runs this command.
+    let next = others.iter().map(|node| node.max_level).chain([next_level.or(Some(KNOWN.max))]).min()??;
+    let NodeStatus { name, max_level, .. } = last.first()?;
+    ((*max_level)? <= level && level < next).then(|| {
+        format!(
+            "{name}: the last node with the older version. Once it runs the new one, no node can go back to the older \
+             one (level {level} becomes {next}). Press Ctrl-C to cancel"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sample_cluster_status() -> ClusterStatus {
+        let nodes = ["a", "b", "c"].map(|name| serde_json::json!({ "id": name, "name": name }));
+        serde_json::from_value(serde_json::json!({ "node": "b", "nodes": nodes })).expect("a response")
+    }
+
+    #[test]
+    fn upgrade_defaults_to_the_responding_node() {
+        let mut cluster = sample_cluster_status();
+        let chosen = |cluster: &ClusterStatus, name, is_one| {
+            choose_node_to_upgrade(cluster, name, is_one).ok().map(|node| node.name.clone())
+        };
+        assert_eq!(chosen(&cluster, None, true).as_deref(), Some("b"));
+        assert_eq!(chosen(&cluster, None, false), None, "any of them may have responded");
+        assert_eq!(chosen(&cluster, Some("c"), true).as_deref(), Some("c"));
+        assert_eq!(chosen(&cluster, Some("d"), true), None);
+        cluster.nodes.truncate(1);
+        assert_eq!(chosen(&cluster, None, false).as_deref(), Some("a"), "a node that is alone");
+    }
+
+    #[test]
+    fn notice_names_the_changes_with_the_widest_effect() {
+        let notice = |changes: &[(&str, &str)]| {
+            let change =
+                |(setting, effect): &(_, _)| serde_json::json!({ "setting": setting, "open_connections": effect });
+            reconnect_notice(&serde_json::from_value::<Vec<_>>(changes.iter().map(change).collect()).expect("changes"))
+        };
+        let all = [("log.filter", "stay"), ("namespaces", "recheck"), ("auth", "reconnect"), ("can", "reconnect")];
+        assert_eq!(notice(&all[..1]), None);
+        assert!(notice(&all[..2]).is_some_and(|text| text.ends_with("admitted reconnect, because namespaces changes")));
+        assert_eq!(notice(&all).as_deref(), Some("clients reconnect, because auth and can change"));
+    }
+
+    #[test]
+    fn lone_node_gets_the_no_rollback_warning_unless_its_level_stays() {
+        let mut cluster = sample_cluster_status();
+        cluster.nodes.truncate(1);
+        (cluster.level, cluster.nodes[0].max_level) = (Some(6), Some(6));
+        let warns = |next_level| no_rollback_warning(&cluster, "a", next_level).is_some();
+        assert_eq!([warns(None), warns(Some(7)), warns(Some(6))], [true, true, false]);
+    }
+
+    #[test]
+    fn only_the_last_upgraded_node_gets_the_no_rollback_warning() {
+        let warning = |level: u16, max_levels: [Option<u16>; 3]| {
+            let mut cluster = sample_cluster_status();
+            cluster.level = Some(level);
+            for (node, max_level) in cluster.nodes.iter_mut().zip(max_levels) {
+                node.max_level = max_level;
+            }
+            no_rollback_warning(&cluster, "c", None)
+        };
+        let text = warning(2, [Some(3), Some(4), Some(2)]).expect("a warning");
+        assert!(text.contains("no node can go back") && text.contains("level 2 becomes 3"), "{text}");
+        assert_eq!(warning(2, [Some(3), Some(2), Some(2)]), None, "another node has the older version too");
+        assert_eq!(warning(3, [Some(3), Some(3), Some(3)]), None, "no upgrade");
+        assert_eq!(warning(2, [Some(3), None, Some(2)]), None, "a version that does not report its level");
+    }
+}

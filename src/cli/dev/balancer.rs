@@ -1,0 +1,339 @@
+//! A small HTTP balancer, so that `moim dev` behaves like three nodes behind a real one.
+//!
+//! A request goes to the ready node with the fewest WebSockets; ties are broken round-robin. A node is ready if the
+//! last `GET /readyz` returned 200. A WebSocket stays on its node until one end closes it, as drains expect.
+//!
+//! The program of `--worker` gets every request except those of Socket.IO, which go to the nodes.
+
+use std::{
+    net::SocketAddr,
+    sync::{
+        Arc, LazyLock,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use axum::{
+    Router,
+    body::Body,
+    extract::{Request, State},
+    http::{
+        HeaderValue, Method, StatusCode,
+        header::{REFRESH, VIA},
+    },
+    response::{IntoResponse, Response},
+    serve::ListenerExt,
+};
+use hyper::{client::conn::http1::handshake, upgrade};
+use hyper_util::rt::TokioIo;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    sync::watch,
+    time::{interval, timeout},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use crate::{
+    cli::http_request::fetch_http_response, client::ClientPath, node::upgrade::successor_record::check_system_support,
+};
+
+const READY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// Timeout of a readiness check. A backend that takes longer is not ready.
+const READY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
+const BACKEND_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Value of the `Via` header. It shows the chat page that `moim dev` is in front, which restarts nodes for it, and whether this
+/// system can upgrade them in place.
+static VIA_HEADER_VALUE: LazyLock<HeaderValue> = LazyLock::new(|| {
+    HeaderValue::from_static(if check_system_support().is_ok() { "1.1 moim-dev" } else { "1.1 moim-dev (no upgrade)" })
+});
+
+/// The route to the program of `--worker`.
+#[derive(Clone)]
+pub struct ProgramRoute {
+    pub state: watch::Receiver<ProgramState>,
+    /// The requests that go to the nodes instead.
+    pub except: ClientPath,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub enum ProgramState {
+    /// No process serves, but a deploy is about to start one. Requests wait for its outcome.
+    Starting,
+    Running(SocketAddr),
+    /// No process serves until the next deploy. Requests fail.
+    Down,
+}
+
+impl ProgramRoute {
+    /// The program's address, once a start is over.
+    async fn address(&self) -> Option<SocketAddr> {
+        let mut state = self.state.clone();
+        match *state.wait_for(|state| *state != ProgramState::Starting).await.ok()? {
+            ProgramState::Running(address) => Some(address),
+            ProgramState::Starting | ProgramState::Down => None,
+        }
+    }
+}
+
+struct BalancerBackend {
+    address: SocketAddr,
+    is_ready: AtomicBool,
+    websockets: AtomicUsize,
+}
+
+#[derive(Clone)]
+struct DevLoadBalancer {
+    backends: Arc<[BalancerBackend]>,
+    program: Option<ProgramRoute>,
+    round_robin: Arc<AtomicUsize>,
+    /// Connections to the nodes, and WebSockets.
+    tasks: TaskTracker,
+    shutdown: CancellationToken,
+}
+
+/// Serves `listener` until `shutdown`; then every connection is cut. Requests to `local_routes` are not proxied.
+pub async fn run_balancer(
+    listener: TcpListener,
+    backends: Vec<SocketAddr>,
+    program: Option<ProgramRoute>,
+    local_routes: Router,
+    shutdown: CancellationToken,
+) {
+    let balancer = DevLoadBalancer::new(backends, program, shutdown.clone());
+    for index in 0..balancer.backends.len() {
+        let (backends, shutdown) = (balancer.backends.clone(), shutdown.clone());
+        balancer
+            .tasks
+            .spawn(async move { shutdown.run_until_cancelled(poll_backend_readiness(&backends[index])).await });
+    }
+    let tasks = balancer.tasks.clone();
+    let app = local_routes.fallback_service(Router::new().fallback(forward_to_backend).with_state(balancer));
+    let listener = listener.tap_io(|client| _ = client.set_nodelay(true));
+    // `serve` only returns an error if the listener fails permanently.
+    _ = axum::serve(listener, app).with_graceful_shutdown(shutdown.cancelled_owned()).await;
+    tasks.close();
+    tasks.wait().await;
+}
+
+async fn poll_backend_readiness(backend: &BalancerBackend) {
+    let address = backend.address.to_string();
+    let mut tick = interval(READY_CHECK_INTERVAL);
+    loop {
+        tick.tick().await;
+        let response = fetch_http_response(Method::GET, &address, "/readyz", READY_CHECK_TIMEOUT).await;
+        backend.is_ready.store(matches!(response, Ok((StatusCode::OK, _))), Ordering::Relaxed);
+    }
+}
+
+async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Request) -> Response {
+    if let Some(program) = balancer.program.as_ref().filter(|program| !program.except.matches(request.uri())) {
+        let address = program.address().await;
+        return balancer.forward_to_program(address, request).await.unwrap_or_else(|| {
+            let why = "The app is not responding. See the \"moim dev\" terminal for the reason.";
+            (StatusCode::SERVICE_UNAVAILABLE, [(REFRESH, "1")], why).into_response()
+        });
+    }
+    let mut response = match balancer.connect_to_backend().await {
+        Some((index, node)) => balancer.proxy_request(Some(index), node, request).await.unwrap_or_else(|error| {
+            (StatusCode::BAD_GATEWAY, format!("the node did not respond: {error}")).into_response()
+        }),
+        None => (StatusCode::SERVICE_UNAVAILABLE, "no node is ready yet").into_response(),
+    };
+    response.headers_mut().append(VIA, VIA_HEADER_VALUE.clone());
+    response
+}
+
+impl DevLoadBalancer {
+    fn new(backends: Vec<SocketAddr>, program: Option<ProgramRoute>, shutdown: CancellationToken) -> Self {
+        let backend =
+            |address| BalancerBackend { address, is_ready: AtomicBool::new(false), websockets: AtomicUsize::new(0) };
+        let backends = backends.into_iter().map(backend).collect();
+        Self { backends, program, round_robin: Arc::default(), tasks: TaskTracker::new(), shutdown }
+    }
+
+    /// Connects to the ready backend with the fewest WebSockets that accepts. Returns its index too.
+    async fn connect_to_backend(&self) -> Option<(usize, TcpStream)> {
+        let count = self.backends.len();
+        let first = self.round_robin.fetch_add(1, Ordering::Relaxed);
+        let mut order: Vec<usize> = (0..count).map(|i| (first + i) % count).collect();
+        order.sort_by_key(|index| self.backends[*index].websockets.load(Ordering::Relaxed)); // Stable: ties stay round-robin.
+        for index in order {
+            let backend = &self.backends[index];
+            if !backend.is_ready.load(Ordering::Relaxed) {
+                continue;
+            }
+            match timeout(BACKEND_CONNECT_TIMEOUT, TcpStream::connect(backend.address)).await {
+                Ok(Ok(stream)) => return Some((index, stream)),
+                _ => backend.is_ready.store(false, Ordering::Relaxed), // The next check may change it.
+            }
+        }
+        None
+    }
+
+    async fn forward_to_program(&self, address: Option<SocketAddr>, request: Request) -> Option<Response> {
+        let program = timeout(BACKEND_CONNECT_TIMEOUT, TcpStream::connect(address?)).await.ok()?.ok()?;
+        self.proxy_request(None, program, request).await.ok()
+    }
+
+    /// `index` is the backend for which a WebSocket is counted. The program has none.
+    async fn proxy_request(
+        &self,
+        index: Option<usize>,
+        node: TcpStream,
+        mut request: Request,
+    ) -> hyper::Result<Response> {
+        _ = node.set_nodelay(true);
+        let (mut sender, connection) = handshake::<_, Body>(TokioIo::new(node)).await?;
+        self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(connection.with_upgrades()));
+        let client = upgrade::on(&mut request);
+        let mut response = sender.send_request(request).await?;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let node = upgrade::on(&mut response);
+            let backends = self.backends.clone();
+            if let Some(index) = index {
+                backends[index].websockets.fetch_add(1, Ordering::Relaxed);
+            }
+            let tunnel = async move {
+                if let (Ok(client), Ok(node)) = tokio::join!(client, node) {
+                    // An error ends the connection, and both ends notice that themselves.
+                    _ = copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(node)).await;
+                }
+            };
+            let shutdown = self.shutdown.clone();
+            self.tasks.spawn(async move {
+                shutdown.run_until_cancelled(tunnel).await;
+                if let Some(index) = index {
+                    backends[index].websockets.fetch_sub(1, Ordering::Relaxed);
+                }
+            });
+        }
+        Ok(response.map(Body::new))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        time::sleep,
+    };
+
+    use super::*;
+
+    /// Starts a backend that responds to readiness checks according to `ready`, and to every other request with `word`.
+    async fn spawn_mock_backend(
+        word: &'static str,
+        ready: Arc<AtomicBool>,
+        tasks: &TaskTracker,
+        stop: &CancellationToken,
+    ) -> SocketAddr {
+        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let address = listener.local_addr().expect("bound");
+        let stop = stop.clone();
+        tasks.spawn(async move {
+            let serve = async {
+                while let Ok((mut client, _)) = listener.accept().await {
+                    let mut request = [0; 1024];
+                    let read = client.read(&mut request).await.unwrap_or(0);
+                    let requested = String::from_utf8_lossy(&request[..read]).into_owned();
+                    let status = if ready.load(Ordering::Relaxed) { "200 OK" } else { "503 Service Unavailable" };
+                    let (status, body) = if requested.contains("/readyz") { (status, "") } else { ("200 OK", word) };
+                    let response = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+                    let _ = client.write_all(response.as_bytes()).await;
+                }
+            };
+            stop.run_until_cancelled(serve).await;
+        });
+        address
+    }
+
+    struct BalancerFixture {
+        address: String,
+        ready: Vec<Arc<AtomicBool>>,
+        tasks: TaskTracker,
+        stop: CancellationToken,
+    }
+
+    impl BalancerFixture {
+        async fn new(words: &[&'static str], extra: &[SocketAddr]) -> Self {
+            let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+            let ready: Vec<_> = words.iter().map(|_| Arc::new(AtomicBool::new(true))).collect();
+            let mut backends = extra.to_vec();
+            for (word, ready) in words.iter().zip(&ready) {
+                backends.push(spawn_mock_backend(word, ready.clone(), &tasks, &stop).await);
+            }
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+            let address = listener.local_addr().expect("bound").to_string();
+            tasks.spawn(run_balancer(listener, backends, None, Router::new(), stop.clone()));
+            Self { address, ready, tasks, stop }
+        }
+
+        async fn get(&self) -> (u16, String) {
+            let (status, body) = fetch_http_response(Method::GET, &self.address, "/", Duration::from_secs(5))
+                .await
+                .expect("the balancer responds");
+            (status.as_u16(), String::from_utf8_lossy(&body).into_owned())
+        }
+
+        /// Repeats the request until `holds`, because the balancer checks its backends only at intervals.
+        async fn poll_until(&self, holds: impl Fn(&(u16, String)) -> bool) {
+            let requested = async { while !holds(&self.get().await) {} };
+            timeout(Duration::from_secs(5), requested).await.expect("within 25 checks");
+        }
+
+        async fn shut_down(self) {
+            self.stop.cancel();
+            self.tasks.close();
+            timeout(Duration::from_secs(5), self.tasks.wait()).await.expect("nothing is left running");
+        }
+    }
+
+    #[tokio::test]
+    async fn requests_go_round_robin_to_ready_nodes_only() {
+        let fixture = BalancerFixture::new(&["a", "b", "c"], &[]).await;
+        for word in ["a", "b", "c"] {
+            fixture.poll_until(|(_, body)| body == word).await;
+        }
+        let mut seen: Vec<String> = Vec::new();
+        for _ in 0..3 {
+            seen.push(fixture.get().await.1);
+        }
+        seen.sort();
+        assert_eq!(seen, ["a", "b", "c"]);
+
+        fixture.ready[1].store(false, Ordering::Relaxed);
+        sleep(READY_CHECK_INTERVAL * 3).await; // The balancer checks at least twice in this time.
+        for _ in 0..9 {
+            assert_ne!(fixture.get().await.1, "b");
+        }
+        fixture.shut_down().await;
+    }
+
+    #[tokio::test]
+    async fn balancer_returns_503_until_a_node_is_ready() {
+        let fixture = BalancerFixture::new(&["a"], &[]).await;
+        fixture.ready[0].store(false, Ordering::Relaxed);
+        fixture.poll_until(|(status, body)| *status == 503 && body == "no node is ready yet").await;
+        fixture.ready[0].store(true, Ordering::Relaxed);
+        fixture.poll_until(|(status, _)| *status == 200).await;
+        fixture.shut_down().await;
+    }
+
+    #[tokio::test]
+    async fn node_that_refuses_connections_is_skipped() {
+        let gone = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("bound");
+        let balancer = DevLoadBalancer::new(vec![gone], None, CancellationToken::new());
+        balancer.backends[0].is_ready.store(true, Ordering::Relaxed);
+        assert!(balancer.connect_to_backend().await.is_none());
+        assert!(!balancer.backends[0].is_ready.load(Ordering::Relaxed), "and not retried before the next check");
+
+        let fixture = BalancerFixture::new(&["a"], &[gone]).await;
+        fixture.poll_until(|(status, _)| *status == 200).await;
+        for _ in 0..4 {
+            assert_eq!(fixture.get().await, (200, "a".into()));
+        }
+        fixture.shut_down().await;
+    }
+}

@@ -1,0 +1,297 @@
+//! `moim dev --worker`: runs the user's Socket.IO program, deploys it again and again, and reports what each deploy has
+//! done to its clients.
+//!
+//! ```text
+//! start a new process ─▶ all nodes list it as ready ─▶ the balancer sends it the pages ─▶ SIGTERM to the old one
+//! ```
+//!
+//! The flag `--stop-first` moves the last step to the start.
+
+mod dependencies;
+mod deploy_trigger;
+mod process_group;
+mod program;
+mod source_watcher;
+
+use std::{
+    future::pending,
+    net::SocketAddr,
+    path::Path,
+    time::{Duration, Instant},
+};
+
+use clap::Args;
+use tokio::{
+    net::TcpStream,
+    sync::{mpsc, watch},
+    time::{sleep, timeout},
+};
+
+use self::{deploy_trigger::DeployTrigger, process_group::ProcessGroup, program::WorkerProgram};
+use super::{balancer::ProgramState, bind_loopback_port, node::describe_exit_status};
+use crate::{
+    cli::{AdminClient, CliError, ClientCounts, print_stdout},
+    config::value::duration,
+    workers::status::{WorkerPhase, WorkerStop},
+};
+
+const WORKER_READY_TIMEOUT: Duration = Duration::from_secs(30);
+/// Timeout for a replaced process to exit. It has 8 s to move its clients.
+const WORKER_STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for the last process to exit. No other one could take its clients.
+const LAST_WORKER_STOP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the new process to take the clients that the old one has released.
+const MOVES_TIMEOUT: Duration = Duration::from_secs(10);
+const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Args, Clone, Copy)]
+pub struct DeployOptions {
+    /// With --worker: redeploy this long after each deploy ends, such as 5s, instead of on file changes
+    #[arg(long, value_name = "DURATION", requires = "worker", value_parser = parse_deploy_interval)]
+    deploy_every: Option<Duration>,
+    /// With --worker: stop the old process before the new one starts, if only one instance of the app may run
+    #[arg(long, requires = "worker")]
+    stop_first: bool,
+}
+
+fn parse_deploy_interval(text: &str) -> Result<Duration, String> {
+    match duration::parse(text)? {
+        Duration::ZERO => Err("the interval must be longer than 0; write for example 5s".to_owned()),
+        interval => Ok(interval),
+    }
+}
+
+pub struct DevWorker {
+    program: WorkerProgram,
+    options: DeployOptions,
+    admin: AdminClient,
+    current: Option<WorkerProcess>,
+    /// The process that has had its SIGTERM. It is kept here, so that Ctrl-C in a deploy does not kill it at once.
+    stopping: Option<WorkerProcess>,
+    /// Name of the process that has ended, until a deploy has reported what has happened to its clients.
+    predecessor: Option<String>,
+    /// State of the program, for the balancer.
+    state: watch::Sender<ProgramState>,
+    start_count: u64,
+    totals: DeployTotals,
+}
+
+#[derive(Default)]
+struct DeployTotals {
+    /// Deploys that had a predecessor, which the first start has not.
+    done: u64,
+    failed: u64,
+    clients: ClientCounts,
+}
+
+struct WorkerProcess {
+    name: String,
+    address: SocketAddr,
+    group: ProcessGroup,
+}
+
+impl DevWorker {
+    /// Finds the program at `path`, and installs the packages that it lacks.
+    pub async fn prepare(path: &Path, options: DeployOptions, admin: AdminClient) -> Result<Self, CliError> {
+        let program = WorkerProgram::find(path).map_err(|why| CliError::Usage(format!("--worker: {why}")))?;
+        dependencies::install_missing_packages(&program).await?;
+        Ok(Self {
+            program,
+            options,
+            admin,
+            current: None,
+            stopping: None,
+            predecessor: None,
+            state: watch::Sender::new(ProgramState::Starting),
+            start_count: 0,
+            totals: DeployTotals::default(),
+        })
+    }
+
+    pub fn state(&self) -> watch::Receiver<ProgramState> {
+        self.state.subscribe()
+    }
+
+    pub fn deploy_interval(&self) -> Option<Duration> {
+        self.options.deploy_every
+    }
+
+    pub fn folder(&self) -> &Path {
+        &self.program.folder
+    }
+
+    /// Deploys the program now, and again at each [`DeployTrigger`] or Enter. Never returns.
+    pub async fn supervise(&mut self, mut enter: Option<mpsc::Receiver<()>>) {
+        let mut trigger = DeployTrigger::new(self.deploy_interval(), self.folder());
+        loop {
+            self.deploy().await;
+            let deploy_end = Instant::now();
+            loop {
+                tokio::select! {
+                    () = trigger.due(deploy_end) => break,
+                    Some(()) = async { enter.as_mut()?.recv().await } => break,
+                    () = self.report_exit() => {}
+                }
+            }
+        }
+    }
+
+    /// Prints one line about all deploys of `--deploy-every`.
+    pub fn print_totals(&self) {
+        if self.deploy_interval().is_some() {
+            let DeployTotals { done, failed, clients } = &self.totals;
+            print_stdout(&format!("Deploys in total: {done} done, {failed} failed. {}.\n", clients.summary()));
+        }
+    }
+
+    pub async fn stop(self) {
+        let exits = async {
+            if let Some(mut process) = self.current {
+                process.group.terminate().await;
+            }
+            if let Some(mut process) = self.stopping {
+                _ = process.group.wait().await;
+            }
+        };
+        _ = timeout(LAST_WORKER_STOP_TIMEOUT, exits).await;
+    }
+
+    /// Waits until the current process ends by itself.
+    async fn report_exit(&mut self) {
+        let Some(process) = &mut self.current else { return pending().await };
+        let ended = describe_exit_status(&process.group.wait().await);
+        let until = match self.options.deploy_every {
+            Some(_) => "the next deploy",
+            None => "you change a file, or press Enter",
+        };
+        self.state.send_replace(ProgramState::Down);
+        print_stdout(&format!("{} {ended}. Clients wait until {until}.\n", process.name));
+        self.predecessor = self.current.take().map(|process| process.name);
+    }
+
+    async fn deploy(&mut self) {
+        self.start_count += 1;
+        let (name, started) = (format!("worker{}", self.start_count), Instant::now());
+        if self.options.stop_first || self.current.is_none() {
+            self.state.send_replace(ProgramState::Starting);
+            self.stopping = self.current.take();
+            self.stop_old_process().await;
+        }
+        let new = match self.start_process(&name).await {
+            Ok(new) => new,
+            Err(why) => return self.report_failure(&name, &why),
+        };
+        if TcpStream::connect(new.address).await.is_err() {
+            print_stdout(&format!(
+                "{name} does not listen on process.env.PORT at 127.0.0.1, so its pages are not served.\n"
+            ));
+        }
+        self.state.send_replace(ProgramState::Running(new.address));
+        self.stopping = self.current.replace(new);
+        self.stop_old_process().await;
+        let Some(old) = self.predecessor.take() else { return print_stdout(&format!("{name} is ready.\n")) };
+        let outcome = self.count_clients_of(&old).await;
+        self.totals.done += 1;
+        let seconds = started.elapsed().as_secs_f64();
+        print_stdout(&format!("Deployed in {seconds:.1} s: {name} has replaced {old}. {outcome}"));
+    }
+
+    fn report_failure(&mut self, name: &str, why: &str) {
+        self.totals.failed += 1;
+        let meanwhile = match &self.current {
+            Some(old) => format!("{} keeps running.", old.name),
+            None => {
+                self.state.send_replace(ProgramState::Down);
+                "No process runs, so clients wait.".to_owned()
+            }
+        };
+        let next = match &self.options.deploy_every {
+            Some(interval) => format!("The next deploy begins in {}.", duration::show(interval)),
+            None => "The next change deploys again.".to_owned(),
+        };
+        print_stdout(&format!("The deploy has failed: {name} {why}.\n{meanwhile} {next}\n"));
+    }
+
+    /// Adds the clients of a process that has ended to the totals, and describes them in whole lines.
+    async fn count_clients_of(&mut self, name: &str) -> String {
+        let Some(stops) = self.wait_for_moves(name).await else {
+            return "The nodes did not report what happened to its clients.\n".to_owned();
+        };
+        let mut clients = ClientCounts::default();
+        for stop in stops {
+            clients.add(&stop);
+            // The totals leave out clients whose outcome is never read.
+            self.totals.clients.add(&WorkerStop { moving: 0, ..stop });
+        }
+        format!("{}.\n{}", clients.summary(), clients.reason_lines())
+    }
+
+    /// Waits until all nodes know the outcome for each client of a process, and returns their reports. After
+    /// [`MOVES_TIMEOUT`], returns the last ones that it has read.
+    async fn wait_for_moves(&self, name: &str) -> Option<Vec<WorkerStop>> {
+        let mut last = None;
+        let polling = async {
+            loop {
+                if let Ok(cluster) = self.admin.cluster_status().await {
+                    let reports: Vec<_> = cluster.nodes.iter().flat_map(|node| &node.workers).collect();
+                    let is_linked = reports.iter().flat_map(|report| &report.connected).any(|link| link.name == name);
+                    // The name selects all workers of a program that forks.
+                    let stops = reports.iter().flat_map(|report| &report.stops).filter(|stop| stop.name == name);
+                    let stops: &Vec<_> = last.insert(stops.cloned().collect());
+                    if reports.len() == cluster.nodes.len() && !is_linked && stops.iter().all(|stop| stop.moving == 0) {
+                        return;
+                    }
+                }
+                sleep(WORKER_POLL_INTERVAL).await;
+            }
+        };
+        _ = timeout(MOVES_TIMEOUT, polling).await;
+        last
+    }
+
+    /// Starts a process, and waits until it is ready. An error continues a sentence that begins with `name`.
+    async fn start_process(&self, name: &str) -> Result<WorkerProcess, String> {
+        let address = bind_loopback_port(0).await.ok().and_then(|listener| listener.local_addr().ok());
+        let address = address.ok_or("found no free port")?;
+        let mut command = self.program.command();
+        command.env("MOIM_NODES", self.admin.to_string()).env("MOIM_WORKER_NAME", name);
+        // A token in this environment belongs to another cluster, and the switch to the program's unit tests.
+        command.env("PORT", address.port().to_string()).env_remove("MOIM_TOKEN").env_remove("MOIM_ENABLED");
+        let mut group = ProcessGroup::spawn(command).map_err(|error| describe_exit_status(&Err(error)))?;
+        tokio::select! {
+            ended = group.wait() => Err(describe_exit_status(&ended)),
+            () = wait_for_phase(&self.admin, name, Some(WorkerPhase::Ready)) => Ok(WorkerProcess { name: name.to_owned(), address, group }),
+            () = sleep(WORKER_READY_TIMEOUT) => Err(format!(
+                "is not ready after {} s. It must call \"await moim(io)\", and listen on process.env.PORT within that time",
+                WORKER_READY_TIMEOUT.as_secs()
+            )),
+        }
+    }
+
+    /// Stops the process in `stopping`, if there is one.
+    async fn stop_old_process(&mut self) {
+        let Some(old) = &mut self.stopping else { return };
+        let exit = async {
+            old.group.terminate().await;
+            // A wrapper such as npx may exit while the program still moves its clients.
+            wait_for_phase(&self.admin, &old.name, None).await;
+        };
+        if timeout(WORKER_STOP_TIMEOUT, exit).await.is_err() {
+            print_stdout(&format!("{} did not exit after SIGTERM; killing it.\n", old.name));
+        }
+        self.predecessor = self.stopping.take().map(|process| process.name);
+    }
+}
+
+/// Waits until the worker has this phase on every ready node. `None` stands for no link.
+async fn wait_for_phase(admin: &AdminClient, name: &str, phase: Option<WorkerPhase>) {
+    loop {
+        let nodes = admin.cluster_status().await.unwrap_or_default().nodes;
+        let reports = nodes.iter().filter(|node| node.ready == Some(true)).flat_map(|node| &node.workers);
+        let mut links = reports.map(|report| report.connected.iter().find(|link| link.name == name)).peekable();
+        if links.peek().is_some() && links.all(|link| link.map(|link| link.phase) == phase) {
+            return;
+        }
+        sleep(WORKER_POLL_INTERVAL).await;
+    }
+}

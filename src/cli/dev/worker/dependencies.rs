@@ -1,0 +1,59 @@
+//! Installs the packages that the user's program lacks. Only `node_modules` is changed.
+
+use std::{fs, path::Path};
+
+use tokio::process::Command;
+
+use super::{process_group::ProcessGroup, program::WorkerProgram};
+use crate::cli::{CliError, dev::node::describe_exit_status, npm_package::unpack_npm_package, print_stdout};
+
+/// The newest socket.io that the package `moim` supports.
+const SOCKET_IO_PACKAGE: &str = "socket.io@4.8";
+/// Marks a package `moim` that `moim dev` has written, and so may replace.
+const DEV_PACKAGE_MARKER: &str = ".moim-dev";
+
+pub async fn install_missing_packages(program: &WorkerProgram) -> Result<(), CliError> {
+    let folder = &program.folder;
+    if let Err(error) = Command::new("node").arg("--version").kill_on_drop(true).output().await {
+        return Err(CliError::failed(format!("cannot run \"node\": {error}; --worker needs Node.js in PATH")));
+    }
+    if program.dependencies.iter().any(|name| name != "moim" && !is_installed(folder, name)) {
+        npm_install(folder, &[]).await?;
+    }
+    if !is_installed(folder, "socket.io") {
+        npm_install(folder, &[SOCKET_IO_PACKAGE]).await?;
+    }
+    // This comes last, because npm removes packages that `package.json` does not name.
+    let package = folder.join("node_modules/moim");
+    let marker = package.join(DEV_PACKAGE_MARKER);
+    if marker.exists() || !is_installed(folder, "moim") {
+        fs::create_dir_all(&package)
+            .and_then(|()| fs::write(marker, ""))
+            .and_then(|()| unpack_npm_package(&package))
+            .map_err(|error| CliError::failed(format!("cannot write {}: {error}", package.display())))?;
+    }
+    Ok(())
+}
+
+/// Looks where Node.js does.
+fn is_installed(folder: &Path, name: &str) -> bool {
+    folder.ancestors().any(|folder| folder.join("node_modules").join(name).join("package.json").exists())
+}
+
+async fn npm_install(folder: &Path, packages: &[&str]) -> Result<(), CliError> {
+    let arguments = [&["install", "--no-save"], packages].concat();
+    let shown = format!("\"npm {}\" in {}", arguments.join(" "), folder.display());
+    print_stdout(&format!("Running {shown}\n"));
+    let mut command = Command::new("npm");
+    command.args(arguments).args(["--no-audit", "--no-fund", "--no-progress"]).current_dir(folder);
+    if !folder.join("package.json").exists() {
+        // npm would otherwise prune the `node_modules` of a folder above.
+        command.arg("--prefix").arg(folder);
+    }
+    match async { ProcessGroup::spawn(command)?.wait().await }.await {
+        Ok(status) if status.success() => Ok(()),
+        ended => {
+            Err(CliError::failed(format!("{shown} {}; install the packages yourself", describe_exit_status(&ended))))
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Single HTTP requests to a node. Each has its own connection, a timeout, and a limit on the size of the response.
+
+pub mod server_sent_events;
+pub mod trusted_certs;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderValue, Method, Request, Response, StatusCode, header};
+use http_body_util::{BodyExt, Full};
+use hyper::body::Incoming;
+use moim_raft::resolver;
+use tokio::time::timeout;
+
+use crate::http_client::{HttpClient, read_whole_response, status_and_body};
+
+/// Size limit of a response. A longer one is an error: nothing that the commands request comes near this size.
+const HTTP_RESPONSE_BYTES_MAX: usize = 16 << 20;
+const DOWNLOAD_TIMED_OUT: &str = "timed out waiting for data";
+
+/// Sends a request to `address` (`host:port`). Returns status and body, or a one-line reason why there is no response.
+pub async fn fetch_http_response(
+    method: Method,
+    address: &str,
+    path: &str,
+    duration: Duration,
+) -> Result<(StatusCode, Bytes), String> {
+    fetch_http_with_options(method, address, path, HttpRequestOptions::default(), duration).await
+}
+
+/// Optional parts of a request.
+#[derive(Clone, Default)]
+pub struct HttpRequestOptions {
+    /// JSON body, or empty.
+    pub body: Bytes,
+    /// Value of the header `Authorization`.
+    pub authorization: Option<HeaderValue>,
+}
+
+/// Like `fetch_http_response`, with a body and a token.
+pub async fn fetch_http_with_options(
+    method: Method,
+    address: &str,
+    path: &str,
+    options: HttpRequestOptions,
+    duration: Duration,
+) -> Result<(StatusCode, Bytes), String> {
+    wait_for_first_lookup(address).await;
+    let exchange = async { read_status_and_body(start_http_request(method, address, path, options).await?).await };
+    let late = |_| match resolver::is_unresolved(without_scheme(address)) {
+        true => Err("its name resolution has timed out; check DNS".to_owned()),
+        false => Err(format!("no response within {} ms", duration.as_millis())),
+    };
+    timeout(duration, exchange).await.unwrap_or_else(late).map_err(|why| format!("{address}: {why}"))
+}
+
+/// Timeouts of a download: for the head of the response, and for each further chunk.
+#[derive(Clone, Copy)]
+pub struct DownloadTimeouts {
+    pub head: Duration,
+    pub chunk: Duration,
+}
+
+/// Streams a response of any length to `on_chunk`. If the status is not 200, `on_chunk` is not called, and the whole
+/// body is returned.
+pub async fn download_body(
+    address: &str,
+    path: &str,
+    authorization: Option<HeaderValue>,
+    timeouts: DownloadTimeouts,
+    mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
+) -> Result<(StatusCode, Bytes), String> {
+    let exchange = async {
+        let mut body = match start_download(address, path, authorization, timeouts.head).await? {
+            Ok(response) => response.into_body(),
+            Err(refusal) => return Ok(refusal),
+        };
+        while let Some(frame) = timeout(timeouts.chunk, body.frame()).await.map_err(|_| DOWNLOAD_TIMED_OUT)? {
+            let frame = frame.map_err(|error| format!("the response was cut off: {error}"))?;
+            if let Some(bytes) = frame.data_ref() {
+                on_chunk(bytes)?;
+            }
+        }
+        Ok((StatusCode::OK, Bytes::new()))
+    };
+    exchange.await.map_err(|why: String| format!("{address}: {why}"))
+}
+
+/// Sends a `GET` whose response may have any length. Returns that response once its head has arrived, if the status is
+/// 200. For any other status, the inner error has the status and the whole body.
+pub async fn start_download(
+    address: &str,
+    path: &str,
+    authorization: Option<HeaderValue>,
+    head_timeout: Duration,
+) -> Result<Result<Response<Incoming>, (StatusCode, Bytes)>, String> {
+    wait_for_first_lookup(address).await;
+    let options = HttpRequestOptions { body: Bytes::new(), authorization };
+    let exchange = async {
+        let response = start_http_request(Method::GET, address, path, options).await?;
+        match response.status() {
+            StatusCode::OK => Ok(Ok(response)),
+            _ => read_status_and_body(response).await.map(Err),
+        }
+    };
+    timeout(head_timeout, exchange).await.map_err(|_| DOWNLOAD_TIMED_OUT)?
+}
+
+/// Resolves the name of an address before the timeout of a request begins, which is shorter than a slow lookup.
+async fn wait_for_first_lookup(address: &str) {
+    resolver::wait_for_first_lookup(without_scheme(address)).await;
+}
+
+fn without_scheme(address: &str) -> &str {
+    address.split_once("://").map_or(address, |(_, host_and_port)| host_and_port)
+}
+
+async fn read_status_and_body(response: Response<Incoming>) -> Result<(StatusCode, Bytes), String> {
+    read_whole_response(response, HTTP_RESPONSE_BYTES_MAX).await.map(status_and_body)
+}
+
+/// Sends a request on a connection of its own, and returns the response as soon as its head has arrived.
+async fn start_http_request(
+    method: Method,
+    address: &str,
+    path: &str,
+    options: HttpRequestOptions,
+) -> Result<Response<Incoming>, String> {
+    let scheme = if address.contains("://") { "" } else { "http://" };
+    let request = Request::builder().method(method).uri(format!("{scheme}{address}{path}"));
+    let request = request.header(header::CONTENT_TYPE, "application/json").body(Full::new(options.body));
+    let mut request = request.map_err(|error| error.to_string())?;
+    request.headers_mut().extend(options.authorization.map(|value| (header::AUTHORIZATION, value)));
+    HttpClient::without_proxy(request.uri(), trusted_certs::cli_tls_config())?.send(request).await.map_err(|error| {
+        match () {
+            () if error.is_tls_handshake_failure() => format!("{error}; use --admin-ca FILE to trust its certificate"),
+            () if error.is_non_http_response() => {
+                "it does not respond in plain HTTP: a port with TLS needs https:// before its address".to_owned()
+            }
+            () => error.to_string(),
+        }
+    })
+}

@@ -1,0 +1,115 @@
+//! `moim config`: checks the configuration, shows the settings in force and their sources, and writes a file to start
+//! from.
+
+use clap::{Args, Subcommand};
+
+use super::setting_flags::SettingsArgs;
+use crate::{
+    cli::{CliError, print_error, print_stdout, print_wrapped},
+    config::{
+        Origin,
+        comparison::without_pasted_secret,
+        keys::{FULL_KEYS, FullKey},
+    },
+};
+
+#[derive(Args)]
+#[command(after_help = "Examples:\n  moim config init > moim.toml\n  moim config check --config moim.toml")]
+pub struct ConfigCommand {
+    #[command(subcommand)]
+    what: ConfigSubcommand,
+}
+
+#[derive(Subcommand)]
+enum ConfigSubcommand {
+    /// Load the settings as "moim serve" would, report errors, and summarise who can access what
+    Check(SettingsArgs),
+    /// Show each setting's effective value and its source
+    Show(SettingsArgs),
+    /// Print a commented settings file with all defaults
+    Init,
+}
+
+impl ConfigCommand {
+    pub fn run(self) -> Result<(), CliError> {
+        match self.what {
+            ConfigSubcommand::Check(settings) => {
+                let warn = |warning: &str| print_wrapped(&format!("warning: {warning}\n"));
+                let unread = settings.unread_file_warning();
+                let (config, defaults) = settings.node_config()?;
+                let warnings = crate::node::config_warnings(&config, &defaults);
+                warnings.iter().map(String::as_str).chain(unread.as_deref()).for_each(warn);
+                print_wrapped(match unread {
+                    Some(_) => "The configuration is valid without that file.\n",
+                    None => "The configuration is valid.\n",
+                });
+                for line in crate::node::config_summary(&config, &defaults) {
+                    print_wrapped(&format!("{line}\n"));
+                }
+            }
+            ConfigSubcommand::Show(settings) => {
+                settings.unread_file_warning().as_deref().into_iter().for_each(print_error);
+                let sources = settings.merge_sources()?;
+                let defaults = sources.explicit_defaults();
+                let (mut config, origins) = sources.explain_full()?;
+                config.history.bytes = config.history_bytes(&defaults);
+                let line = |(key, origin): &(&FullKey, Origin)| {
+                    format!("{:26} {:28} {origin}\n", key.name, without_pasted_secret(key, &(key.show)(&config)))
+                };
+                print_stdout(&origins.iter().map(line).collect::<String>());
+            }
+            ConfigSubcommand::Init => print_stdout(&default_config_toml()),
+        }
+        Ok(())
+    }
+}
+
+/// Writes every default, commented out, under its section. The table of keys begins with those that have no section,
+/// because TOML needs them first.
+fn default_config_toml() -> String {
+    let mut text =
+        String::from("# moim's settings with their defaults. Flags and MOIM_ variables override this file.\n");
+    let mut section = "";
+    for key in FULL_KEYS {
+        let (of, name) = key.name.split_once('.').unwrap_or(("", key.name));
+        if of != section {
+            section = of;
+            text += &format!("\n[{section}]\n");
+        }
+        text += &format!("# {}\n# {name} = {}\n", key.help, setting_default_as_toml(key));
+    }
+    text
+}
+
+fn setting_default_as_toml(key: &FullKey) -> String {
+    if key.many {
+        let items = key.default.split(',').filter(|item| !item.is_empty());
+        format!("[{}]", items.map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", "))
+    } else if key.is_switch() || key.kind == "N" && !key.default.is_empty() {
+        key.default.into()
+    } else {
+        format!("\"{}\"", key.default)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::{FullConfig, Settings};
+
+    #[test]
+    fn generated_config_file_lists_every_default() {
+        let file: String =
+            default_config_toml().lines().skip(1).map(|line| line.strip_prefix("# ").unwrap_or(line)).fold(
+                String::new(),
+                |text, line| {
+                    if line.starts_with('[') || line.contains(" = ") { text + line + "\n" } else { text }
+                },
+            );
+        let (config, _) = Settings::default().file("moim.toml", &file).expect("valid").explain_full().expect("checked");
+        let default = FullConfig::default();
+        for key in FULL_KEYS.iter().filter(|key| !key.default.is_empty()) {
+            assert_eq!((key.show)(&config), (key.show)(&default), "{}", key.name);
+        }
+    }
+}

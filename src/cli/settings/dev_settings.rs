@@ -1,0 +1,95 @@
+//! The settings of a node of `moim dev`: defaults that a project can override, and settings that it cannot give.
+//!
+//! Each node applies these rules itself, so they also hold for a file that was edited since the cluster's start.
+
+use clap::ValueEnum;
+
+use crate::config::{
+    Origin, Problem, Settings,
+    keys::{self, FULL_KEYS},
+};
+
+/// Settings and sections that `moim dev` chooses for each node, or with which it could not reach them.
+const RESERVED: [&str; 13] = [
+    "name",
+    "data",
+    "client",
+    "admin",
+    "advertise-admin",
+    "admin-tokens-file",
+    "peer",
+    "advertise-peer",
+    "join",
+    "expect",
+    "proxy-protocol",
+    "tls",
+    "admin-tls",
+];
+/// Settings for a short drain: the balancer checks five times a second, and nobody wants to wait after Ctrl-C.
+const QUICK_DRAIN: [(&str, &str); 3] = [("drain.delay", "200ms"), ("drain.window", "2s"), ("drain.deadline", "6s")];
+
+/// The service that a development cluster provides unless its settings say otherwise.
+#[derive(Clone, Copy, ValueEnum)]
+pub enum DevMode {
+    Chat,
+    Workers,
+}
+
+impl DevMode {
+    pub fn flag(self) -> &'static str {
+        match self {
+            Self::Chat => "--dev=chat",
+            Self::Workers => "--dev=workers",
+        }
+    }
+
+    /// Adds the defaults to the settings from a file and the environment.
+    pub(super) fn complete(self, settings: Settings) -> Result<Settings, Problem> {
+        refuse_reserved(&settings)?;
+        refuse_unused_credentials(&settings)?;
+        let service = match self {
+            Self::Chat => ("auth", "open"),
+            Self::Workers => ("workers.namespaces", "*"),
+        };
+        // The drain settings must fit each other, so they apply together or not at all.
+        let groups: [&[_]; 3] = [&[service], &[("can", "all")], &QUICK_DRAIN];
+        let unset = groups.into_iter().filter(|group| group.iter().all(|(name, _)| settings.origin(name).is_none()));
+        let defaults: Vec<_> = unset
+            .flatten()
+            .filter_map(|(name, value)| Some((keys::find_full(name).ok()?, (*value).to_owned())))
+            .collect();
+        settings.full_flags(defaults)
+    }
+}
+
+fn refuse_reserved(settings: &Settings) -> Result<(), Problem> {
+    let is_reserved = |name: &&str| RESERVED.contains(&name.split_once('.').map_or(*name, |(section, _)| section));
+    let describe = |name| match settings.origin(name)? {
+        // `MOIM_ADMIN` is tolerated, because it also tells commands where the cluster is.
+        Origin::Variable(_) if name == "admin" => None,
+        origin => Some(format!("{name} ({origin})")),
+    };
+    let given: Vec<_> = FULL_KEYS.iter().map(|key| key.name).filter(is_reserved).filter_map(describe).collect();
+    if given.is_empty() {
+        return Ok(());
+    }
+    Err(Problem::new(format!(
+        "\"moim dev\" cannot use {}. It sets up the nodes itself, on loopback, without TLS or admin tokens. Remove these \
+         settings, and use --data, --nodes and --port instead",
+        given.join(", ")
+    )))
+}
+
+/// Refuses keys or a hook without `auth`, whose default would turn clients with valid credentials into guests.
+fn refuse_unused_credentials(settings: &Settings) -> Result<(), Problem> {
+    for (name, auth) in [("jwt.keys", "jwt"), ("hook.url", "hook")] {
+        if let Some(origin) = settings.origin(name)
+            && settings.origin("auth").is_none()
+        {
+            return Err(Problem::new(format!(
+                "{name} ({origin}) has no effect without auth; set auth = \"{auth}\" or MOIM_AUTH={auth}"
+            )));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,148 @@
+//! Command-line flags for all settings. They override the environment, which overrides the file.
+
+use std::path::{Path, PathBuf};
+
+use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
+
+use crate::{
+    cli::{CliError, DevMode},
+    config::{
+        ExplicitDefaults, FullConfig, LogFormat, Problem, Settings,
+        keys::{self, FULL_KEYS, FullKey},
+        value::log_format,
+    },
+};
+
+/// The settings file of the Debian package and of the systemd unit.
+pub const INSTALLED_SETTINGS_FILE: &str = "/etc/moim/moim.toml";
+/// Settings that `-h` shows: those of a first cluster. `--help` shows all.
+const SHORT_HELP_SETTINGS: [&str; 11] =
+    ["name", "data", "client", "admin", "peer", "join", "expect", "cluster-secret-file", "auth", "can", "jwt.keys"];
+
+/// `--config` and one flag for each setting.
+#[derive(Default)]
+pub struct SettingsArgs {
+    file: Option<PathBuf>,
+    flags: Vec<(&'static FullKey, String)>,
+    dev: Option<DevMode>,
+}
+
+impl SettingsArgs {
+    /// The settings that all nodes of `moim dev` share.
+    pub fn for_dev(file: Option<PathBuf>, mode: DevMode) -> Self {
+        // Like each node's own flag, this overrides a `MOIM_ADMIN` that is meant for commands.
+        let admin = keys::find_full("admin").into_iter().map(|key| (key, key.default.to_owned()));
+        Self { file: file.or_else(file_from_environment), flags: admin.collect(), dev: Some(mode) }
+    }
+
+    /// The settings file, if there is one.
+    pub fn file(&self) -> Option<&Path> {
+        self.file.as_deref()
+    }
+
+    /// Merges the file, the environment and the flags. Later ones override earlier ones.
+    pub fn merge_sources(self) -> Result<Settings, Problem> {
+        let settings = self.file.map_or_else(|| Ok(Settings::default()), |file| Settings::default().open(&file))?;
+        let mut settings = settings.environment_of(std::env::vars_os())?;
+        if let Some(mode) = self.dev {
+            settings = mode.complete(settings)?;
+        }
+        settings.full_flags(self.flags)
+    }
+
+    /// Warning about a settings file in the working directory or of the package, if no file is named. Its user probably expects
+    /// it to be read.
+    pub fn unread_file_warning(&self) -> Option<String> {
+        let unread = ["moim.toml", INSTALLED_SETTINGS_FILE].into_iter().find(|file| Path::new(file).is_file())?;
+        self.file.is_none().then(|| format!("no file was read, but there is a {unread} here: add --config {unread}"))
+    }
+
+    /// Returns settings with which a node can start. `moim serve` and `moim config check` both use this.
+    pub fn node_config(self) -> Result<(FullConfig, ExplicitDefaults), CliError> {
+        let is_missing = self.file.as_ref().is_some_and(|file| !file.exists());
+        let unread = self.unread_file_warning().map(|warning| format!("; {warning}")).unwrap_or_default();
+        let (defaults, config) = self
+            .merge_sources()
+            .and_then(|settings| Ok((settings.explicit_defaults(), settings.explain_full()?.0)))
+            .map_err(|problem| settings_problem_to_error(problem, is_missing))?;
+        if config.auth.is_none() && config.has_chat() {
+            return Err(CliError::Usage(format!(
+                "choose how to authenticate users: --auth open trusts every client (for development), --auth jwt \
+                 checks signed tokens, --auth hook calls your backend{unread}"
+            )));
+        }
+        crate::node::check_config_and_files(&config)
+            .map_err(|problem| settings_problem_to_error(problem, config.names_missing_file()))?;
+        Ok((config, defaults))
+    }
+
+    /// Format of the log according to flags and environment only, because the configuration may be unreadable.
+    pub fn log_format(&self) -> LogFormat {
+        let flag = self.flags.iter().find(|(key, _)| key.name == "log.format").map(|(_, text)| text.clone());
+        let named = flag.or_else(|| std::env::var("MOIM_LOG_FORMAT").ok());
+        named.and_then(|text| log_format::parse(&text).ok()).unwrap_or(LogFormat::Text)
+    }
+}
+
+/// An empty variable counts as not set, like those of all settings.
+fn file_from_environment() -> Option<PathBuf> {
+    std::env::var_os("MOIM_CONFIG").filter(|name| !name.is_empty()).map(PathBuf::from)
+}
+
+fn settings_problem_to_error(problem: Problem, is_file_missing: bool) -> CliError {
+    if is_file_missing { CliError::FileMissing(problem.to_string()) } else { problem.into() }
+}
+
+impl Args for SettingsArgs {
+    fn augment_args(command: Command) -> Command {
+        let file = Arg::new("config")
+            .long("config")
+            .short('c')
+            .value_name("FILE")
+            .value_parser(clap::value_parser!(PathBuf))
+            .help("TOML file; flags and MOIM_… variables override it");
+        let dev = Arg::new("dev").long("dev").value_parser(clap::value_parser!(DevMode)).hide(true);
+        FULL_KEYS.iter().fold(command.args([file, dev]), |command, key| command.arg(clap_arg_for_setting(key)))
+    }
+
+    fn augment_args_for_update(command: Command) -> Command {
+        Self::augment_args(command)
+    }
+}
+
+/// Makes the flag of a setting. Its value is parsed later, by the code that parses values from all sources.
+fn clap_arg_for_setting(key: &'static FullKey) -> Arg {
+    let default = if key.default.is_empty() { String::new() } else { format!(" [default: {}]", key.default) };
+    let heading = match key.name.split_once('.') {
+        None => "Main settings",
+        Some(_) => "Other settings",
+    };
+    let arg = Arg::new(key.name)
+        .long(key.flag())
+        .value_name(key.kind)
+        .action(ArgAction::Set)
+        .help_heading(heading)
+        .hide_short_help(!SHORT_HELP_SETTINGS.contains(&key.name))
+        .help(format!("{}{default}", key.help));
+    match key.is_switch() {
+        true => arg.num_args(0..=1).default_missing_value("true"),
+        false => arg.allow_hyphen_values(true),
+    }
+}
+
+impl FromArgMatches for SettingsArgs {
+    fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
+        let given = FULL_KEYS
+            .iter()
+            .filter(|key| matches.value_source(key.name) == Some(ValueSource::CommandLine))
+            .filter_map(|key| Some((key, matches.get_one::<String>(key.name)?.clone())))
+            .collect();
+        let file = matches.get_one::<PathBuf>("config").cloned().or_else(file_from_environment);
+        Ok(Self { file, flags: given, dev: matches.get_one("dev").copied() })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}

@@ -1,0 +1,170 @@
+//! Text that commands write: results to standard output, errors and remarks to standard error.
+//!
+//! A write error does not stop a command, because it may be in the middle of a change. A reader that ends early (`|
+//! head`) is no failure. Any other error on standard output fails the command at its end: a secret that was truncated
+//! by a full disk must not look like a success.
+
+use std::{
+    io::{self, IsTerminal, Write, stderr, stdout},
+    process::exit,
+    sync::OnceLock,
+};
+
+pub use moim_raft::shell::shell_quote;
+use terminal_size::terminal_size;
+use unicode_width::UnicodeWidthStr;
+
+use crate::cli::CliError;
+
+/// Width of the narrowest usual terminal. Lines of text are no longer than this, as long lines are hard to read.
+const TERMINAL_LINE_WIDTH_MAX: usize = 80;
+
+/// First error of writing to standard output.
+static FIRST_STDOUT_ERROR: OnceLock<io::Error> = OnceLock::new();
+
+/// Writes to standard output, unchanged.
+pub fn print_stdout(text: &str) {
+    try_write_stdout(text.as_bytes());
+}
+
+/// Writes to standard output. Returns false if nobody reads it any more, or it cannot be written.
+pub fn try_write_stdout(bytes: &[u8]) -> bool {
+    let Err(error) = stdout().write_all(bytes).and_then(|()| stdout().flush()) else { return true };
+    if error.kind() != io::ErrorKind::BrokenPipe {
+        _ = FIRST_STDOUT_ERROR.set(error);
+    }
+    false
+}
+
+/// # Errors
+/// Fails if a write to standard output has failed.
+pub fn fail_on_stdout_error() -> Result<(), CliError> {
+    let lacks = |error| CliError::failed(format!("standard output cannot be written: {error}"));
+    FIRST_STDOUT_ERROR.get().map_or(Ok(()), |error| Err(lacks(error)))
+}
+
+/// Writes a part of an endless output. Exits the process when nobody reads it any more (`| head`).
+pub fn print_or_exit_if_closed(text: &str) {
+    if !try_write_stdout(text.as_bytes()) {
+        exit(fail_on_stdout_error().map_or_else(|failure| failure.print_and_get_exit_code().into(), |()| 0));
+    }
+}
+
+/// Number of characters that a line of text may have in this terminal.
+pub fn terminal_line_width() -> usize {
+    terminal_size().map_or(TERMINAL_LINE_WIDTH_MAX, |(columns, _)| usize::from(columns.0).min(TERMINAL_LINE_WIDTH_MAX))
+}
+
+/// Writes sentences and tables for people to standard output. They are wrapped for a terminal. A program gets each
+/// sentence in one line, which it can search.
+pub fn print_wrapped(text: &str) {
+    match stdout().is_terminal() {
+        true => print_stdout(&wrap_lines(text, terminal_line_width())),
+        false => print_stdout(text),
+    }
+}
+
+/// Writes an error or a remark to standard error.
+pub fn print_error(text: &str) {
+    let text = format!("moim: {text}\n");
+    let text = if stderr().is_terminal() { wrap_lines(&text, terminal_line_width()) } else { text };
+    _ = stderr().write_all(text.as_bytes());
+}
+
+/// Writes a line of progress to standard error.
+pub fn print_progress(line: &str) {
+    _ = stderr().write_all(format!("{line}\n").as_bytes());
+}
+
+/// Breaks long lines between words. A line with columns, which are two spaces apart, stays as it is. So does text in
+/// quotes, because it may be a command that somebody copies.
+pub fn wrap_lines(text: &str, columns: usize) -> String {
+    let mut folded = String::new();
+    for line in text.split_inclusive('\n') {
+        if line.trim_start().contains("  ") {
+            folded += line;
+            continue;
+        }
+        let (mut width, mut is_quoted) = (0, false);
+        let is_end = |c: char| {
+            is_quoted ^= c == '"';
+            c == ' ' && !is_quoted
+        };
+        for word in line.split_inclusive(is_end) {
+            if width > 0 && width + word.trim_end().chars().count() > columns {
+                folded.truncate(folded.trim_end().len());
+                folded.push('\n');
+                width = 0;
+            }
+            folded += word;
+            width += word.chars().count();
+        }
+    }
+    folded
+}
+
+/// Formats a number with its noun, such as `1 room` and `2 rooms`.
+pub fn pluralize(number: u64, noun: &str) -> String {
+    if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
+}
+
+/// Sanitises users' text for a terminal. Control characters could change what is shown there, and bidirectional marks
+/// could reverse it.
+pub fn sanitize_for_terminal(text: impl AsRef<str>) -> String {
+    let is_mark = |c: char| matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+    text.as_ref().chars().map(|c| if c.is_control() || is_mark(c) { ' ' } else { c }).collect()
+}
+
+/// Pads a text to `width` characters. The padding of `format!` panics above 65,535.
+pub fn pad_right(text: &str, fill: char, width: usize) -> String {
+    text.to_owned() + &fill.to_string().repeat(width.saturating_sub(text.width()))
+}
+
+/// Formats a table. Each column is as wide as its widest cell.
+pub fn format_table<const N: usize>(headings: [&str; N], rows: &[[String; N]]) -> String {
+    let headings = headings.map(str::to_string);
+    let rows: Vec<[String; N]> = rows.iter().map(|row| row.each_ref().map(sanitize_for_terminal)).collect();
+    let all = || std::iter::once(&headings).chain(&rows);
+    let widths: Vec<usize> = (0..N).map(|i| all().map(|row| row[i].width()).max().unwrap_or(0)).collect();
+    let mut text = String::new();
+    for row in all() {
+        let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| pad_right(cell, ' ', *width)).collect();
+        text += cells.join("  ").trim_end();
+        text.push('\n');
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_table_has_cells_of_any_width() {
+        let table = format_table(["A", "B"], &[["모".repeat(70_000), "b".to_owned()]]);
+        assert_eq!(Vec::from_iter(table.lines().map(str::width)), [140_003; 2]);
+    }
+
+    #[test]
+    fn arguments_are_quoted_for_the_shell() {
+        for (word, copied) in [("/data/n-1", "/data/n-1"), ("my data", "'my data'"), ("it's", r"'it'\''s'"), ("", "''")]
+        {
+            assert_eq!(shell_quote(word), copied);
+        }
+    }
+
+    #[test]
+    fn long_sentences_are_broken_between_words_and_commands_are_not() {
+        let command = "\"moim undrain node2 --admin 127.0.0.1:3101\"";
+        let text =
+            format!("NAME   {}\n{} {command} takes it back.\nshort\n", "x".repeat(90), "word ".repeat(13).trim());
+        let lines: Vec<String> = wrap_lines(&text, 80).lines().map(str::to_owned).collect();
+        assert_eq!(lines.len(), 4, "{lines:#?}");
+        assert_eq!(lines[1], "word ".repeat(13).trim());
+        assert_eq!(lines[2..], [format!("{command} takes it back."), "short".to_owned()]);
+        assert_eq!(
+            wrap_lines(&text, 80).split_whitespace().collect::<Vec<_>>(),
+            text.split_whitespace().collect::<Vec<_>>()
+        );
+    }
+}

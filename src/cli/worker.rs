@@ -1,0 +1,55 @@
+//! `moim worker`: writes the npm package with which a Socket.IO program becomes a worker.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use clap::{Args, Subcommand};
+
+use super::{
+    CliError,
+    npm_package::{NPM_TARBALL_NAME, build_npm_tarball},
+    print_stdout,
+    terminal::output::shell_quote,
+};
+
+#[derive(Args)]
+#[command(after_help = "\
+Examples:
+  moim worker package vendor    then: npm install ./vendor/moim-*.tgz
+  moim dev --worker .           try your app behind three nodes")]
+pub struct WorkerCommand {
+    #[command(subcommand)]
+    action: WorkerAction,
+}
+
+#[derive(Subcommand)]
+enum WorkerAction {
+    /// Write the "moim" npm package as a tarball
+    Package {
+        /// Directory for the tarball; created if missing
+        #[arg(value_name = "DIR")]
+        folder: PathBuf,
+    },
+}
+
+impl WorkerCommand {
+    pub fn run(self) -> Result<(), CliError> {
+        let WorkerAction::Package { folder } = self.action;
+        if folder.is_file() {
+            return Err(CliError::Usage(format!(
+                "{} is a file; specify a directory for {NPM_TARBALL_NAME}",
+                folder.display()
+            )));
+        }
+        // A relative path gets "./", because npm may otherwise take it for a repository on GitHub.
+        let file: PathBuf = Path::new(".").join(&folder).join(NPM_TARBALL_NAME).components().collect();
+        let shown = file.display().to_string();
+        fs::create_dir_all(&folder)
+            .and_then(|()| fs::write(&file, build_npm_tarball()?))
+            .map_err(|error| CliError::failed(format!("cannot write {shown}: {error}; choose another directory")))?;
+        print_stdout(&format!("Wrote {shown}. Add it to your app:\n  npm install {}\n", shell_quote(&shown)));
+        Ok(())
+    }
+}

@@ -1,0 +1,9 @@
+//! The `moim` binary. Its commands are in the library's `cli` module, where they can use private items.
+
+/// See the reason in `Cargo.toml`.
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+fn main() -> std::process::ExitCode {
+    moim::run_cli()
+}
