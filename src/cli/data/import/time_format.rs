@@ -53,6 +53,7 @@ impl TimeFormat {
     /// `None` unless the text matches, and has a date and an unambiguous time of day.
     pub fn parse(&self, text: &str) -> Option<ParsedTime> {
         let mut text = normalize(text);
+        truncate_fraction(&mut text);
         if self.ends_with_offset
             && let Some(local) = ["Z", "z", "UTC", "Utc", "utc"].iter().find_map(|name| text.strip_suffix(name))
         {
@@ -79,6 +80,13 @@ fn split_token(format: &str) -> (&str, &str) {
         None => format.find('%'),
     };
     format.split_at(end.unwrap_or(format.len()))
+}
+
+/// Cuts a fraction of a second to the nine digits that jiff reads. Db2 and Trino write up to twelve.
+fn truncate_fraction(text: &mut String) {
+    let Some(start) = text.find(':').and_then(|colon| Some(colon + text[colon..].find('.')? + 1)) else { return };
+    let digits = text[start..].bytes().take_while(u8::is_ascii_digit).count();
+    text.drain(start + digits.min(9)..start + digits);
 }
 
 /// Replaces Unicode's spaces and minus sign, which localised times contain, with those of ASCII.
