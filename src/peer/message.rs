@@ -32,6 +32,7 @@ pub enum PeerNotice {
 }
 
 /// A request to another node. A node responds to one that it does not know with [`PeerResponse::Unknown`].
+/// New requests go into `peer::extension`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PeerRequest {
@@ -115,8 +116,6 @@ pub enum PeerRequest {
     },
     /// Respond when this node has played this position.
     AwaitPlay(Position),
-    /// Report the number of connects in progress.
-    Connects,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -156,7 +155,6 @@ pub enum PeerResponse {
     Events(Option<BackfillPage>),
     WebhookInFlight(bool),
     Plan(JsonText),
-    Connects(usize),
 }
 
 /// A socket, as the handlers of other nodes see it.
@@ -299,8 +297,6 @@ mod tests {
         assert_eq!(encode_as_hex(&PeerRequest::Check), "0112");
         assert_eq!(encode_as_hex(&PeerRequest::Plan { in_place: true }), "011501");
         assert_eq!(encode_as_hex(&PeerRequest::AwaitPlay(Position(7))), "011607");
-        assert_eq!(encode_as_hex(&PeerRequest::Connects), "0117");
-        assert_eq!(encode_as_hex(&PeerResponse::Connects(7)), "011207");
         assert_eq!(encode_as_hex(&PeerResponse::Plan(JsonText::of(&1))), "01110131");
         assert_eq!(encode_as_hex(&PeerResponse::About(JsonText::of(&1))), "01090131");
         assert_eq!(encode_as_hex(&PeerResponse::NeedsRestart("x".into())), "010e0178");

@@ -3,6 +3,7 @@
 //! Every message is a version byte, then bincode. Released versions know the admin's requests only as JSON, which
 //! `legacy_json` reads and writes for them.
 
+pub mod extension;
 mod legacy_json;
 mod message;
 
@@ -20,7 +21,7 @@ pub use self::{
     },
 };
 
-/// First byte of every message. No JSON text begins with it.
+/// First byte of every message outside of [`extension`]. No JSON text begins with it.
 const PEER_MESSAGE_VERSION: u8 = 1;
 /// Timeout of a request that a node responds to at once, from its own memory.
 pub const PEER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -50,11 +51,12 @@ pub async fn send_peer_request(
     request: &PeerRequest,
     timeout: Duration,
 ) -> Option<PeerResponse> {
-    let send = async |bytes| {
-        let response = store.request_node(node, bytes, timeout).await;
-        response.inspect_err(|error| tracing::debug!(node, %error, "a request to another node has failed")).ok()
-    };
-    send_with_json_fallback(request, send).await
+    send_with_json_fallback(request, |bytes| send_bytes(store, node, bytes, timeout)).await
+}
+
+async fn send_bytes(store: &Store, node: NodeId, request: Bytes, timeout: Duration) -> Option<Bytes> {
+    let response = store.request_node(node, request, timeout).await;
+    response.inspect_err(|error| tracing::debug!(node, %error, "a request to another node has failed")).ok()
 }
 
 async fn send_with_json_fallback<F>(request: &PeerRequest, send: impl Fn(Bytes) -> F) -> Option<PeerResponse>

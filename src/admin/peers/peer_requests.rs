@@ -11,7 +11,7 @@ use super::{local_actions, node_reports, removal_barrier};
 use crate::{
     chat::external::emit::EmitRequest,
     node::{Node, upgrade::UPGRADE_START_TIMEOUT},
-    peer::{self, PeerRequest, PeerResponse},
+    peer::{self, PeerRequest, PeerResponse, extension},
 };
 
 /// Timeout for starting or ending a drain. It covers the node's requests to other nodes and its write to the log.
@@ -30,7 +30,16 @@ pub fn node_action_timeout(request: &PeerRequest) -> Duration {
 
 /// Responds to the request of another node.
 pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
+    if let Some(response) = extension::respond(&request, |request| handle_extension_request(&node, request)) {
+        return response;
+    }
     peer::respond_to_peer_request(&request, |request| handle_peer_request(&node, request)).await
+}
+
+fn handle_extension_request(node: &Node, request: extension::Request) -> extension::Response {
+    match request {
+        extension::Request::Connects => extension::Response::Connects(node.sessions.transports.connects_in_progress()),
+    }
 }
 
 async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResponse {
@@ -56,7 +65,6 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
         PeerRequest::Events { scope, upto } => PeerResponse::Events(node.store.events().backfill_page(scope, upto)),
         PeerRequest::WebhookInFlight => PeerResponse::WebhookInFlight(!node.webhook.in_flight.is_idle()),
         PeerRequest::AwaitPlay(position) => removal_barrier::await_play(node, position).await,
-        PeerRequest::Connects => PeerResponse::Connects(node.sessions.transports.connects_in_progress()),
         of_adapter => node.sessions.hub.handle_adapter_request(of_adapter).await,
     }
 }

@@ -11,7 +11,7 @@ use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 
 use super::pace::{Closes, Limit, Pace, STEP_INTERVAL};
 use crate::{
-    peer::{self, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
+    peer::{PEER_QUERY_TIMEOUT, extension},
     session::Sessions,
 };
 
@@ -129,10 +129,8 @@ fn poll_connects(sessions: &Sessions, node: NodeId) -> BoxStream<'_, (NodeId, us
         if node == sessions.store.node() {
             return Some(sessions.transports.connects_in_progress());
         }
-        match peer::send_peer_request(&sessions.store, node, &PeerRequest::Connects, PEER_QUERY_TIMEOUT).await {
-            Some(PeerResponse::Connects(connects)) => Some(connects),
-            _ => None,
-        }
+        let response = extension::send(&sessions.store, node, &extension::Request::Connects, PEER_QUERY_TIMEOUT).await;
+        response.map(|extension::Response::Connects(connects)| connects)
     };
     let reports = stream::unfold(Duration::ZERO, move |delay| async move {
         sleep(delay).await;

@@ -1,0 +1,60 @@
+//! Further requests between nodes. They have their own enums, because a new variant of the public
+//! [`PeerRequest`](super::PeerRequest) would break programs that match it. These enums also grow only at their end.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use moim_raft::{NodeId, Store, codec};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+/// First byte of these messages. A node that cannot decode one responds with `PeerResponse::Unknown`.
+const VERSION: u8 = 2;
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub enum Request {
+    /// Report the number of connects in progress.
+    Connects,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub enum Response {
+    Connects(usize),
+}
+
+/// Returns `None` if no response came in time, or if the node does not know the request.
+pub async fn send(store: &Store, node: NodeId, request: &Request, timeout: Duration) -> Option<Response> {
+    decode(&super::send_bytes(store, node, encode(request)?, timeout).await?)
+}
+
+/// Returns `None` if the bytes are not a known [`Request`].
+pub fn respond(request: &[u8], handle: impl FnOnce(Request) -> Response) -> Option<Bytes> {
+    encode(&handle(decode(request)?))
+}
+
+fn encode(message: &impl Serialize) -> Option<Bytes> {
+    Some([&[VERSION], &codec::body(message).ok()?[..]].concat().into())
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    codec::from_body(bytes.strip_prefix(&[VERSION])?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::peer::respond_to_peer_request;
+
+    #[test]
+    fn messages_keep_their_bytes() {
+        assert_eq!(encode(&Request::Connects).unwrap()[..], [2, 0]);
+        assert_eq!(respond(&[2, 0], |Request::Connects| Response::Connects(7)).unwrap()[..], [2, 0, 7]);
+        assert_eq!(respond(&[1, 0], |_| unreachable!()), None);
+    }
+
+    #[tokio::test]
+    async fn a_node_without_the_extension_gives_no_response() {
+        let request = encode(&Request::Connects).unwrap();
+        let response = respond_to_peer_request(&request, async |_| unreachable!()).await;
+        assert_eq!(decode::<Response>(&response), None);
+    }
+}
