@@ -48,6 +48,8 @@
 //! [`design`] (`src/docs/develop/design.md`) explains how the server works, and where to begin reading.
 //! `src/docs/develop/tests.md` shows how to run and add a test.
 
+#![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the commands use some private items"))]
+
 // Applications rely on `config`, `handlers` and `server`, and on the manual. Hidden items are public only because a release
 // made them so. Keep new ones private: `scripts/api.sh` shows each addition.
 pub mod admin;

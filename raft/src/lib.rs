@@ -40,6 +40,8 @@ pub mod fail;
 mod fail;
 #[cfg(test)]
 mod golden;
+#[doc(hidden)]
+pub mod internal;
 mod keys;
 pub mod level;
 pub mod machine;
@@ -55,8 +57,7 @@ mod script_folder;
 #[cfg(test)]
 #[path = "../tests/process/seeded_rng.rs"]
 mod seeded_rng;
-#[doc(hidden)]
-pub mod shell;
+mod shell;
 pub mod state;
 pub mod store;
 #[cfg(test)]

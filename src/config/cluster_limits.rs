@@ -3,7 +3,10 @@
 
 use std::time::Duration;
 
-use moim_raft::command::{ExplicitLimits, Limit, LimitKey, LimitSchedule, LimitSettings, Limits};
+use moim_raft::{
+    command::{ExplicitLimits, Limit, Limits},
+    internal::{LimitKey, LimitSchedule, LimitSettings},
+};
 
 use super::{Config, FullConfig, value};
 

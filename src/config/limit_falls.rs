@@ -1,6 +1,6 @@
 //! Describes a fall of the history's limits, in the same words for plans, the status and the log.
 
-use moim_raft::command::{LimitKey, LimitSchedule};
+use moim_raft::internal::{LimitKey, LimitSchedule};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use moim_raft::command::{LimitKey, LimitSchedule, LimitSettings, PendingFall};
+use moim_raft::internal::{LimitKey, LimitSchedule, LimitSettings, PendingFall};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 

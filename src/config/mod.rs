@@ -14,8 +14,7 @@ pub mod comparison;
 mod full;
 pub mod keys;
 pub(crate) mod limit_falls;
-#[doc(hidden)]
-pub mod limit_forecast;
+pub(crate) mod limit_forecast;
 #[doc(hidden)]
 pub mod open_connections;
 mod source;

@@ -163,8 +163,7 @@ impl Settings {
     }
 
     /// The source that has given a setting so far, if any.
-    #[doc(hidden)]
-    pub fn origin(&self, name: &str) -> Option<&Origin> {
+    pub(crate) fn origin(&self, name: &str) -> Option<&Origin> {
         self.origins.get(name)
     }
 

@@ -38,10 +38,8 @@ use std::{sync::Arc, time::Instant};
 use moim_raft::Store;
 use tokio::sync::Semaphore;
 
-pub use self::{
-    config_summary::{config_summary, config_warnings},
-    loaded_settings::check_config_and_files,
-};
+pub(crate) use self::config_summary::config_warnings;
+pub use self::{config_summary::config_summary, loaded_settings::check_config_and_files};
 use self::{
     drain::Drainer, last_backup::LastBackup, service_monitor::ServiceMonitor, settings_check::AccessSettingsChecker,
     upgrade::InPlaceUpgradeState, webhook::Webhook,

@@ -2,7 +2,8 @@
 
 use moim_raft::{
     Store,
-    command::{LimitSchedule, Limits, Stamp},
+    command::{Limits, Stamp},
+    internal::{self, LimitSchedule},
     state::State,
 };
 use schemars::JsonSchema;
@@ -26,7 +27,7 @@ pub struct PendingFallStatus {
 impl PendingFallStatus {
     /// `now` is the time of day.
     pub fn of(state: &State, now: Stamp) -> Option<Self> {
-        let schedule = state.limit_schedule();
+        let schedule = internal::limit_schedule(state);
         let limits = LimitFalls::pending(&schedule)?;
         let at = state.time_of_day_at(schedule.deadline()?);
         let in_ms = at.saturating_sub(now);
@@ -43,9 +44,9 @@ pub struct RetentionLogger {
 impl RetentionLogger {
     /// Called periodically.
     pub fn log_changes(&mut self, store: &Store) {
-        let Some(before) = self.logged.as_ref().or(store.limits_at_start()) else { return };
+        let Some(before) = self.logged.as_ref().or(internal::limits_at_start(store)) else { return };
         let now = store.time();
-        let (after, pending) = store.read(|state| (state.limit_schedule(), PendingFallStatus::of(state, now)));
+        let (after, pending) = store.read(|state| (internal::limit_schedule(state), PendingFallStatus::of(state, now)));
         if let Some(falls) = LimitFalls::cancelled(before, &after) {
             tracing::info!("{}", falls.list("no longer falls"));
         }

@@ -5,7 +5,7 @@
 
 mod admission_settings;
 
-use moim_raft::{command::Limits, level};
+use moim_raft::{command::Limits, internal, level};
 
 use super::Node;
 
@@ -16,7 +16,7 @@ const DEBOUNCE_CHECKS: u64 = 4;
 
 /// A warning if this node's limits differ from the cluster's.
 pub fn limits_warning(Node { config, explicit_defaults, store, .. }: &Node) -> Option<String> {
-    let mut cluster = store.read(|state| state.limit_schedule());
+    let mut cluster = store.read(internal::limit_schedule);
     if cluster.limits == Limits::UNBOUNDED {
         return None;
     }

@@ -39,7 +39,8 @@ pub mod successor_record;
 mod successor_settings;
 
 pub use predecessor::{PendingUpgradeExec, UPGRADE_START_TIMEOUT};
-pub use preflight::{FullNodePlan, NodePlan};
+pub(crate) use preflight::FullNodePlan;
+pub use preflight::NodePlan;
 pub use successor::InheritedState;
 pub(crate) use {predecessor::await_upgrade_and_pause, preflight::plan_deploy, successor::resume_inherited_clients};
 

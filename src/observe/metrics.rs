@@ -13,7 +13,7 @@ use std::{
 
 use moim_raft::{
     Observation, StoreStatus,
-    command::LimitKey,
+    internal::{self, LimitKey},
     state::{AppliedCommand, State},
 };
 use prometheus::{
@@ -311,7 +311,7 @@ impl Metrics {
     }
 
     pub(crate) fn record_pending_fall(&self, state: &State) {
-        let schedule = state.limit_schedule();
+        let schedule = internal::limit_schedule(state);
         for (name, key) in limit_keys().filter(|(_, key)| LimitKey::DELAYED.contains(key)) {
             let deadline = schedule.pending_value(key).and(schedule.deadline());
             let seconds = deadline.map_or(0, |deadline| state.time_of_day_at(deadline) / 1000);

@@ -89,9 +89,9 @@ pub mod problem_kind {
     pub const WEBHOOK: &str = "webhook";
     pub const FULL: &str = "full";
     /// The node's verdict that it refuses what the old nodes accept.
-    pub const REFUSALS: &str = "refusals";
+    pub(crate) const REFUSALS: &str = "refusals";
     /// A voter cannot reach another voter that is running.
-    pub const LINK: &str = "link";
+    pub(crate) const LINK: &str = "link";
     /// The kinds that a node detects without the reports of other nodes.
     pub const ALL: [&str; 8] =
         [KEYS, CLIENT_CERTIFICATE, ADMIN_CERTIFICATE, PEER_CERTIFICATE, HOOK, BACKEND, WEBHOOK, FULL];

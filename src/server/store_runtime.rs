@@ -6,7 +6,10 @@
 
 use std::net::TcpListener;
 
-use moim_raft::{Error, Feeds, Result, Store, StoreConfig, command::LimitSettings};
+use moim_raft::{
+    Error, Feeds, Result, Store, StoreConfig,
+    internal::{self, LimitSettings},
+};
 use tokio::runtime::{Builder, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -39,7 +42,7 @@ impl StoreRuntime {
             ports::into_tokio_listener(listener)?
         };
         let opened =
-            AbortOnDropHandle::new(handle.spawn(Store::open_with_limit_settings(config, limits, listener))).await;
+            AbortOnDropHandle::new(handle.spawn(internal::open_with_limit_settings(config, limits, listener))).await;
         let (store, feeds) = opened.map_err(Error::fatal)??;
         Ok((runtime, store, feeds))
     }

@@ -20,8 +20,7 @@ pub struct WorkersStatus {
 }
 
 impl WorkersStatus {
-    #[doc(hidden)]
-    pub fn has_ready_worker(&self) -> bool {
+    pub(crate) fn has_ready_worker(&self) -> bool {
         self.connected.iter().any(|worker| worker.phase == WorkerPhase::Ready)
     }
 }

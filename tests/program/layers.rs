@@ -36,7 +36,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     (
         "raft/src",
         "shell tick resolver user_file error codec level raft command access fail wire observe disk keys net state events propose machine cluster \
-         store backup golden aliases",
+         store backup internal golden aliases",
     ),
     ("raft/src/net", "transport protocol local connect rpc replication listener"),
     (

@@ -48,8 +48,7 @@ impl ExportSource {
     }
 
     /// Like [`ExportSource::for_each`], but returns the number of messages whose content was withheld.
-    #[doc(hidden)]
-    pub fn write_records(
+    pub(crate) fn write_records(
         &self,
         selection: &ExportSelection,
         write: &mut dyn FnMut(ExportRecord) -> Result<()>,

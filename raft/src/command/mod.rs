@@ -11,7 +11,7 @@ mod export_record;
 mod identifiers;
 mod import;
 mod import_ids;
-mod limit_schedule;
+pub(crate) mod limit_schedule;
 mod limits;
 mod message_change;
 mod reply;
@@ -31,8 +31,7 @@ pub use self::export_record::{
 };
 #[doc(hidden)]
 pub use self::import_ids::{ImportId, ImportIdBackfill, RoomImportWithIds, SourceId, content_digest};
-#[doc(hidden)]
-pub use self::limit_schedule::{LimitKey, LimitSchedule, LimitSettings, PendingFall};
+pub(crate) use self::limit_schedule::{LimitKey, LimitSchedule, LimitSettings, PendingFall};
 pub use self::{
     cluster_event::{CHAT_EVENT_TYPES, ClusterEvent, ClusterEventKind, cluster_event_types},
     effect::{AttachedSession, Effect, UnseatReason},

@@ -296,8 +296,7 @@ impl Store {
     }
 
     /// Makes [`State::count_online_members`] quick for a large room, without holding the state for long.
-    #[doc(hidden)]
-    pub async fn prepare_online_count(&self, ns: &Namespace, room: &Room) {
+    pub(crate) async fn prepare_online_count(&self, ns: &Namespace, room: &Room) {
         while !self.read(|state| state.advance_online_count(ns, room)) {
             tokio::task::yield_now().await;
         }
@@ -435,8 +434,7 @@ impl Store {
     }
 
     /// The cluster's limits before the settings of this process could change them. `None` until the node has started.
-    #[doc(hidden)]
-    pub fn limits_at_start(&self) -> Option<&LimitSchedule> {
+    pub(crate) fn limits_at_start(&self) -> Option<&LimitSchedule> {
         self.0.replica.limits_at_start.get()
     }
 

@@ -64,8 +64,7 @@ impl Store {
     }
 
     /// The same as [`Store::open_with_explicit_limits`], with a grace period for the limits of the history.
-    #[doc(hidden)]
-    pub fn open_with_limit_settings(
+    pub(crate) fn open_with_limit_settings(
         config: StoreConfig,
         explicit: LimitSettings,
         listener: TcpListener,

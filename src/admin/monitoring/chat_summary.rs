@@ -1,7 +1,8 @@
 //! The figures of the whole chat in the cluster's status. They have no names or texts, so the role `monitor` may see them.
 
 use moim_raft::{
-    command::{Limit, LimitSettings, Limits, Stamp},
+    command::{Limit, Limits, Stamp},
+    internal::LimitSettings,
     state::State,
 };
 use schemars::JsonSchema;
@@ -45,13 +46,13 @@ struct WebhookSummary {
 
 impl ChatSummary {
     /// The limits of the history that are in force.
-    pub fn history_limits(&self) -> Option<LimitSettings> {
+    pub(crate) fn history_limits(&self) -> Option<LimitSettings> {
         let Retention { messages, bytes, ttl_ms } = *self.retention.as_ref()?;
         let limits = [(Limit::HistorySize, messages), (Limit::HistoryBytes, bytes), (Limit::HistoryTtl, ttl_ms)];
         Some(LimitSettings { limits: limits.into(), grace_ms: None })
     }
 
-    pub fn pending_fall_warning(&self) -> Option<&str> {
+    pub(crate) fn pending_fall_warning(&self) -> Option<&str> {
         Some(&self.pending_fall.as_ref()?.warning)
     }
 

@@ -6,6 +6,7 @@ use axum::extract::State;
 use http::StatusCode;
 use moim_raft::{
     command::{Command, ExportRecord, Limit, Limits, RecordImport, RecordRefusal, Reply, RoomItem, Stamp},
+    internal,
     propose::TEXT_BYTES_MAX,
 };
 
@@ -58,7 +59,11 @@ pub async fn import_records(
         check_needs(&node, needs)?;
         let existing = existing_rooms(&node, &import.records, request.all_existing);
         let response = node.store.read(|state| RecordImportResponse {
-            incomplete: existing.iter().filter(|it| state.is_import_incomplete(&it.ns, &it.room)).cloned().collect(),
+            incomplete: existing
+                .iter()
+                .filter(|it| internal::is_import_incomplete(state, &it.ns, &it.room))
+                .cloned()
+                .collect(),
             predates_restore: state
                 .predecessors()
                 .iter()

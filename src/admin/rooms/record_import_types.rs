@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 use crate::admin::export_format::ExportCounts;
 
 /// End of the error for a room that cannot be resumed. `moim import` matches these words, so they must not change.
-pub const ROOM_DELETED_MESSAGE: &str = "was deleted during its import";
+pub(crate) const ROOM_DELETED_MESSAGE: &str = "was deleted during its import";
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
@@ -71,7 +71,7 @@ pub struct RecordImportResult {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "RecordImportResult")]
 #[non_exhaustive]
-pub struct RecordImportResponse {
+pub(crate) struct RecordImportResponse {
     #[serde(flatten)]
     pub result: RecordImportResult,
     /// After a check: the rooms in `existing` whose earlier import did not finish. Omitted if there are none.

@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use moim_raft::{
     NodeId, Store,
     command::{Namespace, Room, Sid, User},
+    internal,
     state::{RoomRecord, Session, State, listing::SessionCounts},
 };
 use schemars::JsonSchema;
@@ -113,10 +114,10 @@ struct RoomSummary {
 
 impl RoomSummary {
     async fn of(store: &Store, ns: &Namespace, room: Room, record: &RoomRecord) -> Self {
-        store.prepare_online_count(ns, &room).await;
+        internal::prepare_online_count(store, ns, &room).await;
         store.read(|state| Self {
             members: record.members,
-            online: state.count_online_members(ns, &room),
+            online: internal::count_online_members(state, ns, &room),
             entries: state.count_entries(ns, &room, record),
             direct: state.conversation(ns, &room).map(|conversation| conversation.users),
             data: room_data_json(state, ns, &room),

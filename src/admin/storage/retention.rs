@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 use axum::extract::State;
 use moim_raft::{
     Store,
-    command::{Command, LimitSchedule},
+    command::Command,
+    internal::{self, LimitSchedule},
 };
 use schemars::JsonSchema;
 use serde::Serialize;
@@ -38,7 +39,7 @@ pub async fn apply_pending_fall(State(node): State<Arc<Node>>) -> Result<Mutatio
     let next = seen.after_fall();
     // Even without a fall, the command proves that this node's state was current.
     propose_and_await_play(&node, Command::ScheduleLimits { seen: seen.into(), next: next.clone().into() }).await?;
-    if node.store.read(|state| state.limit_schedule()) != next {
+    if node.store.read(internal::limit_schedule) != next {
         return Err(unsettled());
     }
     let detail = limits.list("falls");
@@ -51,8 +52,9 @@ async fn wait_for_agreement(store: &Store) -> Option<LimitSchedule> {
     let deadline = Instant::now() + AGREEMENT_TIMEOUT;
     loop {
         let ids = store.status().voters;
-        let (schedule, voters): (_, Vec<_>) =
-            store.read(|state| (state.limit_schedule(), ids.iter().map(|id| state.declared_settings(*id)).collect()));
+        let (schedule, voters): (_, Vec<_>) = store.read(|state| {
+            (internal::limit_schedule(state), ids.iter().map(|id| internal::declared_settings(state, *id)).collect())
+        });
         // A voter without settings declares nothing, unless the cluster has a grace period.
         let is_complete = schedule.grace_ms == 0 || !voters.contains(&None);
         if is_complete && schedule.with_voters(&voters, 0) == schedule {

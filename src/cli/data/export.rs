@@ -17,6 +17,7 @@ use clap::Args;
 use moim_raft::{
     backup::{Backup, BackupHeader, ExportSelection, ExportSource},
     command::{ExportRecord, Namespace, Room, User},
+    internal,
 };
 
 use super::{
@@ -80,7 +81,7 @@ impl ExportCommand {
         let source = ExportSource::open(&backup)?;
         for selection in self.selections() {
             let mut writer = ExportWriter::new(&output, &backup.about, selection.clone());
-            let withheld = source.write_records(&selection, &mut |record| {
+            let withheld = internal::write_records(&source, &selection, &mut |record| {
                 writer.write(&record).map_err(write_error).map_err(moim_raft::Error::unavailable)
             })?;
             if writer.records > 0 || selection == ExportSelection::default() {

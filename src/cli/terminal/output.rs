@@ -10,7 +10,7 @@ use std::{
     sync::OnceLock,
 };
 
-pub use moim_raft::shell::shell_quote;
+pub use moim_raft::internal::shell_quote;
 use terminal_size::terminal_size;
 use unicode_width::UnicodeWidthStr;
 

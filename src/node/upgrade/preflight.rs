@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, net::SocketAddr};
 
 use moim_raft::{
-    command::LimitSettings,
+    internal::{self, LimitSettings},
     level::{self, Level},
 };
 use schemars::JsonSchema;
@@ -137,11 +137,12 @@ fn plan_limits(Node { store, .. }: &Node, next: NamedLimits) -> LimitPlan {
     let voters = store.status().voters;
     let now = store.time();
     store.read(|state| {
-        let schedule = state.limit_schedule();
+        let schedule = internal::limit_schedule(state);
         let waited_ms =
             PendingFallStatus::of(state, now).map_or(0, |fall| schedule.grace_ms.saturating_sub(fall.in_ms));
-        let declared =
-            voters.iter().map(|id| (id.to_string(), state.declared_settings(*id).as_ref().map(NamedLimits::of)));
+        let declared = voters
+            .iter()
+            .map(|id| (id.to_string(), internal::declared_settings(state, *id).as_ref().map(NamedLimits::of)));
         LimitPlan::new(&schedule, waited_ms, declared.collect(), next)
     })
 }

@@ -80,7 +80,7 @@ impl ProgramCapabilities {
     }
 
     /// The same as [`Self::from_config`], for a program that was given these defaults.
-    pub fn from_settings(config: &FullConfig, defaults: &ExplicitDefaults) -> Self {
+    pub(crate) fn from_settings(config: &FullConfig, defaults: &ExplicitDefaults) -> Self {
         let settings = Some(SuccessorSettings::from_config(config));
         Self {
             record: successor_record::UPGRADE_RECORD_VERSION,

@@ -14,8 +14,7 @@ pub(crate) const PENDING_FALL_ROW: &str = "pending_fall";
 pub(crate) const DECLARED_GRACE_ROW: &str = "declared_grace";
 
 impl State {
-    #[doc(hidden)]
-    pub fn limit_schedule(&self) -> LimitSchedule {
+    pub(crate) fn limit_schedule(&self) -> LimitSchedule {
         LimitSchedule {
             limits: self.limits.clone(),
             grace_ms: self.get_row(&keys::meta_row_key(GRACE_ROW)).unwrap_or_default(),
@@ -24,8 +23,7 @@ impl State {
     }
 
     /// The settings that a node has declared since its last start. It declares its grace period before its limits.
-    #[doc(hidden)]
-    pub fn declared_settings(&self, node: NodeId) -> Option<LimitSettings> {
+    pub(crate) fn declared_settings(&self, node: NodeId) -> Option<LimitSettings> {
         Some(LimitSettings { limits: self.declared_limits(node)?, grace_ms: self.declared_grace().remove(&node) })
     }
 

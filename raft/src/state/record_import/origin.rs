@@ -61,8 +61,7 @@ impl State {
     }
 
     /// True if the room has received only some of its records.
-    #[doc(hidden)]
-    pub fn is_import_incomplete(&self, ns: &Namespace, room: &Room) -> bool {
+    pub(crate) fn is_import_incomplete(&self, ns: &Namespace, room: &Room) -> bool {
         self.room_origin(ns, room).is_some_and(|origin| origin.completed_at.is_none())
     }
 

@@ -45,8 +45,7 @@ impl OnlineCounts {
 
 impl State {
     /// The number of a room's online members. Call [`Store::prepare_online_count`](crate::Store::prepare_online_count) first.
-    #[doc(hidden)]
-    pub fn count_online_members(&self, ns: &Namespace, room: &Room) -> usize {
+    pub(crate) fn count_online_members(&self, ns: &Namespace, room: &Room) -> usize {
         while !self.advance_online_count(ns, room) {}
         let known = self.online_counts.0.borrow().get(ns).and_then(|rooms| Some(rooms.get(room.as_str())?.online));
         known.unwrap_or_else(|| self.count_batch_of_members(ns, room, None).online)

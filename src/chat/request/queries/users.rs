@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use moim_raft::{
     command::{Namespace, NodeId, Room, Stamp, User},
+    internal,
     state::State,
 };
 use serde::Serialize;
@@ -47,7 +48,7 @@ impl Query<'_> {
         let (after, limit, wants_nodes) =
             (payload.user_field("after")?, payload.page_size()?, payload.is_field_true("nodes"));
         let named = payload.user_names()?;
-        worker.chat.store.prepare_online_count(ns, &payload.room()?).await;
+        internal::prepare_online_count(&worker.chat.store, ns, &payload.room()?).await;
         let page = self.read_room(|state, room| {
             let canonical =
                 |names: Vec<User>| names.into_iter().map(|name| state.canonical_user_in(ns, name)).collect();
@@ -83,7 +84,9 @@ impl EventWorker {
     /// The number of online members, without those who are hidden from this client. Only a conversation has any.
     fn count_online(&self, state: &State, room: &Room) -> usize {
         let ns = &self.seat.ns;
-        let Some(conversation) = state.conversation(ns, room) else { return state.count_online_members(ns, room) };
+        let Some(conversation) = state.conversation(ns, room) else {
+            return internal::count_online_members(state, ns, room);
+        };
         let members = state.members(ns, room, None, conversation.users.len());
         members.iter().filter(|user| self.view_user(state, room, user, false).online).count()
     }

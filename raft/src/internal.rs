@@ -1,0 +1,58 @@
+//! Internal interface for the `moim` server. **It may change in any release**, so other programs must not use it.
+//!
+//! A new item that only the server needs is `pub(crate)`, or in a private module, and is exported here. A method gets a function of
+//! the same name, because a public method would become part of its type's API.
+
+use futures_util::future::BoxFuture;
+use tokio::net::TcpListener;
+
+use crate::{
+    Feeds, NodeId, Result, Store, StoreConfig,
+    backup::{ExportSelection, ExportSource},
+    command::{ExportRecord, Namespace, Room},
+    state::State,
+};
+pub use crate::{
+    command::limit_schedule::{LimitKey, LimitSchedule, LimitSettings, PendingFall},
+    shell::shell_quote,
+};
+
+pub fn open_with_limit_settings(
+    config: StoreConfig,
+    explicit: LimitSettings,
+    listener: TcpListener,
+) -> BoxFuture<'static, Result<(Store, Feeds)>> {
+    Store::open_with_limit_settings(config, explicit, listener)
+}
+
+pub fn limits_at_start(store: &Store) -> Option<&LimitSchedule> {
+    store.limits_at_start()
+}
+
+pub fn limit_schedule(state: &State) -> LimitSchedule {
+    state.limit_schedule()
+}
+
+pub fn declared_settings(state: &State, node: NodeId) -> Option<LimitSettings> {
+    state.declared_settings(node)
+}
+
+pub async fn prepare_online_count(store: &Store, ns: &Namespace, room: &Room) {
+    store.prepare_online_count(ns, room).await;
+}
+
+pub fn count_online_members(state: &State, ns: &Namespace, room: &Room) -> usize {
+    state.count_online_members(ns, room)
+}
+
+pub fn is_import_incomplete(state: &State, ns: &Namespace, room: &Room) -> bool {
+    state.is_import_incomplete(ns, room)
+}
+
+pub fn write_records(
+    source: &ExportSource,
+    selection: &ExportSelection,
+    write: &mut dyn FnMut(ExportRecord) -> Result<()>,
+) -> Result<u64> {
+    source.write_records(selection, write)
+}
