@@ -1,7 +1,7 @@
 //! Names that released versions had for items that have been renamed or moved. Programs that use them still compile.
 //!
 //! Each module here is re-exported, hidden, by the module of the same path: `auth_hook` by `auth::hook`, `root` by the crate`. Code of this
-//! package uses today's names. `scripts/nightly.sh api` compares the crate with the last release.
+//! package uses today's names. `scripts/api.sh` compares the crate with the last release.
 
 use crate::{
     Ability, Event,
@@ -226,6 +226,21 @@ pub mod client {
 pub mod client_accept {
     pub mod address {
         pub use crate::client::TrustedProxies as Proxies;
+    }
+}
+
+pub mod http_client {
+    use bytes::Bytes;
+    use http::{Response, StatusCode};
+    use hyper::body::Incoming;
+
+    use crate::http_client::{read_whole_response, status_and_body};
+
+    pub async fn read_status_and_body(
+        response: Response<Incoming>,
+        bytes_max: usize,
+    ) -> Result<(StatusCode, Bytes), String> {
+        read_whole_response(response, bytes_max).await.map(status_and_body)
     }
 }
 

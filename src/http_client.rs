@@ -23,6 +23,9 @@ use rustls::{ClientConfig, RootCertStore};
 use self::connector::TcpConnector;
 use crate::tls::crypto_provider;
 
+#[doc(hidden)]
+pub use crate::aliases::http_client::*;
+
 /// Time for which an idle connection is kept. Servers keep one longer (Node.js: 5 s). So this side closes it first, because a
 /// request on a connection that the server is closing is lost.
 const HTTP_POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(4);

@@ -288,6 +288,13 @@ impl Metrics {
         self.hook_duration.with_label_values(&[outcome.as_str()]).observe(took.as_secs_f64());
     }
 
+    /// Counts an applied command if it is a new message, without recording a latency.
+    pub fn count_if_new_message(&self, applied: &AppliedCommand) {
+        if applied.is_new_message() {
+            self.messages_accepted.inc();
+        }
+    }
+
     /// Records the ack of an applied command if it is a new message.
     pub fn record_if_new_message(&self, applied: &AppliedCommand, began: Instant) {
         if applied.is_new_message() {

@@ -32,6 +32,10 @@ pub struct FileWatcher {
     logged: Arc<Mutex<Option<String>>>,
 }
 
+// `logged` is only ever replaced as a whole, so a panic cannot leave it half updated.
+impl std::panic::UnwindSafe for FileWatcher {}
+impl std::panic::RefUnwindSafe for FileWatcher {}
+
 impl FileWatcher {
     /// Reads the files. The caller loads their [`contents`](Self::contents), so no later change is missed.
     pub fn open(files: Vec<PathBuf>, interval: Duration) -> Self {
