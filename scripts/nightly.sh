@@ -18,7 +18,6 @@
 #   crowd     12   rolling restarts under 3,000 to 30,000 clients with a million messages, beside a release; a crash under 10,000
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
-#   api       25   the API of both crates beside that of the last release; most of it builds cargo-semver-checks, once
 #   release   20   all stock clients against the optimised program, and its speed beside that of the last release
 #   packaging 10   the Dockerfile and compose.yaml with buildah, the files of a release on a bare Debian (both as root), and the
 #                  training of the optimised build
@@ -84,16 +83,6 @@ peer() { cargo clippy --locked -p moim-peer --all-targets -- -D warnings && carg
 
 fuzz() { scripts/fuzz.sh 20; }
 
-api() (
-  export PATH="$PATH:$PWD/target/tools/bin"
-  command -v cargo-semver-checks >/dev/null ||
-    cargo install cargo-semver-checks --version 0.51.0 --locked --debug --root target/tools || return
-  baseline=$(mktemp -d) || return
-  trap 'rm -rf "$baseline"' EXIT
-  git archive 48a3ec7a | tar -x -C "$baseline" || return
-  cargo semver-checks -p moim -p moim-raft --default-features --baseline-root "$baseline" --release-type minor
-)
-
 release() {
   cargo build --release --locked && cargo build --locked --examples && install_npm_packages &&
     MOIM_BIN=$PWD/target/release/moim npm test --prefix tests/clients && scripts/bench-release.sh
@@ -112,7 +101,7 @@ systems() {
     RUSTC=$TOOLS/rust/bin/rustc scripts/check-systems.sh
 }
 
-ALL_PARTS=(store clients kubernetes hosts soak aged crowd peer fuzz api release packaging systems)
+ALL_PARTS=(store clients kubernetes hosts soak aged crowd peer fuzz release packaging systems)
 parts=("$@")
 [ $# -gt 0 ] || parts=("${ALL_PARTS[@]}")
 for part in "${parts[@]}"; do

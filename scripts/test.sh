@@ -69,6 +69,7 @@ check_style() {
       echo "== advisories are not checked: their database cannot be reached"
     fi
   fi
+  step scripts/api.sh
   RUSTDOCFLAGS="-D warnings" step cargo doc --no-deps --document-private-items --locked
 }
 

@@ -1,7 +1,7 @@
 //! Names that released versions had for items that have been renamed or moved. Programs that use them still compile.
 //!
 //! Each module here is re-exported, hidden, by the module of the same path: `disk_wal` by `disk::wal`, `root` by the crate`. Code of this
-//! package uses today's names. `scripts/nightly.sh api` compares the crate with the last release.
+//! package uses today's names. `scripts/api.sh` compares the crate with the last release.
 
 use crate::{
     Error, Liveness, MembershipChange, NodeId, Observer, Result, Store, StoreGauges, Ticket,

@@ -1,0 +1,134 @@
+//! The signatures from `public-api`, adjusted so that a line changes only if a program could notice.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    fs,
+};
+
+use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, ItemKind, Struct, StructKind, Variant, VariantKind};
+
+use crate::Result;
+
+/// Traits that programs on stable Rust cannot name.
+const UNSTABLE_TRAITS: [&str; 4] = ["Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"];
+const LOCAL_CRATE: u32 = 0;
+const TYPE_DECLARATIONS: [&str; 4] = ["pub struct ", "pub enum ", "pub trait ", "pub type "];
+
+#[derive(Default)]
+pub struct Api {
+    lines: Vec<String>,
+    /// Maps each path of a type to one of them, so that a rename with an alias changes no signature.
+    canonical_paths: HashMap<String, String>,
+}
+
+impl Api {
+    pub fn read(json_files: &[String]) -> Result<Self> {
+        let mut api = Self::default();
+        for file in json_files {
+            api.add_crate(file).map_err(|error| format!("{file}: {error}"))?;
+        }
+        Ok(api)
+    }
+
+    fn add_crate(&mut self, file: &str) -> Result<()> {
+        let krate: Crate = serde_json::from_slice(&fs::read(file)?)?;
+        let listing = public_api::Builder::from_rustdoc_json(file).omit_blanket_impls(true).sorted(false).build()?;
+        let mut public_paths: HashMap<Id, Vec<String>> = HashMap::new();
+        for listed in listing.items() {
+            let item = &krate.index[&listed.id()];
+            if !is_promise(item, listed.parent_id().map(|id| &krate.index[&id])) {
+                continue;
+            }
+            let mut line = listed.to_string();
+            if let ItemEnum::Struct(Struct { kind: StructKind::Tuple(fields), .. }) = &item.inner
+                && fields.iter().all(Option::is_none)
+            {
+                // Private fields are not part of the API.
+                line = line.replace(&format!("({})", vec!["_"; fields.len()].join(", ")), "");
+            }
+            let path = line.split(is_outside_path).find(|word| word.starts_with("moim")).unwrap_or_default();
+            let path = path.trim_end_matches(':');
+            public_paths.entry(item.id).or_default().push(path.to_owned());
+            if let Some(members) = exhaustive_members(&krate, item, path) {
+                self.lines.push(format!("exhaustive {path} {{ {} }}", members.join(", ")));
+            }
+            self.lines.push(line);
+        }
+        for (id, definition) in &krate.paths {
+            let is_type =
+                matches!(definition.kind, ItemKind::Struct | ItemKind::Enum | ItemKind::Trait | ItemKind::TypeAlias);
+            if is_type && definition.crate_id == LOCAL_CRATE {
+                self.add_type(&definition.path, public_paths.remove(id).unwrap_or_default());
+            }
+        }
+        Ok(())
+    }
+
+    fn add_type(&mut self, definition: &[String], public_paths: Vec<String>) {
+        let [crate_name, .., name] = definition else { return };
+        // A signature may contain a type that has no public path. Such a type is free to move.
+        let unnameable = format!("{crate_name}::_::{name}");
+        let is_alias = |path: &str| path.split("::").any(|segment| !definition.iter().any(|own| own == segment));
+        let shortest = public_paths.iter().min_by_key(|path| (is_alias(path), path.len(), *path));
+        let canonical = shortest.cloned().unwrap_or(unnameable);
+        for path in public_paths.into_iter().chain([definition.join("::")]) {
+            self.canonical_paths.insert(path, canonical.clone());
+        }
+    }
+
+    pub fn signatures(&self) -> BTreeSet<String> {
+        self.lines.iter().map(|line| self.with_canonical_paths(line)).collect()
+    }
+
+    /// Replaces the paths of types. A declaration keeps its own, because each alias must stay.
+    pub fn with_canonical_paths(&self, line: &str) -> String {
+        let mut result = String::new();
+        for piece in line.split_inclusive(is_outside_path) {
+            let path = piece.trim_end_matches(is_outside_path).trim_end_matches(':');
+            let is_declared = TYPE_DECLARATIONS.iter().any(|keywords| result.ends_with(keywords));
+            let whole = (!is_declared).then_some(path.len());
+            let mut prefix_ends = whole.into_iter().chain(path.rmatch_indices("::").map(|(at, _)| at));
+            match prefix_ends.find_map(|end| Some((self.canonical_paths.get(&path[..end])?, end))) {
+                Some((canonical, end)) => result.extend([canonical, &piece[end..]]),
+                None => result.push_str(piece),
+            }
+        }
+        result
+    }
+}
+
+fn is_outside_path(c: char) -> bool {
+    !c.is_alphanumeric() && c != '_' && c != ':'
+}
+
+/// False for lines that promise nothing, or that follow from other lines.
+fn is_promise(item: &Item, parent: Option<&Item>) -> bool {
+    match (&item.inner, parent.map(|parent| &parent.inner)) {
+        (ItemEnum::Impl(block), _) => match &block.trait_ {
+            Some(name) => !block.is_negative && !UNSTABLE_TRAITS.contains(&name.path.as_str()),
+            None => !block.generics.params.is_empty(),
+        },
+        (ItemEnum::Function(_), Some(ItemEnum::Impl(block))) => block.trait_.is_none(),
+        _ => true,
+    }
+}
+
+/// The members that a literal, a `match` or an `impl` must name. They share one line, because a further one is a break.
+fn exhaustive_members<'a>(krate: &'a Crate, item: &Item, path: &str) -> Option<Vec<&'a str>> {
+    let members = match &item.inner {
+        _ if item.attrs.contains(&Attribute::NonExhaustive) => return None,
+        ItemEnum::Struct(Struct { kind: StructKind::Plain { fields, has_stripped_fields: false }, .. })
+        | ItemEnum::Variant(Variant { kind: VariantKind::Struct { fields, .. }, .. }) => fields.as_slice(),
+        ItemEnum::Struct(Struct { kind: StructKind::Unit, .. })
+        | ItemEnum::Variant(Variant { kind: VariantKind::Plain, .. }) => &[],
+        // Each format level may add variants to the store's enums.
+        ItemEnum::Enum(inner) if !path.starts_with("moim_raft::") => &inner.variants,
+        ItemEnum::Trait(inner) => &inner.items,
+        _ => return None,
+    };
+    let has_default = |member: &Item| matches!(&member.inner, ItemEnum::Function(function) if function.has_body);
+    let required = members.iter().map(|id| &krate.index[id]).filter(|member| !has_default(member));
+    let mut names: Vec<_> = required.filter_map(|member| member.name.as_deref()).collect();
+    names.sort_unstable();
+    Some(names)
+}
