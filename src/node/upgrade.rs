@@ -42,7 +42,8 @@ mod successor_settings;
 
 pub use inherited_state::InheritedState;
 pub use predecessor::{PendingUpgradeExec, UPGRADE_START_TIMEOUT};
-pub use preflight::{FullNodePlan, NodePlan};
+pub(crate) use preflight::FullNodePlan;
+pub use preflight::NodePlan;
 pub(crate) use {predecessor::await_upgrade_and_pause, preflight::plan_deploy, successor::resume_inherited_clients};
 
 use std::{fmt, net::SocketAddr};

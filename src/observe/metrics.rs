@@ -13,7 +13,7 @@ use std::{
 
 use moim_raft::{
     Observation, StoreStatus,
-    command::LimitKey,
+    internal::{self, LimitKey},
     state::{AppliedCommand, State},
 };
 use prometheus::{
@@ -288,6 +288,13 @@ impl Metrics {
         self.hook_duration.with_label_values(&[outcome.as_str()]).observe(took.as_secs_f64());
     }
 
+    /// Counts an applied command if it is a new message, without recording a latency.
+    pub fn count_if_new_message(&self, applied: &AppliedCommand) {
+        if applied.is_new_message() {
+            self.messages_accepted.inc();
+        }
+    }
+
     /// Records the ack of an applied command if it is a new message.
     pub fn record_if_new_message(&self, applied: &AppliedCommand, began: Instant) {
         if applied.is_new_message() {
@@ -311,7 +318,7 @@ impl Metrics {
     }
 
     pub(crate) fn record_pending_fall(&self, state: &State) {
-        let schedule = state.limit_schedule();
+        let schedule = internal::limit_schedule(state);
         for (name, key) in limit_keys().filter(|(_, key)| LimitKey::DELAYED.contains(key)) {
             let deadline = schedule.pending_value(key).and(schedule.deadline());
             let seconds = deadline.map_or(0, |deadline| state.time_of_day_at(deadline) / 1000);

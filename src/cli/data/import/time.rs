@@ -1,0 +1,231 @@
+//! Reads the times of exported messages. A time zone and the order of day and month are never guessed.
+
+use std::sync::LazyLock;
+
+use clap::Args;
+use jiff::{fmt::temporal::DateTimeParser, tz::TimeZone};
+
+use super::{
+    extended_json::{unwrap_date, unwrap_scalar},
+    time_format::{ParsedTime, TimeFormat},
+};
+
+/// Formats that have only one meaning, and so need no `--time-format`.
+static STANDARD_FORMATS: LazyLock<Vec<TimeFormat>> = LazyLock::new(|| {
+    let with_offset = ["%FT%T%.f%z", "%F %T%.f%z", "%Ft%T%.f%z"];
+    let local = ["%F %T%.f", "%FT%T%.f", "%F %R", "%FT%R", "%Y/%m/%d %T%.f", "%Y/%m/%d %R"];
+    with_offset.into_iter().chain(local).map(TimeFormat::new).collect()
+});
+
+#[derive(Args, Default, PartialEq)]
+pub struct TimeOptions {
+    /// Time zone for times without an offset, such as UTC, Europe/Berlin or +09:00
+    #[arg(long, value_name = "ZONE", value_parser = parse_zone, allow_hyphen_values = true)]
+    time_zone: Option<TimeZone>,
+    /// Format (strftime) for times that do not begin with the year, such as "%d/%m/%Y %H:%M"
+    #[arg(long, value_name = "FORMAT", value_parser = parse_format)]
+    time_format: Option<TimeFormat>,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub struct Time {
+    /// Microseconds since 1970.
+    pub micros: u64,
+    /// True if the clocks were set back and showed this time twice. `micros` is the earlier one.
+    pub is_ambiguous: bool,
+}
+
+impl TimeOptions {
+    pub fn parse(&self, json: &str) -> Result<Time, String> {
+        let date = unwrap_date(json);
+        let json = date.unwrap_or_else(|| unwrap_scalar(json));
+        let text = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
+        let time = match date.and_then(|_| text.parse::<i64>().ok()) {
+            Some(millis) => from_micros(millis.saturating_mul(1000)),
+            None => self.parse_text(text.trim()),
+        };
+        time.map_err(|why| format!("{json:.60} {why}"))
+    }
+
+    fn parse_text(&self, text: &str) -> Result<Time, &'static str> {
+        if let Some(format) = &self.time_format
+            && let Some(time) = format.parse(text)
+        {
+            if (0..100).contains(&time.local.year()) {
+                return Err("has a two-digit year; write %y for it in --time-format");
+            }
+            return self.resolve(time);
+        }
+        if let Some(micros) = epoch_micros(text) {
+            return from_micros(micros);
+        }
+        let leading_digits = text.bytes().take_while(u8::is_ascii_digit).count();
+        match STANDARD_FORMATS.iter().find_map(|format| format.parse(text)) {
+            Some(time) if leading_digits == 4 || time.offset.is_some() => self.resolve(time),
+            _ if self.time_format.is_some() => {
+                Err("does not match --time-format, which needs a date and a time of day")
+            }
+            _ if matches!(leading_digits, 1 | 2) && text[leading_digits..].starts_with(['/', '.', '-']) => {
+                Err("does not begin with the year; specify the order of day and month, as in --time-format \
+                     \"%d/%m/%Y %H:%M\" or \"%m/%d/%Y %I:%M %p\"")
+            }
+            _ if leading_digits == 5 => Err(
+                "is not a valid time; if it is a spreadsheet's serial date, format the column as yyyy-mm-dd hh:mm:ss",
+            ),
+            _ => Err(
+                "is not a valid time; use one such as \"2024-05-01T09:30:00Z\", or seconds or milliseconds since 1970, \
+                      or describe it with --time-format",
+            ),
+        }
+    }
+
+    /// Applies the time's own offset, or else `--time-zone`.
+    fn resolve(&self, ParsedTime { local, offset }: ParsedTime) -> Result<Time, &'static str> {
+        let out_of_range = |_| "is too far from today";
+        if let Some(offset) = offset {
+            return from_micros(offset.to_timestamp(local).map_err(out_of_range)?.as_microsecond());
+        }
+        let zone = self.time_zone.as_ref().ok_or("has no time zone; specify one, as in --time-zone UTC")?;
+        let candidates = zone.to_ambiguous_timestamp(local);
+        let is_ambiguous = candidates.is_ambiguous();
+        let earlier = candidates.earlier().map_err(out_of_range)?;
+        if is_ambiguous && zone.to_datetime(earlier) != local {
+            return Err("does not exist in this time zone, because the clocks were set forward; check --time-zone");
+        }
+        Ok(Time { is_ambiguous, ..from_micros(earlier.as_microsecond())? })
+    }
+}
+
+/// Refuses a format whose only time zone is `%Z`, because the parser skips that name.
+fn parse_format(format: &str) -> Result<TimeFormat, &'static str> {
+    let has = |specifier| format.split("%%").any(|part| part.contains(specifier));
+    if has("%Z") && !["%z", "%:z", "%#z"].into_iter().any(has) {
+        return Err(
+            "%Z cannot be read, because a name such as CST stands for several zones; export offsets and use %z, \
+             or write the name itself in the format and give its offset in --time-zone",
+        );
+    }
+    Ok(TimeFormat::new(format))
+}
+
+fn parse_zone(text: &str) -> Result<TimeZone, &'static str> {
+    // POSIX rules are not accepted, because `UTC+9` is nine hours behind UTC there.
+    let zone = match text.starts_with(['+', '-']) {
+        true => DateTimeParser::new().parse_time_zone(text),
+        false => TimeZone::get(text),
+    };
+    zone.map_err(|_| "expected UTC, an IANA name such as Europe/Berlin, or an offset such as +09:00")
+}
+
+fn from_micros(micros: i64) -> Result<Time, &'static str> {
+    Ok(Time { micros: micros.try_into().map_err(|_| "is before 1970")?, is_ambiguous: false })
+}
+
+/// The size of a number shows its unit, because each range covers the years 1973 to 5138. An `f64` is exact to the
+/// microsecond for the times of this century.
+fn epoch_micros(text: &str) -> Option<i64> {
+    let number: f64 = text.parse().ok()?;
+    let micros = match number {
+        1e8..1e11 => number * 1e6,
+        1e11..1e14 => number * 1e3,
+        1e14..1e17 => number,
+        _ => return None,
+    };
+    Some(micros.round() as i64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse_micros(json: &str) -> Result<u64, String> {
+        TimeOptions::default().parse(json).map(|time| time.micros)
+    }
+
+    fn parse_in(zone: &str, format: Option<&str>, text: &str) -> Result<Time, String> {
+        TimeOptions { time_zone: Some(parse_zone(zone)?), time_format: format.map(TimeFormat::new) }.parse(text)
+    }
+
+    #[test]
+    fn time_zone_applies_only_to_times_without_one() {
+        for (zone, format, text) in [
+            ("utc", None, "2024-05-01 09:30:00"),
+            ("Europe/Berlin", None, "2024-05-01T11:30:00.000"),
+            ("-05:00", None, "2024/5/1 4:30"),
+            ("+0530", None, "2024-05-01 15:00"),
+            ("Asia/Seoul", None, "2024-05-01T09:30:00Z"),
+            ("Asia/Seoul", None, "1714555800"),
+            ("Asia/Seoul", Some("%m/%d/%y %I:%M %p"), "5/1/24 6:30 PM"),
+            ("Asia/Seoul", Some("%d.%m.%Y %R %z"), "01.05.2024 10:30 +0100"),
+            ("UTC", Some("%Y%m%d%H%M"), "202405010930"),
+        ] {
+            assert_eq!(parse_in(zone, format, text).unwrap(), from_micros(1_714_555_800_000_000).unwrap(), "{text}");
+        }
+        assert!(parse_zone("UTC+9").is_err() && parse_zone("Berlin").is_err());
+        assert!(parse_in("UTC", None, "01/02/24 09:30").unwrap_err().contains("order of day and month"));
+    }
+
+    #[test]
+    fn formats_match_leniently() {
+        for (format, text) in [
+            ("%d.%m.%Y %R%z", "01.05.2024 10:30 +01:00"),
+            ("%d.%m.%Y %R %:z", "01.05.2024 08:30 \u{2212}0100"),
+            ("%d.%m.%Y %R%#z", "01.05.2024 10:30+01"),
+            ("%d.%m.%Y %R%#z", "01.05.2024 09:30Z"),
+            ("%d.%m.%Y %R %z %Z", "01.05.2024 11:30 +0200 CEST"),
+            ("%A, %-d %B %Y %X", "Wed, 1 May 2024 18:30:00"),
+            ("%x %r", "5/1/24 6:30:00\u{202f}PM"),
+            ("%c", "Wed May  1 18:30:00 2024"),
+            ("%v %R %%z", "1-May-2024 18:30 %z"),
+            ("[%+]", "[2024-05-01T10:30:00+01:00]"),
+            ("@%s", "@1714555800"),
+        ] {
+            assert_eq!(parse_in("Asia/Seoul", Some(format), text).map(|time| time.micros), Ok(1_714_555_800_000_000));
+        }
+    }
+
+    #[test]
+    fn time_of_day_is_never_guessed() {
+        for (format, text) in [("%D", "5/1/24"), ("%D %H", "5/1/24 6"), ("%D %-I:%M", "5/1/24 6:30")] {
+            assert!(parse_in("UTC", Some(format), text).is_err(), "{format}");
+        }
+    }
+
+    #[test]
+    fn skipped_hour_is_refused_and_repeated_hour_is_marked() {
+        assert!(parse_in("Europe/Berlin", None, "2024-03-31 02:30").unwrap_err().contains("does not exist"));
+        let micros = parse_micros("2024-10-27T02:30:00+02:00").unwrap();
+        assert_eq!(parse_in("Europe/Berlin", None, "2024-10-27 02:30"), Ok(Time { micros, is_ambiguous: true }));
+    }
+
+    #[test]
+    fn usual_forms_give_the_same_time() {
+        for json in [
+            "1512085950.123",
+            "1512085950123",
+            "1.512085950123e12",
+            "1512085950123000",
+            r#""1512085950123""#,
+            r#""2017-11-30T23:52:30.123Z""#,
+            r#""2017-11-30T23:52:30.123000000001Z""#,
+            r#""2017-12-01T08:52:30.123+09:00""#,
+            r#""2017-12-01T08:52:30.123+0900""#,
+            r#""2017-11-30 23:52:30.123+00""#,
+            r#""2017-11-30 23:52:30.123 UTC""#,
+            r#"{"$date":"2017-11-30T23:52:30.123Z"}"#,
+            r#"{"$date":{"$numberLong":"1512085950123"}}"#,
+            r#"{"$date":1512085950123}"#,
+            r#"{"$numberLong":"1512085950123"}"#,
+        ] {
+            assert_eq!(parse_micros(json), Ok(1_512_085_950_123_000), "{json}");
+        }
+        assert_eq!(parse_micros(r#""1512085950.000216""#), Ok(1_512_085_950_000_216));
+    }
+
+    #[test]
+    fn ambiguous_time_is_refused() {
+        for json in [r#""2017-11-30 23:52:30""#, r#""01/02/2024""#, r#""NaN""#, "20240102", "-1", "0", "1e30", "{}"] {
+            assert!(parse_micros(json).is_err(), "{json}");
+        }
+    }
+}
