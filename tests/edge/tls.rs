@@ -294,6 +294,7 @@ fn run_openssl(folder: &Path, arguments: &str) {
 }
 
 #[test]
+#[ignore = "needs openssl"]
 fn common_key_and_certificate_formats_are_read() {
     let files = CertFiles::new();
     let folder = files.0.path();

@@ -190,10 +190,8 @@ async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs ipv6"]
 async fn localhost_is_served_on_ipv6_too() {
-    if std::net::TcpListener::bind("[::1]:0").is_err() {
-        return eprintln!("this machine has no IPv6");
-    }
     let node = NodeWithLimits::start(|_| {}).await;
     let (status, body) = http::try_http_request(
         ([0, 0, 0, 0, 0, 0, 0, 1], node.client_address.port()).into(),

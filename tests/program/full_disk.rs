@@ -1,5 +1,5 @@
 //! A node on a disk that fills up or fails, as its operator sees it. The tests mount a small file system of their own,
-//! and need `strace` for a failing one. If that is not possible, they print a message and check nothing.
+//! and need `strace` for a failing one.
 
 use std::{
     fs::{self, OpenOptions},
@@ -19,14 +19,11 @@ use crate::harness::{TEST_WAIT_TIMEOUT, binary::becomes_true_within, ports};
 struct SmallTmpfsDisk(TempDir);
 
 impl SmallTmpfsDisk {
-    fn mount() -> Option<Self> {
+    fn mount() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let mounted = Command::new("mount").args(["-t", "tmpfs", "-o", "size=16m", "tmpfs"]).arg(dir.path()).output();
-        if mounted.as_ref().is_ok_and(|done| done.status.success()) {
-            return Some(Self(dir));
-        }
-        eprintln!("skipped: a small file system cannot be mounted here: {mounted:?}");
-        None
+        assert!(mounted.as_ref().is_ok_and(|done| done.status.success()), "{mounted:?}");
+        Self(dir)
     }
 
     /// Resizes one filler file until `percent` of the disk are used. Usage never drops below both the previous and the
@@ -152,8 +149,9 @@ fn read_stderr(child: &mut Child) -> String {
 }
 
 #[test]
+#[ignore = "needs mount"]
 fn full_disk_makes_a_node_unready_until_space_is_freed() {
-    let Some(disk) = SmallTmpfsDisk::mount() else { return };
+    let disk = SmallTmpfsDisk::mount();
     let mut node = SmallDiskNode::start(&disk);
     node.wait_for_readiness("200 OK");
     disk.fill_to_percent(83);
@@ -200,11 +198,9 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
 }
 
 #[test]
+#[ignore = "needs strace"]
 fn a_failed_sync_ends_the_node_with_a_line_that_says_what_to_do() {
     let dir = tempfile::tempdir().unwrap();
-    if Command::new("strace").arg("-V").output().is_err() {
-        return eprintln!("skipped: there is no strace here");
-    }
     let mut strace = Command::new("strace");
     let fault = "inject=fdatasync:error=EIO:when=3+";
     strace.args(["-f", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", fault, env!("CARGO_BIN_EXE_moim")]);

@@ -199,11 +199,9 @@ fn unwritable_marker_is_refused_before_anything_is_written() {
 
 /// A volume as Kubernetes mounts it with `fsGroup`: it belongs to root, and the group may write.
 #[test]
+#[ignore = "needs root"]
 fn writable_volume_of_another_user_is_accepted() {
     let folder = tempfile::tempdir().expect("a folder");
-    if !is_running_as_root(folder.path()) {
-        return; // Only root can make a folder of somebody else's.
-    }
     // The marker lies beside the data folder.
     std::fs::set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("its owner may");
     let data = folder.path().join("volume");
@@ -270,11 +268,9 @@ fn restore_can_follow_a_start_on_a_lost_directory() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn root_does_not_take_over_the_node_of_another_user() {
     let parent = tempfile::tempdir().expect("a directory");
-    if !is_running_as_root(parent.path()) {
-        return;
-    }
     std::fs::set_permissions(parent.path(), Permissions::from_mode(0o777)).expect("root may");
     let data = parent.path().join("node");
     run_until_ready(serve_as_nobody(parent.path(), &data));
@@ -284,11 +280,9 @@ fn root_does_not_take_over_the_node_of_another_user() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn node_that_always_runs_as_root_starts_in_the_directory_of_another_user() {
     let parent = tempfile::tempdir().expect("a directory");
-    if !is_running_as_root(parent.path()) {
-        return;
-    }
     let data = parent.path().join("ada's node");
     let [refused, repaired] = [(); 2].map(|()| serve_as_nobody(parent.path(), &data));
     chown(parent.path(), Some(NOBODY_UID), Some(NOBODY_UID)).expect("root may");
@@ -496,12 +490,12 @@ fn a_proxy_header_that_is_not_expected_is_reported_once() {
 /// The files of `scripts/deploy/`, checked by the programs that read them. `clients/` tests those for HAProxy and
 /// nginx.
 #[test]
+#[ignore = "needs systemd-analyze"]
 fn systemd_accepts_the_unit_file() {
     let (folder, unit) = (tempfile::tempdir().expect("a folder"), include_str!("../../scripts/deploy/moim.service"));
     let path = folder.path().join("moim.service");
     std::fs::write(&path, unit.replace("/usr/bin/moim", env!("CARGO_BIN_EXE_moim"))).expect("written");
-    let verify = Command::new("systemd-analyze").arg("verify").arg(&path).output();
-    let Ok(verify) = verify else { return }; // A machine without systemd.
+    let verify = Command::new("systemd-analyze").arg("verify").arg(&path).output().expect("systemd-analyze runs");
     let text = String::from_utf8_lossy(&verify.stderr);
     assert!(verify.status.success() && !text.contains("moim.service"), "{text}");
 }

@@ -52,14 +52,11 @@ mod tests {
             state_size::StateSize,
         },
         raft::StoredMembership,
-        test_file_systems::{self, Mount},
+        test_file_systems::Mount,
     };
 
     /// Runs `test` with a data folder on a disk of 100 MiB.
     fn with_small_disk(test: impl FnOnce(&Path)) {
-        if let Some(why) = test_file_systems::skip_reason() {
-            return eprintln!("{why}");
-        }
         let temp = tempfile::tempdir().unwrap();
         test(&Mount::tmpfs(temp.path().join("disk"), "100m").unwrap().path);
     }
@@ -70,6 +67,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs mount"]
     fn damaged_copies_are_kept_until_the_disk_is_short_of_space() {
         with_small_disk(|data| {
             let copies = [data.join("state/aside/slabs/64"), data.join("snapshots/damaged")];
@@ -109,6 +107,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "needs mount"]
     fn a_start_deletes_a_damaged_checkpoint_only_if_that_helps_the_rebuild() {
         with_small_disk(|data| {
             assert!(start_keeps_checkpoint(data, 10), "the disk has space");

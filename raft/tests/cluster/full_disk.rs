@@ -43,12 +43,10 @@ fn uncheckpointed_state(state: &Path, snapshots: &Snapshots) -> (Checkpoints, Kv
 }
 
 #[tokio::test]
+#[ignore = "needs mount"]
 async fn a_checkpoint_on_a_full_disk_fails_with_a_one_line_error() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = match Mount::tmpfs(dir.path().join("small"), SMALL_DISK_SIZE) {
-        Ok(disk) => disk,
-        Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
-    };
+    let disk = Mount::tmpfs(dir.path().join("small"), SMALL_DISK_SIZE).unwrap();
     let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
     let (mut checkpoints, mut kv, point) = uncheckpointed_state(&disk.path.join("state"), &snapshots);
     checkpoints.checkpoint(kv.freeze(), point);
@@ -59,12 +57,10 @@ async fn a_checkpoint_on_a_full_disk_fails_with_a_one_line_error() {
 }
 
 #[tokio::test]
+#[ignore = "needs mount"]
 async fn a_start_on_a_full_disk_fails_and_leaves_the_checkpoint_intact() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = match Mount::tmpfs(dir.path().join("small"), "8m") {
-        Ok(disk) => disk,
-        Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
-    };
+    let disk = Mount::tmpfs(dir.path().join("small"), "8m").unwrap();
     let (state, snapshots) = (disk.path.join("state"), Snapshots::open(&dir.path().join("snapshots")).unwrap());
     let (mut checkpoints, mut kv, point) = uncheckpointed_state(&state, &snapshots);
     checkpoints.checkpoint(kv.freeze(), point.clone());
@@ -84,12 +80,10 @@ async fn a_start_on_a_full_disk_fails_and_leaves_the_checkpoint_intact() {
 }
 
 #[test]
+#[ignore = "needs mount"]
 fn a_full_disk_during_a_checkpoint_rebuild_fails_the_start() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = match Mount::tmpfs(dir.path().join("small"), SMALL_DISK_SIZE) {
-        Ok(disk) => disk,
-        Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
-    };
+    let disk = Mount::tmpfs(dir.path().join("small"), SMALL_DISK_SIZE).unwrap();
     let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
     let (mut checkpoints, mut kv, point) = uncheckpointed_state(&dir.path().join("state"), &snapshots);
     checkpoints.checkpoint(kv.freeze(), point);
@@ -103,12 +97,10 @@ fn a_full_disk_during_a_checkpoint_rebuild_fails_the_start() {
 }
 
 #[tokio::test]
+#[ignore = "needs mount"]
 async fn a_snapshot_on_a_full_disk_leaves_no_file_and_succeeds_once_there_is_space() {
     let dir = tempfile::tempdir().unwrap();
-    let disk = match Mount::tmpfs(dir.path().join("small"), SMALL_DISK_SIZE) {
-        Ok(disk) => disk,
-        Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
-    };
+    let disk = Mount::tmpfs(dir.path().join("small"), SMALL_DISK_SIZE).unwrap();
     let snapshots = Snapshots::open(&disk.path).unwrap();
     let (mut checkpoints, mut kv, point) = uncheckpointed_state(&dir.path().join("state"), &snapshots);
     checkpoints.checkpoint(kv.freeze(), point.clone());
@@ -122,15 +114,13 @@ async fn a_snapshot_on_a_full_disk_leaves_no_file_and_succeeds_once_there_is_spa
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs mount"]
 async fn a_node_without_space_for_a_snapshot_continues_and_writes_it_later() {
     let mut c = InProcessCluster::new(1).await;
     let by = c.node(0).open_lobby_session("client").await;
     c.stop_node(0).await;
     let snapshots = c.data_dir(0).join("snapshots");
-    let disk = match Mount::tmpfs(snapshots.clone(), "168k") {
-        Ok(disk) => disk,
-        Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
-    };
+    let disk = Mount::tmpfs(snapshots.clone(), "168k").unwrap();
     c.reopen_node(0).await;
     c.wait_started().await;
     for n in 0..ENTRIES_PER_SNAPSHOT * 3 {
@@ -143,14 +133,12 @@ async fn a_node_without_space_for_a_snapshot_continues_and_writes_it_later() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs mount"]
 async fn a_compaction_reports_a_snapshot_that_failed_and_retries() {
     let mut c = InProcessCluster::new(1).await;
     c.stop_node(0).await;
     // Only inodes are lacking, so the check of the free space passes.
-    let disk = match Mount::tmpfs(c.data_dir(0).join("snapshots"), "256m,nr_inodes=1") {
-        Ok(disk) => disk,
-        Err(why) => return eprintln!("SKIPPED, needs root: {why}"),
-    };
+    let disk = Mount::tmpfs(c.data_dir(0).join("snapshots"), "256m,nr_inodes=1").unwrap();
     c.reopen_node(0).await;
     c.wait_started().await;
     wait_until(|| c.store(0).cluster_supports(level::COMPACTION)).await;

@@ -49,24 +49,19 @@ async fn child_that_writes() {
     let _ = log.close().await;
 }
 
-fn run_under_strace(args: &[&str], dir: &Path) -> Option<Output> {
-    let traced = Command::new("strace")
+fn run_under_strace(args: &[&str], dir: &Path) -> Output {
+    Command::new("strace")
         .args(["-f", "-y"])
         .args(args)
         .arg(env::current_exe().unwrap())
         .args(["syscalls::child_that_writes", "--exact", "--ignored", "--nocapture"])
         .env("MOIM_TEST_DIR", dir)
-        .output();
-    match traced {
-        Ok(output) => Some(output),
-        Err(e) => {
-            eprintln!("skipped: strace cannot be run: {e}");
-            None
-        }
-    }
+        .output()
+        .expect("strace runs")
 }
 
 #[tokio::test]
+#[ignore = "needs strace"]
 async fn an_error_at_the_nth_write_or_sync_is_final_and_loses_nothing_acknowledged() {
     let mut disturbed = HashMap::new();
     for fault in ["pwrite64:error=EIO", "pwrite64:error=ENOSPC", "fdatasync:error=EIO", "fsync:error=EIO"] {
@@ -74,9 +69,7 @@ async fn an_error_at_the_nth_write_or_sync_is_final_and_loses_nothing_acknowledg
             let dir = temp_folder::temp_dir();
             let log = dir.path().join("log");
             let inject = format!("inject={fault}:when={n}");
-            let Some(child) = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync", "-e", &inject], &log) else {
-                return;
-            };
+            let child = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync", "-e", &inject], &log);
             let stdout = String::from_utf8_lossy(&child.stdout).into_owned();
             assert!(child.status.success(), "{inject}: {stdout}{}", String::from_utf8_lossy(&child.stderr));
             let is_one = |line: &&str| line.contains("acknowledged ") && !line.contains("final: ");
@@ -144,10 +137,11 @@ fn parse_strace_output(trace: &str) -> Vec<TracedSyscall> {
 }
 
 #[tokio::test]
+#[ignore = "needs strace"]
 async fn files_and_folder_are_synced_in_order_and_nothing_is_acknowledged_before_its_sync() {
     let dir = temp_folder::temp_dir();
     let calls = "trace=openat,pwrite64,fdatasync,fsync,unlink,write";
-    let Some(child) = run_under_strace(&["-e", calls], &dir.path().join("log")) else { return };
+    let child = run_under_strace(&["-e", calls], &dir.path().join("log"));
     assert!(child.status.success());
     let trace = String::from_utf8_lossy(&child.stderr).into_owned();
     let (mut unsynced, mut in_folder, mut fresh) = (HashSet::new(), true, None);
@@ -186,15 +180,13 @@ async fn files_and_folder_are_synced_in_order_and_nothing_is_acknowledged_before
 
 /// The system may treat the pages as written after a failed sync, and the next sync succeeds without writing them.
 #[tokio::test]
+#[ignore = "needs strace"]
 async fn data_of_a_failed_sync_is_rewritten_at_reopening() {
     let dir = temp_folder::temp_dir();
     let log = dir.path().join("log");
-    let Some(child) = run_under_strace(&["-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=4"], &log)
-    else {
-        return;
-    };
+    let child = run_under_strace(&["-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=4"], &log);
     assert!(String::from_utf8_lossy(&child.stdout).contains("final: "), "the fault must hit");
-    let again = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync"], &log).expect("it ran a moment ago");
+    let again = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync"], &log);
     let trace = String::from_utf8_lossy(&again.stderr).into_owned();
     let first = parse_strace_output(&trace).into_iter().next();
     assert!(matches!(first, Some(TracedSyscall::Wrote(_))), "{first:?}\n{trace}");

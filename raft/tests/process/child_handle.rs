@@ -65,7 +65,7 @@ impl NodeProcess {
     /// those that are not responses, go to `on_event`.
     pub async fn spawn(listen: &str, on_event: impl Fn(&str) + Send + 'static) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", CHILD_ENTRY_TEST_NAME, "--nocapture"])
+            .args(["--exact", CHILD_ENTRY_TEST_NAME, "--ignored", "--nocapture"])
             .env(NODE_ADDR_VAR, listen)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

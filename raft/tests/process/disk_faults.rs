@@ -8,7 +8,7 @@ use crate::{
     load_generator::WriteLoadOptions,
     process_cluster::{FleetOptions, ProcessFleet},
     seeded_rng::FaultRng,
-    test_file_systems::{self, Mount},
+    test_file_systems::Mount,
 };
 
 fn disk_fault_fleet_options() -> FleetOptions {
@@ -131,10 +131,8 @@ async fn three_concurrent_checkpoints_block_no_commit() {
 
 /// A disk fills up slowly. Nothing is lost, no node exits, and the operator only has to free some space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs mount"]
 async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_there_is_space() {
-    if let Some(why) = test_file_systems::skip_reason() {
-        return eprintln!("{why}");
-    }
     for nodes in [3, 1] {
         let dir = tempfile::tempdir().unwrap();
         let disk = Mount::tmpfs(dir.path().join("full"), "256m").unwrap();
@@ -184,10 +182,8 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
 
 /// A disk of 64 MiB is filled at once by another program, and no space is left for the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs mount"]
 async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
-    if let Some(why) = test_file_systems::skip_reason() {
-        return eprintln!("{why}");
-    }
     let dir = tempfile::tempdir().unwrap();
     let disk = Mount::tmpfs(dir.path().join("full"), "64m").unwrap();
     let data = vec![disk.path.join("data"), dir.path().join("n1"), dir.path().join("n2")];

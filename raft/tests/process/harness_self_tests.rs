@@ -105,6 +105,7 @@ const PARENT_MODE_VAR: &str = "MOIM_PROCESS_PARENT";
 
 /// Run by the test below in its own process: starts a node, pauses it if requested, and exits without closing it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a child of other tests"]
 async fn process_parent() {
     let Ok(what) = std::env::var(PARENT_MODE_VAR) else { return };
     let node = NodeProcess::spawn("127.0.0.1:0", |_| {}).await;
@@ -125,7 +126,7 @@ async fn process_parent() {
 fn a_node_dies_with_its_parent_also_while_it_is_stopped() {
     for what in ["leave", "stop"] {
         let parent = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "harness_self_tests::process_parent", "--nocapture"])
+            .args(["--exact", "harness_self_tests::process_parent", "--ignored", "--nocapture"])
             .env(PARENT_MODE_VAR, what)
             // The node also has this pipe, so it stays open as long as the node exists.
             .stderr(std::process::Stdio::inherit())

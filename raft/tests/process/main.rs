@@ -25,6 +25,7 @@ mod power_cuts;
 
 /// Runs a node, if this process was started as one. See [`child_handle`].
 #[test]
+#[ignore = "a child of other tests"]
 fn process_node() {
     child_handle::run_node_if_child();
 }

@@ -4,9 +4,7 @@
 //! writes, the image is copied, and the node continues with the copy. Everything that had not reached the image is
 //! lost, as in a power cut.
 //!
-//! The test needs root and loop devices. If they are missing it reports that and passes, unless `MOIM_TEST_MOUNTS` is
-//! set.
-//! `MOIM_TEST_POWER_CUTS=200 cargo test --test process power` makes more cuts.
+//! The tests need root and loop devices. `scripts/power-cut.sh` makes more cuts.
 
 use std::time::Duration;
 
@@ -23,29 +21,36 @@ use crate::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs mount, loop-device, mkfs.ext4"]
 async fn acknowledged_writes_survive_power_cuts() {
-    if let Some(why) = test_file_systems::skip_reason() {
-        return eprintln!("{why}");
-    }
-    let cuts = std::env::var("MOIM_TEST_POWER_CUTS").map_or(6, |text| text.parse().expect("a number"));
-    let seed = std::env::var("MOIM_TEST_POWER_SEED").map_or(1, |text| text.parse().expect("a number"));
-    // All nodes use ext4 if there is no XFS.
-    let dir = temp_folder::temp_dir();
-    let on_xfs = if DiskImage::new(dir.path(), "try", "xfs").is_ok() { cuts / 3 } else { 0 };
-    for (kind, cuts) in [("ext4", cuts - on_xfs), ("xfs", on_xfs)] {
-        let mut left = cuts;
-        let mut seed = seed;
-        while left > 0 {
-            eprintln!("{kind}: MOIM_TEST_POWER_SEED={seed}, {left} cuts to come");
-            // A new cluster is started now and then, because its histories are never trimmed.
-            let some = left.min(30);
-            let mut power = PowerCutRun::new(kind, seed).await;
-            for n in 0..some {
-                power.cut_power([PowerCutScope::One, PowerCutScope::Two, PowerCutScope::All][n % 3]).await;
-            }
-            power.fleet.close().await;
-            (left, seed) = (left - some, seed + 1);
+    cut_power_repeatedly("ext4", total_cuts() - total_cuts() / 3).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs mount, loop-device, mkfs.xfs"]
+async fn acknowledged_writes_survive_power_cuts_on_xfs() {
+    cut_power_repeatedly("xfs", total_cuts() / 3).await;
+}
+
+/// Number of cuts on both file systems together.
+fn total_cuts() -> usize {
+    std::env::var("MOIM_TEST_POWER_CUTS").map_or(6, |text| text.parse().expect("a number"))
+}
+
+async fn cut_power_repeatedly(kind: &'static str, cuts: usize) {
+    let mut seed = std::env::var("MOIM_TEST_POWER_SEED").map_or(1, |text| text.parse().expect("a number"));
+    let mut left = cuts;
+    while left > 0 {
+        eprintln!("{kind}: MOIM_TEST_POWER_SEED={seed}, {left} cuts to come");
+        // A new cluster is started now and then, because its histories are never trimmed.
+        let some = left.min(30);
+        let mut power = PowerCutRun::new(kind, seed).await;
+        for n in 0..some {
+            power.cut_power([PowerCutScope::One, PowerCutScope::Two, PowerCutScope::All][n % 3]).await;
         }
+        power.fleet.close().await;
+        left -= some;
+        seed += 1;
     }
 }
 

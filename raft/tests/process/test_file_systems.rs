@@ -6,21 +6,8 @@ use std::{
     process::Command,
 };
 
-/// Variable that makes these tests fail where nothing can be mounted, instead of skipping them.
-pub const REQUIRE_MOUNTS_VAR: &str = "MOIM_TEST_MOUNTS";
 /// Size of an image. Its holes take no disk space.
 const IMAGE_BYTES: u64 = 320 << 20;
-
-/// Returns the reason why nothing can be mounted here, or `None` if mounting works.
-///
-/// # Panics
-/// If nothing can be mounted although [`REQUIRE_MOUNTS_VAR`] is set.
-pub fn skip_reason() -> Option<String> {
-    let dir = tempfile::tempdir().unwrap();
-    let why = DiskImage::new(dir.path(), "try", "ext4").err()?;
-    assert!(std::env::var_os(REQUIRE_MOUNTS_VAR).is_none(), "{REQUIRE_MOUNTS_VAR} is set, but {why}");
-    Some(format!("SKIPPED, needs root, loop devices and mkfs.ext4: {why}"))
-}
 
 fn run_program(program: &str, args: &[&str]) -> Result<(), String> {
     // A user's `PATH` may lack the folders of system programs.

@@ -120,9 +120,9 @@ fn list_files_recursively(dir: &Path) -> Vec<PathBuf> {
 
 const STATE_FOLDER_VAR: &str = "MOIM_TEST_FOLDER";
 
-/// Makes one start in its own process, and prints the sum of the state once all of it was read and found intact. Does
-/// nothing when it runs as an ordinary test.
+/// Makes one start in its own process, and prints the sum of the state once all of it was read and found intact.
 #[test]
+#[ignore = "a child of other tests"]
 fn one_start() {
     let Some(dir) = std::env::var_os(STATE_FOLDER_VAR).map(PathBuf::from) else { return };
     let (batches, _) = sample_batches();
@@ -144,7 +144,7 @@ fn start_until_recovered(dir: &Path) -> (usize, String) {
     let mut errors = Vec::new();
     for nth in 1..=2 {
         let mut start = process::Command::new(std::env::current_exe().unwrap());
-        start.args(["--exact", "sled_file_damage::one_start", "--nocapture"]).env(STATE_FOLDER_VAR, dir);
+        start.args(["--exact", "sled_file_damage::one_start", "--ignored", "--nocapture"]).env(STATE_FOLDER_VAR, dir);
         let output = start.output().unwrap();
         errors.push(format!("start {nth}, {}: {}", output.status, String::from_utf8_lossy(&output.stderr)));
         if let Ok(sum) = fs::read_to_string(dir.join("sum")) {

@@ -17,8 +17,9 @@ fn key_of(n: u64) -> Vec<u8> {
     [&[0x30][..], &n.to_be_bytes()].concat()
 }
 
-/// Runs one step in the current folder. Does nothing when it runs as an ordinary test.
+/// Runs one step in the current folder.
 #[test]
+#[ignore = "a child of other tests"]
 fn one_step() {
     let Ok(step) = env::var(STEP_VAR) else { return };
     let (step, value_bytes) = step.split_once(' ').unwrap();
@@ -58,7 +59,10 @@ fn run_steps(steps: [&str; 2]) {
     let dir = temp_folder::temp_dir();
     for step in steps {
         let mut child = Command::new(env::current_exe().unwrap());
-        child.args(["--exact", "sled_memory_use::one_step", "--nocapture"]).env(STEP_VAR, step).current_dir(&dir);
+        child
+            .args(["--exact", "sled_memory_use::one_step", "--ignored", "--nocapture"])
+            .env(STEP_VAR, step)
+            .current_dir(&dir);
         let output = child.output().unwrap();
         print!("{}", String::from_utf8_lossy(&output.stdout));
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));

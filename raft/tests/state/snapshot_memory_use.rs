@@ -121,8 +121,9 @@ fn write_memory_measurement(dir: &Path, before: u64, grown: u64) {
     fs::write(dir.join("said"), format!("{before} {grown}")).unwrap();
 }
 
-/// Runs one step in its own process. Does nothing when it runs as an ordinary test.
+/// Runs one step in its own process.
 #[test]
+#[ignore = "a child of other tests"]
 fn one_step() {
     let Some(dir) = std::env::var_os(STATE_FOLDER_VAR).map(PathBuf::from) else { return };
     match std::env::var(CHILD_STEP_VAR).unwrap().as_str() {
@@ -135,8 +136,10 @@ fn one_step() {
 fn measure_step_memory(dir: &Path, step: &str) -> (u64, u64) {
     fs::create_dir_all(dir).unwrap();
     let mut child = Command::new(std::env::current_exe().unwrap());
-    let child =
-        child.args(["--exact", "snapshot_memory_use::one_step"]).env(STATE_FOLDER_VAR, dir).env(CHILD_STEP_VAR, step);
+    let child = child
+        .args(["--exact", "snapshot_memory_use::one_step", "--ignored"])
+        .env(STATE_FOLDER_VAR, dir)
+        .env(CHILD_STEP_VAR, step);
     assert!(child.stdout(Stdio::null()).status().unwrap().success(), "{step}");
     let measurement = fs::read_to_string(dir.join("said")).unwrap();
     let (before, grown) = measurement.split_once(' ').unwrap();

@@ -116,16 +116,11 @@ mod tests {
     use std::io;
 
     use super::*;
-    use crate::{
-        disk::check_free_space,
-        test_file_systems::{self, Mount},
-    };
+    use crate::{disk::check_free_space, test_file_systems::Mount};
 
     #[test]
+    #[ignore = "needs mount"]
     fn the_reserve_of_an_idle_node_is_enough_for_a_copy() {
-        if let Some(why) = test_file_systems::skip_reason() {
-            return eprintln!("{why}");
-        }
         let temp = tempfile::tempdir().unwrap();
         let (disk, state) = (Mount::tmpfs(temp.path().join("disk"), "128m").unwrap(), StateSize::default());
         state.record_scan(11_500_000);

@@ -5,7 +5,7 @@ use std::{fs::File, io, sync::mpsc::channel};
 use super::*;
 use crate::{
     disk::checkpoint::sled_directory::SLED_BATCH_PAIRS,
-    test_file_systems::{self, Mount},
+    test_file_systems::Mount,
     wire::{WireMembership, WireStoredMembership},
 };
 
@@ -21,9 +21,6 @@ fn checkpoint_of_new_pairs(kv: &mut Kv) -> CheckpointJob {
 
 /// Runs `test` with a writer whose rewrite has unflushed pairs, on a full disk. The test must end that rewrite.
 fn with_rewrite_on_full_disk(test: impl FnOnce(CheckpointWriter, &mut Kv)) {
-    if let Some(why) = test_file_systems::skip_reason() {
-        return eprintln!("{why}");
-    }
     let temp = tempfile::tempdir().unwrap();
     let disk = Mount::tmpfs(temp.path().join("disk"), "16m").unwrap();
     let (dir, snapshots) = (disk.path.join("state"), Snapshots::open(&disk.path.join("snapshots")).unwrap());
@@ -45,6 +42,7 @@ fn with_rewrite_on_full_disk(test: impl FnOnce(CheckpointWriter, &mut Kv)) {
 }
 
 #[test]
+#[ignore = "needs mount"]
 fn checkpoint_that_fails_during_a_rewrite_is_reported() {
     with_rewrite_on_full_disk(|writer, kv| {
         let (health, (sender, jobs)) = (writer.health.clone(), channel());
@@ -57,6 +55,7 @@ fn checkpoint_that_fails_during_a_rewrite_is_reported() {
 }
 
 #[test]
+#[ignore = "needs mount"]
 fn rewrite_without_space_ends_and_the_writer_continues() {
     with_rewrite_on_full_disk(|mut writer, kv| {
         writer.rewrite_next_batch().unwrap();
@@ -66,6 +65,7 @@ fn rewrite_without_space_ends_and_the_writer_continues() {
 }
 
 #[test]
+#[ignore = "needs mount"]
 fn copy_that_cannot_be_closed_frees_its_space() {
     with_rewrite_on_full_disk(|mut writer, _| {
         let dir = writer.current.parent().to_path_buf();
@@ -80,6 +80,7 @@ fn copy_that_cannot_be_closed_frees_its_space() {
 }
 
 #[test]
+#[ignore = "needs mount"]
 fn writer_stops_during_a_rewrite_on_a_full_disk() {
     with_rewrite_on_full_disk(|writer, _| {
         let (health, (_, jobs)) = (writer.health.clone(), channel());
@@ -89,6 +90,7 @@ fn writer_stops_during_a_rewrite_on_a_full_disk() {
 }
 
 #[test]
+#[ignore = "needs mount"]
 fn a_disk_without_space_for_a_merge_still_gets_a_snapshot() {
     with_rewrite_on_full_disk(|mut writer, kv| {
         writer.rewrite_next_batch().unwrap();
