@@ -72,6 +72,9 @@ pub mod limits;
 pub mod node;
 #[doc(hidden)]
 pub mod observe;
+#[cfg(test)]
+#[path = "../raft/tests/common/open_file_limit.rs"]
+mod open_file_limit;
 #[doc(hidden)]
 pub mod packet;
 mod peer;

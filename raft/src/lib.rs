@@ -45,6 +45,9 @@ pub mod level;
 pub mod machine;
 pub mod net;
 mod observe;
+#[cfg(test)]
+#[path = "../tests/common/open_file_limit.rs"]
+mod open_file_limit;
 pub mod propose;
 pub mod raft;
 #[doc(hidden)]

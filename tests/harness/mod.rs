@@ -6,8 +6,12 @@ pub mod binary;
 pub mod client_port;
 pub mod http;
 pub mod in_process_node;
+#[path = "../../raft/tests/common/open_file_limit.rs"]
+mod open_file_limit;
 #[path = "../../raft/tests/common/ports.rs"]
 pub mod ports;
+#[path = "../../raft/tests/common/signals.rs"]
+pub mod signals;
 
 use std::time::Duration;
 

@@ -6,7 +6,7 @@ use std::{
     net::TcpListener,
     os::unix::fs::{MetadataExt, chown},
     path::{Path, PathBuf},
-    process::{Child, Command, Output, Stdio},
+    process::{Child, Output, Stdio},
 };
 
 use axum::{Json, Router, http::Uri, routing::get};
@@ -17,6 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::harness::{
     binary::{becomes_true_within, moim_command, run_for_exit_code_and_stderr},
     ports,
+    signals::{Signal, send_signal},
 };
 
 #[test]
@@ -333,10 +334,6 @@ impl DevClusterFixture {
         (1..=3).map(|n| read(n).trim().to_string()).collect()
     }
 
-    fn send_signal(&self, name: &str, pid: &str) {
-        assert!(Command::new("kill").args([name, pid]).status().expect("kill runs").success());
-    }
-
     fn is_node_ready(&self, node: u16) -> bool {
         use std::io::{Read, Write};
         let Ok(mut stream) = std::net::TcpStream::connect(("127.0.0.1", self.port + node)) else { return false };
@@ -365,8 +362,8 @@ fn has_process_exited(pid: &str) -> bool {
 fn dev_restarts_ended_nodes_and_cleans_up_at_exit() {
     let mut dev = DevClusterFixture::start(find_free_base_port());
     let before = dev.node_pids();
-    dev.send_signal("-9", &before[1]);
-    dev.send_signal("-TERM", &before[2]);
+    send_signal(before[1].parse().expect("a pid"), Signal::KILL);
+    send_signal(before[2].parse().expect("a pid"), Signal::TERM);
     assert!(
         becomes_true_within(20, || {
             let now = dev.node_pids();
@@ -377,7 +374,7 @@ fn dev_restarts_ended_nodes_and_cleans_up_at_exit() {
 
     let after = dev.node_pids();
     assert_eq!(after[0], before[0], "and nobody else was touched");
-    dev.send_signal("-TERM", &dev.process.id().to_string());
+    send_signal(dev.process.id(), Signal::TERM);
     let mut code = None;
     assert!(becomes_true_within(15, || {
         code = dev.process.try_wait().expect("a child");

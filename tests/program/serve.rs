@@ -20,6 +20,7 @@ use crate::{
         TEST_WAIT_TIMEOUT,
         binary::{becomes_true_within, moim_command, run_for_exit_code_and_stderr},
         ports,
+        signals::{Signal, send_signal},
     },
 };
 
@@ -92,8 +93,7 @@ impl NodeProcessWithLog {
     }
 
     fn stop(mut self) {
-        let pid = self.process.id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
+        send_signal(self.process.id(), Signal::TERM);
         assert!(self.process.wait().expect("it ends").success());
     }
 }
@@ -308,8 +308,7 @@ fn node_stopped_before_serving_logs_no_lost_sessions() {
     let mut node = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
     let mut lines = BufReader::new(node.stderr.take().expect("piped")).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.contains("waiting for 2 of 3 nodes")), "it logs what it waits for");
-    let pid = node.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &pid]).status().expect("kill runs").success());
+    send_signal(node.id(), Signal::INT);
     let rest = lines.collect::<Vec<_>>().join("\n");
     assert!(node.wait().expect("it ends").success());
     assert!(rest.contains("before this node had any clients") && !rest.contains("lost"), "{rest}");
@@ -358,11 +357,9 @@ fn unwritable_log_only_loses_its_lines() {
         };
         // Each request writes to the log, more than a pipe holds.
         assert!(becomes_true_within(30, ready) && (0..200).all(|_| ready()), "case {nth}");
-        let pid = node.id().to_string();
-        let signal = |name| Command::new("kill").args([name, pid.as_str()]).status().expect("kill runs");
-        assert!(signal("-HUP").success());
+        send_signal(node.id(), Signal::HUP);
         assert!(ready(), "case {nth}: SIGHUP ends nothing");
-        assert!(signal("-TERM").success());
+        send_signal(node.id(), Signal::TERM);
         assert!(becomes_true_within(30, || node.try_wait().expect("it is ours").is_some()), "case {nth} ends");
         assert_eq!(node.wait().expect("it has ended").code(), Some(0), "case {nth}");
         drop(unread);
@@ -389,8 +386,7 @@ fn cluster_secrets_listed_in_the_config_are_reloaded_on_sighup() {
         "the cluster's secret has changed. This node uses the first of 2 secrets",
         "SIGHUP: the cluster's secret is the same",
     ] {
-        let pid = node.process.id().to_string();
-        assert!(Command::new("kill").args(["-HUP", &pid]).status().expect("kill runs").success());
+        send_signal(node.process.id(), Signal::HUP);
         node.wait_for_log(text);
     }
 }
@@ -441,8 +437,7 @@ fn node_logs_its_status_and_notifies_systemd() {
     assert!(reloading.starts_with("RELOADING=1\nMONOTONIC_USEC="), "{reloading}");
     assert_eq!(next_state(), "READY=1\n");
 
-    let pid = node.process.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
+    send_signal(node.process.id(), Signal::TERM);
     assert_eq!(next_state(), "STOPPING=1\n");
     node.wait_for_log("moim has stopped");
 }
@@ -481,8 +476,7 @@ fn a_proxy_header_that_is_not_expected_is_reported_once() {
     }
     let line = node.wait_for_log("begins with a PROXY header");
     assert!(line.contains("WARN") && line.contains("trusted-proxies") && line.contains("127.0.0.1"), "{line}");
-    let pid = node.process.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
+    send_signal(node.process.id(), Signal::TERM);
     let rest: Vec<String> = std::iter::from_fn(|| node.log.recv_timeout(TEST_WAIT_TIMEOUT).ok()).collect();
     assert!(!rest.iter().any(|line| line.contains("PROXY")), "{rest:?}");
 }

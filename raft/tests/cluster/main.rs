@@ -7,6 +7,8 @@ mod harness;
 #[allow(dead_code, reason = "only file systems in memory are used here")]
 #[path = "../process/test_file_systems.rs"]
 mod mount;
+#[path = "../common/open_file_limit.rs"]
+mod open_file_limit;
 #[path = "../common/session_status.rs"]
 mod session_status;
 #[path = "../common/nightly_test_sizes.rs"]

@@ -2,6 +2,8 @@
 
 mod memory_storage;
 mod node_fixture;
+#[path = "../common/open_file_limit.rs"]
+mod open_file_limit;
 #[path = "../common/ports.rs"]
 mod ports;
 #[path = "../common/temp_folder.rs"]

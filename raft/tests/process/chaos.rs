@@ -23,6 +23,7 @@ use crate::{
     load_generator::WriteLoadOptions,
     process_cluster::{FleetOptions, ProcessFleet},
     seeded_rng::FaultRng,
+    signals::Signal,
 };
 
 /// Duration of one episode.
@@ -270,7 +271,7 @@ impl ChaosRun {
                     self.fleet.start_load(i).await;
                 }
                 FaultRepair::Resume(i) => {
-                    self.fleet.node(i).signal("CONT");
+                    self.fleet.node(i).signal(Signal::CONT);
                     self.paused[i] = false;
                 }
                 FaultRepair::HealLink(from, to) => self.fleet.links().set(from, to, LinkMode::Pass),
@@ -309,7 +310,7 @@ impl ChaosRun {
             }
             Pause => {
                 self.log(&format!("pause {i}"));
-                self.fleet.node(i).signal("STOP");
+                self.fleet.node(i).signal(Signal::STOP);
                 self.paused[i] = true;
                 self.schedule_repair(1000, 5000, FaultRepair::Resume(i));
             }

@@ -30,7 +30,10 @@ use tokio::{
     time::timeout,
 };
 
-use crate::child_node;
+use crate::{
+    child_node,
+    signals::{Signal, send_signal},
+};
 
 /// Variable that makes a process a node. Its value is the address at which to listen.
 pub const NODE_ADDR_VAR: &str = "MOIM_PROCESS_NODE";
@@ -105,10 +108,8 @@ impl NodeProcess {
         _ = self.stdin.lock().await.write_all(format!("{number} {request}\n").as_bytes()).await;
     }
 
-    /// Sends a signal: `STOP`, `CONT` or `KILL`.
-    pub fn signal(&self, name: &str) {
-        let sent = std::process::Command::new("kill").args([&format!("-{name}"), &self.pid.to_string()]).status();
-        assert!(sent.is_ok_and(|status| status.success()), "process {} is not there to get {name}", self.pid);
+    pub fn signal(&self, signal: Signal) {
+        send_signal(self.pid, signal);
     }
 
     /// Kills the node like `kill -9`. Returns when everything that it printed was read.

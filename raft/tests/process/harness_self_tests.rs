@@ -7,6 +7,7 @@ use crate::{
     fault_proxy::LinkMode,
     load_generator::WriteLoadOptions,
     process_cluster::{FleetOptions, ProcessFleet},
+    signals::Signal,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,14 +83,14 @@ async fn a_leader_that_was_paused_serves_no_stale_read() {
     for _ in 0..3 {
         let old = fleet.leader().await;
         let other = (old + 1) % 3;
-        fleet.node(old).signal("STOP");
+        fleet.node(old).signal(Signal::STOP);
         fleet.poll_until(other, "write", |_| true, Instant::now()).await;
         let written: u64 = parse_key_value(&fleet.node(other).request("status").await.unwrap(), "applied");
         // The requests are already queued when the node resumes.
         let requests = (0..5).map(|_| fleet.node(old).request("fresh"));
         let waking = async {
             tokio::time::sleep(Duration::from_millis(50)).await;
-            fleet.node(old).signal("CONT");
+            fleet.node(old).signal(Signal::CONT);
         };
         let (responses, ()) = tokio::join!(futures_util::future::join_all(requests), waking);
         for response in responses.into_iter().flatten() {
@@ -110,7 +111,7 @@ async fn process_parent() {
     let Ok(what) = std::env::var(PARENT_MODE_VAR) else { return };
     let node = NodeProcess::spawn("127.0.0.1:0", |_| {}).await;
     if what == "stop" {
-        node.signal("STOP");
+        node.signal(Signal::STOP);
         // A process group gets the hang-up at its parent's exit only if all of its threads are stopped by then.
         let threads = || std::fs::read_dir(format!("/proc/{}/task", node.pid)).expect("it is there").flatten();
         let stat = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();

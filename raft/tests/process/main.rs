@@ -5,10 +5,14 @@ mod child_handle;
 mod child_node;
 mod fault_proxy;
 mod load_generator;
+#[path = "../common/open_file_limit.rs"]
+mod open_file_limit;
 #[path = "../common/ports.rs"]
 mod ports;
 mod process_cluster;
 mod seeded_rng;
+#[path = "../common/signals.rs"]
+mod signals;
 #[path = "../common/temp_folder.rs"]
 mod temp_folder;
 mod test_file_systems;

@@ -16,6 +16,7 @@ use crate::{
     load_generator::WriteLoadOptions,
     process_cluster::{FleetOptions, ProcessFleet},
     seeded_rng::FaultRng,
+    signals::Signal,
     temp_folder,
     test_file_systems::{self, DiskImage},
 };
@@ -107,7 +108,7 @@ impl PowerCutRun {
         self.fleet.wait_for_acks(more).await;
         sleep(Duration::from_millis(self.random.below(200))).await;
 
-        victims.iter().for_each(|i| self.fleet.node(*i).signal("STOP"));
+        victims.iter().for_each(|i| self.fleet.node(*i).signal(Signal::STOP));
         let cuts: Vec<test_file_systems::PowerCutImage> =
             victims.iter().map(|i| self.disks[*i].as_ref().unwrap().cut_power()).collect();
         for (i, cut) in victims.iter().zip(cuts) {

@@ -1,6 +1,8 @@
 //! Tests of the state machine, and of its state on disk.
 
 mod disk_state_fixture;
+#[path = "../common/open_file_limit.rs"]
+mod open_file_limit;
 #[path = "../common/script_folder.rs"]
 mod script_folder;
 mod script_runner;

@@ -14,7 +14,10 @@ use tokio::{
 };
 
 use self::socketio_client::SocketIoTestClient;
-use crate::harness::{TEST_WAIT_TIMEOUT, http, in_process_node, ports};
+use crate::harness::{
+    TEST_WAIT_TIMEOUT, http, in_process_node, ports,
+    signals::{Signal, send_signal},
+};
 
 const CHILD_NODE_SETTINGS_ENV_VAR: &str = "MOIM_TEST_NODE";
 
@@ -95,8 +98,7 @@ impl ChildProcessCluster {
     /// Pauses the process: its connections stay open, and it does not respond.
     pub fn pause_node(&self, n: usize) {
         let id = self.nodes[n].as_ref().unwrap().id().unwrap();
-        let done = std::process::Command::new("kill").args(["-STOP", &id.to_string()]).status();
-        assert!(done.unwrap().success());
+        send_signal(id, Signal::STOP);
     }
 
     pub async fn stop(mut self) {

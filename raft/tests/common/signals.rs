@@ -1,0 +1,10 @@
+//! Signals for child processes. The `kill` program is not installed on every machine.
+
+pub use rustix::process::Signal;
+use rustix::process::{Pid, kill_process};
+
+#[track_caller]
+pub fn send_signal(pid: u32, signal: Signal) {
+    let pid = Pid::from_raw(pid.cast_signed()).expect("a process id");
+    kill_process(pid, signal).expect("the process exists");
+}
