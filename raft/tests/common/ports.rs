@@ -9,51 +9,56 @@
 
 use std::{
     io::ErrorKind,
-    net::{Ipv4Addr, SocketAddr, SocketAddrV4},
-    os::fd::OwnedFd,
+    net::{Ipv4Addr, SocketAddr},
     sync::Mutex,
     time::Duration,
 };
 
-use rustix::net::{AddressFamily, SocketFlags, SocketType, bind, getsockname, socket_with, sockopt};
 use tokio::{
-    net::{TcpListener, ToSocketAddrs},
+    net::{TcpListener, TcpSocket, ToSocketAddrs},
     time::{sleep, timeout},
 };
 
 /// Sockets that keep the addresses reserved until the program exits.
-static RESERVED_SOCKETS: Mutex<Vec<OwnedFd>> = Mutex::new(Vec::new());
+static RESERVED_SOCKETS: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
+
+/// Only Linux lets a listener share its address with a bound socket, so other systems release the port again.
+fn keep_reserved(socket: TcpSocket) {
+    if cfg!(target_os = "linux") {
+        RESERVED_SOCKETS.lock().expect("no panic").push(socket);
+    }
+}
 
 /// Reserves a port together with the ports at these offsets from it, and returns the former.
 pub fn reserve_port_group(offsets: &[u16]) -> u16 {
     loop {
         let port = reserve_address().port();
         let others = offsets.iter().map(|offset| reserve_port(port.checked_add(*offset)?));
-        if let Some(others) = others.collect::<Option<Vec<OwnedFd>>>() {
-            RESERVED_SOCKETS.lock().expect("no panic").extend(others);
+        if let Some(others) = others.collect::<Option<Vec<TcpSocket>>>() {
+            others.into_iter().for_each(keep_reserved);
             return port;
         }
     }
 }
 
 /// Reserves this port. Returns `None` if it is in use.
-fn reserve_port(port: u16) -> Option<OwnedFd> {
-    let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).expect("a socket");
+fn reserve_port(port: u16) -> Option<TcpSocket> {
+    let socket = TcpSocket::new_v4().expect("a socket");
     // `SO_REUSEADDR` is set after the bind, because with it the bind would also take a port that another program has
     // reserved.
-    bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, port)).ok()?;
-    sockopt::set_socket_reuseaddr(&socket, true).expect("an option");
+    socket.bind((Ipv4Addr::LOCALHOST, port).into()).ok()?;
+    socket.set_reuseaddr(true).expect("an option");
     Some(socket)
 }
 
 /// Reserves a loopback address.
 pub fn reserve_address() -> SocketAddr {
-    let socket = socket_with(AddressFamily::INET, SocketType::STREAM, SocketFlags::CLOEXEC, None).expect("a socket");
+    let socket = TcpSocket::new_v4().expect("a socket");
     // Listeners set this option too, so they may share the port with this socket.
-    sockopt::set_socket_reuseaddr(&socket, true).expect("an option");
-    bind(&socket, &SocketAddrV4::new(Ipv4Addr::LOCALHOST, 0)).expect("a free port");
-    let address = getsockname(&socket).expect("bound").try_into().expect("an internet address");
-    RESERVED_SOCKETS.lock().expect("no panic").push(socket);
+    socket.set_reuseaddr(true).expect("an option");
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).expect("a free port");
+    let address = socket.local_addr().expect("bound");
+    keep_reserved(socket);
     address
 }
 
