@@ -187,9 +187,7 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Mount::tmpfs(dir.path().join("full"), "64m").unwrap();
     let data = vec![disk.path.join("data"), dir.path().join("n1"), dir.path().join("n2")];
-    // The log fails only when it has used up half of its preallocated bytes, which takes over a minute at the usual load.
-    let load = WriteLoadOptions { proposers: 8, pause_ms: 5, ..WriteLoadOptions::default() };
-    let mut fleet = ProcessFleet::new(FleetOptions { data_dirs: Some(data), load, ..disk_fault_fleet_options() }).await;
+    let mut fleet = ProcessFleet::new(FleetOptions { data_dirs: Some(data), ..disk_fault_fleet_options() }).await;
     for leads in [true, false] {
         disk.resize("64m");
         fleet.start_all_loads().await;
@@ -202,6 +200,12 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
             .stderr(std::process::Stdio::null())
             .status();
         assert!(!filled.unwrap().success(), "dd writes until the disk is full");
+        // The log fails only when it has used up half of its preallocated bytes, which large messages do sooner.
+        let began = Instant::now();
+        while !fleet.nodes[0].as_mut().is_some_and(NodeProcess::has_exited) {
+            let written = fleet.node(1).request("fill 65536 8192").await;
+            assert!(began.elapsed() < WAIT_TIMEOUT, "the node does not exit: {written:?}");
+        }
         assert_exited_with_reason(&mut fleet, 0, "os error 28").await;
         fleet.wait_for_acks(50).await;
 
