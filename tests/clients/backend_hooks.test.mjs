@@ -183,9 +183,24 @@ test("a drain finishes the events of a client that has left, and refuses late on
 }));
 
 test("a request that has waited for its slot gets a whole timeout", withBackend({ nodes: 1, settings: { "hook.timeout": "8s" } }, async ({ cluster, backend }) => {
-  const tabs = await Promise.all(range(16).map(() => Client.ready(cluster.nodes[0].url, { user: "eve" })));
-  backend.forward = () => sleep(4100).then(() => ALLOW);
-  for (const ack of await Promise.all(tabs.map((tab) => tab.request("search", 1)))) assert.deepEqual(ack, { ok: true });
+  const USER_SLOTS = 8;
+  const [node] = cluster.nodes;
+  const [waiting, ...tabs] = await Promise.all(range(USER_SLOTS + 1).map(() => Client.ready(node.url, { user: "eve" })));
+  const slots = gate();
+  backend.forward = () => slots;
+  for (const tab of tabs) tab.socket.emit("search", 1);
+  const searches = () => backend.requests.filter(({ event }) => event === "search").length;
+  await eventually("all slots are taken", () => searches() === USER_SLOTS);
+  backend.forward = never;
+  const ack = waiting.request("search", 1);
+  // The request waits while another user connects and joins.
+  await member(node, "bob");
+  assert.equal(searches(), USER_SLOTS);
+  const freedAt = performance.now();
+  slots.open(ALLOW);
+  assert.equal((await ack).error.code, "unavailable");
+  // A slow machine can only make this longer.
+  assert.ok(performance.now() - freedAt >= 8000, "the timeout starts when the request gets its slot");
 }));
 
 test("a middleware changes a message before the backend checks it", withBackend({ nodes: 1, program: `${BUILT}/library` }, async ({ cluster, backend }) => {

@@ -7,7 +7,7 @@ import { Client, unique } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
 import { LEFT, ask, logOf, stayed, upgrade } from "./harness/in_place.mjs";
 import { Load } from "./harness/load.mjs";
-import { eventually, sleep } from "./harness/wait.mjs";
+import { eventually } from "./harness/wait.mjs";
 
 /// Options of a client whose WebSocket goes to `front`, wherever its session is.
 const through = (front) => ({ transports: ["polling", "websocket"], transportOptions: { websocket: { port: front.client } } });
@@ -75,6 +75,7 @@ test("clients that come through another node stay connected if the new process s
     const [owner, front] = cluster.nodes;
     owner.bin = join(cluster.folder, "moim");
     symlinkSync(BIN, owner.bin);
+    front.env.MOIM_LOG_FILTER = "info,moim::client::proxy=debug";
     for (const node of cluster.nodes) node.start();
     for (const node of cluster.nodes) await cluster.ready(node);
     const websocket = await Client.ready(owner.url, { user: "ada", ...through(front) });
@@ -92,8 +93,8 @@ test("clients that come through another node stay connected if the new process s
     const upgraded = upgrade(owner);
     await seen(`${owner.name} is gone`);
     const said = Promise.all(clients.map((client) => client.ok("message", { room: "all", text: client.user })));
-    // The process is a second later still, so that a probe of the node in front falls into that time.
-    await Promise.all([said, upgraded, sleep(1000).then(() => writeFileSync(gate, ""))]);
+    const probed = logOf(front)("ignoring a liveness probe");
+    await Promise.all([said, upgraded, probed.then(() => writeFileSync(gate, ""))]);
     for (const client of clients) for (const { user } of clients) await client.next("message", ({ text }) => text === user);
     clients.forEach(stayed);
   }));

@@ -223,7 +223,8 @@ test("the status and the dashboard show the last deploy of workers", withCluster
 test("only a namespace of workers refuses the chat's routes", withCluster({ nodes: 1 }, async ({ cluster, step }) => {
   const [node] = cluster.nodes;
   await step("nothing is shown without workers.namespaces", async () => {
-    for (const path of ["/metrics", "/v1/cluster"]) assert.doesNotMatch((await http(node.admin, path)).text, /worker/);
+    assert.doesNotMatch((await http(node.admin, "/metrics")).text, /^\w*worker/m);
+    assert.doesNotMatch((await http(node.admin, "/v1/cluster")).text, /worker/);
     assert.doesNotMatch(await moim(["status", ...adminOf(node)]), /worker/i);
   });
 

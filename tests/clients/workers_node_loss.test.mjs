@@ -1,7 +1,7 @@
 // The loss of a node costs only its own clients: no call of a worker fails because of it.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { eventually } from "./harness/wait.mjs";
+import { PATIENCE, eventually, within } from "./harness/wait.mjs";
 import { withWorkers } from "./workers/harness.mjs";
 
 /// Two workers whose oldest link, which relays their events, leads to the first node. The clients are on the other nodes.
@@ -55,16 +55,13 @@ test("calls succeed without any node", withWorkers({ nodes: 1 }, async ({ app, c
   await client.hasHistory("new", "lost", "new");
 }));
 
-test("a callback that nobody awaits does not hold up a node's stop", withWorkers({ nodes: 1 }, async ({ app, cluster }) => {
+test("a callback that nobody awaits does not hold up a node's stop", withWorkers({ nodes: 1, settings: { "drain.deadline": "1h" } }, async ({ app, cluster }) => {
   const [node] = cluster.nodes;
   await app.start("cluster_calls");
   const client = await app.connect("/", { reconnection: false });
   client.socket.emit("notify");
   await client.received("notice");
-  const startedAt = performance.now();
-  await node.term();
-  await eventually("the node has exited", () => !node.running);
-  assert.ok(performance.now() - startedAt < 15_000, "the stop ends well before its deadline");
+  assert.deepEqual(await within(PATIENCE, "the node has exited", node.term()), { code: 0, signal: null });
 }));
 
 test("io.local selects sockets by id", withWorkers({ nodes: 1 }, async ({ app, cluster, scenario }) => {

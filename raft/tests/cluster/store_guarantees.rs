@@ -8,7 +8,7 @@ use std::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
     },
-    time::{Duration, Instant},
+    time::Instant,
 };
 
 use moim_raft::{
@@ -159,8 +159,9 @@ async fn a_full_feed_puts_backpressure_on_apply_and_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
-    let c = InProcessCluster::new(3).await;
-    let leader = c.leader_index().await;
+    const TEXT: &str = "the delayed message";
+    let mut c = InProcessCluster::new(3).await;
+    let leader = c.restart_with_endless_lease().await;
     let slow = (leader + 1) % 3;
     let (by, local_session) =
         (c.node(leader).open_lobby_session("client").await, c.node(slow).open_lobby_session("own").await);
@@ -174,18 +175,24 @@ async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
     let outcomes = Arc::new(AtomicUsize::new(0));
     let (store, captured) = (c.store(slow), outcomes.clone());
     store.propose(
-        publish_command(&local_session, "mine"),
+        publish_command(&local_session, TEXT),
         Ticket::new(move |_| _ = captured.fetch_add(1, Ordering::SeqCst)),
     );
-    wait_until(|| c.node(leader).lobby_texts().last().is_some_and(|last| last == "mine")).await;
-    let before = c.store(leader).status().committed;
-    // This is longer than the timeout for a leader's response.
-    tokio::time::sleep(Duration::from_millis(4500)).await;
-    assert_eq!(c.store(leader).status().committed, before);
+    wait_until(|| c.node(leader).lobby_texts().last().is_some_and(|last| last == TEXT)).await;
+    // A read has a longer timeout than a batch, so a retry would be due before this fails.
+    store.linearizable().await.expect_err("the player delays the apply");
+    c.node(leader).execute_with_retry(publish_command(&by, "later")).await;
+    assert_eq!(count_in_log(&c.data_dir(leader), TEXT), 1);
     c.node(slow).playing.send_replace(true);
     wait_until(|| outcomes.load(Ordering::SeqCst) == 1).await;
     c.node(slow).execute_with_retry(publish_command(&local_session, "after")).await;
     c.assert_converged().await;
+}
+
+/// Number of times that `text` occurs in the log files of a data folder.
+fn count_in_log(data: &Path, text: &str) -> usize {
+    let files = fs::read_dir(data.join("log")).unwrap().filter_map(|file| fs::read(file.ok()?.path()).ok());
+    files.map(|bytes| String::from_utf8_lossy(&bytes).matches(text).count()).sum()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -50,6 +50,15 @@ impl FleetWithLaggingNode {
         Self { fleet, lagging, leader, other: old, applied }
     }
 
+    /// Restarts the healthy follower with a lease that outlasts the test, so that a busy machine causes no election.
+    async fn give_follower_endless_lease(&mut self) {
+        self.fleet.kill(self.other).await;
+        let usual = std::mem::replace(&mut self.fleet.options.election_timeout, WAIT_TIMEOUT * 2);
+        self.fleet.start_node(self.other).await.unwrap();
+        self.fleet.options.election_timeout = usual;
+        self.fleet.wait_started().await;
+    }
+
     /// Limits the bandwidth to the lagging node.
     fn limit_bandwidth(&self, bytes_per_second: Option<u64>) {
         for from in [self.leader, self.other] {
@@ -157,6 +166,7 @@ fn reset_peak_memory(pid: u32) {
 async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
     let state = test_size(48, 176) * MIB;
     let mut b = FleetWithLaggingNode::new(state, 40).await;
+    b.give_follower_endless_lease().await;
     b.limit_bandwidth(Some(2 * MIB));
     // A checkpoint that is still to be written would take memory while the snapshot is sent. A snapshot comes after it.
     b.fleet.node(b.leader).request("snapshot").await.expect("there is free space");

@@ -43,6 +43,7 @@ impl Proxy {
         while watch_ended.run_until_cancelled(sleep(PROXY_PROBE_INTERVAL)).await.is_some() {
             let result = self.probe(node).await;
             if self.is_upgrading(node) {
+                tracing::debug!("ignoring a liveness probe of a node that is upgrading in place");
                 (failed, busy) = (0, 0);
                 continue;
             }
