@@ -8,8 +8,8 @@ describe_areas() { awk -F': ' '/^[a-z]/ { printf "  %-13s %s\n", $1, $2 }' "$ARE
 
 is_area() { [[ $1 =~ ^[a-z]+$ ]] && grep -q "^$1:" "$AREAS"; }
 
-# Prints the programs that the Rust tests of the area $1 need.
-programs_of_area() { sed -n "/^$1:/,/^[a-z]/s/^ *needs: //p" "$AREAS"; }
+# Prints the programs that the tests of the area $1 need.
+programs_of_area() { sed -n "/^$1:/,/^[a-z]/s/^ *needs: //p" "$AREAS" | xargs; }
 
 # Prints the name of each test, in the form of the patterns. The Rust tests must be built.
 list_tests() {
@@ -25,6 +25,16 @@ list_tests() {
   echo doc/all
   find tests/clients \( -name node_modules -o -name nightly \) -prune -o -name '*.test.mjs' -print |
     sed 's|^tests/||; s|\.test\.mjs$||' | sort
+}
+
+# Prints "NAME REASON" for each ignored Rust test. Only a run shows the reasons, so this runs just the tests that it will ignore.
+list_ignored_tests() {
+  local names
+  names=$(cargo test --tests --locked --quiet -- --list --ignored | sed -n 's/: test$//p') || return
+  [ -n "$names" ] || return 0
+  # shellcheck disable=SC2086 # The names are words.
+  cargo test --tests --locked --quiet -- --format pretty --color never --exact $names |
+    sed -nE 's/^test ([^ ]+) .*\.\.\. ignored,? ?/\1 /p'
 }
 
 # Reads the names of all tests, and prints those of the area $1, or all without an area. Fails if a test is in no area, or if a

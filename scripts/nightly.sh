@@ -37,9 +37,10 @@ install_from_conda() {
 }
 
 store() {
+  local flags=(--nocapture)
   # Only root may mount the file systems whose power is cut.
-  [ "$(id -u)" != 0 ] || export MOIM_TEST_MOUNTS=1
-  MOIM_TEST_CHAOS_SECONDS=600 MOIM_TEST_POWER_CUTS=100 cargo test --locked --test process -- --nocapture &&
+  if has root; then flags+=(--include-ignored); fi
+  MOIM_TEST_CHAOS_SECONDS=600 MOIM_TEST_POWER_CUTS=100 cargo test --locked --test process -- "${flags[@]}" &&
     cargo test --locked --test state &&
     cargo test --locked --test cluster sessions_that_are_lost_together
 }

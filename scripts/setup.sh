@@ -6,7 +6,7 @@
 # npm goes into target/tools, if the program is still missing or too old after that.
 PROGRAMS='
 cc              | build-essential                             | all
-kill            | procps                                      | all
+kill            | procps                                      | commands of the manual
 node            | nodejs npm:node@20.20.2                     | stock clients, lint of JavaScript (Node.js 20.19 or later)
 npm             | npm                                         | stock clients, lint of JavaScript
 git             | git                                         | lint of shell scripts
@@ -39,10 +39,8 @@ TOOLS=$PWD/target/tools
 MAY_USE_SUDO=1
 # Debian leaves the folders of servers out of an ordinary user's PATH.
 export PATH="$TOOLS/node_modules/.bin:$PATH:/usr/sbin:/sbin:$TOOLS/venv/bin"
-# The stores of parallel Rust tests have more files open than the usual soft limit of 1,024.
-ulimit -Sn hard 2>/dev/null
 
-# Succeeds if the tests can use a program. The variables are those of src/docs/develop/tests.md.
+# Succeeds if the tests can use a program or a feature of the machine. The variables are those of src/docs/develop/tests.md.
 has() {
   case $1 in
     node) node -e 'process.exit(process.versions.node.localeCompare("20.19", "en", { numeric: true }) < 0 ? 1 : 0)' ;;
@@ -55,6 +53,9 @@ has() {
     postgres) compgen -G "${POSTGRES_BIN-/usr/lib/postgresql/*/bin}/initdb" ;;
     docker-compose) docker compose version || docker-compose version ;;
     mount) can_mount ;;
+    loop-device) [ -w "$(losetup --find)" ] ;;
+    root) [ "$(id -u)" = 0 ] ;;
+    ipv6) grep '^0*1 ' /proc/net/if_inet6 ;;
     *) type -P "$1" ;;
   esac </dev/null >/dev/null 2>&1
 }
@@ -68,16 +69,16 @@ can_mount() (
 
 is_debian_like() { grep -qsE '^ID(_LIKE)?=.*(debian|ubuntu)' /etc/os-release; }
 
-# Prints the rows of the missing programs, without padding. An argument selects the rows whose last column begins with it.
+# Prints the rows of the missing programs, without padding. An argument limits them to a space-separated list of programs.
 missing_rows() {
   local program packages tests
   while IFS='|' read -r program packages tests; do
-    [[ $tests != "${1-}"* ]] || has "$program" || echo "$program|$packages|$tests"
+    [[ " ${1:-$program} " != *" $program "* ]] || has "$program" || echo "$program|$packages|$tests"
   done < <(sed -n 's/ *| */|/gp' <<<"$PROGRAMS")
 }
 
-# Prints one line for each missing program, with the tests that need it.
-skipped_groups() { missing_rows "" | awk -F'|' '{ printf "needs %-16s %s\n", $1 ":", $3 }'; }
+# Prints one line for each missing program, with the tests that need it. Takes the argument of missing_rows.
+skipped_groups() { missing_rows "$1" | awk -F'|' '{ printf "needs %-16s %s\n", $1 ":", $3 }'; }
 
 # Installs as many of the missing programs as it can. Takes the argument of missing_rows.
 install_missing() {
@@ -100,10 +101,14 @@ install_missing() {
 
 # Installs one package for each argument, which is a list of alternatives.
 install_with_apt() {
-  local choices package packages=() as_root=env
+  local choices package reply packages=() as_root=env
   [ "$(id -u)" = 0 ] || as_root=sudo
   [ "$as_root" != sudo ] || [ "$MAY_USE_SUDO" = 1 ] || return 0
   echo "== missing packages: ${*%% *} (MOIM_TEST_INSTALL=0 runs the tests without them)"
+  if [ "$as_root" = sudo ] && has sudo && [ -t 0 ]; then
+    read -r -p "== Install them and their dependencies with sudo apt-get? [y/N] " reply
+    [[ $reply = [yY]* ]] || { echo "== not installing them"; return; }
+  fi
   { has "$as_root" && "$as_root" true; } || { echo "== not installing them: that needs root or sudo"; return; }
   # The result is ignored, because one unreachable source fails the update although the others are usable.
   "$as_root" apt-get update -qq

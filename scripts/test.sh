@@ -6,8 +6,8 @@
 #   scripts/test.sh quick   three nodes, a rolling restart under stock clients and admin HTTP, with a debug build and without root
 #   scripts/test.sh AREA    the Rust and client tests of one area
 #
-# On Debian and Ubuntu it first installs the programs that the tests need (scripts/setup.sh). Tests whose program is still missing
-# are skipped, and listed at the end.
+# On Debian and Ubuntu it first installs the programs that the tests need (scripts/setup.sh). On a terminal, it asks before it
+# uses sudo. Tests whose program is still missing are skipped, and listed at the end.
 #
 #   MOIM_TEST_INSTALL=0     installs no program
 #   MOIM_TEST_NO_SKIPS=1    makes a missing program or a skipped test a failure
@@ -30,10 +30,9 @@ step() {
   return "$status"
 }
 
-# Installs the programs that missing_rows selects with this argument, and ends the run if one of them is still missing.
+# Ends the run if one of the programs in $1 is missing. $2 is appended to the error.
 require_programs() {
   local missing
-  install_missing "$1"
   missing=$(missing_rows "$1" | cut -d'|' -f1 | xargs)
   [ -z "$missing" ] || refuse "missing: $missing${2-}"
 }
@@ -72,9 +71,20 @@ check_style() {
   RUSTDOCFLAGS="-D warnings" step cargo doc --no-deps --document-private-items --locked
 }
 
-find_tests() { list_tests | select_tests "$area" >"$work/tests"; }
+find_tests() { list_tests | select_tests "$area" >"$work/tests" && list_ignored_tests >"$work/ignored"; }
 # Prints the selected tests of a program.
 tests_of() { sed -n "s|^$1/||p" "$work/tests"; }
+
+# Succeeds if a Rust test is not ignored, or if it has #[ignore = "needs A, B"] and this machine has both. Records a skip otherwise.
+# Tests that are ignored for another reason, such as the entry points of child processes, never run.
+can_run() {
+  local row need
+  row=$(grep -m1 "^$1 " "$work/ignored") || return 0
+  [[ $row = "$1 needs "* ]] || return 1
+  for need in ${row#* needs }; do
+    has "${need%,}" || { echo "in Rust: needs ${need%,}" >>"$work/skips"; return 1; }
+  done
+}
 
 # Runs the selected tests of one Rust test program.
 rust_tests() {
@@ -85,9 +95,10 @@ rust_tests() {
     bin) program=(--bins) ;;
   esac
   while read -r name; do
-    [[ $name = *::common_key_and_certificate_formats_are_read ]] && ! has openssl || names+=("$name")
+    if can_run "$name"; then names+=("$name"); fi
   done < <(tests_of "$1")
-  cargo test --no-fail-fast --locked "${program[@]}" -- --exact "${names[@]}"
+  [ ${#names[@]} != 0 ] || return 0
+  cargo test --no-fail-fast --locked "${program[@]}" -- --include-ignored --exact "${names[@]}"
 }
 
 client_tests() {
@@ -97,20 +108,12 @@ client_tests() {
 }
 
 # Node.js reports a skipped test as "﹣ name (time) # reason". Tests with the same reason are counted together.
-skipped_tests() { sed -n 's/.*﹣ .* # //p' "$work/clients" | sort | uniq -c | sed -E 's/^ *([0-9]+) /\1 in tests\/clients: /'; }
-
-# Prints the missing programs that concern this run.
-missing_programs() {
-  [ -n "$area" ] || { skipped_groups; return; }
-  local program missing
-  missing=$(skipped_groups)
-  for program in node npm $(programs_of_area "$area"); do grep -F "needs $program:" <<<"$missing"; done
-}
+skipped_tests() { sed -n 's|.*﹣ .* # |in tests/clients: |p' "$work/clients" | sort - "$work/skips" | uniq -c | sed 's/^ *//'; }
 
 # Prints the result, and ends the run if a step has failed.
 report() {
   local skipped
-  skipped=$(missing_programs; skipped_tests)
+  skipped=$(skipped_groups "$programs"; skipped_tests)
   if [ -n "$skipped" ]; then
     echo "== skipped:"
     echo "   ${skipped//$'\n'/$'\n'   }"
@@ -125,7 +128,7 @@ report() {
   echo "== all passed${skipped:+, except for what was skipped}"
 }
 
-area=$*
+area=${*-}
 case $area in -h | --help) sed -n '/^set /q; 2,$s/^# \{0,1\}//p' scripts/test.sh; echo $'\nAreas:'; describe_areas; exit 0 ;; esac
 [ $# = 0 ] || is_area "$area" || refuse "there is no area \"$area\". Name one of these:"$'\n'"$(describe_areas)"
 has cargo || refuse "missing: cargo, which comes from https://rustup.rs"
@@ -133,18 +136,21 @@ target=${CARGO_TARGET_DIR:-target}
 [[ $target = /* ]] || target=$PWD/$target
 work=$(mktemp -d) || exit 1
 : >"$work/clients"
+: >"$work/skips"
 build=
 trap '[ -z "$build" ] || kill "$build" 2>/dev/null; rm -rf "$work"' EXIT
 
+# The programs that this run needs. An empty list stands for all.
+programs=${area:+cc node npm $(programs_of_area "$area")}
+[ "$area" != quick ] || MAY_USE_SUDO=0
+install_missing "$programs"
+require_programs cc
+[ "$area" != quick ] || require_programs "node npm" ". The client tests need Node.js 20.19 or later, with npm"
+
 if [ "$area" = quick ]; then
-  MAY_USE_SUDO=0
-  require_programs all
-  require_programs "stock clients" ". The client tests need Node.js 20.19 or later, with npm"
   MOIM_BIN=$target/debug/moim
-else
-  require_programs all
-  if [ -z "$area" ] || [ -z "${MOIM_BIN-}" ]; then start_release_build; fi
-  install_missing
+elif [ -z "$area" ] || [ -z "${MOIM_BIN-}" ]; then
+  start_release_build
 fi
 if has node && has npm; then step install_npm_packages; fi
 [ -n "$area" ] || check_style

@@ -86,7 +86,7 @@ test("requirements of routes", withCluster({ nodes: 2, start: false }, async ({ 
     cleanup(() => browser?.close());
     const page = await browser?.newPage();
     const shows = (selector, wanted) => page && eventually(`${selector} shows ${wanted}`, async () => wanted.test(await page.textContent(selector)));
-    if (!page) t.diagnostic("the page is not checked without chromium");
+    if (!page) await t.test("the page", { skip: "needs chromium" });
     await page?.goto(`http://127.0.0.1:${newcomer.admin}/`);
     await shows("#state", /0 of 1 ready/);
     await shows("#said", /does not have the state/);

@@ -7,6 +7,7 @@ import { join } from "node:path";
 import { Client, unique } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
+import { requireProgram } from "./harness/installed.mjs";
 import { freePort } from "./harness/ports.mjs";
 import { newSecret } from "./harness/tokens.mjs";
 import { eventually } from "./harness/wait.mjs";
@@ -43,7 +44,7 @@ test("a reload changes everything or nothing", withCluster({ start: false }, asy
   const [notify, told] = ["notify", "told"].map((name) => join(cluster.folder, name));
   writeFileSync(node.bin, `#!/bin/sh\nNOTIFY_SOCKET=${notify} exec ${program} serve --config ${config}\n`, { mode: 0o755 });
   // The messages to systemd, a line each.
-  const supervisor = spawnGuarded("python3", ["-uc", LISTEN, notify], { logFile: told });
+  const supervisor = spawnGuarded(requireProgram("python3"), ["-uc", LISTEN, notify], { logFile: told });
   cleanup(() => supervisor.kill("SIGKILL"));
   await eventually("the socket is there", () => existsSync(notify));
   for (const each of cluster.nodes) each.start();

@@ -6,14 +6,14 @@ import { spawnSync } from "node:child_process";
 import { mkdirSync, mkdtempSync, readFileSync, rmSync, symlinkSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
-import { findProgram } from "./harness/installed.mjs";
+import { findProgram, skipWithout } from "./harness/installed.mjs";
 
 const script = (name) => readFileSync(new URL(`../../scripts/${name}`, import.meta.url), "utf8");
 const PROGRAMS = script("setup.sh").match(/^\S+(?= +\| )/gm);
 const UTILITIES = "awk bash cat cp cut dirname echo env find grep mktemp nice rm rmdir sed sort tee true uniq xargs".split(" ");
 const STUBS = {
   ...Object.fromEntries([...PROGRAMS, "cargo", "apt-get", "initdb", "umount"].map((name) => [name, ""])),
-  cargo: 'case "$*" in *--list) cat rust-tests ;; esac',
+  cargo: 'case "$*" in *--list) cat rust-tests ;; *--ignored | *pretty*) cat ignored ;; esac',
   npm: `[ "$1" != test ] || echo clients $MOIM_TEST_FILES with "\${MOIM_BIN#$PWD/}" >>calls`,
   id: "echo 0",
   sudo: '"$@"',
@@ -24,6 +24,7 @@ const FILES = {
   "tests/areas.txt": "quick: few\n  clients/a node/*\nchat: talk\n  lib/chat clients/a doc/all\nstore: data\n  node/disk clients/b*\n  needs: mount mkfs.xfs\n",
   "tests/clients/a.test.mjs": "",
   "tests/clients/b.test.mjs": "",
+  ignored: "",
   "rust-tests": `
      Running unittests src/lib.rs (target/debug/deps/moim-0a1b)
 chat::tests::talks: test
@@ -34,8 +35,8 @@ disk::fills: test
 const NO_SKIPS = { MOIM_TEST_NO_SKIPS: "1" };
 
 /// Runs test.sh on a machine that has every program but those in `without`. `stubs` replaces the shell code of programs. Returns
-/// the exit status, the output, and a line for each call of a stub.
-function run({ system = "ID=debian", without = [], stubs = {}, env = {}, args = [], files = {} }) {
+/// the exit status, the output, and a line for each call of a stub. With `typed`, it runs on a terminal with that input.
+function run({ system = "ID=debian", without = [], stubs = {}, env = {}, args = [], files = {}, typed }) {
   const root = mkdtempSync(join(tmpdir(), "moim-setup-"));
   const write = (path, text) => writeFileSync(join(root, path), text, { mode: 0o755 });
   const stub = (path, code) => write(path, `#!/bin/sh\necho "\${0##*/} $*" >>calls\n${code}\n`);
@@ -52,8 +53,10 @@ function run({ system = "ID=debian", without = [], stubs = {}, env = {}, args = 
     stub("scripts/lint.sh", "");
     // A package brings the program of its own name, into a folder that is not in PATH.
     stub("scripts/apt-install.sh", 'for package; do cp scripts/lint.sh "sbin/$package"; done');
-    const options = { env: { PATH: join(root, "bin"), POSTGRES_BIN: "bin", ...env }, stdio: ["ignore", "pipe", "pipe"], encoding: "utf8" };
-    const { status, stdout, stderr } = spawnSync(join(root, "scripts/test.sh"), args, options);
+    const options = { env: { PATH: join(root, "bin"), POSTGRES_BIN: "bin", ...env }, input: typed, encoding: "utf8" };
+    const command = [join(root, "scripts/test.sh"), ...args];
+    const [program, ...words] = typed ? [findProgram("script"), "-qec", command.join(" "), "/dev/null"] : command;
+    const { status, stdout, stderr } = spawnSync(program, words, options);
     return { status, output: stdout + stderr, calls: readFileSync(join(root, "calls"), "utf8") };
   } finally {
     rmSync(root, { recursive: true });
@@ -72,6 +75,15 @@ test("missing packages are named and installed, with sudo for an ordinary user",
     assert.equal(status, 0, output);
     assert.match(output, /installing with apt.*: haproxy strace$/m);
     assert.equal(calls.match(/.*apt-install.*/)[0], `${sudo}apt-install.sh haproxy strace`);
+  }
+});
+
+test("on a terminal, sudo is used only after a yes", { skip: skipWithout("script") }, () => {
+  for (const typed of ["y\n", "n\n", "\n"]) {
+    const { status, output, calls } = run({ without: ["haproxy"], stubs: { id: "echo 1000" }, typed });
+    assert.equal(status, 0, output);
+    assert.match(output, /missing packages: haproxy.*\[y\/N\]/s);
+    assert.equal(calls.includes("sudo"), typed === "y\n");
   }
 });
 
@@ -127,7 +139,7 @@ test("a failed client test fails the run", () => {
   assert.equal(run({ stubs: { npm: '[ "$1" != test ]' } }).status, 1);
 });
 
-const testsIn = (calls) => calls.match(/(?<=--exact ).*|--doc$|^clients .*/gm);
+const testsIn = (calls) => calls.match(/(?<=--include-ignored --exact ).*|--doc$|^clients .*/gm);
 
 test("an area runs its own Rust and client tests, and no argument runs all", () => {
   assert.deepEqual(testsIn(run({ args: ["store"] }).calls), ["disk::fills", "clients b.test.mjs with target/release/moim"]);
@@ -141,7 +153,17 @@ test("quick uses neither sudo nor a release build, and misses no third-party pro
   assert.deepEqual(testsIn(calls), ["disk::fills", "clients a.test.mjs with target/debug/moim"]);
 });
 
-test("an area lists only the missing programs that concern it", () => {
+test("an ignored Rust test runs if its needs are met, and is a skip otherwise", () => {
+  for (const [reason, runs, expected] of [["needs root, strace", true, 0], ["needs root, luck", false, 1], ["a child", false, 0]]) {
+    const files = { ignored: `disk::fills: test\ntest disk::fills ... ignored, ${reason}\n` };
+    const { status, output, calls } = run({ args: ["store"], files, env: NO_SKIPS });
+    assert.deepEqual([calls.includes("--include-ignored"), status], [runs, expected], output);
+    assert.equal(output.includes("1 in Rust: needs luck"), expected === 1);
+  }
+});
+
+test("an area installs and lists only the missing programs that concern it", () => {
+  assert.match(run({ without: ["haproxy", "mkfs.xfs"], args: ["store"] }).calls, /^apt-install.sh xfsprogs$/m);
   const machine = { system: "ID=fedora", without: ["cargo-deny", "mkfs.xfs"] };
   assert.match(run({ ...machine, args: ["chat"] }).output, /== all passed\n$/);
   assert.match(run({ ...machine, args: ["store"] }).output, /== skipped:\n +needs mkfs.xfs: .*\n== all passed, except/);

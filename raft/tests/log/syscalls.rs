@@ -1,5 +1,4 @@
-//! System calls of the log under `strace`: the order of writes and syncs, and an injected error at each of them. If
-//! there is no `strace`, these tests report that and check nothing.
+//! System calls of the log under `strace`: the order of writes and syncs, and an injected error at each of them.
 
 use std::{
     collections::{HashMap, HashSet},
