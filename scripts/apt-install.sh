@@ -23,9 +23,13 @@ clean_up() {
 trap clean_up EXIT
 
 # policy-rc.d tells packages whether they may start a service, and 101 means no. A machine's own policy stays in force.
-if [ ! -e /usr/sbin/policy-rc.d ]; then
-  temporary_policy=/usr/sbin/policy-rc.d
-  printf '#!/bin/sh\nexit 101\n' >"$temporary_policy" && chmod 755 "$temporary_policy" || exit
+# No trap runs after kill -9, so this policy applies only while it is locked. Otherwise it removes itself and allows the start.
+POLICY_FILE=/usr/sbin/policy-rc.d
+POLICY="#!/bin/sh
+flock --nonblock $POLICY_FILE rm $POLICY_FILE || exit 101"
+if [ ! -e "$POLICY_FILE" ] || [ "$(cat "$POLICY_FILE")" = "$POLICY" ]; then
+  temporary_policy=$POLICY_FILE
+  echo "$POLICY" >"$POLICY_FILE" && exec 9<"$POLICY_FILE" && flock --shared 9 && chmod 755 "$POLICY_FILE" || exit
 fi
 
 apt_install() {
