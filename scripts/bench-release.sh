@@ -3,7 +3,7 @@
 # nodes on this machine, and the same clients measure them in turns, so the ratios hold although machines differ. It takes
 # under three minutes beside a built program.
 #
-#   scripts/bench-release.sh [PROGRAM]   # the older program; the newest in MOIM_TEST_RELEASES (../shared/releases) unless given
+#   scripts/bench-release.sh [PROGRAM]   # the older program; by default the newest release, which is built if it is not cached
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -12,18 +12,9 @@ started=()
 stop() { kill "${started[@]}" 2>/dev/null || true; wait "${started[@]}" 2>/dev/null || true; rm -rf "$folder"; }
 trap stop EXIT
 
-# Released programs are named moim-COMMIT.xz. The newest is that of the youngest commit.
-newest() {
-  local file commit
-  for file in "${MOIM_TEST_RELEASES-../shared/releases}"/moim-*.xz; do
-    commit=$(basename "$file" .xz)
-    echo "$(git log -1 --format=%ct "${commit#moim-}" 2>/dev/null || echo 0) $file"
-  done | sort -n | tail -1 | cut -d' ' -f2-
-}
 old=${1-}
 if [ -z "$old" ]; then
-  packed=$(newest)
-  [ -f "$packed" ] || { echo "bench-release.sh: no released program found: name one, or its folder in MOIM_TEST_RELEASES" >&2; exit 2; }
+  packed=$(scripts/build-releases.sh newest)
   old=$folder/moim
   xz --decompress --stdout "$packed" >"$old"
   chmod +x "$old"

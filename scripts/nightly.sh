@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Runs what scripts/test.sh leaves out: long campaigns, random faults, and what has to be compiled or downloaded for it alone. A part
-# that fails does not keep the others from running. A failure prints the seed that leads to it.
+# that fails does not keep the others from running. A failure prints the seed that leads to it. Run scripts/build-releases.sh
+# first, or the upgrades from releases are skipped.
 #
 #   scripts/nightly.sh [PART…]      # all parts unless some are named
 #

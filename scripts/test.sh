@@ -117,8 +117,10 @@ report() {
   if [ -n "$skipped" ]; then
     echo "== skipped:"
     echo "   ${skipped//$'\n'/$'\n'   }"
-    # Released binaries may always be missing, because no package has them.
-    if [ "${MOIM_TEST_NO_SKIPS-}" = 1 ] && grep -qv MOIM_TEST_RELEASES <<<"$skipped"; then failed+=("MOIM_TEST_NO_SKIPS allows no skips"); fi
+    [[ $skipped != *"needs release"* ]] ||
+      echo "== to include the upgrades from releases, run scripts/build-releases.sh once (add \"newest\" for only the last release)"
+    # Released binaries may be missing, because building all of them takes longer than the tests.
+    if [ "${MOIM_TEST_NO_SKIPS-}" = 1 ] && grep -qv "needs release" <<<"$skipped"; then failed+=("MOIM_TEST_NO_SKIPS allows no skips"); fi
   fi
   if [ ${#failed[@]} -gt 0 ]; then
     echo "== ${#failed[@]} steps failed:"

@@ -11,7 +11,7 @@ import { Client } from "./harness/client.mjs";
 import { BIN, Cluster, withCluster } from "./harness/cluster.mjs";
 import { change, exported, importInto } from "./harness/export.mjs";
 import { http } from "./harness/http.mjs";
-import { releases, skipWithoutRelease, unpack } from "./harness/releases.mjs";
+import { releases, sampleOf, skipWithoutRelease, unpack } from "./harness/releases.mjs";
 
 const DAY = 86_400_000;
 const settings = { ...CAN_ALL, "history.size": 5000, "history.ttl": "100d" };
@@ -239,7 +239,7 @@ test("import of an export", withSource(async ({ source, step, another }) => {
 const IMPORT_LEVEL = 18;
 
 // The first release has no backups.
-for (const release of releases.filter((name) => name !== "d40209d")) {
+for (const release of sampleOf(releases.filter((name) => name !== "d40209d"))) {
   test(`a cluster of ${release} is exported, and refuses to import`, { skip: skipWithoutRelease(release) }, withSource(async ({ cluster, source, another }) => {
     source.bin = unpack(release, cluster.folder);
     source.start();

@@ -17,7 +17,7 @@ import { overEachTransport } from "./harness/load.mjs";
 import { freePort } from "./harness/ports.mjs";
 import { BUILT } from "./harness/program.mjs";
 import { Proxy, firstBytes } from "./harness/proxy.mjs";
-import { missing, releases, unpack } from "./harness/releases.mjs";
+import { releases, sampleOf, skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { ALLOW, SignedBackend, gate } from "./harness/signed_backend.mjs";
 import { eventually } from "./harness/wait.mjs";
 import { Player } from "./parity/clients.mjs";
@@ -365,8 +365,8 @@ test("clients of Rust handlers that keep connections reconnect and recover",
     }
   }));
 
-for (const release of releases.length ? releases.filter((name) => !RESTART_ONLY.includes(name)) : ["a release"]) {
-  test(`an upgrade in place from ${release}`, { skip: missing }, withConfiguredNodes({ start: false }, async ({ cluster, nodes: [node], step }) => {
+for (const release of sampleOf(releases.filter((name) => !RESTART_ONLY.includes(name)))) {
+  test(`an upgrade in place from ${release}`, { skip: skipWithoutRelease(release) }, withConfiguredNodes({ start: false }, async ({ cluster, nodes: [node], step }) => {
     const program = unpack(release, cluster.folder);
     /// Starts the release with empty data, connects a client, and installs this version.
     async function startRelease() {

@@ -12,7 +12,7 @@ import { Haproxy } from "./harness/haproxy.mjs";
 import { http } from "./harness/http.mjs";
 import { upgrade } from "./harness/in_place.mjs";
 import { freePort } from "./harness/ports.mjs";
-import { missing, releases, unpack } from "./harness/releases.mjs";
+import { releases, skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { eventually } from "./harness/wait.mjs";
 import { OFFLINE_ENV, copyWorkerExample } from "./harness/worker_example.mjs";
 import { withWorkers } from "./workers/harness.mjs";
@@ -79,10 +79,10 @@ test("the path / leaves the chat page in its place", withCluster({ nodes: 1, set
   assert.equal((await http(node.client, "/socket.io.js")).status, 200);
 }));
 
-test("nodes with different paths proxy for each other", { skip: missing }, withCluster({ start: false }, async ({ cluster }) => {
+test("nodes with different paths proxy for each other", { skip: skipWithoutRelease(releases[0]) }, withCluster({ start: false }, async ({ cluster }) => {
   const [changed, unchanged, released] = cluster.nodes;
   changed.env.MOIM_PATH = PATH;
-  released.bin = unpack(releases.at(-1), cluster.folder);
+  released.bin = unpack(releases[0], cluster.folder);
   for (const node of cluster.nodes) node.start();
   await cluster.allReady();
   for (const other of [unchanged, released]) {

@@ -10,7 +10,7 @@ import { BIN, withCluster } from "./harness/cluster.mjs";
 import { http } from "./harness/http.mjs";
 import { stayed } from "./harness/in_place.mjs";
 import { Proxy } from "./harness/proxy.mjs";
-import { missing, releases, unpack } from "./harness/releases.mjs";
+import { releases, sampleOf, skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { newSecret } from "./harness/tokens.mjs";
 import { eventually } from "./harness/wait.mjs";
 
@@ -154,9 +154,9 @@ test("a node without a secret yields to a cluster without one", withCluster({}, 
   await yields(first);
 }));
 
-test("a node yields to a cluster of a released version", { skip: missing }, async (t) => {
-  for (const release of releases) {
-    await t.test(release, withCluster({ start: false, encrypted: true }, async ({ cluster }) => {
+test("a node yields to a cluster of a released version", async (t) => {
+  for (const release of sampleOf(releases)) {
+    await t.test(release, { skip: skipWithoutRelease(release) }, withCluster({ start: false, encrypted: true }, async ({ cluster }) => {
       const [first] = cluster.nodes;
       const bin = unpack(release, cluster.folder);
       for (const node of cluster.nodes) Object.assign(node, { bin }).start();

@@ -126,12 +126,13 @@ test("MOIM_TEST_NO_SKIPS fails on a missing program", () => {
 });
 
 test("MOIM_TEST_NO_SKIPS fails on a skipped test, unless it needs released binaries", () => {
-  for (const [reason, expected] of [["needs luck", 1], ["MOIM_TEST_RELEASES is not set", 0]]) {
+  for (const [reason, expected] of [["needs luck", 1], ["needs release 0123abc", 0]]) {
     // The report is that of the real test runner, because test.sh depends on its format.
     const npm = `[ "$1" != test ] || "${process.execPath}" --test-reporter=spec -e 'require("node:test")("a test", { skip: "${reason}" })'`;
     const { status, output } = run({ stubs: { npm }, env: NO_SKIPS });
     assert.equal(status, expected, output);
     assert.ok(output.includes(`1 in tests/clients: ${reason}`), output);
+    assert.equal(output.includes("scripts/build-releases.sh"), expected === 0);
   }
 });
 

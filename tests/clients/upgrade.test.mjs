@@ -10,7 +10,7 @@ import { Haproxy } from "./harness/haproxy.mjs";
 import { http } from "./harness/http.mjs";
 import { Load } from "./harness/load.mjs";
 import { Proxy, firstBytes } from "./harness/proxy.mjs";
-import { missing, releases, unpack } from "./harness/releases.mjs";
+import { releases, skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { rollingRestart } from "./harness/rolling_restart.mjs";
 import { newSecret } from "./harness/tokens.mjs";
 import { eventually } from "./harness/wait.mjs";
@@ -65,8 +65,8 @@ async function killAsLeader(cluster, node, balancer) {
   await balancer.sees(node);
 }
 
-for (const release of releases.length ? releases : ["a release"]) {
-  test(`an upgrade from ${release}, also halfway and back, loses nothing`, { skip: missing },
+for (const release of releases) {
+  test(`an upgrade from ${release}, also halfway and back, loses nothing`, { skip: skipWithoutRelease(release) },
     withCluster({ start: false }, async ({ cluster, t, cleanup }) => {
       const old = unpack(release, cluster.folder);
       await startRelease(cluster, old);

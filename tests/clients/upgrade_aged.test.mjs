@@ -8,7 +8,7 @@ import { join, resolve } from "node:path";
 import { Writers, byId, importHistory, journalFile, proseGenerator, roomNames } from "./harness/aged.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
 import { upgrade } from "./harness/in_place.mjs";
-import { missing, releases, unpack } from "./harness/releases.mjs";
+import { releases, sampleOf, skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { rng } from "./harness/rng.mjs";
 import { eventually } from "./harness/wait.mjs";
 
@@ -117,7 +117,7 @@ const upgradeAndRollBack = (release) => withCluster({ start: false }, async ({ c
 
 // Small clusters run in parallel, because they mostly wait for checkpoints.
 describe("an aged store", { concurrency: !process.env.MOIM_TEST_AGED_MESSAGES }, () => {
-  for (const release of releases.length ? releases : ["a release"]) {
-    test(`keeps every message through upgrades from ${release} and rollbacks`, { skip: missing }, upgradeAndRollBack(release));
+  for (const release of sampleOf(releases)) {
+    test(`keeps every message through upgrades from ${release} and rollbacks`, { skip: skipWithoutRelease(release) }, upgradeAndRollBack(release));
   }
 });

@@ -1,22 +1,25 @@
-// Released versions of moim, from which the tests upgrade. Each release adds one file, `moim-NAME.xz`, to their folder.
+// Released versions of moim, from which the tests upgrade. scripts/build-releases.sh builds each into a file `moim-NAME.xz`.
 import { spawnSync } from "node:child_process";
-import { closeSync, existsSync, openSync, readdirSync } from "node:fs";
-import { join } from "node:path";
+import { closeSync, existsSync, openSync, readFileSync, readdirSync } from "node:fs";
+import { join, resolve } from "node:path";
+import { fileURLToPath } from "node:url";
 import { skipWithout } from "./installed.mjs";
 
-/// Folder of the released binaries. They are too large for the repository.
-const FOLDER = process.env.MOIM_TEST_RELEASES ?? "";
+const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
+const FOLDER = resolve(ROOT, process.env.MOIM_TEST_RELEASES || "target/releases");
 
-/// Names of all releases that are there. They are built for one kind of machine.
-const canRun = process.platform === "linux" && process.arch === "x64";
-const files = canRun && existsSync(FOLDER) ? readdirSync(FOLDER) : [];
-export const releases = files.flatMap((file) => file.match(/^moim-(.+)\.xz$/)?.[1] ?? []).sort();
+const listed = readFileSync(join(ROOT, "tests/releases.txt"), "utf8").match(/^[0-9a-f]{7}/gm);
+const files = existsSync(FOLDER) ? readdirSync(FOLDER) : [];
+const built = files.flatMap((file) => file.match(/^moim-(.+)\.xz$/)?.[1] ?? []);
 
-/// Reason why no upgrade can be tried, or false.
-export const missing = releases.length ? skipWithout("xz") : "MOIM_TEST_RELEASES names no folder with released binaries for this machine";
+/// Names of all releases, oldest first, followed by any other binaries in the folder.
+export const releases = [...new Set([...listed, ...built])];
 
-/// Reason why that release cannot be run, or false.
-export const skipWithoutRelease = (release) => missing || (!releases.includes(release) && `MOIM_TEST_RELEASES has no release ${release}`);
+/// The oldest and the newest of these releases, or all of them in the nightly run.
+export const sampleOf = (names) => (process.env.MOIM_TEST_NIGHTLY ? names : [names[0], names.at(-1)]);
+
+/// Reason why that release cannot be run, or false. scripts/test.sh recognises the words "needs release".
+export const skipWithoutRelease = (release) => (built.includes(release) ? skipWithout("xz") : `needs release ${release}`);
 
 /// Unpacks the binary of a release into `folder` and returns its path.
 export function unpack(release, folder) {
