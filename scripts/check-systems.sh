@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Checks on Linux that moim compiles for macOS without a warning, and that a build for Windows ends with one message. Nothing is
-# linked or run. rustc needs the standard libraries of both targets, which `scripts/nightly.sh systems` fetches.
+# Checks on Linux that moim and its tests compile for macOS without a warning, and that a build for Windows ends with one message.
+# Nothing is linked or run. rustc needs the standard libraries of both targets, which `scripts/nightly.sh systems` fetches.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -22,7 +22,7 @@ STAND_IN
 chmod +x "$CARGO_TARGET_DIR/cc"
 export TARGET_CC=$CARGO_TARGET_DIR/cc RUSTFLAGS="-D warnings"
 
-TARGET_AR=$(command -v ar) SDKROOT=/ cargo check --locked --target aarch64-apple-darwin --bin moim
+TARGET_AR=$(command -v ar) SDKROOT=/ cargo check --locked --target aarch64-apple-darwin --bins --tests --examples
 
 # --keep-going shows each error that some order of the jobs can give.
 output=$(TARGET_AR=$TARGET_CC cargo check --locked --quiet --color never --keep-going --target x86_64-pc-windows-msvc 2>&1) || true

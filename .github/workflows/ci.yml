@@ -1,4 +1,4 @@
-# Runs all tests. Everything that the run does is in .ci/run.
+# Runs all tests on Linux x86-64 with .ci/run, including upgrades from the newest release, and the quick tests on the other platforms.
 name: CI
 
 on:
@@ -12,15 +12,58 @@ permissions:
 jobs:
   test:
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 120
     # The tests run as root on Debian. They mount file systems and make network namespaces, and --init reaps their orphans.
     container:
       image: rust:1.95-bookworm
-      options: --privileged --init --volume /dev:/dev
+      options: --privileged --init --volume /dev:/dev --sysctl net.ipv6.conf.lo.disable_ipv6=0
     steps:
       - uses: actions/checkout@v5
         with:
           persist-credentials: false
+          # Releases are built from their commits.
+          fetch-depth: 0
       # The checkout belongs to another user than the container's.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: rustup toolchain install
+      - uses: actions/cache@v5
+        with:
+          path: target/releases
+          key: newest-release-${{ hashFiles('tests/releases.txt') }}
+      - uses: actions/cache@v5
+        with:
+          path: |
+            /usr/local/cargo/registry
+            target/*/.fingerprint
+            target/*/build
+            target/*/deps
+          key: test-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'rust-toolchain.toml') }}
+      - run: scripts/build-releases.sh newest
       - run: .ci/run
+
+  quick:
+    strategy:
+      fail-fast: false
+      matrix:
+        runner: [ubuntu-24.04-arm, macos-15]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 45
+    env:
+      CARGO_INCREMENTAL: 0
+      CARGO_PROFILE_DEV_DEBUG: 0
+      MOIM_TEST_NO_SKIPS: 1
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 20
+      - run: rustup toolchain install
+      - uses: actions/cache@v5
+        with:
+          path: |
+            ~/.cargo/registry
+            target/debug
+          key: quick-${{ matrix.runner }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'rust-toolchain.toml') }}
+      - run: scripts/test.sh quick
