@@ -153,6 +153,7 @@ test("clients of every kind stay connected while each of three nodes is upgraded
       ];
       const [{ rooms: [room] }] = loads[1].members;
       const python = missing() ? undefined : await PythonClient.ready(urls[0], { user: unique("python") });
+      if (!python) await step("a Python client", (t) => t.skip(missing()));
       cleanup(() => python?.close());
       await python?.ok("join", room);
       const began = await python?.ok("message", { room, text: "from python" });

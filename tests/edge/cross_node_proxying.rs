@@ -260,7 +260,7 @@ async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
 
 /// The proxying node is blocked by backpressure, because the client does not read. So it does not notice that the
 /// session's node has closed the connection.
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
     let peers = TunnelAddressesAndCounts::default();

@@ -33,7 +33,7 @@ async fn a_store_closes_after_a_cancelled_wait_for_the_end_of_raft() {
     store.close().await.unwrap();
 }
 
-#[cfg(target_os = "linux")]
+#[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 #[tokio::test]
 async fn only_the_checkpoint_thread_has_a_lower_priority() {
     let _c = InProcessCluster::with_voters(1, 1).await;
@@ -45,7 +45,6 @@ async fn only_the_checkpoint_thread_has_a_lower_priority() {
 }
 
 /// The different priorities of all threads with this name.
-#[cfg(target_os = "linux")]
 fn thread_niceness(name: &str) -> Vec<String> {
     let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
     // A thread that has ended meanwhile has no file.

@@ -129,7 +129,7 @@ mod tests {
 
     /// The path of an open file behaves like a mount of that file, and needs no root.
     #[test]
-    #[cfg(target_os = "linux")]
+    #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn a_deleted_file_that_stays_readable_is_reported_once() {
         let (file, name) = tempfile::NamedTempFile::new().unwrap().into_parts();
         let mount = PathBuf::from(format!("/dev/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&file)));
