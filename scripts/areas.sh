@@ -11,9 +11,9 @@ is_area() { [[ $1 =~ ^[a-z]+$ ]] && grep -q "^$1:" "$AREAS"; }
 # Prints the programs that the tests of the area $1 need.
 programs_of_area() { sed -n "/^$1:/,/^[a-z]/s/^ *needs: //p" "$AREAS" | xargs; }
 
-# Prints the name of each test, in the form of the patterns. The Rust tests must be built.
+# Prints the name of each test, in the form of the patterns. The Rust tests must be built with the profile $1.
 list_tests() {
-  CARGO_TERM_QUIET=false CARGO_TERM_VERBOSE=false cargo test --tests --locked --color never -- --list 2>&1 | awk '
+  CARGO_TERM_QUIET=false CARGO_TERM_VERBOSE=false cargo test --tests --locked --profile "$1" --color never -- --list 2>&1 | awk '
     $1 == "Running" {
       program = $NF
       sub(/.*\//, "", program)
@@ -28,12 +28,13 @@ list_tests() {
 }
 
 # Prints "NAME REASON" for each ignored Rust test. Only a run shows the reasons, so this runs just the tests that it will ignore.
+# Takes the argument of list_tests.
 list_ignored_tests() {
   local names
-  names=$(cargo test --tests --locked --quiet -- --list --ignored | sed -n 's/: test$//p') || return
+  names=$(cargo test --tests --locked --profile "$1" --quiet -- --list --ignored | sed -n 's/: test$//p') || return
   [ -n "$names" ] || return 0
   # shellcheck disable=SC2086 # The names are words.
-  cargo test --tests --locked --quiet -- --format pretty --color never --exact $names |
+  cargo test --tests --locked --profile "$1" --quiet -- --format pretty --color never --exact $names |
     sed -nE 's/^test ([^ ]+) .*\.\.\. ignored,? ?/\1 /p'
 }
 

@@ -2,7 +2,7 @@
 # Runs the tests. A step that fails does not keep the others from running. What takes hours, or is left to chance, is in
 # scripts/nightly.sh.
 #
-#   scripts/test.sh         style, the Rust tests, then stock Socket.IO clients against a release build
+#   scripts/test.sh         style, the Rust tests, then stock Socket.IO clients, all with one lightly optimised build
 #   scripts/test.sh quick   three nodes, a rolling restart under stock clients and admin HTTP, with a debug build and without root
 #   scripts/test.sh AREA    the Rust and client tests of one area
 #
@@ -11,7 +11,7 @@
 #
 #   MOIM_TEST_INSTALL=0     installs no program
 #   MOIM_TEST_NO_SKIPS=1    makes a missing program or a skipped test a failure
-#   MOIM_BIN=FILE           gives the client tests of an area this program, instead of a release build
+#   MOIM_BIN=FILE           gives the client tests of an area this program, and its Rust tests a debug build
 set -uo pipefail
 [[ ${MOIM_BIN:-/} = /* ]] || MOIM_BIN=$PWD/$MOIM_BIN
 cd "$(dirname "$0")/.." || exit 1
@@ -37,27 +37,11 @@ require_programs() {
   [ -z "$missing" ] || refuse "missing: $missing${2-}"
 }
 
-# Hundreds of stock clients need the optimised program, which is also the one that is deployed. It is built with the time that the
-# next steps leave: compilers often use one core, and most tests wait.
-start_release_build() {
-  MOIM_BIN=$target/release/moim
-  nice -n 19 cargo build --release --locked >"$work/build" 2>&1 &
-  build=$!
-}
-
-release_build() {
-  local status=0
-  wait "$build" || { status=1; cat "$work/build"; }
-  # The build has ended, so its process id may soon belong to another process.
-  build=
-  return "$status"
-}
-
 check_style() {
   step cargo fmt --all --check
   if has git && has shellcheck; then step scripts/lint.sh shell; fi
   if has node && has npm; then step scripts/lint.sh javascript; fi
-  step cargo clippy --all-targets --locked -- -D warnings
+  step cargo clippy --all-targets --locked --profile "$profile" -- -D warnings
   if has cargo-deny; then
     local deny=(cargo deny --locked --config .ci/deny.toml)
     step "${deny[@]}" check licenses bans sources
@@ -68,10 +52,10 @@ check_style() {
       echo "== advisories are not checked: their database cannot be reached"
     fi
   fi
-  RUSTDOCFLAGS="-D warnings" step cargo doc --no-deps --document-private-items --locked
+  RUSTDOCFLAGS="-D warnings" step cargo doc --no-deps --document-private-items --locked --profile "$profile"
 }
 
-find_tests() { list_tests | select_tests "$area" >"$work/tests" && list_ignored_tests >"$work/ignored"; }
+find_tests() { list_tests "$profile" | select_tests "$area" >"$work/tests" && list_ignored_tests "$profile" >"$work/ignored"; }
 # Prints the selected tests of a program.
 tests_of() { sed -n "s|^$1/||p" "$work/tests"; }
 
@@ -90,7 +74,7 @@ can_run() {
 rust_tests() {
   local name names=() program=(--test "$1")
   case $1 in
-    doc) cargo test --locked --doc; return ;;
+    doc) cargo test --locked --profile "$profile" --doc; return ;;
     lib | raft) program=(--lib) ;;
     bin) program=(--bins) ;;
   esac
@@ -98,12 +82,12 @@ rust_tests() {
     if can_run "$name"; then names+=("$name"); fi
   done < <(tests_of "$1")
   [ ${#names[@]} != 0 ] || return 0
-  cargo test --no-fail-fast --locked "${program[@]}" -- --include-ignored --exact "${names[@]}"
+  cargo test --no-fail-fast --locked --profile "$profile" "${program[@]}" -- --include-ignored --exact "${names[@]}"
 }
 
 client_tests() {
   echo "== with $MOIM_BIN"
-  MOIM_BIN=$MOIM_BIN MOIM_TEST_EXAMPLES=$target/debug/examples MOIM_TEST_FILES=$(tests_of clients | sed 's/$/.test.mjs/') \
+  MOIM_BIN=$MOIM_BIN MOIM_TEST_EXAMPLES=$built/examples MOIM_TEST_FILES=$(tests_of clients | sed 's/$/.test.mjs/') \
     npm test --prefix tests/clients | tee "$work/clients"
 }
 
@@ -139,8 +123,7 @@ target=${CARGO_TARGET_DIR:-target}
 work=$(mktemp -d) || exit 1
 : >"$work/clients"
 : >"$work/skips"
-build=
-trap '[ -z "$build" ] || kill "$build" 2>/dev/null; rm -rf "$work"' EXIT
+trap 'rm -rf "$work"' EXIT
 
 # The programs that this run needs. An empty list stands for all.
 programs=${area:+cc node npm $(programs_of_area "$area")}
@@ -149,18 +132,22 @@ install_missing "$programs"
 require_programs cc
 [ "$area" != quick ] || require_programs "node npm" ". The client tests need Node.js 20.19 or later, with npm"
 
-if [ "$area" = quick ]; then
-  MOIM_BIN=$target/debug/moim
-elif [ -z "$area" ] || [ -z "${MOIM_BIN-}" ]; then
-  start_release_build
+case $area in "" | quick) MOIM_BIN= ;; esac
+if [ "$area" = quick ] || [ -n "${MOIM_BIN-}" ]; then
+  profile=dev
+  built=$target/debug
+else
+  profile=checked
+  built=$target/checked
 fi
+MOIM_BIN=${MOIM_BIN:-$built/moim}
 if has node && has npm; then step install_npm_packages; fi
 [ -n "$area" ] || check_style
 
-# This also builds the debug program and the examples, which client tests use.
-step cargo test --no-run --locked || report
+[ "$profile" = dev ] || export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/rustc-wrapper.sh
+# This also builds the program and the examples, which client tests use.
+step cargo test --no-run --locked --profile "$profile" || report
 step find_tests
 for program in $(cut -d/ -f1 "$work/tests" | uniq | grep -vx clients); do step rust_tests "$program"; done
-[ -z "$build" ] || step release_build || report
 if has node && has npm && [ -n "$(tests_of clients)" ]; then step client_tests; fi
 report

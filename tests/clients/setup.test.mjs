@@ -10,7 +10,7 @@ import { findProgram, skipWithout } from "./harness/installed.mjs";
 
 const script = (name) => readFileSync(new URL(`../../scripts/${name}`, import.meta.url), "utf8");
 const PROGRAMS = script("setup.sh").match(/^\S+(?= +\| )/gm);
-const UTILITIES = "awk bash cat cp cut dirname echo env find grep mktemp nice rm rmdir sed sort tee true uniq xargs".split(" ");
+const UTILITIES = "awk bash cat cp cut dirname echo env find grep mktemp rm rmdir sed sort tee true uniq xargs".split(" ");
 const STUBS = {
   ...Object.fromEntries([...PROGRAMS, "cargo", "apt-get", "initdb", "umount"].map((name) => [name, ""])),
   cargo: 'case "$*" in *--list) cat rust-tests ;; *--ignored | *pretty*) cat ignored ;; esac',
@@ -143,14 +143,14 @@ test("a failed client test fails the run", () => {
 const testsIn = (calls) => calls.match(/(?<=--include-ignored --exact ).*|--doc$|^clients .*/gm);
 
 test("an area runs its own Rust and client tests, and no argument runs all", () => {
-  assert.deepEqual(testsIn(run({ args: ["store"] }).calls), ["disk::fills", "clients b.test.mjs with target/release/moim"]);
-  assert.deepEqual(testsIn(run({}).calls), ["chat::tests::talks", "disk::fills", "--doc", "clients a.test.mjs b.test.mjs with target/release/moim"]);
+  assert.deepEqual(testsIn(run({ args: ["store"] }).calls), ["disk::fills", "clients b.test.mjs with target/checked/moim"]);
+  assert.deepEqual(testsIn(run({}).calls), ["chat::tests::talks", "disk::fills", "--doc", "clients a.test.mjs b.test.mjs with target/checked/moim"]);
 });
 
-test("quick uses neither sudo nor a release build, and misses no third-party program", () => {
+test("quick uses neither sudo nor an optimised build, and misses no third-party program", () => {
   const { status, output, calls } = run({ args: ["quick"], without: ["haproxy"], stubs: { id: "echo 1000" }, env: NO_SKIPS });
   assert.equal(status, 0, output);
-  assert.doesNotMatch(calls, /sudo|apt-|--release/);
+  assert.doesNotMatch(calls, /sudo|apt-|--profile checked/);
   assert.deepEqual(testsIn(calls), ["disk::fills", "clients a.test.mjs with target/debug/moim"]);
 });
 
