@@ -2,16 +2,16 @@
 # Runs the tests. A step that fails does not keep the others from running. What takes hours, or is left to chance, is in
 # scripts/nightly.sh.
 #
-#   scripts/test.sh         style, the Rust tests, then stock Socket.IO clients against a release build
+#   scripts/test.sh         style, the Rust tests, then stock Socket.IO clients, all with one lightly optimised build
 #   scripts/test.sh quick   three nodes, a rolling restart under stock clients and admin HTTP, with a debug build and without root
 #   scripts/test.sh AREA    the Rust and client tests of one area
 #
-# On Debian and Ubuntu it first installs the programs that the tests need (scripts/setup.sh). Tests whose program is still missing
-# are skipped, and listed at the end.
+# On Debian and Ubuntu it first installs the programs that the tests need (scripts/setup.sh). On a terminal, it asks before it
+# uses sudo. Tests whose program is still missing are skipped, and listed at the end.
 #
 #   MOIM_TEST_INSTALL=0     installs no program
 #   MOIM_TEST_NO_SKIPS=1    makes a missing program or a skipped test a failure
-#   MOIM_BIN=FILE           gives the client tests of an area this program, instead of a release build
+#   MOIM_BIN=FILE           gives the client tests of an area this program, and its Rust tests a debug build
 set -uo pipefail
 [[ ${MOIM_BIN:-/} = /* ]] || MOIM_BIN=$PWD/$MOIM_BIN
 cd "$(dirname "$0")/.." || exit 1
@@ -30,35 +30,18 @@ step() {
   return "$status"
 }
 
-# Installs the programs that missing_rows selects with this argument, and ends the run if one of them is still missing.
+# Ends the run if one of the programs in $1 is missing. $2 is appended to the error.
 require_programs() {
   local missing
-  install_missing "$1"
   missing=$(missing_rows "$1" | cut -d'|' -f1 | xargs)
   [ -z "$missing" ] || refuse "missing: $missing${2-}"
-}
-
-# Hundreds of stock clients need the optimised program, which is also the one that is deployed. It is built with the time that the
-# next steps leave: compilers often use one core, and most tests wait.
-start_release_build() {
-  MOIM_BIN=$target/release/moim
-  nice -n 19 cargo build --release --locked >"$work/build" 2>&1 &
-  build=$!
-}
-
-release_build() {
-  local status=0
-  wait "$build" || { status=1; cat "$work/build"; }
-  # The build has ended, so its process id may soon belong to another process.
-  build=
-  return "$status"
 }
 
 check_style() {
   step cargo fmt --all --check
   if has git && has shellcheck; then step scripts/lint.sh shell; fi
   if has node && has npm; then step scripts/lint.sh javascript; fi
-  step cargo clippy --all-targets --locked -- -D warnings
+  step cargo clippy --all-targets --locked --profile "$profile" -- -D warnings
   if has cargo-deny; then
     local deny=(cargo deny --locked --config .ci/deny.toml)
     step "${deny[@]}" check licenses bans sources
@@ -69,54 +52,60 @@ check_style() {
       echo "== advisories are not checked: their database cannot be reached"
     fi
   fi
-  step scripts/api.sh
-  RUSTDOCFLAGS="-D warnings" step cargo doc --no-deps --document-private-items --locked
+  step scripts/api.sh check --profile "$profile"
+  RUSTDOCFLAGS="-D warnings" step cargo doc --no-deps --document-private-items --locked --profile "$profile"
 }
 
-find_tests() { list_tests | select_tests "$area" >"$work/tests"; }
+find_tests() { list_tests "$profile" | select_tests "$area" >"$work/tests" && list_ignored_tests "$profile" >"$work/ignored"; }
 # Prints the selected tests of a program.
 tests_of() { sed -n "s|^$1/||p" "$work/tests"; }
+
+# Succeeds if a Rust test is not ignored, or if it has #[ignore = "needs A, B"] and this machine has both. Records a skip otherwise.
+# Tests that are ignored for another reason, such as the entry points of child processes, never run.
+can_run() {
+  local row need
+  row=$(grep -m1 "^$1 " "$work/ignored") || return 0
+  [[ $row = "$1 needs "* ]] || return 1
+  for need in ${row#* needs }; do
+    has "${need%,}" || { echo "in Rust: needs ${need%,}" >>"$work/skips"; return 1; }
+  done
+}
 
 # Runs the selected tests of one Rust test program.
 rust_tests() {
   local name names=() program=(--test "$1")
   case $1 in
-    doc) cargo test --locked --doc; return ;;
+    doc) cargo test --locked --profile "$profile" --doc; return ;;
     lib | raft) program=(--lib) ;;
     bin) program=(--bins) ;;
   esac
   while read -r name; do
-    [[ $name = *::common_key_and_certificate_formats_are_read ]] && ! has openssl || names+=("$name")
+    if can_run "$name"; then names+=("$name"); fi
   done < <(tests_of "$1")
-  cargo test --no-fail-fast --locked "${program[@]}" -- --exact "${names[@]}"
+  [ ${#names[@]} != 0 ] || return 0
+  cargo test --no-fail-fast --locked --profile "$profile" "${program[@]}" -- --include-ignored --exact "${names[@]}"
 }
 
 client_tests() {
   echo "== with $MOIM_BIN"
-  MOIM_BIN=$MOIM_BIN MOIM_TEST_EXAMPLES=$target/debug/examples MOIM_TEST_FILES=$(tests_of clients | sed 's/$/.test.mjs/') \
+  MOIM_BIN=$MOIM_BIN MOIM_TEST_EXAMPLES=$built/examples MOIM_TEST_FILES=$(tests_of clients | sed 's/$/.test.mjs/') \
     npm test --prefix tests/clients | tee "$work/clients"
 }
 
 # Node.js reports a skipped test as "﹣ name (time) # reason". Tests with the same reason are counted together.
-skipped_tests() { sed -n 's/.*﹣ .* # //p' "$work/clients" | sort | uniq -c | sed -E 's/^ *([0-9]+) /\1 in tests\/clients: /'; }
-
-# Prints the missing programs that concern this run.
-missing_programs() {
-  [ -n "$area" ] || { skipped_groups; return; }
-  local program missing
-  missing=$(skipped_groups)
-  for program in node npm $(programs_of_area "$area"); do grep -F "needs $program:" <<<"$missing"; done
-}
+skipped_tests() { sed -n 's|.*﹣ .* # |in tests/clients: |p' "$work/clients" | sort - "$work/skips" | uniq -c | sed 's/^ *//'; }
 
 # Prints the result, and ends the run if a step has failed.
 report() {
   local skipped
-  skipped=$(missing_programs; skipped_tests)
+  skipped=$(skipped_groups "$programs"; skipped_tests)
   if [ -n "$skipped" ]; then
     echo "== skipped:"
     echo "   ${skipped//$'\n'/$'\n'   }"
-    # Released binaries may always be missing, because no package has them.
-    if [ "${MOIM_TEST_NO_SKIPS-}" = 1 ] && grep -qv MOIM_TEST_RELEASES <<<"$skipped"; then failed+=("MOIM_TEST_NO_SKIPS allows no skips"); fi
+    [[ $skipped != *"needs release"* ]] ||
+      echo "== to include the upgrades from releases, run scripts/build-releases.sh once (add \"newest\" for only the last release)"
+    # Released binaries may be missing, because building all of them takes longer than the tests.
+    if [ "${MOIM_TEST_NO_SKIPS-}" = 1 ] && grep -qv "needs release" <<<"$skipped"; then failed+=("MOIM_TEST_NO_SKIPS allows no skips"); fi
   fi
   if [ ${#failed[@]} -gt 0 ]; then
     echo "== ${#failed[@]} steps failed:"
@@ -126,7 +115,7 @@ report() {
   echo "== all passed${skipped:+, except for what was skipped}"
 }
 
-area=$*
+area=${*-}
 case $area in -h | --help) sed -n '/^set /q; 2,$s/^# \{0,1\}//p' scripts/test.sh; echo $'\nAreas:'; describe_areas; exit 0 ;; esac
 [ $# = 0 ] || is_area "$area" || refuse "there is no area \"$area\". Name one of these:"$'\n'"$(describe_areas)"
 has cargo || refuse "missing: cargo, which comes from https://rustup.rs"
@@ -134,26 +123,32 @@ target=${CARGO_TARGET_DIR:-target}
 [[ $target = /* ]] || target=$PWD/$target
 work=$(mktemp -d) || exit 1
 : >"$work/clients"
-build=
-trap '[ -z "$build" ] || kill "$build" 2>/dev/null; rm -rf "$work"' EXIT
+: >"$work/skips"
+trap 'rm -rf "$work"' EXIT
 
-if [ "$area" = quick ]; then
-  MAY_USE_SUDO=0
-  require_programs all
-  require_programs "stock clients" ". The client tests need Node.js 20.19 or later, with npm"
-  MOIM_BIN=$target/debug/moim
+# The programs that this run needs. An empty list stands for all.
+programs=${area:+cc node npm $(programs_of_area "$area")}
+[ "$area" != quick ] || MAY_USE_SUDO=0
+install_missing "$programs"
+require_programs cc
+[ "$area" != quick ] || require_programs "node npm" ". The client tests need Node.js 20.19 or later, with npm"
+
+case $area in "" | quick) MOIM_BIN= ;; esac
+if [ "$area" = quick ] || [ -n "${MOIM_BIN-}" ]; then
+  profile=dev
+  built=$target/debug
 else
-  require_programs all
-  if [ -z "$area" ] || [ -z "${MOIM_BIN-}" ]; then start_release_build; fi
-  install_missing
+  profile=checked
+  built=$target/checked
 fi
+MOIM_BIN=${MOIM_BIN:-$built/moim}
 if has node && has npm; then step install_npm_packages; fi
 [ -n "$area" ] || check_style
 
-# This also builds the debug program and the examples, which client tests use.
-step cargo test --no-run --locked || report
+[ "$profile" = dev ] || export RUSTC_WORKSPACE_WRAPPER=$PWD/scripts/rustc-wrapper.sh
+# This also builds the program and the examples, which client tests use.
+step cargo test --no-run --locked --profile "$profile" || report
 step find_tests
 for program in $(cut -d/ -f1 "$work/tests" | uniq | grep -vx clients); do step rust_tests "$program"; done
-[ -z "$build" ] || step release_build || report
 if has node && has npm && [ -n "$(tests_of clients)" ]; then step client_tests; fi
 report

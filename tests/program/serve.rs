@@ -20,6 +20,7 @@ use crate::{
         TEST_WAIT_TIMEOUT,
         binary::{becomes_true_within, moim_command, run_for_exit_code_and_stderr},
         ports,
+        signals::{Signal, send_signal},
     },
 };
 
@@ -92,8 +93,7 @@ impl NodeProcessWithLog {
     }
 
     fn stop(mut self) {
-        let pid = self.process.id().to_string();
-        assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
+        send_signal(self.process.id(), Signal::TERM);
         assert!(self.process.wait().expect("it ends").success());
     }
 }
@@ -199,11 +199,9 @@ fn unwritable_marker_is_refused_before_anything_is_written() {
 
 /// A volume as Kubernetes mounts it with `fsGroup`: it belongs to root, and the group may write.
 #[test]
+#[ignore = "needs root"]
 fn writable_volume_of_another_user_is_accepted() {
     let folder = tempfile::tempdir().expect("a folder");
-    if !is_running_as_root(folder.path()) {
-        return; // Only root can make a folder of somebody else's.
-    }
     // The marker lies beside the data folder.
     std::fs::set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("its owner may");
     let data = folder.path().join("volume");
@@ -270,11 +268,9 @@ fn restore_can_follow_a_start_on_a_lost_directory() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn root_does_not_take_over_the_node_of_another_user() {
     let parent = tempfile::tempdir().expect("a directory");
-    if !is_running_as_root(parent.path()) {
-        return;
-    }
     std::fs::set_permissions(parent.path(), Permissions::from_mode(0o777)).expect("root may");
     let data = parent.path().join("node");
     run_until_ready(serve_as_nobody(parent.path(), &data));
@@ -284,11 +280,9 @@ fn root_does_not_take_over_the_node_of_another_user() {
 }
 
 #[test]
+#[ignore = "needs root"]
 fn node_that_always_runs_as_root_starts_in_the_directory_of_another_user() {
     let parent = tempfile::tempdir().expect("a directory");
-    if !is_running_as_root(parent.path()) {
-        return;
-    }
     let data = parent.path().join("ada's node");
     let [refused, repaired] = [(); 2].map(|()| serve_as_nobody(parent.path(), &data));
     chown(parent.path(), Some(NOBODY_UID), Some(NOBODY_UID)).expect("root may");
@@ -314,8 +308,7 @@ fn node_stopped_before_serving_logs_no_lost_sessions() {
     let mut node = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
     let mut lines = BufReader::new(node.stderr.take().expect("piped")).lines().map_while(Result::ok);
     assert!(lines.any(|line| line.contains("waiting for 2 of 3 nodes")), "it logs what it waits for");
-    let pid = node.id().to_string();
-    assert!(Command::new("kill").args(["-INT", &pid]).status().expect("kill runs").success());
+    send_signal(node.id(), Signal::INT);
     let rest = lines.collect::<Vec<_>>().join("\n");
     assert!(node.wait().expect("it ends").success());
     assert!(rest.contains("before this node had any clients") && !rest.contains("lost"), "{rest}");
@@ -364,11 +357,9 @@ fn unwritable_log_only_loses_its_lines() {
         };
         // Each request writes to the log, more than a pipe holds.
         assert!(becomes_true_within(30, ready) && (0..200).all(|_| ready()), "case {nth}");
-        let pid = node.id().to_string();
-        let signal = |name| Command::new("kill").args([name, pid.as_str()]).status().expect("kill runs");
-        assert!(signal("-HUP").success());
+        send_signal(node.id(), Signal::HUP);
         assert!(ready(), "case {nth}: SIGHUP ends nothing");
-        assert!(signal("-TERM").success());
+        send_signal(node.id(), Signal::TERM);
         assert!(becomes_true_within(30, || node.try_wait().expect("it is ours").is_some()), "case {nth} ends");
         assert_eq!(node.wait().expect("it has ended").code(), Some(0), "case {nth}");
         drop(unread);
@@ -395,8 +386,7 @@ fn cluster_secrets_listed_in_the_config_are_reloaded_on_sighup() {
         "the cluster's secret has changed. This node uses the first of 2 secrets",
         "SIGHUP: the cluster's secret is the same",
     ] {
-        let pid = node.process.id().to_string();
-        assert!(Command::new("kill").args(["-HUP", &pid]).status().expect("kill runs").success());
+        send_signal(node.process.id(), Signal::HUP);
         node.wait_for_log(text);
     }
 }
@@ -447,8 +437,7 @@ fn node_logs_its_status_and_notifies_systemd() {
     assert!(reloading.starts_with("RELOADING=1\nMONOTONIC_USEC="), "{reloading}");
     assert_eq!(next_state(), "READY=1\n");
 
-    let pid = node.process.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
+    send_signal(node.process.id(), Signal::TERM);
     assert_eq!(next_state(), "STOPPING=1\n");
     node.wait_for_log("moim has stopped");
 }
@@ -487,8 +476,7 @@ fn a_proxy_header_that_is_not_expected_is_reported_once() {
     }
     let line = node.wait_for_log("begins with a PROXY header");
     assert!(line.contains("WARN") && line.contains("trusted-proxies") && line.contains("127.0.0.1"), "{line}");
-    let pid = node.process.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &pid]).status().expect("kill runs").success());
+    send_signal(node.process.id(), Signal::TERM);
     let rest: Vec<String> = std::iter::from_fn(|| node.log.recv_timeout(TEST_WAIT_TIMEOUT).ok()).collect();
     assert!(!rest.iter().any(|line| line.contains("PROXY")), "{rest:?}");
 }
@@ -496,12 +484,12 @@ fn a_proxy_header_that_is_not_expected_is_reported_once() {
 /// The files of `scripts/deploy/`, checked by the programs that read them. `clients/` tests those for HAProxy and
 /// nginx.
 #[test]
+#[ignore = "needs systemd-analyze"]
 fn systemd_accepts_the_unit_file() {
     let (folder, unit) = (tempfile::tempdir().expect("a folder"), include_str!("../../scripts/deploy/moim.service"));
     let path = folder.path().join("moim.service");
     std::fs::write(&path, unit.replace("/usr/bin/moim", env!("CARGO_BIN_EXE_moim"))).expect("written");
-    let verify = Command::new("systemd-analyze").arg("verify").arg(&path).output();
-    let Ok(verify) = verify else { return }; // A machine without systemd.
+    let verify = Command::new("systemd-analyze").arg("verify").arg(&path).output().expect("systemd-analyze runs");
     let text = String::from_utf8_lossy(&verify.stderr);
     assert!(verify.status.success() && !text.contains("moim.service"), "{text}");
 }

@@ -8,7 +8,7 @@ use crate::{
     load_generator::WriteLoadOptions,
     process_cluster::{FleetOptions, ProcessFleet},
     seeded_rng::FaultRng,
-    test_file_systems::{self, Mount},
+    test_file_systems::Mount,
 };
 
 fn disk_fault_fleet_options() -> FleetOptions {
@@ -131,10 +131,8 @@ async fn three_concurrent_checkpoints_block_no_commit() {
 
 /// A disk fills up slowly. Nothing is lost, no node exits, and the operator only has to free some space.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs mount"]
 async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_there_is_space() {
-    if let Some(why) = test_file_systems::skip_reason() {
-        return eprintln!("{why}");
-    }
     for nodes in [3, 1] {
         let dir = tempfile::tempdir().unwrap();
         let disk = Mount::tmpfs(dir.path().join("full"), "256m").unwrap();
@@ -184,16 +182,12 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
 
 /// A disk of 64 MiB is filled at once by another program, and no space is left for the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "needs mount"]
 async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
-    if let Some(why) = test_file_systems::skip_reason() {
-        return eprintln!("{why}");
-    }
     let dir = tempfile::tempdir().unwrap();
     let disk = Mount::tmpfs(dir.path().join("full"), "64m").unwrap();
     let data = vec![disk.path.join("data"), dir.path().join("n1"), dir.path().join("n2")];
-    // The log fails only when it has used up half of its preallocated bytes, which takes over a minute at the usual load.
-    let load = WriteLoadOptions { proposers: 8, pause_ms: 5, ..WriteLoadOptions::default() };
-    let mut fleet = ProcessFleet::new(FleetOptions { data_dirs: Some(data), load, ..disk_fault_fleet_options() }).await;
+    let mut fleet = ProcessFleet::new(FleetOptions { data_dirs: Some(data), ..disk_fault_fleet_options() }).await;
     for leads in [true, false] {
         disk.resize("64m");
         fleet.start_all_loads().await;
@@ -206,6 +200,12 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
             .stderr(std::process::Stdio::null())
             .status();
         assert!(!filled.unwrap().success(), "dd writes until the disk is full");
+        // The log fails only when it has used up half of its preallocated bytes, which large messages do sooner.
+        let began = Instant::now();
+        while !fleet.nodes[0].as_mut().is_some_and(NodeProcess::has_exited) {
+            let written = fleet.node(1).request("fill 65536 8192").await;
+            assert!(began.elapsed() < WAIT_TIMEOUT, "the node does not exit: {written:?}");
+        }
         assert_exited_with_reason(&mut fleet, 0, "os error 28").await;
         fleet.wait_for_acks(50).await;
 

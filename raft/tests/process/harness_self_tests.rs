@@ -7,6 +7,7 @@ use crate::{
     fault_proxy::LinkMode,
     load_generator::WriteLoadOptions,
     process_cluster::{FleetOptions, ProcessFleet},
+    signals::Signal,
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -82,14 +83,14 @@ async fn a_leader_that_was_paused_serves_no_stale_read() {
     for _ in 0..3 {
         let old = fleet.leader().await;
         let other = (old + 1) % 3;
-        fleet.node(old).signal("STOP");
+        fleet.node(old).signal(Signal::STOP);
         fleet.poll_until(other, "write", |_| true, Instant::now()).await;
         let written: u64 = parse_key_value(&fleet.node(other).request("status").await.unwrap(), "applied");
         // The requests are already queued when the node resumes.
         let requests = (0..5).map(|_| fleet.node(old).request("fresh"));
         let waking = async {
             tokio::time::sleep(Duration::from_millis(50)).await;
-            fleet.node(old).signal("CONT");
+            fleet.node(old).signal(Signal::CONT);
         };
         let (responses, ()) = tokio::join!(futures_util::future::join_all(requests), waking);
         for response in responses.into_iter().flatten() {
@@ -105,11 +106,12 @@ const PARENT_MODE_VAR: &str = "MOIM_PROCESS_PARENT";
 
 /// Run by the test below in its own process: starts a node, pauses it if requested, and exits without closing it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "a child of other tests"]
 async fn process_parent() {
     let Ok(what) = std::env::var(PARENT_MODE_VAR) else { return };
     let node = NodeProcess::spawn("127.0.0.1:0", |_| {}).await;
     if what == "stop" {
-        node.signal("STOP");
+        node.signal(Signal::STOP);
         // A process group gets the hang-up at its parent's exit only if all of its threads are stopped by then.
         let threads = || std::fs::read_dir(format!("/proc/{}/task", node.pid)).expect("it is there").flatten();
         let stat = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
@@ -125,7 +127,7 @@ async fn process_parent() {
 fn a_node_dies_with_its_parent_also_while_it_is_stopped() {
     for what in ["leave", "stop"] {
         let parent = std::process::Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "harness_self_tests::process_parent", "--nocapture"])
+            .args(["--exact", "harness_self_tests::process_parent", "--ignored", "--nocapture"])
             .env(PARENT_MODE_VAR, what)
             // The node also has this pipe, so it stays open as long as the node exists.
             .stderr(std::process::Stdio::inherit())

@@ -5,10 +5,14 @@ mod child_handle;
 mod child_node;
 mod fault_proxy;
 mod load_generator;
+#[path = "../common/open_file_limit.rs"]
+mod open_file_limit;
 #[path = "../common/ports.rs"]
 mod ports;
 mod process_cluster;
 mod seeded_rng;
+#[path = "../common/signals.rs"]
+mod signals;
 #[path = "../common/temp_folder.rs"]
 mod temp_folder;
 mod test_file_systems;
@@ -25,6 +29,7 @@ mod power_cuts;
 
 /// Runs a node, if this process was started as one. See [`child_handle`].
 #[test]
+#[ignore = "a child of other tests"]
 fn process_node() {
     child_handle::run_node_if_child();
 }
