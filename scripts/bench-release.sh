@@ -45,7 +45,8 @@ measure() { # SIDE BENCH ARGUMENTS…
   "$new" bench "$@" --url "$urls" --json 2>/dev/null >>"$folder/$side.$1"
 }
 for round in 1 2 3; do
-  for bench in "connect --sockets 500" "rooms --seconds 4" "fanout --seconds 4" "storm --sockets 500 --rounds 2"; do
+  for bench in "connect --sockets 500" "rooms --seconds 4" "fanout --seconds 4" "storm --sockets 500 --rounds 6" \
+    "ramp --rooms 2 --members 5 --rate 2000 --steps 1 --seconds 4"; do
     # The side that begins changes with each round, because the first one finds a quieter machine.
     for side in $( ((round % 2)) && echo old new || echo new old); do
       # shellcheck disable=SC2086 # The arguments are words.

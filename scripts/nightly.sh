@@ -16,7 +16,7 @@
 #   hosts     25   each fault of a disk, link or machine on hosts in network namespaces, and random pairs of them (as root)
 #   soak      62   an hour of steady load, in whose second half memory, disk and open files must be level
 #   aged      20   upgrades from each release in MOIM_TEST_RELEASES and rollbacks, with a million messages
-#   crowd     12   rolling restarts under 3,000 to 30,000 clients with a million messages, beside a release; a crash under 10,000
+#   crowd     16   rolling restarts and upgrades in place under 3,000 to 30,000 clients, beside a release; a crash under 10,000
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
 #   release   20   all stock clients against the optimised program, and its speed beside that of the last release
@@ -78,6 +78,7 @@ crowd() {
   local status=0
   MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/large_roll.mjs || status=1
   MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/crash.mjs || status=1
+  MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/in_place.mjs || status=1
   return "$status"
 }
 

@@ -14,6 +14,9 @@ const FIGURES = [
   ["fanout", "p99_ms", "time of a message, p99, ms"],
   ["storm", "cpu_seconds_per_1000_connects", "processor time of a reconnect in a storm, ms"],
   ["storm", "all_p50_ms", "time until all are back, ms"],
+  // These rooms reach the default size of the history after a second.
+  ["ramp", "at_2000_cpu_seconds_per_1000_messages", "processor time of a message, full room, ms"],
+  ["ramp", "at_2000_p99_ms", "time of a message, full room, p99, ms"],
 ];
 
 const folder = process.argv[2];
