@@ -56,11 +56,13 @@ const addressOf = (target) => (target && typeof target === "object" ? { to: targ
 /** @type {(target: Target) => string} */
 const keyOf = (target) => (target && typeof target === "object" ? `to ${target.to}` : `room ${target}`);
 /** @type {(address: { room?: Name, to?: Name }, entry?: Partial<RoomDetails>) => boolean} */
-const isAddressOf = ({ room, to }, entry) => (room == null ? isSameName(to, entry?.with) : isSameName(room, entry?.room));
+const isAddressOf = ({ room, to }, entry) =>
+  room == null ? isSameName(to, entry?.with) : isSameName(room, entry?.room);
 /** The id of the message that a request changes. @type {(request: Request) => Id | undefined} */
 const changedIdOf = ({ event, payload }) => (event === "message" ? undefined : payload?.id);
 /** @type {(message: Message) => RoomDetails["last"]} */
-const summaryOf = ({ id, user, at, text }) => (jsonBytes(text) > SUMMARY_BYTES_MAX ? { id, user, at } : { id, user, at, text });
+const summaryOf = ({ id, user, at, text }) =>
+  jsonBytes(text) > SUMMARY_BYTES_MAX ? { id, user, at } : { id, user, at, text };
 /** @type {(room: string) => RoomDetails} */
 const emptyRoom = (room) => ({ room, last: null, read: null, unread: 0 });
 
@@ -75,7 +77,8 @@ function sortRooms(rooms, joinTimes) {
   const merged = [];
   let next = 0;
   for (const { entry, id, at } of messages.sort((a, b) => b.at - a.at || compareIds(b.id, a.id))) {
-    const isNewer = (/** @type {RoomDetails} */ { room, joined = "" }) => joined > id || (joinTimes.get(room) ?? 0) > at;
+    const isNewer = (/** @type {RoomDetails} */ { room, joined = "" }) =>
+      joined > id || (joinTimes.get(room) ?? 0) > at;
     while (next < empty.length && isNewer(empty[next])) merged.push(empty[next++]);
     merged.push(entry);
   }
@@ -89,13 +92,17 @@ function reuse(before, next) {
 }
 
 /** @type {(a: Record<string, any>, b: Record<string, any>) => boolean} */
-const hasSameFields = (a, b) => Object.keys({ ...a, ...b }).every((key) => JSON.stringify(a[key]) === JSON.stringify(b[key]));
+const hasSameFields = (a, b) =>
+  Object.keys({ ...a, ...b }).every((key) => JSON.stringify(a[key]) === JSON.stringify(b[key]));
 /** Like `reuse`, for JSON values that were built anew. @type {<T extends object>(before: T | undefined, next: T) => T} */
 const reuseEqual = (before, next) => (before && hasSameFields(before, next) ? before : next);
 
 /** A message with these reactions, in the form that `history` has. @type {(message: Message, reactions?: Record<string, number>, mine?: string[]) => Message} */
 function withReactions({ moim, ...message }, reactions = {}, mine = []) {
-  const metadata = { ...(moim?.edited && { edited: moim.edited }), ...(Object.keys(reactions).length > 0 && { reactions, mine }) };
+  const metadata = {
+    ...(moim?.edited && { edited: moim.edited }),
+    ...(Object.keys(reactions).length > 0 && { reactions, mine }),
+  };
   return Object.keys(metadata).length > 0 ? { ...message, moim: metadata } : message;
 }
 
@@ -123,7 +130,8 @@ class OpenHistory {
   /** @type {Message[]} */ messages = [];
   /** @type {Receipt[]} */ receipts = [];
   /** @type {Problem | null} */ error = null;
-  /** The request that makes `messages` complete. @type {"newest" | "changes" | "reload" | "long reload" | null} */ needs = "newest";
+  /** The request that makes `messages` complete. @type {"newest" | "changes" | "reload" | "long reload" | null} */ needs =
+    "newest";
   needsReceipts = true;
   needsOlder = false;
   loaded = false;
@@ -162,7 +170,8 @@ class OpenHistory {
   /** Adds or replaces messages. Those before `oldest` are left out, because a gap would follow them. @param {Message[]} messages */
   merge(messages) {
     const byId = new Map(this.messages.map((message) => [message.id, message]));
-    for (const message of messages) if (message.id >= this.oldest) byId.set(message.id, reuseEqual(byId.get(message.id), message));
+    for (const message of messages)
+      if (message.id >= this.oldest) byId.set(message.id, reuseEqual(byId.get(message.id), message));
     this.messages = [...byId.values()].sort((a, b) => compareIds(a.id, b.id));
   }
 
@@ -188,7 +197,12 @@ class OpenHistory {
   /** The next request for messages, if one is due. @param {number} limit @returns {Query | undefined} */
   messageQuery(limit) {
     /** @type {(range: object, apply: Query["apply"]) => Query} */
-    const query = (range, apply) => ({ event: "history", payload: { ...this.address, ...range }, apply, refuse: (error) => this.clear(error) });
+    const query = (range, apply) => ({
+      event: "history",
+      payload: { ...this.address, ...range },
+      apply,
+      refuse: (error) => this.clear(error),
+    });
     if (this.needs === "newest") return query({ limit, position: true }, (page) => this.reset(page));
     if (this.needs === "reload" || this.needs === "long reload") {
       // The page should reach back to `oldest`, so that a reader keeps their scroll position.
@@ -200,14 +214,17 @@ class OpenHistory {
       });
     }
     if (this.needs === "changes") {
-      return query({ since: this.since || null, limit: PAGE_SIZE_MAX }, ({ messages, deleted, expired, next, more, trimmed }) => {
-        this.needs = trimmed || more || !next ? "newest" : null;
-        if (this.needs) return;
-        this.merge(messages);
-        this.messages = this.messages.filter(({ id }) => !deleted.includes(id));
-        if (expired) this.expire(expired);
-        this.since = next;
-      });
+      return query(
+        { since: this.since || null, limit: PAGE_SIZE_MAX },
+        ({ messages, deleted, expired, next, more, trimmed }) => {
+          this.needs = trimmed || more || !next ? "newest" : null;
+          if (this.needs) return;
+          this.merge(messages);
+          this.messages = this.messages.filter(({ id }) => !deleted.includes(id));
+          if (expired) this.expire(expired);
+          this.since = next;
+        },
+      );
     }
     if (this.oldest && (this.needsOlder || this.messages.length === 0)) {
       return query({ before: this.oldest, limit }, ({ messages, more }) => {
@@ -220,7 +237,8 @@ class OpenHistory {
   /** A large room refuses this request, and has no receipts. @param {string} room @returns {Query} */
   receiptQuery(room) {
     /** @type {Query["apply"]} */
-    const apply = ({ receipts = [] }) => Object.assign(this, { receipts: reuseEqual(this.receipts, receipts), needsReceipts: false });
+    const apply = ({ receipts = [] }) =>
+      Object.assign(this, { receipts: reuseEqual(this.receipts, receipts), needsReceipts: false });
     return { event: "receipts", payload: { room }, apply, refuse: () => apply({}) };
   }
 }
@@ -233,7 +251,8 @@ class OpenHistory {
 export function createStore(socket, { pageSize = 50 } = {}) {
   /** @type {Map<string, RoomDetails>} */ const rooms = new Map();
   /** @type {Map<string, OpenHistory>} */ const histories = new Map();
-  /** Read marks that the cluster has not stored yet. @type {Map<string, { id: Id, unread: number, isSent: boolean }>} */ const marks = new Map();
+  /** Read marks that the cluster has not stored yet. @type {Map<string, { id: Id, unread: number, isSent: boolean }>} */ const marks =
+    new Map();
   /** Rooms whose next read mark has to wait. @type {Set<string>} */ const throttledMarks = new Set();
   /** @type {OutboxEntry[]} */ const outbox = [];
   /** Rooms for which the join of a preview was sent. @type {Set<unknown>} */ const previews = new Set();
@@ -242,24 +261,40 @@ export function createStore(socket, { pageSize = 50 } = {}) {
   /** @type {Map<string, Timer>} */ const summaryTimers = new Map();
   /** @type {Set<() => void>} */ const listeners = new Set();
   /** @type {(() => void)[]} */ const settledWaiters = [];
-  /** Time of the join of each room; 0 if the server does not have it. @type {Map<string, number>} */ const joinTimes = new Map();
+  /** Time of the join of each room; 0 if the server does not have it. @type {Map<string, number>} */ const joinTimes =
+    new Map();
   /** Cursor of the whole list, while it is being requested. @type {{ before?: Id } | null} */ let listCursor = {};
   /** @type {string | null} */ let user = null;
   /** @type {Ability[]} */ let can = [];
-  /** @type {Snapshot} */ let snapshot = { user, can, connected: false, loaded: false, rooms: [], outbox: [], error: null };
-  /** @type {Record<"socket" | "list" | "query", Problem | null>} */ const errors = { socket: null, list: null, query: null };
+  /** @type {Snapshot} */ let snapshot = {
+    user,
+    can,
+    connected: false,
+    loaded: false,
+    rooms: [],
+    outbox: [],
+    error: null,
+  };
+  /** @type {Record<"socket" | "list" | "query", Problem | null>} */ const errors = {
+    socket: null,
+    list: null,
+    query: null,
+  };
   const inFlight = { query: false, outbox: false };
   /** True if the query in flight was made for a state that has changed since. Its ack is then ignored. */
   let isQueryOutdated = false;
   let [connected, loaded, isClosed, isFlushQueued, areSnapshotsStale] = [socket.connected, false, false, false, true];
 
   /** @type {(address: { room?: Name, to?: Name }) => RoomDetails | undefined} */
-  const entryAt = (address) => rooms.get(/** @type {string} */ (address.room)) ?? [...rooms.values()].find((entry) => isAddressOf(address, entry));
+  const entryAt = (address) =>
+    rooms.get(/** @type {string} */ (address.room)) ?? [...rooms.values()].find((entry) => isAddressOf(address, entry));
   /** @type {(room: string) => OpenHistory[]} */
-  const historiesOf = (room) => [...histories.values()].filter(({ address }) => isAddressOf(address, rooms.get(room) ?? { room }));
+  const historiesOf = (room) =>
+    [...histories.values()].filter(({ address }) => isAddressOf(address, rooms.get(room) ?? { room }));
   const unlistedHistories = () => [...histories.values()].filter(({ address }) => !entryAt(address));
   /** @type {(history: OpenHistory, mid: string) => Message | undefined} */
-  const findOwnMessage = ({ messages }, mid) => messages.find((message) => message.mid === mid && message.user === user);
+  const findOwnMessage = ({ messages }, mid) =>
+    messages.find((message) => message.mid === mid && message.user === user);
 
   // ---- the list of rooms
 
@@ -292,7 +327,13 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     clearTimeout(summaryTimers.get(room));
     summaryTimers.delete(room);
     if (unread !== undefined) return updateRoom(room, () => ({ unread, last }));
-    summaryTimers.set(room, setTimeout(changing(() => summaryTimers.delete(room) && staleRooms.add(room)), SUMMARY_TIMEOUT_MS));
+    summaryTimers.set(
+      room,
+      setTimeout(
+        changing(() => summaryTimers.delete(room) && staleRooms.add(room)),
+        SUMMARY_TIMEOUT_MS,
+      ),
+    );
   }
 
   /** @param {string} room */
@@ -322,7 +363,8 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     }
     // The other user of a conversation is visible if it has written there, or else while the two share a room.
     for (const entry of rooms.values()) {
-      if (entry.with && entry.last?.user !== entry.with && [user, entry.with].includes(member)) markMembersStale(entry.room);
+      if (entry.with && entry.last?.user !== entry.with && [user, entry.with].includes(member))
+        markMembersStale(entry.room);
     }
   }
 
@@ -356,24 +398,29 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       for (const room of received) mutedRooms.delete(room);
       for (const room of [...received, ...mutedRooms]) if (!rooms.has(room)) staleRooms.add(room);
       for (const entry of rooms.values()) {
-        if (entry.unread > 0 || entry.only || (entry.with === undefined && !received.has(entry.room))) staleRooms.add(entry.room);
+        if (entry.unread > 0 || entry.only || (entry.with === undefined && !received.has(entry.room)))
+          staleRooms.add(entry.room);
       }
       markHistoriesStale(histories.values());
     },
     disconnect(reason) {
       [connected, isQueryOutdated] = [false, true];
-      if (reason === "io server disconnect") errors.socket = refusal("unavailable", "the server has disconnected this client").error;
+      if (reason === "io server disconnect")
+        errors.socket = refusal("unavailable", "the server has disconnected this client").error;
     },
     connect_error({ message, data }) {
       const reason = typeof data?.reason === "string" ? `${message} (${data.reason})` : message;
-      errors.socket = socket.active ? null : refusal("unavailable", `the server has refused the connection: ${reason}`).error;
+      errors.socket = socket.active
+        ? null
+        : refusal("unavailable", `the server has refused the connection: ${reason}`).error;
     },
     message(message) {
       const { room, id } = message;
       const [entry, mark] = [rooms.get(room), marks.get(room)];
       if (!entry) return void staleRooms.add(room);
       for (const history of historiesOf(room)) {
-        if (!history.error && id > (history.messages.at(-1)?.id ?? "")) history.messages = [...history.messages, message];
+        if (!history.error && id > (history.messages.at(-1)?.id ?? ""))
+          history.messages = [...history.messages, message];
       }
       // The ack of `rooms` may have counted this message already.
       if (entry.last && id <= entry.last.id) return;
@@ -383,11 +430,13 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     },
     "moim:edited"(message) {
       const { room, id, moim } = message;
-      for (const history of historiesOf(room)) history.replace(id, (old) => [withReactions(message, moim?.reactions, moim?.mine ?? old.moim?.mine)]);
+      for (const history of historiesOf(room))
+        history.replace(id, (old) => [withReactions(message, moim?.reactions, moim?.mine ?? old.moim?.mine)]);
       updateRoom(room, ({ last }) => last?.id === id && { last: summaryOf(message) });
     },
     "moim:reacted"({ room, id, reactions, mine }) {
-      for (const history of historiesOf(room)) history.replace(id, (old) => [withReactions(old, reactions, mine ?? old.moim?.mine)]);
+      for (const history of historiesOf(room))
+        history.replace(id, (old) => [withReactions(old, reactions, mine ?? old.moim?.mine)]);
     },
     "moim:deleted"(event) {
       for (const history of historiesOf(event.room)) history.replace(event.id, () => []);
@@ -402,12 +451,14 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       applySummary(event);
     },
     "moim:receipt"({ room, user: reader, id }) {
-      for (const history of historiesOf(room)) history.receipts = [...history.receipts.filter((each) => each.user !== reader), { user: reader, id }];
+      for (const history of historiesOf(room))
+        history.receipts = [...history.receipts.filter((each) => each.user !== reader), { user: reader, id }];
     },
     joined: onMembership,
     left(event) {
       if (event.user === user) setRoom(event.room, undefined);
-      for (const history of historiesOf(event.room)) history.receipts = history.receipts.filter((each) => each.user !== event.user);
+      for (const history of historiesOf(event.room))
+        history.receipts = history.receipts.filter((each) => each.user !== event.user);
       onMembership(event);
     },
     "moim:conversation"({ room, with: partner, listed }) {
@@ -421,8 +472,10 @@ export function createStore(socket, { pageSize = 50 } = {}) {
       for (const history of historiesOf(room)) history.needs ??= "changes";
     },
     "moim:room": ({ room, data }) => updateRoom(room, () => ({ data: data ?? undefined })),
-    online: (event) => updateRoom(event.room, (entry) => entry.with === event.user && { online: true, seen: undefined }),
-    offline: (event) => updateRoom(event.room, (entry) => entry.with === event.user && { online: false, seen: event.seen }),
+    online: (event) =>
+      updateRoom(event.room, (entry) => entry.with === event.user && { online: true, seen: undefined }),
+    offline: (event) =>
+      updateRoom(event.room, (entry) => entry.with === event.user && { online: false, seen: event.seen }),
   };
 
   /** No event follows a new token, a session-only join or a mute. So the store watches what its socket sends. @type {(event: string, payload: any) => void} */
@@ -489,7 +542,10 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     const finish = () => {
       mark.isSent = true;
       throttledMarks.add(room);
-      setTimeout(changing(() => throttledMarks.delete(room)), MARK_INTERVAL_MS);
+      setTimeout(
+        changing(() => throttledMarks.delete(room)),
+        MARK_INTERVAL_MS,
+      );
     };
     return { event: "read", payload: { room, id: mark.id }, apply: finish, refuse: finish };
   }
@@ -502,10 +558,14 @@ export function createStore(socket, { pageSize = 50 } = {}) {
    */
   function emit(loop, { event, payload }, onAck) {
     inFlight[loop] = true;
-    socket.timeout(ACK_TIMEOUT_MS).emit(event, payload, changing((/** @type {unknown} */ failure, /** @type {any} */ ack) => {
-      inFlight[loop] = false;
-      if (!isClosed) onAck(failure ? { ok: false, error: NO_ACK } : ack);
-    }));
+    socket.timeout(ACK_TIMEOUT_MS).emit(
+      event,
+      payload,
+      changing((/** @type {unknown} */ failure, /** @type {any} */ ack) => {
+        inFlight[loop] = false;
+        if (!isClosed) onAck(failure ? { ok: false, error: NO_ACK } : ack);
+      }),
+    );
   }
 
   /** @param {Query} query */
@@ -514,7 +574,11 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     emit("query", query, (ack) => {
       errors.query = ack.error?.retry && connected ? ack.error : null;
       inFlight.query = errors.query !== null;
-      if (errors.query) setTimeout(changing(() => (inFlight.query = false)), RETRY_DELAY_MS);
+      if (errors.query)
+        setTimeout(
+          changing(() => (inFlight.query = false)),
+          RETRY_DELAY_MS,
+        );
       if (isQueryOutdated || ack.error?.retry) return;
       if (ack.ok) query.apply(ack);
       else query.refuse(ack.error);
@@ -550,7 +614,10 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     if (earlier.isPreview && !later.isPreview && rooms.has(room)) return false;
     if (event === "delete") return first.event === "join";
     if (event === "block") return first.event === "block";
-    return [event, first.event].some((each) => ["join", "leave", "block"].includes(each)) || changedIdOf(later.request) === changedIdOf(first);
+    return (
+      [event, first.event].some((each) => ["join", "leave", "block"].includes(each)) ||
+      changedIdOf(later.request) === changedIdOf(first)
+    );
   }
 
   /** The next request to send. Retries come last, because a slow one would starve the others. */
@@ -573,7 +640,9 @@ export function createStore(socket, { pageSize = 50 } = {}) {
   /** The message that an earlier attempt has stored. The server forgets a `mid` after some time, and would store it again. @param {OutboxEntry} entry */
   function findStored({ request: queued, attempts }) {
     if (queued.event !== "message") return;
-    const stored = historiesOf(roomOf(queued)).map((history) => findOwnMessage(history, queued.payload.mid)).find(Boolean);
+    const stored = historiesOf(roomOf(queued))
+      .map((history) => findOwnMessage(history, queued.payload.mid))
+      .find(Boolean);
     if (!stored || attempts > 0 || stored.moim?.edited) return stored;
     // The server refuses other content under the same `mid`.
     const { room, user: author, id, at, moim } = stored;
@@ -586,13 +655,15 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     const stored = findStored(entry);
     if (stored) return finishChange(entry, { ok: true, id: stored.id, at: stored.at, room: stored.room });
     // The server would close the connection instead of refusing such a request.
-    if (jsonBytes(entry.request) > REQUEST_BYTES_MAX) return finishChange(entry, refusal("too_large", "it is larger than 1 MB"));
+    if (jsonBytes(entry.request) > REQUEST_BYTES_MAX)
+      return finishChange(entry, refusal("too_large", "it is larger than 1 MB"));
     if (entry.isPreview) previews.add(entry.request.payload.room);
     const delay = Math.min(RETRY_DELAY_MS * 2 ** entry.attempts++, RETRY_DELAY_MAX_MS);
     emit("outbox", entry.request, (ack) => {
       if (!ack.error?.retry) finishChange(entry, ack);
       else if (connected) Object.assign(entry, { error: ack.error, backoff: setTimeout(endBackoff, delay, entry) });
-      else if (++entry.drops === DROPS_MAX) finishChange(entry, refusal("unavailable", "the connection ended each time it was sent; it may be too long"));
+      else if (++entry.drops === DROPS_MAX)
+        finishChange(entry, refusal("unavailable", "the connection ended each time it was sent; it may be too long"));
     });
   }
 
@@ -621,13 +692,16 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     for (const history of [...candidates].filter(({ isPreview }) => isPreview)) {
       const { address } = history;
       dropPreviewRequests(address.room);
-      outbox.unshift(previewEntry("join", address.room, (ack) => ack.ok || entryAt(address) || history.clear(ack.error)));
+      outbox.unshift(
+        previewEntry("join", address.room, (ack) => ack.ok || entryAt(address) || history.clear(ack.error)),
+      );
     }
   }
 
   /** A join that is still queued is dropped, unless a queued request needs it. @param {Name | undefined} room */
   function leavePreview(room) {
-    const isNeeded = !entryAt({ room }) && outbox.some((each) => !each.isPreview && each.request.payload?.room === room);
+    const isNeeded =
+      !entryAt({ room }) && outbox.some((each) => !each.isPreview && each.request.payload?.room === room);
     if (!isNeeded) dropPreviewRequests(room);
     if (isNeeded || previews.has(room)) outbox.push(previewEntry("leave", room, () => previews.delete(room)));
   }
@@ -642,7 +716,8 @@ export function createStore(socket, { pageSize = 50 } = {}) {
 
   /** @param {Name | undefined} room */
   function dropPreviewRequests(room) {
-    for (const entry of outbox.filter((each) => each.isPreview && each.request.payload.room === room)) outbox.splice(outbox.indexOf(entry), 1);
+    for (const entry of outbox.filter((each) => each.isPreview && each.request.payload.room === room))
+      outbox.splice(outbox.indexOf(entry), 1);
   }
 
   // ---- snapshots
@@ -655,10 +730,12 @@ export function createStore(socket, { pageSize = 50 } = {}) {
 
   /** Wraps a function that changes the state. @type {<F extends (...args: any[]) => unknown>(change: F) => F} */
   function changing(change) {
-    return /** @type {any} */ ((/** @type {unknown[]} */ ...args) => {
-      changed();
-      return change(...args);
-    });
+    return /** @type {any} */ (
+      (/** @type {unknown[]} */ ...args) => {
+        changed();
+        return change(...args);
+      }
+    );
   }
 
   /** Sends the requests that are due, and calls the listeners. */
@@ -668,7 +745,8 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     // A change waits for the history of its room, which shows whether a message without an ack was stored.
     const urgent = contentQuery(change ? historiesOf(roomOf(change.request)) : []);
     const query = urgent ?? contentQuery([...histories.values()]) ?? markQuery();
-    const isIdle = !query && !inFlight.query && !inFlight.outbox && outbox.length + summaryTimers.size + unsentMarks().length === 0;
+    const isIdle =
+      !query && !inFlight.query && !inFlight.outbox && outbox.length + summaryTimers.size + unsentMarks().length === 0;
     if (connected && change && !urgent && !inFlight.outbox) sendChange(change);
     if (connected && query && !inFlight.query) sendQuery(query);
     if (isClosed || (connected && isIdle)) for (const resolve of settledWaiters.splice(0)) resolve();
@@ -682,7 +760,15 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     for (const history of histories.values()) history.snapshot = historySnapshot(history, queued);
     const list = sortRooms([...rooms.values()].map(withQueuedMark), joinTimes);
     const error = errors.socket ?? errors.list ?? outbox.find((entry) => entry.error)?.error ?? errors.query;
-    snapshot = reuse(snapshot, { user, can, connected, loaded, rooms: reuse(snapshot.rooms, list), outbox: reuse(snapshot.outbox, queued), error });
+    snapshot = reuse(snapshot, {
+      user,
+      can,
+      connected,
+      loaded,
+      rooms: reuse(snapshot.rooms, list),
+      outbox: reuse(snapshot.outbox, queued),
+      error,
+    });
   }
 
   /** @type {(entry: RoomDetails) => RoomDetails} */
@@ -697,14 +783,25 @@ export function createStore(socket, { pageSize = 50 } = {}) {
   function historySnapshot(history, queued) {
     const { address, snapshot: before } = history;
     const entry = entryAt(address);
-    const here = queued.filter(({ payload }) => isAddressOf({ ...payload }, entry ?? /** @type {RoomDetails} */ ({ room: address.room, with: address.to })));
+    const here = queued.filter(({ payload }) =>
+      isAddressOf({ ...payload }, entry ?? /** @type {RoomDetails} */ ({ room: address.room, with: address.to })),
+    );
     let { messages } = history;
     for (const change of here.filter(({ event }) => event !== "message")) {
       messages = messages.flatMap((message) => (message.id === change.payload.id ? predict(message, change) : message));
     }
     const changedIds = new Set(here.map(changedIdOf));
-    messages = messages.map((message) => (changedIds.has(message.id) ? reuseEqual(before.messages.find(({ id }) => id === message.id), message) : message));
-    const pending = here.filter(({ event, payload }) => event === "message" && !findOwnMessage(history, payload.mid)).map(({ payload }) => payload);
+    messages = messages.map((message) =>
+      changedIds.has(message.id)
+        ? reuseEqual(
+            before.messages.find(({ id }) => id === message.id),
+            message,
+          )
+        : message,
+    );
+    const pending = here
+      .filter(({ event, payload }) => event === "message" && !findOwnMessage(history, payload.mid))
+      .map(({ payload }) => payload);
     const mayEnterList = listCursor || staleRooms.size > 0 || outbox.some((each) => each.request.event === "join");
     const isOutside = !entry && address.to == null && (!mayEnterList || before.error === NOT_MEMBER);
     return reuse(before, {
@@ -724,7 +821,8 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     const [key, reader] = [keyOf(target), { preview }];
     const history = histories.get(key) ?? new OpenHistory(target);
     // A conversation may be open under its other name. Its messages are shown until the first page has come.
-    if (!histories.has(key)) history.messages = historiesOf(entryAt(history.address)?.room ?? "")[0]?.messages.slice(-pageSize) ?? [];
+    if (!histories.has(key))
+      history.messages = historiesOf(entryAt(history.address)?.room ?? "")[0]?.messages.slice(-pageSize) ?? [];
     const changeReaders = changing((/** @type {"add" | "delete"} */ change) => {
       const wasPreview = history.isPreview;
       if (!history.readers[change](reader)) return;
@@ -782,7 +880,11 @@ export function createStore(socket, { pageSize = 50 } = {}) {
     },
     request: changing(request),
     send: changing((message) => request("message", message)),
-    cancel: (queued) => refuseOutbox("it was cancelled", outbox.filter((entry) => entry.request === queued)),
+    cancel: (queued) =>
+      refuseOutbox(
+        "it was cancelled",
+        outbox.filter((entry) => entry.request === queued),
+      ),
     refresh() {
       refresh();
       // `since` may have moved past a change without an event.

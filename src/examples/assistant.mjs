@@ -16,7 +16,12 @@ const EDIT_INTERVAL_MS = 500;
  */
 export async function streamAnswer({ room, user, ns = "/" }, chunks) {
   const query = `?name=${encodeURIComponent(room)}&ns=${encodeURIComponent(ns)}`;
-  const { id } = await post(`/v1/rooms/-/messages${query}`, { user, text: "", fields: { state: "writing" }, mid: randomUUID() });
+  const { id } = await post(`/v1/rooms/-/messages${query}`, {
+    user,
+    text: "",
+    fields: { state: "writing" },
+    mid: randomUUID(),
+  });
   let [written, stored, revision, isWriting] = ["", "", 0, true];
 
   /** The revision keeps a request that has timed out from undoing a later one. @type {(text: string, state: string) => Promise<void>} */
@@ -50,7 +55,9 @@ export async function streamAnswer({ room, user, ns = "/" }, chunks) {
   } catch (error) {
     isWriting = false;
     // Both attempts fail for a deleted message. The second one succeeds if only the new text is too long.
-    await edit(written, "failed").catch(() => edit(stored, "failed")).catch(() => {});
+    await edit(written, "failed")
+      .catch(() => edit(stored, "failed"))
+      .catch(() => {});
     throw error;
   }
 }

@@ -45,7 +45,11 @@ export function get(path) {
  * @returns {Promise<any>}
  */
 export async function post(path, body) {
-  const request = { method: "POST", headers: { ...headers, "content-type": "application/json" }, body: JSON.stringify(body) };
+  const request = {
+    method: "POST",
+    headers: { ...headers, "content-type": "application/json" },
+    body: JSON.stringify(body),
+  };
   const response = await requestWithRetries(path, request);
   if (!response.ok) throw new Error(`moim refuses POST ${path}: status ${response.status} ${await response.text()}`);
   return response.json();
@@ -221,6 +225,7 @@ function parseNodes(list) {
     else if (/^[^/]+:\d+$/.test(address)) urls.push(`http://${address}`);
     else throw new Error(`MOIM_NODES: "${address}" is not an admin address such as 10.0.0.1:3100`);
   }
-  if (urls.length === 0) throw new Error("Set MOIM_NODES to the admin addresses of the nodes, such as 10.0.0.1:3100,10.0.0.2:3100");
+  if (urls.length === 0)
+    throw new Error("Set MOIM_NODES to the admin addresses of the nodes, such as 10.0.0.1:3100,10.0.0.2:3100");
   return urls;
 }

@@ -18,15 +18,23 @@ const canHere = (ability) => can.has(ability) && !current.isDraft;
 /// Opens the dialog with everything that this user can do with a message, and with those who have reacted to it or read it.
 function offerActions(message) {
   const [room, { id }, isMine] = [current.name, message, message.user === user];
-  const choice = (label, act) => button(label, () => { $("actions").close(); act(); });
+  const choice = (label, act) =>
+    button(label, () => {
+      $("actions").close();
+      act();
+    });
   setText($("actions-title"), excerpt(message));
-  $("emojis").replaceChildren(...(canHere("react") ? EMOJIS : []).map((emoji) => choice(emoji, () => react(message, emoji))));
-  $("choices").replaceChildren(...[
-    choice("Reply", () => write({ replyTo: message })),
-    isMine && canHere("edit") && choice("Edit", () => write({ edit: message })),
-    isMine && canHere("delete") && choice("Delete", () => change("delete", { room, id })),
-    choice("Cancel", () => {}),
-  ].filter(Boolean));
+  $("emojis").replaceChildren(
+    ...(canHere("react") ? EMOJIS : []).map((emoji) => choice(emoji, () => react(message, emoji))),
+  );
+  $("choices").replaceChildren(
+    ...[
+      choice("Reply", () => write({ replyTo: message })),
+      isMine && canHere("edit") && choice("Edit", () => write({ edit: message })),
+      isMine && canHere("delete") && choice("Delete", () => change("delete", { room, id })),
+      choice("Cancel", () => {}),
+    ].filter(Boolean),
+  );
   chosen = message;
   $("reactors").replaceChildren();
   $("actions").showModal();
@@ -36,7 +44,8 @@ function offerActions(message) {
 
 /// Adds this user's reaction, or takes it back.
 function react(message, emoji) {
-  if (canHere("react")) change("react", { room: current.name, id: message.id, emoji, remove: hasReacted(message, emoji) });
+  if (canHere("react"))
+    change("react", { room: current.name, id: message.id, emoji, remove: hasReacted(message, emoji) });
 }
 
 /// Begins a reply or an edit. `null` ends it, and an edit then gives back the text that was being written before.
@@ -50,7 +59,10 @@ function write(next) {
   $("text").focus();
 }
 
-$("writing-cancel").onclick = () => { write(null); $("text").focus(); };
+$("writing-cancel").onclick = () => {
+  write(null);
+  $("text").focus();
+};
 $("text").addEventListener("keydown", (event) => event.key === "Escape" && !event.isComposing && write(null));
 
 /// The original of a reply: a message, `null` if it is gone, or `undefined` while it is being read.
@@ -61,11 +73,13 @@ function original(id) {
   if (!hasOlder || id >= messages[0]?.id) return messages.findLast((message) => message.id === id) ?? null;
   if (room.quoted.has(id)) return room.quoted.get(id);
   room.quoted.set(id, undefined);
-  read("history", { ...room.address, id }, ({ messages }) => room.quoted.set(id, messages[0] ?? null)).then(({ error }) => {
-    if (error?.retry) room.quoted.delete(id);
-    else if (error) room.quoted.set(id, null);
-    if (socket.connected) list.draw();
-  });
+  read("history", { ...room.address, id }, ({ messages }) => room.quoted.set(id, messages[0] ?? null)).then(
+    ({ error }) => {
+      if (error?.retry) room.quoted.delete(id);
+      else if (error) room.quoted.set(id, null);
+      if (socket.connected) list.draw();
+    },
+  );
 }
 
 // An original that may have changed is read again.

@@ -45,7 +45,8 @@ function drawConversation() {
   $("block").hidden = !current?.with;
   $("link").hidden = current?.with !== undefined;
   setText($("block"), isBlocked ? "unblock" : "block");
-  $("text").placeholder = current?.with === null ? "this user was deleted" : isBlocked ? "you have blocked this user" : "write a message";
+  $("text").placeholder =
+    current?.with === null ? "this user was deleted" : isBlocked ? "you have blocked this user" : "write a message";
 }
 
 // A cluster with nodes of an older version sends no event for a block.

@@ -17,7 +17,9 @@ function receiptLines() {
     const message = current.history.messages.findLast(({ id, user }) => id <= mark && user !== reader);
     readers.set(message, [...(readers.get(message) ?? []), reader]);
   }
-  return new Map([...readers].map(([message, names]) => [message, current.with ? "Read" : `Read by ${someNames(names)}`]));
+  return new Map(
+    [...readers].map(([message, names]) => [message, current.with ? "Read" : `Read by ${someNames(names)}`]),
+  );
 }
 
 /**
@@ -26,31 +28,43 @@ function receiptLines() {
  * @param {(reactions: Requests["reactions"][1]["reactions"]) => void} show
  */
 function readReactions(id, show) {
-  if (hasReceipts()) read("reactions", { room: current.name, id }, ({ reactions }) => show(reactions.filter(({ users }) => users.length > 0)));
+  if (hasReceipts())
+    read("reactions", { room: current.name, id }, ({ reactions }) =>
+      show(reactions.filter(({ users }) => users.length > 0)),
+    );
 }
 
 /// Names the users of an emoji in the tooltip of its button. Keyboard and touch find them in the message's dialog.
 function nameReactors(button, { id }, emoji) {
-  readReactions(id, (reactions) => (button.title = reactions.find((each) => isSameEmoji(each.emoji, emoji))?.users.join(", ") ?? ""));
+  readReactions(
+    id,
+    (reactions) => (button.title = reactions.find((each) => isSameEmoji(each.emoji, emoji))?.users.join(", ") ?? ""),
+  );
 }
 
 // ---- the dialog of a message
 
 /// A term of a description list, with its users.
 function namesRow(term, names) {
-  return [element("dt", "", term), element("dd", "", ...names.flatMap((name) => [", ", element("bdi", "", name)]).slice(1))];
+  return [
+    element("dt", "", term),
+    element("dd", "", ...names.flatMap((name) => [", ", element("bdi", "", name)]).slice(1)),
+  ];
 }
 
 function drawReaders() {
   if (!$("actions").open) return;
-  const readers = marksOf(current).filter(([reader, mark]) => mark >= chosen.id && reader !== chosen.user).map(([reader]) => reader);
+  const readers = marksOf(current)
+    .filter(([reader, mark]) => mark >= chosen.id && reader !== chosen.user)
+    .map(([reader]) => reader);
   $("readers").replaceChildren(...(readers.length > 0 ? namesRow("Read by", readers) : []));
 }
 
 const refreshReactors = debounced(20, () => {
   const message = chosen;
   readReactions(message.id, (reactions) => {
-    if (message === chosen) $("reactors").replaceChildren(...reactions.flatMap(({ emoji, users }) => namesRow(emoji, users)));
+    if (message === chosen)
+      $("reactors").replaceChildren(...reactions.flatMap(({ emoji, users }) => namesRow(emoji, users)));
   });
 });
 

@@ -13,7 +13,9 @@ const SLOW_AFTER = 1500;
 function ask(event, payload, apply) {
   return new Promise((resolve) => {
     /** @type {any} */ (socket).timeout(5000).emit(event, payload, (error, ack) => {
-      resolve(error ? { ok: false, error: { code: "no_answer", message: "the server did not respond", retry: true } } : ack);
+      resolve(
+        error ? { ok: false, error: { code: "no_answer", message: "the server did not respond", retry: true } } : ack,
+      );
       if (ack?.ok) apply?.(ack);
     });
   });
@@ -56,7 +58,11 @@ function watchOutbox(outbox) {
   if (outbox[0] !== savedOutbox?.[0]) {
     clearTimeout(slowTimer);
     isSlow = false;
-    if (outbox.length > 0) slowTimer = setTimeout(() => { isSlow = true; drawConnection(); }, SLOW_AFTER);
+    if (outbox.length > 0)
+      slowTimer = setTimeout(() => {
+        isSlow = true;
+        drawConnection();
+      }, SLOW_AFTER);
   }
   savedOutbox = outbox;
   save("outbox", outbox);
@@ -68,7 +74,8 @@ function explain(event, payload, { code, message }) {
   const isConversation = room.startsWith("moim:");
   const isElsewhere = payload.to ? payload.to !== current?.with : payload.room !== current?.name;
   const where = isElsewhere ? ` to ${payload.to ?? rooms.get(payload.room)?.title ?? payload.room}` : "";
-  const what = event === "message" ? `Not sent${where}` : `Cannot ${event} ${isConversation ? "this conversation" : room}`.trim();
+  const what =
+    event === "message" ? `Not sent${where}` : `Cannot ${event} ${isConversation ? "this conversation" : room}`.trim();
   if (code !== "forbidden") return `${what}: ${message}`;
   if (event === "join" && isConversation) return `${what}: it has ended, or you have no access to it`;
   return `${what}: you do not have permission to ${event === "message" ? "write here" : "do this"}`;

@@ -12,8 +12,22 @@ const ROUNDS = [
 
 /// Events for each column of the manual's table.
 const COLUMNS = ["join", "leave", "history", "message", "delete", "users"];
-const EVENTS = ["message", "joined", "left", "online", "offline", "moim:edited", "moim:reacted", "moim:deleted", "moim:read", "moim:receipt",
-  "moim:conversation", "moim:blocked", "moim:members", "moim:expired"];
+const EVENTS = [
+  "message",
+  "joined",
+  "left",
+  "online",
+  "offline",
+  "moim:edited",
+  "moim:reacted",
+  "moim:deleted",
+  "moim:read",
+  "moim:receipt",
+  "moim:conversation",
+  "moim:blocked",
+  "moim:members",
+  "moim:expired",
+];
 
 test("clients get what the manual's table of access says", async (t) => {
   const counts = new Map();
@@ -21,7 +35,16 @@ test("clients get what the manual's table of access says", async (t) => {
 
   await t.test("the seeds exercise each cell of the table and each event", () => {
     const cells = ROWS.flatMap(({ name }) => COLUMNS.map((event) => `${name}: ${event}`));
-    const wanted = [...cells, ...EVENTS.map((event) => `live: ${event}`), "replay: message", "refusal: too_large", "store: part of a history"];
-    assert.deepEqual(wanted.filter((what) => !counts.has(what)), []);
+    const wanted = [
+      ...cells,
+      ...EVENTS.map((event) => `live: ${event}`),
+      "replay: message",
+      "refusal: too_large",
+      "store: part of a history",
+    ];
+    assert.deepEqual(
+      wanted.filter((what) => !counts.has(what)),
+      [],
+    );
   });
 });

@@ -25,7 +25,8 @@ test("released binaries are built from git", { skip: skipWithout("cargo", "git",
 
   shell("git init -q");
   for (const folder of ["src", "tests", "stubs"]) mkdirSync(join(root, folder));
-  for (const file of [SCRIPT, "rust-toolchain.toml"]) cpSync(new URL(`../../${file}`, import.meta.url), join(root, file));
+  for (const file of [SCRIPT, "rust-toolchain.toml"])
+    cpSync(new URL(`../../${file}`, import.meta.url), join(root, file));
   write("Cargo.toml", `[workspace]\n[package]\n${PACKAGE}`);
   write("Cargo.lock", `version = 4\n[[package]]\n${PACKAGE}`);
   const commits = ["old", "new"].map((name) => {
@@ -37,7 +38,10 @@ test("released binaries are built from git", { skip: skipWithout("cargo", "git",
   const [oldest, newest] = commits.map((id) => id.slice(0, 7));
 
   await t.test("a failed or interrupted build leaves no file", () => {
-    for (const [program, code] of [["cargo", "exit 1"], ["xz", "echo half; kill $PPID"]]) {
+    for (const [program, code] of [
+      ["cargo", "exit 1"],
+      ["xz", "echo half; kill $PPID"],
+    ]) {
       write(`stubs/${program}`, `#!/bin/sh\n${code}`);
       assert.notEqual(build().status, 0);
       assert.deepEqual(readdirSync(join(root, "target"), { recursive: true }), ["releases"]);

@@ -15,12 +15,16 @@ import { skipWithout } from "./harness/installed.mjs";
 
 const CONCURRENT_TRIALS = 4;
 
-test("a changed setting has the same effect in place as after a restart", { concurrency: CONCURRENT_TRIALS, skip: skipWithout("openssl") },
+test(
+  "a changed setting has the same effect in place as after a restart",
+  { concurrency: CONCURRENT_TRIALS, skip: skipWithout("openssl") },
   withCluster({ nodes: 0, start: false }, async ({ cluster, step, cleanup }) => {
     const services = await Services.start(cluster.folder);
     cleanup(() => services.close());
-    const run = (trial) => step(trial.title, async (t) => {
-      checkTrial(trial, await runTrial(trial, { cluster, services, log: (line) => t.diagnostic(line) }));
-    });
+    const run = (trial) =>
+      step(trial.title, async (t) => {
+        checkTrial(trial, await runTrial(trial, { cluster, services, log: (line) => t.diagnostic(line) }));
+      });
     await Promise.all(planTrials(readSettings()).map(run));
-  }));
+  }),
+);

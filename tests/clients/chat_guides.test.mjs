@@ -24,31 +24,39 @@ const wordsOf = (output) =>
     .trim()
     .split(/\s+/);
 
-test("the guides of the chat", withCluster({ nodes: 1, settings: SETTINGS }, async ({ cluster, step }) => {
-  const file = (name) => join(cluster.folder, name);
-  const blocksOf = (page) => codeOf(`chat/${page}.md`, "js").map((code) => code.replaceAll("http://127.0.0.1:3000", cluster.nodes[0].url));
-  symlinkSync(fileURLToPath(new URL("node_modules", import.meta.url)), file("node_modules"));
-  const download = codeTitled(["chat/store.md"], "Download the store");
-  execSync(download.replace("http://127.0.0.1:3000", cluster.nodes[0].url), { cwd: cluster.folder, stdio: "pipe" });
-  for (const code of PAGES.flatMap(blocksOf).filter(fileOf)) appendFileSync(file(fileOf(code)), code);
+test(
+  "the guides of the chat",
+  withCluster({ nodes: 1, settings: SETTINGS }, async ({ cluster, step }) => {
+    const file = (name) => join(cluster.folder, name);
+    const blocksOf = (page) =>
+      codeOf(`chat/${page}.md`, "js").map((code) => code.replaceAll("http://127.0.0.1:3000", cluster.nodes[0].url));
+    symlinkSync(fileURLToPath(new URL("node_modules", import.meta.url)), file("node_modules"));
+    const download = codeTitled(["chat/store.md"], "Download the store");
+    execSync(download.replace("http://127.0.0.1:3000", cluster.nodes[0].url), { cwd: cluster.folder, stdio: "pipe" });
+    for (const code of PAGES.flatMap(blocksOf).filter(fileOf)) appendFileSync(file(fileOf(code)), code);
 
-  for (const page of PAGES) {
-    await step(`the program of ${page}.md prints what the page shows`, async () => {
-      const expected = wordsOf(codeOf(`chat/${page}.md`, "text").join(""));
-      const blocks = blocksOf(page).filter((code) => !fileOf(code));
-      writeFileSync(file("try.mjs"), blocks.join(""));
-      const program = spawn(process.execPath, [file("try.mjs")]);
-      let output = "";
-      let hasEnded = false;
-      for (const stream of [program.stdout, program.stderr]) stream.setEncoding("utf8").on("data", (text) => (output += text));
-      program.on("close", () => (hasEnded = true));
-      try {
-        await eventually(`the whole output of ${page}.md`, () => hasEnded || wordsOf(output).length >= expected.length);
-      } finally {
-        program.kill();
-        // If the program hangs, this shows where.
-        assert.deepEqual(wordsOf(output), expected);
-      }
-    });
-  }
-}));
+    for (const page of PAGES) {
+      await step(`the program of ${page}.md prints what the page shows`, async () => {
+        const expected = wordsOf(codeOf(`chat/${page}.md`, "text").join(""));
+        const blocks = blocksOf(page).filter((code) => !fileOf(code));
+        writeFileSync(file("try.mjs"), blocks.join(""));
+        const program = spawn(process.execPath, [file("try.mjs")]);
+        let output = "";
+        let hasEnded = false;
+        for (const stream of [program.stdout, program.stderr])
+          stream.setEncoding("utf8").on("data", (text) => (output += text));
+        program.on("close", () => (hasEnded = true));
+        try {
+          await eventually(
+            `the whole output of ${page}.md`,
+            () => hasEnded || wordsOf(output).length >= expected.length,
+          );
+        } finally {
+          program.kill();
+          // If the program hangs, this shows where.
+          assert.deepEqual(wordsOf(output), expected);
+        }
+      });
+    }
+  }),
+);

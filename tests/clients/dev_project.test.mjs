@@ -17,7 +17,8 @@ function write(name, text) {
   return join(project, name);
 }
 
-const refusal = async (flags, options) => moim(["dev", `--port=${await freeDevPort()}`, ...flags], { code: 2, ...options });
+const refusal = async (flags, options) =>
+  moim(["dev", `--port=${await freeDevPort()}`, ...flags], { code: 2, ...options });
 
 test("--data keeps rooms, members and messages, also on other ports", async (t) => {
   const flags = ["--data", join(project, "data")];
@@ -34,13 +35,22 @@ test("--data keeps rooms, members and messages, also on other ports", async (t) 
   assert.match(await refusal(["--data", join(project, "data/node1")]), /a single node/);
   const second = await startDevCluster(t, [BIN], { flags });
   const { messages } = await (await Client.ready(second.url, { user: "ada" })).ok("history", { room: "lobby" });
-  assert.deepEqual(messages.map(({ text }) => text), ["still here"]);
+  assert.deepEqual(
+    messages.map(({ text }) => text),
+    ["still here"],
+  );
 });
 
 test("a file overrides the defaults, and a variable the file", async (t) => {
   const key = write("jwt.secret", await moim(["token", "secret"]));
-  const file = write("moim.toml", `auth = "open"\ncan = ["edit"]\npath = "/ws"\njwt.keys = ["${key}"]\ndrain.window = "7s"\n`);
-  const { url } = await startDevCluster(t, [BIN], { flags: ["--config", file, "--nodes=1"], variables: { MOIM_AUTH: "jwt" } });
+  const file = write(
+    "moim.toml",
+    `auth = "open"\ncan = ["edit"]\npath = "/ws"\njwt.keys = ["${key}"]\ndrain.window = "7s"\n`,
+  );
+  const { url } = await startDevCluster(t, [BIN], {
+    flags: ["--config", file, "--nodes=1"],
+    variables: { MOIM_AUTH: "jwt" },
+  });
   const token = (await moim(["token", "create", "--key", key, "--user", "ada"])).trim();
   const { last } = await Client.ready(url, { auth: { token }, path: "/ws" });
   assert.deepEqual([last.user, last.can], ["ada", ["edit"]]);

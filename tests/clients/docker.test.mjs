@@ -27,7 +27,9 @@ test("the Dockerfile's first stage has every file that cargo needs", { skip: ski
   const stage = mkdtempSync(join(tmpdir(), "moim-image-"));
   t.after(() => rmSync(stage, { recursive: true }));
   const context = read(ROOT, ".dockerignore").match(/(?<=^!).*/gm);
-  for (const line of read(FOLDER, "Dockerfile").split(/^FROM /m)[1].match(/(?<=^COPY ).*/gm)) {
+  for (const line of read(FOLDER, "Dockerfile")
+    .split(/^FROM /m)[1]
+    .match(/(?<=^COPY ).*/gm)) {
     const sources = line.split(" ");
     const destination = sources.pop();
     for (const source of sources) {
@@ -39,25 +41,40 @@ test("the Dockerfile's first stage has every file that cargo needs", { skip: ski
   const args = ["metadata", "--no-deps", "--offline", "--format-version=1", `--manifest-path=${stage}/Cargo.toml`];
   const { packages } = JSON.parse(execFileSync("cargo", args, { cwd: ROOT }));
   const targets = packages.flatMap(({ targets }) => targets.map((target) => target.src_path));
-  const sources = readdirSync(stage, { recursive: true }).filter((file) => /^(raft\/)?src\/.*\.rs$/.test(file) && !file.endsWith("tests.rs"));
+  const sources = readdirSync(stage, { recursive: true }).filter(
+    (file) => /^(raft\/)?src\/.*\.rs$/.test(file) && !file.endsWith("tests.rs"),
+  );
   const included = sources.flatMap((file) => {
     const [code] = read(stage, file).split(/^mod tests \{/m);
     return [...code.matchAll(/include_(?:str|bytes)!\("(.*?)"/g)].map(([, path]) => join(stage, dirname(file), path));
   });
   assert.ok(included.length > 0);
-  assert.deepEqual([...targets, ...included].filter((file) => !existsSync(file)), []);
-  assert.ok(read(FOLDER, "Dockerfile").includes(`BUILD_IMAGE=rust:${packages[0].rust_version}-`), "the image has the project's version of Rust");
+  assert.deepEqual(
+    [...targets, ...included].filter((file) => !existsSync(file)),
+    [],
+  );
+  assert.ok(
+    read(FOLDER, "Dockerfile").includes(`BUILD_IMAGE=rust:${packages[0].rust_version}-`),
+    "the image has the project's version of Rust",
+  );
 });
 
-test("the image's health check passes on either port while the node lives, and only then", withCluster({ nodes: 1 }, async ({ cluster }) => {
-  const [node] = cluster.nodes;
-  const [program, ...args] = JSON.parse(read(FOLDER, "Dockerfile").match(/^HEALTHCHECK .*CMD (\[.*\])$/m)[1]);
-  assert.equal(program, "moim");
-  const check = (client, admin) => spawnSync(BIN, args, { env: { MOIM_CLIENT: `0.0.0.0:${client}`, MOIM_ADMIN: `0.0.0.0:${admin}` }, timeout: 300_000 }).status;
-  assert.deepEqual([check(node.client, 0), check(0, node.admin)], [0, 0]);
-  await node.term();
-  assert.equal(check(node.client, node.admin), 1);
-}));
+test(
+  "the image's health check passes on either port while the node lives, and only then",
+  withCluster({ nodes: 1 }, async ({ cluster }) => {
+    const [node] = cluster.nodes;
+    const [program, ...args] = JSON.parse(read(FOLDER, "Dockerfile").match(/^HEALTHCHECK .*CMD (\[.*\])$/m)[1]);
+    assert.equal(program, "moim");
+    const check = (client, admin) =>
+      spawnSync(BIN, args, {
+        env: { MOIM_CLIENT: `0.0.0.0:${client}`, MOIM_ADMIN: `0.0.0.0:${admin}` },
+        timeout: 300_000,
+      }).status;
+    assert.deepEqual([check(node.client, 0), check(0, node.admin)], [0, 0]);
+    await node.term();
+    assert.equal(check(node.client, node.admin), 1);
+  }),
+);
 
 test("Compose accepts compose.yaml", (t) => {
   const run = (command) => spawnSync(command, { shell: true, cwd: FOLDER, encoding: "utf8" });
@@ -94,7 +111,11 @@ class Project {
   startNode(node) {
     const service = this.file.services[node.name];
     this.addresses.set(node.name, `127.0.0.${++this.starts}`);
-    const env = { MOIM_DATA: node.data, MOIM_CLIENT: `${this.addresses.get(node.name)}:${node.client}`, MOIM_DRAIN_WINDOW: "100ms" };
+    const env = {
+      MOIM_DATA: node.data,
+      MOIM_CLIENT: `${this.addresses.get(node.name)}:${node.client}`,
+      MOIM_DRAIN_WINDOW: "100ms",
+    };
     for (const [name, value] of Object.entries(service.environment)) {
       env[name] = value
         .replace(/^\/run\/secrets\/(.*)/, (_, secret) => this.secretFile(service, secret))
@@ -109,14 +130,19 @@ class Project {
 
   isHealthy({ name }) {
     const [, program, ...args] = this.file.services[name].healthcheck.test;
-    return program === "moim" && spawnSync(BIN, args, { env: this.environments.get(name), stdio: "ignore" }).status === 0;
+    return (
+      program === "moim" && spawnSync(BIN, args, { env: this.environments.get(name), stdio: "ignore" }).status === 0
+    );
   }
 
   /// Starts HAProxy and its DNS server, and returns HAProxy's port.
   async startBalancer(cleanup) {
     const [program, port, dns] = [requireProgram("haproxy"), await freePort(), await startDns(this.addresses)];
     cleanup(dns.close);
-    const { volumes: [volume], ports: [published] } = this.file.services.balancer;
+    const {
+      volumes: [volume],
+      ports: [published],
+    } = this.file.services.balancer;
     const config = read(FOLDER, volume.split(":")[0])
       .replace("127.0.0.11:53", `127.0.0.1:${dns.port}`)
       .replace(`bind :${published.split(":")[1]}`, `bind 127.0.0.1:${port}`)
@@ -129,42 +155,48 @@ class Project {
   }
 }
 
-test("the services of compose.yaml work together", { skip: missing() }, withCluster({ start: false }, async ({ cluster, step, cleanup }) => {
-  const project = new Project(cluster);
-  const secret = (name) => read(cluster.folder, "secrets", name).split("\n")[0];
-  const healthy = (node) => eventually(`${node.name} is healthy`, () => project.isHealthy(node), { every: 100 });
-  const [first, ...others] = cluster.nodes;
-  makeComposeSecrets(cluster.folder, [BIN]);
-  const port = await project.startBalancer(cleanup);
+test(
+  "the services of compose.yaml work together",
+  { skip: missing() },
+  withCluster({ start: false }, async ({ cluster, step, cleanup }) => {
+    const project = new Project(cluster);
+    const secret = (name) => read(cluster.folder, "secrets", name).split("\n")[0];
+    const healthy = (node) => eventually(`${node.name} is healthy`, () => project.isHealthy(node), { every: 100 });
+    const [first, ...others] = cluster.nodes;
+    makeComposeSecrets(cluster.folder, [BIN]);
+    const port = await project.startBalancer(cleanup);
 
-  await step("the balancer starts before any name resolves", async () => {
-    assert.equal((await eventually("HAProxy responds", () => http(port, "/readyz"))).status, 503);
-  });
+    await step("the balancer starts before any name resolves", async () => {
+      assert.equal((await eventually("HAProxy responds", () => http(port, "/readyz"))).status, 503);
+    });
 
-  await step("a node is healthy only when it has found the others", async () => {
-    project.startNode(first);
-    await eventually("the node responds", () => http(first.client, "/livez"));
-    assert.equal(project.isHealthy(first), false);
-    for (const node of others) project.startNode(node);
-    await Promise.all(cluster.nodes.map(healthy));
-  });
+    await step("a node is healthy only when it has found the others", async () => {
+      project.startNode(first);
+      await eventually("the node responds", () => http(first.client, "/livez"));
+      assert.equal(project.isHealthy(first), false);
+      for (const node of others) project.startNode(node);
+      await Promise.all(cluster.nodes.map(healthy));
+    });
 
-  await step("the operator's token opens the admin port", async () => {
-    const { json } = await http(first.admin, "/v1/cluster", { headers: { authorization: `Bearer ${secret("admin.token")}` } });
-    assert.deepEqual(json.nodes.map(({ name }) => name).sort(), ["node1", "node2", "node3"]);
-  });
+    await step("the operator's token opens the admin port", async () => {
+      const { json } = await http(first.admin, "/v1/cluster", {
+        headers: { authorization: `Bearer ${secret("admin.token")}` },
+      });
+      assert.deepEqual(json.nodes.map(({ name }) => name).sort(), ["node1", "node2", "node3"]);
+    });
 
-  await step("a client recovers its session while each node is recreated at a new address", async () => {
-    await eventually("HAProxy has found a node", async () => (await http(port, "/readyz")).status === 200);
-    const jwt = token(secret("nodes/jwt.secret"), { sub: unique("ada"), exp: Math.floor(Date.now() / 1000) + 3600 });
-    const client = await Client.ready(`http://127.0.0.1:${port}`, { auth: { token: jwt } });
-    await client.ok("join", "lobby");
-    for (const node of cluster.nodes) {
-      assert.deepEqual(await node.term(), { code: 0, signal: null });
-      project.startNode(node);
-      await healthy(node);
-    }
-    assert.equal((await client.waitReady(2)).recovered, true);
-    await client.ok("message", { room: "lobby", text: "hello" });
-  });
-}));
+    await step("a client recovers its session while each node is recreated at a new address", async () => {
+      await eventually("HAProxy has found a node", async () => (await http(port, "/readyz")).status === 200);
+      const jwt = token(secret("nodes/jwt.secret"), { sub: unique("ada"), exp: Math.floor(Date.now() / 1000) + 3600 });
+      const client = await Client.ready(`http://127.0.0.1:${port}`, { auth: { token: jwt } });
+      await client.ok("join", "lobby");
+      for (const node of cluster.nodes) {
+        assert.deepEqual(await node.term(), { code: 0, signal: null });
+        project.startNode(node);
+        await healthy(node);
+      }
+      assert.equal((await client.waitReady(2)).recovered, true);
+      await client.ok("message", { room: "lobby", text: "hello" });
+    });
+  }),
+);

@@ -30,64 +30,92 @@ async function machine(t) {
   return { home: reader.env.HOME, run, until, start, startDev };
 }
 
-test("only a cluster of moim dev is restarted without a command, and only if no other may be meant", { skip }, async (t) => {
-  const { run, until, start, startDev } = await machine(t);
-  assert.match(await run("moim rolling-restart"), /give the command that restarts a node[^]*"moim dev" needs neither[^]*exit 2/);
+test(
+  "only a cluster of moim dev is restarted without a command, and only if no other may be meant",
+  { skip },
+  async (t) => {
+    const { run, until, start, startDev } = await machine(t);
+    assert.match(
+      await run("moim rolling-restart"),
+      /give the command that restarts a node[^]*"moim dev" needs neither[^]*exit 2/,
+    );
 
-  const dev = await startDev();
-  assert.match(await run("moim status"), /^moim: using the "moim dev" cluster at 127\.0\.0\.1:3101\nNAME[^]*node3[^]*exit 0/);
-  assert.match(await run("moim status --check"), /^moim: using the "moim dev" cluster .*\nexit 0/);
-  assert.match(await run("MOIM_NODES=127.0.0.1:9 moim rolling-restart"), /give the command[^]*exit 2/);
-  assert.match(await run("MOIM_TOKEN=secret moim status"), /no node responds[^]*exit 1/, "moim dev has no tokens");
+    const dev = await startDev();
+    assert.match(
+      await run("moim status"),
+      /^moim: using the "moim dev" cluster at 127\.0\.0\.1:3101\nNAME[^]*node3[^]*exit 0/,
+    );
+    assert.match(await run("moim status --check"), /^moim: using the "moim dev" cluster .*\nexit 0/);
+    assert.match(await run("MOIM_NODES=127.0.0.1:9 moim rolling-restart"), /give the command[^]*exit 2/);
+    assert.match(await run("MOIM_TOKEN=secret moim status"), /no node responds[^]*exit 1/, "moim dev has no tokens");
 
-  const node = await start("moim serve --auth open --name real --client 127.0.0.1:5000 2> log");
-  await until("moim status --check --admin 3100", /^exit 0/);
-  assert.match(await run("moim status"), /^moim: using the local node at 127\.0\.0\.1:3100\n.*add --admin 127\.0\.0\.1:3101\nNAME.*\nreal /);
-  assert.equal(await run("moim status --check"), "exit 0\n");
-  assert.match(await run("moim rolling-restart"), /the local node[^]*give the command[^]*exit 2/);
-  assert.match(await run("moim bench rolling-restart --in-place --sockets 2 --rate 1"), /does not have the bench's clients[^]*exit 3/);
-  await node.interrupt();
-  assert.doesNotMatch(dev.text, /starting it again/);
+    const node = await start("moim serve --auth open --name real --client 127.0.0.1:5000 2> log");
+    await until("moim status --check --admin 3100", /^exit 0/);
+    assert.match(
+      await run("moim status"),
+      /^moim: using the local node at 127\.0\.0\.1:3100\n.*add --admin 127\.0\.0\.1:3101\nNAME.*\nreal /,
+    );
+    assert.equal(await run("moim status --check"), "exit 0\n");
+    assert.match(await run("moim rolling-restart"), /the local node[^]*give the command[^]*exit 2/);
+    assert.match(
+      await run("moim bench rolling-restart --in-place --sockets 2 --rate 1"),
+      /does not have the bench's clients[^]*exit 3/,
+    );
+    await node.interrupt();
+    assert.doesNotMatch(dev.text, /starting it again/);
 
-  await startDev("--nodes 1 --port 4000");
-  assert.match(await run("moim status"), /more than one "moim dev" is running; choose --admin 127\.0\.0\.1:3101 or --admin 127\.0\.0\.1:4101\nexit 2/);
-  await run("kill -9 $(cat dev.pid)");
-  await until("moim status", /using the "moim dev" cluster at 127\.0\.0\.1:3101\n/);
-  assert.match(await run("ls $TMPDIR | grep -c moim-dev"), /^2\n/, "the killed one has left its folder");
+    await startDev("--nodes 1 --port 4000");
+    assert.match(
+      await run("moim status"),
+      /more than one "moim dev" is running; choose --admin 127\.0\.0\.1:3101 or --admin 127\.0\.0\.1:4101\nexit 2/,
+    );
+    await run("kill -9 $(cat dev.pid)");
+    await until("moim status", /using the "moim dev" cluster at 127\.0\.0\.1:3101\n/);
+    assert.match(await run("ls $TMPDIR | grep -c moim-dev"), /^2\n/, "the killed one has left its folder");
 
-  assert.match(await run("moim rolling-restart --admin 3102"), /all: 0 clients moved[^]*exit 0/);
-  assert.equal(dev.text.match(/stopped cleanly/g).length, 3);
-});
+    assert.match(await run("moim rolling-restart --admin 3102"), /all: 0 clients moved[^]*exit 0/);
+    assert.equal(dev.text.match(/stopped cleanly/g).length, 3);
+  },
+);
 
-test("commands follow the settings of their node through changes of its address, its tokens and TLS", { skip }, async (t) => {
-  const { home, run, until, start } = await machine(t);
-  const addSetting = (line) => run(`echo '${line}' >> etc/moim.toml`);
-  const moim = (command) => run(`MOIM_CONFIG=etc/moim.toml moim ${command}`);
-  await run("mkdir etc");
-  await addSetting('auth = "open"');
-  await start("moim serve --config etc/moim.toml 2> log");
-  await until("moim status --check-all", /^exit 0/);
+test(
+  "commands follow the settings of their node through changes of its address, its tokens and TLS",
+  { skip },
+  async (t) => {
+    const { home, run, until, start } = await machine(t);
+    const addSetting = (line) => run(`echo '${line}' >> etc/moim.toml`);
+    const moim = (command) => run(`MOIM_CONFIG=etc/moim.toml moim ${command}`);
+    await run("mkdir etc");
+    await addSetting('auth = "open"');
+    await start("moim serve --config etc/moim.toml 2> log");
+    await until("moim status --check-all", /^exit 0/);
 
-  await run("moim token admin --role operate --name ada > etc/admin.token; tail -1 etc/admin.token > etc/operators");
-  await addSetting('admin = "127.0.0.2:4100"');
-  await addSetting('admin-tokens-file = "etc/operators"');
-  assert.match(await moim("upgrade"), /^moim: using the local node at 127\.0\.0\.1:3100\n[^]*exit 0/);
-  assert.match(await moim("status"), /^moim: using the local node at 127\.0\.0\.2:4100\n[^]*exit 0/);
-  assert.match(await moim("status --admin 127.0.0.2:4100"), /401[^]*exit 1/, "the node's token goes to no address that is named");
-  assert.match(await run("MOIM_TOKEN=wrong moim status --config etc/moim.toml"), /401[^]*exit 1/);
+    await run("moim token admin --role operate --name ada > etc/admin.token; tail -1 etc/admin.token > etc/operators");
+    await addSetting('admin = "127.0.0.2:4100"');
+    await addSetting('admin-tokens-file = "etc/operators"');
+    assert.match(await moim("upgrade"), /^moim: using the local node at 127\.0\.0\.1:3100\n[^]*exit 0/);
+    assert.match(await moim("status"), /^moim: using the local node at 127\.0\.0\.2:4100\n[^]*exit 0/);
+    assert.match(
+      await moim("status --admin 127.0.0.2:4100"),
+      /401[^]*exit 1/,
+      "the node's token goes to no address that is named",
+    );
+    assert.match(await run("MOIM_TOKEN=wrong moim status --config etc/moim.toml"), /401[^]*exit 1/);
 
-  await run("sed -i s/127.0.0.2/0.0.0.0/ etc/moim.toml");
-  assert.match(await moim("upgrade --admin 127.0.0.2:4100 --admin-token-file etc/admin.token"), /exit 0/);
-  const authority = new Authority(home, "authority");
-  copyFileSync(authority.cert, join(home, "etc/admin-ca.pem"));
-  for (const [name, file] of Object.entries(authority.issue({ name: "a" }, "admin-tls"))) await addSetting(`${name} = "${file}"`);
-  assert.match(await moim("upgrade"), /^moim: using the local node at 127\.0\.0\.1:4100\n[^]*exit 0/);
+    await run("sed -i s/127.0.0.2/0.0.0.0/ etc/moim.toml");
+    assert.match(await moim("upgrade --admin 127.0.0.2:4100 --admin-token-file etc/admin.token"), /exit 0/);
+    const authority = new Authority(home, "authority");
+    copyFileSync(authority.cert, join(home, "etc/admin-ca.pem"));
+    for (const [name, file] of Object.entries(authority.issue({ name: "a" }, "admin-tls")))
+      await addSetting(`${name} = "${file}"`);
+    assert.match(await moim("upgrade"), /^moim: using the local node at 127\.0\.0\.1:4100\n[^]*exit 0/);
 
-  await addSetting("histroy.size = 5");
-  assert.match(await moim("status"), /^moim: using the local node at https:\/\/127\.0\.0\.1:4100\n[^]*exit 0/);
-  await addSetting("no TOML");
-  assert.match(await moim("status"), /etc\/moim\.toml:7.*specify a node with --admin[^]*exit 2/);
-});
+    await addSetting("histroy.size = 5");
+    assert.match(await moim("status"), /^moim: using the local node at https:\/\/127\.0\.0\.1:4100\n[^]*exit 0/);
+    await addSetting("no TOML");
+    assert.match(await moim("status"), /etc\/moim\.toml:7.*specify a node with --admin[^]*exit 2/);
+  },
+);
 
 test("a node that is down, or whose settings are wrong, leads a command to no other cluster", { skip }, async (t) => {
   const { run, until, start, startDev } = await machine(t);
@@ -119,7 +147,9 @@ test("a node that is down, or whose settings are wrong, leads a command to no ot
   for (const command of ["moim user ban eve", "MOIM_CONFIG=/etc/moim/moim.toml moim user ban eve"]) {
     assert.match(await run(command), /add --admin 127\.0\.0\.1:3100[^]*no node responds \(127\.0\.0\.1:3110[^]*exit 1/);
   }
-  await start("moim serve --config /etc/moim/moim.toml --auth open --data second --client 127.0.0.1:5010 --peer 3210 2> second.log");
+  await start(
+    "moim serve --config /etc/moim/moim.toml --auth open --data second --client 127.0.0.1:5010 --peer 3210 2> second.log",
+  );
   await until("moim status --check --admin 3110", /^exit 0/);
   assert.match(await run("moim user ban eve"), /two nodes are running on this machine[^]*exit 2/);
   for (const port of [3100, 3101, 3110]) assert.match(await run(`curl -s 127.0.0.1:${port}/v1/bans`), /"bans":\[\]/);

@@ -11,14 +11,16 @@ import { eventually } from "./harness/wait.mjs";
 
 const POLLS = { transports: ["polling"] };
 
-test("clients that poll keep their session while each node is upgraded",
+test(
+  "clients that poll keep their session while each node is upgraded",
   withCluster({ settings: { namespaces: "/,/team/{name}" } }, async ({ cluster, step, cleanup }) => {
     const [node] = cluster.nodes;
 
     await step("packets that were not polled yet come first, in their order", async () => {
       const path = "/socket.io/?EIO=4&transport=polling";
       const session = `${path}&sid=${JSON.parse((await http(node.client, path)).text.slice(1)).sid}`;
-      const post = async (body) => assert.equal(await (await fetch(node.url + session, { method: "POST", body })).text(), "ok");
+      const post = async (body) =>
+        assert.equal(await (await fetch(node.url + session, { method: "POST", body })).text(), "ok");
       const packets = [];
       const pollUntil = async (text) => {
         while (!packets.some((packet) => packet.includes(text))) {
@@ -38,8 +40,14 @@ test("clients that poll keep their session while each node is upgraded",
       await bob.ok("message", { room, text: 20 });
       await pollUntil('"text":20');
       const named = (start) => packets.filter((packet) => packet.startsWith(start));
-      assert.deepEqual(named('42["message"').map((packet) => JSON.parse(packet.slice(2))[1].text), Array.from({ length: 21 }, (_, n) => n));
-      assert.deepEqual([named("40").length, named('42["ready"').length, named("431").length, packets.includes("")], [1, 1, 1, false]);
+      assert.deepEqual(
+        named('42["message"').map((packet) => JSON.parse(packet.slice(2))[1].text),
+        Array.from({ length: 21 }, (_, n) => n),
+      );
+      assert.deepEqual(
+        [named("40").length, named('42["ready"').length, named("431").length, packets.includes("")],
+        [1, 1, 1, false],
+      );
       await post("1");
       bob.close();
     });
@@ -67,11 +75,16 @@ test("clients that poll keep their session while each node is upgraded",
     });
 
     await step("a session that was kept can still switch to a WebSocket", async () => {
-      const client = await Client.ready(node.url, { user: "cyd", transports: ["polling", "websocket"], upgrade: false });
+      const client = await Client.ready(node.url, {
+        user: "cyd",
+        transports: ["polling", "websocket"],
+        upgrade: false,
+      });
       await upgrade(node);
       client.manager.engine._probe("websocket");
       await eventually("it has a WebSocket", () => client.manager.engine.transport.name === "websocket");
       await client.ok("rooms");
       stayed(client);
     });
-  }));
+  }),
+);

@@ -10,13 +10,18 @@ import { Load } from "./harness/load.mjs";
 import { eventually } from "./harness/wait.mjs";
 
 /// Options of a client whose WebSocket goes to `front`, wherever its session is.
-const through = (front) => ({ transports: ["polling", "websocket"], transportOptions: { websocket: { port: front.client } } });
+const through = (front) => ({
+  transports: ["polling", "websocket"],
+  transportOptions: { websocket: { port: front.client } },
+});
 
 for (const encrypted of [true, false]) {
-  test(`relayed WebSockets stay connected while either node is upgraded, with ${encrypted ? "encrypted" : "plain"} tunnels`,
+  test(
+    `relayed WebSockets stay connected while either node is upgraded, with ${encrypted ? "encrypted" : "plain"} tunnels`,
     withCluster({ encrypted }, async ({ cluster, step }) => {
       const [owner, front, third] = cluster.nodes;
-      const relayed = async () => (await cluster.admin(third, "/v1/cluster")).nodes.find(({ name }) => name === front.name).relayed;
+      const relayed = async () =>
+        (await cluster.admin(third, "/v1/cluster")).nodes.find(({ name }) => name === front.name).relayed;
       const come = async () => {
         const client = await Client.ready(owner.url, { user: unique("user"), ...through(front) });
         await eventually("it has a WebSocket", () => client.manager.engine.transport.name === "websocket");
@@ -36,7 +41,10 @@ for (const encrypted of [true, false]) {
         for (const node of [owner, front, front, owner]) assert.deepEqual(await upgrade(node), [13, 0], node.name);
         over = true;
         await talking;
-        assert.deepEqual(big.messages(room).map(({ text }) => parseInt(text)), Array.from({ length: said }, (_, n) => n));
+        assert.deepEqual(
+          big.messages(room).map(({ text }) => parseInt(text)),
+          Array.from({ length: said }, (_, n) => n),
+        );
         assert.deepEqual(await load.finish({ demand: { acked: 20 } }), []);
         [big, ...load.members.map(({ client }) => client)].forEach(stayed);
         assert.equal(await relayed(), 13);
@@ -49,7 +57,9 @@ for (const encrypted of [true, false]) {
         const client = await come();
         const reached = logOf(owner);
         // The answer may be lost with the process.
-        const asked = eventually("it is upgraded", async () => (await ask(owner).catch(() => ({}))).status !== 409, { every: 100 });
+        const asked = eventually("it is upgraded", async () => (await ask(owner).catch(() => ({}))).status !== 409, {
+          every: 100,
+        });
         await reached(LEFT);
         await owner.kill9();
         await asked;
@@ -67,10 +77,12 @@ for (const encrypted of [true, false]) {
         await client.next("moim:drain");
         assert.equal((await client.waitReady(2)).recovered, true);
       });
-    }));
+    }),
+  );
 }
 
-test("clients that come through another node stay connected if the new process starts so late that its node counts as down",
+test(
+  "clients that come through another node stay connected if the new process starts so late that its node counts as down",
   withCluster({ start: false }, async ({ cluster }) => {
     const [owner, front] = cluster.nodes;
     owner.bin = join(cluster.folder, "moim");
@@ -95,6 +107,8 @@ test("clients that come through another node stay connected if the new process s
     const said = Promise.all(clients.map((client) => client.ok("message", { room: "all", text: client.user })));
     const probed = logOf(front)("ignoring a liveness probe");
     await Promise.all([said, upgraded, probed.then(() => writeFileSync(gate, ""))]);
-    for (const client of clients) for (const { user } of clients) await client.next("message", ({ text }) => text === user);
+    for (const client of clients)
+      for (const { user } of clients) await client.next("message", ({ text }) => text === user);
     clients.forEach(stayed);
-  }));
+  }),
+);

@@ -16,7 +16,9 @@ const read = (path) => readFileSync(join(ROOT, path), "utf8");
 function filesIn(folder) {
   const entries = readdirSync(join(ROOT, folder), { withFileTypes: true });
   const written = entries.filter(({ name }) => !["node_modules", "target", "__pycache__"].includes(name));
-  return written.flatMap((entry) => (entry.isDirectory() ? filesIn(join(folder, entry.name)) : [join(folder, entry.name)]));
+  return written.flatMap((entry) =>
+    entry.isDirectory() ? filesIn(join(folder, entry.name)) : [join(folder, entry.name)],
+  );
 }
 
 const FILES = ["README.md", "Cargo.toml", ...[".ci", ".github", "raft", "scripts", "src", "tests"].flatMap(filesIn)];
@@ -39,10 +41,12 @@ function anchorsOf(markdown) {
 /// The links of a page into the repository. A link such as `crate::Server` is checked by rustdoc.
 function linksOf(page, markdown = read(page)) {
   const targets = tokensOf(markdown, "link", "image").map(({ href }) => href);
-  return targets.filter((href) => !/^[a-z]+:/.test(href)).map((href) => {
-    const [file, anchor] = href.split("#");
-    return { href, anchor, path: file ? relative(ROOT, join(ROOT, dirname(page), decodeURI(file))) : page };
-  });
+  return targets
+    .filter((href) => !/^[a-z]+:/.test(href))
+    .map((href) => {
+      const [file, anchor] = href.split("#");
+      return { href, anchor, path: file ? relative(ROOT, join(ROOT, dirname(page), decodeURI(file))) : page };
+    });
 }
 
 function leadsSomewhere({ path, anchor }) {
@@ -50,25 +54,46 @@ function leadsSomewhere({ path, anchor }) {
   return anchor === undefined || (path.endsWith(".md") && anchorsOf(read(path)).includes(anchor));
 }
 
-const brokenLinks = (page, markdown) => linksOf(page, markdown).filter((link) => !leadsSomewhere(link)).map(({ href }) => `${page}: ${href}`);
+const brokenLinks = (page, markdown) =>
+  linksOf(page, markdown)
+    .filter((link) => !leadsSomewhere(link))
+    .map(({ href }) => `${page}: ${href}`);
 
 test("each link leads to a file, and to a heading in it", () => {
-  assert.deepEqual(PAGES.flatMap((page) => brokenLinks(page)), []);
+  assert.deepEqual(
+    PAGES.flatMap((page) => brokenLinks(page)),
+    [],
+  );
 });
 
 test("a link to a missing file or heading is found, also in a table", () => {
-  const markdown = "[a](../../README.md#licence) `[b](code.md)` ![c](gone.png)\n\n| x |\n| - |\n| [d](../../README.md#gone) |\n";
+  const markdown =
+    "[a](../../README.md#licence) `[b](code.md)` ![c](gone.png)\n\n| x |\n| - |\n| [d](../../README.md#gone) |\n";
   assert.deepEqual(brokenLinks(INDEX, markdown), [`${INDEX}: gone.png`, `${INDEX}: ../../README.md#gone`]);
 });
 
 test("the index has each page", () => {
   const listed = linksOf(INDEX).map(({ path }) => path);
-  assert.deepEqual(PAGES.filter((page) => !["README.md", INDEX, ...listed].includes(page)), []);
+  assert.deepEqual(
+    PAGES.filter((page) => !["README.md", INDEX, ...listed].includes(page)),
+    [],
+  );
 });
 
 test("each page that a source file names exists", () => {
-  const named = (file) => [...read(file).matchAll(/(src\/docs\/[\w/-]+\.md)(?:#([\w-]+))?/g)].map(([href, path, anchor]) => ({ file, href, path, anchor }));
-  assert.deepEqual(FILES.flatMap(named).filter((link) => !leadsSomewhere(link)).map(({ file, href }) => `${file}: ${href}`), []);
+  const named = (file) =>
+    [...read(file).matchAll(/(src\/docs\/[\w/-]+\.md)(?:#([\w-]+))?/g)].map(([href, path, anchor]) => ({
+      file,
+      href,
+      path,
+      anchor,
+    }));
+  assert.deepEqual(
+    FILES.flatMap(named)
+      .filter((link) => !leadsSomewhere(link))
+      .map(({ file, href }) => `${file}: ${href}`),
+    [],
+  );
 });
 
 const MANUAL_WORDS_MAX = 80_000;
@@ -77,7 +102,10 @@ const PRODUCTION_PATH_WORDS_MAX = 12_000;
 /// Counts words as `wc -w` does, including code and table punctuation.
 function assertWordBudget(pages, budget) {
   const words = pages.flatMap((page) => read(page).match(/\S+/g) ?? []).length;
-  assert.ok(words <= budget, `${words} words exceed the budget of ${budget}: see src/docs/develop/tests.md#change-the-manual`);
+  assert.ok(
+    words <= budget,
+    `${words} words exceed the budget of ${budget}: see src/docs/develop/tests.md#change-the-manual`,
+  );
 }
 
 test("the README and the manual stay within their word budget", () => {
@@ -87,7 +115,8 @@ test("the README and the manual stay within their word budget", () => {
 test("the index begins with a path to a monitored, backed-up cluster that stays within its word budget", () => {
   const [firstList] = tokensOf(read(INDEX), "list");
   const pages = linksOf(INDEX, firstList.raw).map(({ path }) => path);
-  for (const name of ["install", "monitoring", "backup"]) assert.ok(pages.includes(`src/docs/operate/${name}.md`), name);
+  for (const name of ["install", "monitoring", "backup"])
+    assert.ok(pages.includes(`src/docs/operate/${name}.md`), name);
   assertWordBudget(["README.md", INDEX, ...pages], PRODUCTION_PATH_WORDS_MAX);
 });
 
@@ -105,7 +134,12 @@ for (const [term, guide] of Object.entries(GUIDES_BY_SEARCH_TERM)) {
     const mentionsTerm = ({ raw }) => raw.toLowerCase().includes(term.toLowerCase());
     const opening = ["heading", "paragraph"].map((type) => tokensOf(read(guide), type)[0]);
     assert.ok(opening.some(mentionsTerm), `missing from the title and first paragraph of ${guide}`);
-    const links = tokensOf(read(INDEX), "list_item").filter(mentionsTerm).flatMap(({ raw }) => linksOf(INDEX, raw));
-    assert.ok(links.some(({ path }) => path === guide), `missing from the index entry for ${guide}`);
+    const links = tokensOf(read(INDEX), "list_item")
+      .filter(mentionsTerm)
+      .flatMap(({ raw }) => linksOf(INDEX, raw));
+    assert.ok(
+      links.some(({ path }) => path === guide),
+      `missing from the index entry for ${guide}`,
+    );
   });
 }

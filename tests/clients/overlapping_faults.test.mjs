@@ -8,4 +8,7 @@ import { trial } from "./overlapping_faults/trial.mjs";
 
 const SEED = Number(process.env.MOIM_TEST_SEED ?? 1);
 
-test(`all features under overlapping faults, seed ${SEED}`, trial({ seed: SEED, passes: 1, option: "handover", tls: true }));
+test(
+  `all features under overlapping faults, seed ${SEED}`,
+  trial({ seed: SEED, passes: 1, option: "handover", tls: true }),
+);

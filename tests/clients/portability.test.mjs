@@ -13,7 +13,12 @@ const withoutProc = (command) => `unshare --mount --uts sh -c 'mount -t tmpfs tm
 
 for (const [name, command, offer, outcome] of [
   ["Enter upgrades the nodes of moim dev in place", "moim dev", /Enter upgrades/, /(node\d runs .*){3}/s],
-  ["without /proc, Enter restarts the nodes of moim dev", withoutProc("exec moim dev"), /Enter restarts/, /(stopped cleanly.*){3}All nodes were restarted/s],
+  [
+    "without /proc, Enter restarts the nodes of moim dev",
+    withoutProc("exec moim dev"),
+    /Enter restarts/,
+    /(stopped cleanly.*){3}All nodes were restarted/s,
+  ],
 ]) {
   test(name, { skip }, async (t) => {
     const terminal = (await Reader.open(t)).terminal();
@@ -42,6 +47,8 @@ test("without /proc, a node is named after its host", { skip }, async (t) => {
 test("moim dev and moim bench hold more connections than the soft limit of open files", async (t) => {
   const [shell, ...limited] = ["sh", "-c", 'ulimit -Sn 64 && exec "$0" "$@"', BIN];
   const { url } = await startDevCluster(t, [shell, ...limited]);
-  const bench = promisify(execFile)(shell, [...limited, "bench", "connect", "--sockets=100", `--url=${url}`], { timeout: PATIENCE });
+  const bench = promisify(execFile)(shell, [...limited, "bench", "connect", "--sockets=100", `--url=${url}`], {
+    timeout: PATIENCE,
+  });
   await assert.doesNotReject(bench);
 });

@@ -9,7 +9,8 @@ import { eventually } from "./harness/wait.mjs";
 
 const isReady = async (node) => (await http(node.client, "/readyz")).status === 200;
 
-test("one dead goes on; two dead refuse and come back by themselves",
+test(
+  "one dead goes on; two dead refuse and come back by themselves",
   withCluster({}, async ({ cluster, step }) => {
     const leader = await cluster.leader();
     const [last, second] = cluster.others(leader);
@@ -19,7 +20,10 @@ test("one dead goes on; two dead refuse and come back by themselves",
 
     await step("one dead (the leader): writes go on after one election", async () => {
       await leader.kill9();
-      await eventually("a write", async () => (await client.request("message", { room, text: 1 }, { timeout: 1000 })).ok);
+      await eventually(
+        "a write",
+        async () => (await client.request("message", { room, text: 1 }, { timeout: 1000 })).ok,
+      );
       assert.equal(client.outages.length, 0, "the clients of the other nodes stay");
     });
 
@@ -31,7 +35,10 @@ test("one dead goes on; two dead refuse and come back by themselves",
       assert.equal(answer.ok, false);
       assert.equal(answer.error.code, "unavailable");
       assert.equal(answer.error.retry, true);
-      assert.equal(client.messages(room).some(({ text }) => text === "minority"), false);
+      assert.equal(
+        client.messages(room).some(({ text }) => text === "minority"),
+        false,
+      );
       assert.ok(before.length > 0);
       const read = await http(last.admin, "/v1/state?consistency=linearizable");
       assert.equal(read.status, 503);
@@ -50,29 +57,43 @@ test("one dead goes on; two dead refuse and come back by themselves",
       await cluster.ready(last);
       const ready = await client.waitReady(2);
       assert.equal(ready.recovered, true);
-      await eventually("the retry", async () => (await client.request("message", { room, text: "minority", mid }, { timeout: 2000 })).ok);
+      await eventually(
+        "the retry",
+        async () => (await client.request("message", { room, text: "minority", mid }, { timeout: 2000 })).ok,
+      );
       assert.equal(client.messages(room).filter(({ text }) => text === "minority").length, 1);
       leader.start();
       await cluster.ready(leader);
       await cluster.stateHashes();
     });
-  }));
+  }),
+);
 
-test("a transfer of leadership to a dead node is refused", withCluster({}, async ({ cluster }) => {
-  const leader = await cluster.leader();
-  const [dead] = cluster.others(leader);
-  await dead.kill9();
-  const request = { method: "POST", headers: { "content-type": "application/json" }, body: JSON.stringify({ node: dead.name }) };
-  const response = await fetch(`http://127.0.0.1:${leader.admin}/v1/cluster/leader`, request);
-  assert.equal(response.ok, false, await response.text());
-}));
+test(
+  "a transfer of leadership to a dead node is refused",
+  withCluster({}, async ({ cluster }) => {
+    const leader = await cluster.leader();
+    const [dead] = cluster.others(leader);
+    await dead.kill9();
+    const request = {
+      method: "POST",
+      headers: { "content-type": "application/json" },
+      body: JSON.stringify({ node: dead.name }),
+    };
+    const response = await fetch(`http://127.0.0.1:${leader.admin}/v1/cluster/leader`, request);
+    assert.equal(response.ok, false, await response.text());
+  }),
+);
 
-test("a node warns only if its stop ends the quorum", withCluster({}, async ({ cluster }) => {
-  const leader = await cluster.leader();
-  const [first, second] = cluster.others(leader);
-  await first.term();
-  await second.logged(new RegExp(`${first.name} is gone`));
-  await second.term();
-  assert.doesNotMatch(first.log(), /loses the quorum/);
-  assert.match(second.log(), new RegExp(`WARN.*loses the quorum.*${first.name}`));
-}));
+test(
+  "a node warns only if its stop ends the quorum",
+  withCluster({}, async ({ cluster }) => {
+    const leader = await cluster.leader();
+    const [first, second] = cluster.others(leader);
+    await first.term();
+    await second.logged(new RegExp(`${first.name} is gone`));
+    await second.term();
+    assert.doesNotMatch(first.log(), /loses the quorum/);
+    assert.match(second.log(), new RegExp(`WARN.*loses the quorum.*${first.name}`));
+  }),
+);

@@ -16,7 +16,8 @@ function taggedRepository(t, script = SCRIPT) {
   const root = mkdtempSync(join(tmpdir(), "moim-test-release-"));
   t.after(() => rmSync(root, { recursive: true }));
   const options = { cwd: root, env: { PATH: process.env.PATH }, encoding: "utf8" };
-  const git = (...args) => execFileSync("git", ["-c", "user.name=test", "-c", "user.email=", ...args], { ...options, stdio: "pipe" }).trim();
+  const git = (...args) =>
+    execFileSync("git", ["-c", "user.name=test", "-c", "user.email=", ...args], { ...options, stdio: "pipe" }).trim();
   const write = (path, text) => {
     mkdirSync(dirname(join(root, path)), { recursive: true });
     writeFileSync(join(root, path), text, { mode: 0o755 });

@@ -50,7 +50,10 @@ async function photograph(browser, port) {
 
 async function saveSideBySide(browser, pictures) {
   const page = await browser.newPage();
-  const images = pictures.map((png) => `<img style="border: 1px solid #aab; border-radius: 8px" src="data:image/png;base64,${png.toString("base64")}">`);
+  const images = pictures.map(
+    (png) =>
+      `<img style="border: 1px solid #aab; border-radius: 8px" src="data:image/png;base64,${png.toString("base64")}">`,
+  );
   await page.setContent(`<main style="display: flex; gap: 16px; width: max-content">${images.join("")}</main>`);
   await page.locator("main").screenshot({ path: PICTURE, omitBackground: true });
 }

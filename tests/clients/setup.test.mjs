@@ -10,7 +10,9 @@ import { findProgram, skipWithout } from "./harness/installed.mjs";
 
 const script = (name) => readFileSync(new URL(`../../scripts/${name}`, import.meta.url), "utf8");
 const PROGRAMS = script("setup.sh").match(/^\S+(?= +\| )/gm);
-const UTILITIES = "awk bash cat cp cut dirname echo env find grep mktemp rm rmdir sed sort tee true uniq xargs".split(" ");
+const UTILITIES = "awk bash cat cp cut dirname echo env find grep mktemp rm rmdir sed sort tee true uniq xargs".split(
+  " ",
+);
 const STUBS = {
   ...Object.fromEntries([...PROGRAMS, "cargo", "apt-get", "initdb", "umount"].map((name) => [name, ""])),
   cargo: 'case "$*" in *--list) cat rust-tests ;; *--ignored | *pretty*) cat ignored ;; esac',
@@ -21,7 +23,8 @@ const STUBS = {
   "apt-cache": 'echo "  Candidate: 1.0"',
 };
 const FILES = {
-  "tests/areas.txt": "quick: few\n  clients/a node/*\nchat: talk\n  lib/chat clients/a doc/all\nstore: data\n  node/disk clients/b*\n  needs: mount mkfs.xfs\n",
+  "tests/areas.txt":
+    "quick: few\n  clients/a node/*\nchat: talk\n  lib/chat clients/a doc/all\nstore: data\n  node/disk clients/b*\n  needs: mount mkfs.xfs\n",
   "tests/clients/a.test.mjs": "",
   "tests/clients/b.test.mjs": "",
   ignored: "",
@@ -41,15 +44,20 @@ function run({ system = "ID=debian", without = [], stubs = {}, env = {}, args = 
   const write = (path, text) => writeFileSync(join(root, path), text, { mode: 0o755 });
   const stub = (path, code) => write(path, `#!/bin/sh\necho "\${0##*/} $*" >>calls\n${code}\n`);
   try {
-    for (const folder of ["bin", "sbin", "scripts", "tests/clients/folder"]) mkdirSync(join(root, folder), { recursive: true });
+    for (const folder of ["bin", "sbin", "scripts", "tests/clients/folder"])
+      mkdirSync(join(root, folder), { recursive: true });
     for (const [path, text] of Object.entries({ ...FILES, ...files })) write(path, text);
     for (const name of UTILITIES) symlinkSync(findProgram(name), join(root, "bin", name));
-    for (const [name, code] of Object.entries({ ...STUBS, ...stubs })) if (!without.includes(name)) stub(`bin/${name}`, code);
+    for (const [name, code] of Object.entries({ ...STUBS, ...stubs }))
+      if (!without.includes(name)) stub(`bin/${name}`, code);
     write("calls", "");
     write("os-release", system);
     write("scripts/test.sh", script("test.sh"));
     write("scripts/areas.sh", script("areas.sh"));
-    write("scripts/setup.sh", script("setup.sh").replace("/etc/os-release", "os-release").replace("/usr/sbin:/sbin", "$PWD/sbin"));
+    write(
+      "scripts/setup.sh",
+      script("setup.sh").replace("/etc/os-release", "os-release").replace("/usr/sbin:/sbin", "$PWD/sbin"),
+    );
     stub("scripts/lint.sh", "");
     stub("scripts/api.sh", "");
     // A package brings the program of its own name, into a folder that is not in PATH.
@@ -71,8 +79,15 @@ test("a machine with every program installs and skips nothing", () => {
 });
 
 test("missing packages are named and installed, with sudo for an ordinary user", () => {
-  for (const [id, sudo] of [[0, ""], [1000, "sudo scripts/"]]) {
-    const { status, output, calls } = run({ without: ["haproxy", "strace"], stubs: { id: `echo ${id}` }, env: NO_SKIPS });
+  for (const [id, sudo] of [
+    [0, ""],
+    [1000, "sudo scripts/"],
+  ]) {
+    const { status, output, calls } = run({
+      without: ["haproxy", "strace"],
+      stubs: { id: `echo ${id}` },
+      env: NO_SKIPS,
+    });
     assert.equal(status, 0, output);
     assert.match(output, /installing with apt.*: haproxy strace$/m);
     assert.equal(calls.match(/.*apt-install.*/)[0], `${sudo}apt-install.sh haproxy strace`);
@@ -127,7 +142,10 @@ test("MOIM_TEST_NO_SKIPS fails on a missing program", () => {
 });
 
 test("MOIM_TEST_NO_SKIPS fails on a skipped test, unless it needs released binaries", () => {
-  for (const [reason, expected] of [["needs luck", 1], ["needs release 0123abc", 0]]) {
+  for (const [reason, expected] of [
+    ["needs luck", 1],
+    ["needs release 0123abc", 0],
+  ]) {
     // The report is that of the real test runner, because test.sh depends on its format.
     const npm = `[ "$1" != test ] || "${process.execPath}" --test-reporter=spec -e 'require("node:test")("a test", { skip: "${reason}" })'`;
     const { status, output } = run({ stubs: { npm }, env: NO_SKIPS });
@@ -144,19 +162,36 @@ test("a failed client test fails the run", () => {
 const testsIn = (calls) => calls.match(/(?<=--include-ignored --exact ).*|--doc$|^clients .*/gm);
 
 test("an area runs its own Rust and client tests, and no argument runs all", () => {
-  assert.deepEqual(testsIn(run({ args: ["store"] }).calls), ["disk::fills", "clients b.test.mjs with target/checked/moim"]);
-  assert.deepEqual(testsIn(run({}).calls), ["chat::tests::talks", "disk::fills", "--doc", "clients a.test.mjs b.test.mjs with target/checked/moim"]);
+  assert.deepEqual(testsIn(run({ args: ["store"] }).calls), [
+    "disk::fills",
+    "clients b.test.mjs with target/checked/moim",
+  ]);
+  assert.deepEqual(testsIn(run({}).calls), [
+    "chat::tests::talks",
+    "disk::fills",
+    "--doc",
+    "clients a.test.mjs b.test.mjs with target/checked/moim",
+  ]);
 });
 
 test("quick uses neither sudo nor an optimised build, and misses no third-party program", () => {
-  const { status, output, calls } = run({ args: ["quick"], without: ["haproxy"], stubs: { id: "echo 1000" }, env: NO_SKIPS });
+  const { status, output, calls } = run({
+    args: ["quick"],
+    without: ["haproxy"],
+    stubs: { id: "echo 1000" },
+    env: NO_SKIPS,
+  });
   assert.equal(status, 0, output);
   assert.doesNotMatch(calls, /sudo|apt-|--profile checked/);
   assert.deepEqual(testsIn(calls), ["disk::fills", "clients a.test.mjs with target/debug/moim"]);
 });
 
 test("an ignored Rust test runs if its needs are met, and is a skip otherwise", () => {
-  for (const [reason, runs, expected] of [["needs root, strace", true, 0], ["needs root, luck", false, 1], ["a child", false, 0]]) {
+  for (const [reason, runs, expected] of [
+    ["needs root, strace", true, 0],
+    ["needs root, luck", false, 1],
+    ["a child", false, 0],
+  ]) {
     const files = { ignored: `disk::fills: test\ntest disk::fills ... ignored, ${reason}\n` };
     const { status, output, calls } = run({ args: ["store"], files, env: NO_SKIPS });
     assert.deepEqual([calls.includes("--include-ignored"), status], [runs, expected], output);
@@ -182,7 +217,10 @@ test("a test without an area and a pattern without a test fail each kind of run"
   for (const [files, error] of [
     [{ "tests/clients/ab.test.mjs": "" }, /clients\/ab belongs to no area/],
     [{ "tests/clients/folder/a.test.mjs": "" }, /clients\/folder\/a belongs to no area/],
-    [{ "rust-tests": `${FILES["rust-tests"]}disks::only_in_quick: test\n` }, /node\/disks::only_in_quick belongs to no area/],
+    [
+      { "rust-tests": `${FILES["rust-tests"]}disks::only_in_quick: test\n` },
+      /node\/disks::only_in_quick belongs to no area/,
+    ],
     [{ "tests/areas.txt": `${FILES["tests/areas.txt"]}  lib/gone\n` }, /lib\/gone matches no test/],
   ]) {
     for (const args of [[], ["quick"], ["chat"]]) {

@@ -17,7 +17,8 @@ test("clients keep their ids, rooms and messages through a rolling restart, and 
 
   const report = await moim(["rolling-restart", `--admin=127.0.0.1:${adminPorts[0]}`], { env, timeout: 3 * PATIENCE });
   assert.match(report, /^all: .* 0 lost/m);
-  for (const load of loads) assert.deepEqual(await load.finish({ demand: { acked: 10, reconnects: load.members.length } }), []);
+  for (const load of loads)
+    assert.deepEqual(await load.finish({ demand: { acked: 10, reconnects: load.members.length } }), []);
   assert.deepEqual(sessions(), before);
   for (const port of adminPorts) assert.deepEqual((await http(port, "/v1/state")).json.sids, before);
 });

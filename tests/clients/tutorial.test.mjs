@@ -106,9 +106,25 @@ test("a missed message, a new session, a lost client or another wording differs 
     await printed.awaitExcerpt(terminal, restart);
   }
 
-  await compare((text) => text.replaceAll("node2", "node1").replace(/\d+ ms/g, "7 ms").replace(/sent \d+/, "sent 950"));
-  const changes = [["missed 0", "missed 1"], [/sid \S+,/, "sid 0123456789abcdef,"], ["recovered: true", "recovered: false"], ["0 lost", "1 lost"], ["draining", "emptying"]];
-  for (const [from, to] of changes) await assert.rejects(compare((text) => text.replace(from, to)), assert.AssertionError, to);
+  await compare((text) =>
+    text
+      .replaceAll("node2", "node1")
+      .replace(/\d+ ms/g, "7 ms")
+      .replace(/sent \d+/, "sent 950"),
+  );
+  const changes = [
+    ["missed 0", "missed 1"],
+    [/sid \S+,/, "sid 0123456789abcdef,"],
+    ["recovered: true", "recovered: false"],
+    ["0 lost", "1 lost"],
+    ["draining", "emptying"],
+  ];
+  for (const [from, to] of changes)
+    await assert.rejects(
+      compare((text) => text.replace(from, to)),
+      assert.AssertionError,
+      to,
+    );
 });
 
 /// Stands for two tabs of the chat page.
@@ -123,7 +139,10 @@ console.log("both have joined");`;
 
 test("the README's commands print what it says, beside moim dev and two tabs", { skip }, async (t) => {
   const [reader, printed, steps] = [await Reader.open(t), new PrintedOutput(), new Page("README.md").consoleCommands()];
-  assert.ok(steps.some(({ command }) => command === "moim rolling-restart") && steps.some(({ command }) => /^curl .*\/v1\/state/.test(command)));
+  assert.ok(
+    steps.some(({ command }) => command === "moim rolling-restart") &&
+      steps.some(({ command }) => /^curl .*\/v1\/state/.test(command)),
+  );
   const [dev, tabs, terminal] = [reader.terminal(), reader.terminal(), reader.terminal()];
   await dev.start("moim dev");
   await dev.until("the nodes are ready", (text) => text.includes("nodes are ready"));
@@ -147,7 +166,8 @@ process.exit();`;
 test("the webhook's receiver gets each message once across a kill -9", { skip }, async (t) => {
   const [reader, page] = [await Reader.open(t), new Guide("extend/webhook.md")];
   const [node, terminal] = [reader.terminal(), reader.terminal()];
-  const send = (text) => untilSuccess(terminal, `curl -sf 127.0.0.1:3100/v1/rooms/lobby/messages -d '{"text":"${text}","mid":"${text}"}'`);
+  const send = (text) =>
+    untilSuccess(terminal, `curl -sf 127.0.0.1:3100/v1/rooms/lobby/messages -d '{"text":"${text}","mid":"${text}"}'`);
   const receive = async (text) => {
     await terminal.run("node receiver.mjs & true");
     await untilSuccess(terminal, `grep -q '"text":"${text}"' events.jsonl`);

@@ -31,13 +31,15 @@ class Chat {
   histories = new Map(ROOMS.map((room) => [room, []]));
 
   async write(count) {
-    await Promise.all(Array.from({ length: PENDING_MESSAGES }, async () => {
-      while (count-- > 0) {
-        const room = this.random.pick(ROOMS);
-        const text = prose(this.random.chance(room === ROOMS[0] ? 1 : 0.02) ? 512 + this.random.below(8000) : 100);
-        this.histories.get(room).push({ id: await this.writers.send(room, text), text });
-      }
-    }));
+    await Promise.all(
+      Array.from({ length: PENDING_MESSAGES }, async () => {
+        while (count-- > 0) {
+          const room = this.random.pick(ROOMS);
+          const text = prose(this.random.chance(room === ROOMS[0] ? 1 : 0.02) ? 512 + this.random.below(8000) : 100);
+          this.histories.get(room).push({ id: await this.writers.send(room, text), text });
+        }
+      }),
+    );
   }
 
   /// Imports the histories of empty rooms.
@@ -64,10 +66,14 @@ const journalTime = (node) => journalFile(node)?.mtimeMs ?? 0;
 async function writeUntilJournaled(chat, node) {
   const before = journalTime(node);
   await chat.write(ROOMS.length);
-  await eventually("a checkpoint is appended to the journal", async () => {
-    await chat.write(1);
-    return journalTime(node) > before;
-  }, { every: 100 });
+  await eventually(
+    "a checkpoint is appended to the journal",
+    async () => {
+      await chat.write(1);
+      return journalTime(node) > before;
+    },
+    { every: 100 },
+  );
 }
 
 const restart = (node) => node.cluster.restart(node);
@@ -78,46 +84,51 @@ async function killAndStart(node) {
   await node.cluster.ready(node);
 }
 
-const upgradeAndRollBack = (release) => withCluster({ start: false }, async ({ cluster, cleanup }) => {
-  const old = unpack(release, cluster.folder);
-  const [node, ...others] = cluster.nodes;
-  for (const other of others) other.bin = old;
-  node.bin = join(cluster.folder, "moim");
-  symlinkSync(old, node.bin);
-  for (const each of cluster.nodes) each.start();
-  await cluster.allReady();
-  const chat = new Chat();
-  cleanup(() => chat.writers.close());
-  await chat.writers.join(others, ROOMS);
-  await (NO_IMPORT.includes(release) ? chat.write(MESSAGES) : chat.importInto(node, MESSAGES));
-  await cluster.stateHashes();
-
-  async function changeTo(program, change) {
-    const logStart = node.log().length;
-    rmSync(node.bin);
-    symlinkSync(resolve(program), node.bin);
-    await change(node);
-    assert.equal(statSync(`/proc/${node.pid}/exe`).ino, statSync(program).ino, `the node runs ${program}`);
-    await chat.verify(node);
-    // A release has to rebuild after an interrupted merge. A stop logs the interruption, but a kill cannot.
-    const log = node.log().slice(logStart);
-    if (change !== killAndStart && !INTERRUPTED_MERGE.test(log)) assert.doesNotMatch(log, REBUILD);
-  }
-
-  await changeTo(BIN, restart);
-  for (const rollBack of [restart, killAndStart, ...(RESTART_ONLY.includes(release) ? [] : [upgrade])]) {
-    await writeUntilJournaled(chat, node);
-    await changeTo(old, rollBack);
-    await chat.write(ROOMS.length);
+const upgradeAndRollBack = (release) =>
+  withCluster({ start: false }, async ({ cluster, cleanup }) => {
+    const old = unpack(release, cluster.folder);
+    const [node, ...others] = cluster.nodes;
+    for (const other of others) other.bin = old;
+    node.bin = join(cluster.folder, "moim");
+    symlinkSync(old, node.bin);
+    for (const each of cluster.nodes) each.start();
+    await cluster.allReady();
+    const chat = new Chat();
+    cleanup(() => chat.writers.close());
+    await chat.writers.join(others, ROOMS);
+    await (NO_IMPORT.includes(release) ? chat.write(MESSAGES) : chat.importInto(node, MESSAGES));
     await cluster.stateHashes();
-    // The release writes a checkpoint when it stops, which makes the journal stale.
-    await changeTo(BIN, rollBack === upgrade ? upgrade : restart);
-  }
-});
+
+    async function changeTo(program, change) {
+      const logStart = node.log().length;
+      rmSync(node.bin);
+      symlinkSync(resolve(program), node.bin);
+      await change(node);
+      assert.equal(statSync(`/proc/${node.pid}/exe`).ino, statSync(program).ino, `the node runs ${program}`);
+      await chat.verify(node);
+      // A release has to rebuild after an interrupted merge. A stop logs the interruption, but a kill cannot.
+      const log = node.log().slice(logStart);
+      if (change !== killAndStart && !INTERRUPTED_MERGE.test(log)) assert.doesNotMatch(log, REBUILD);
+    }
+
+    await changeTo(BIN, restart);
+    for (const rollBack of [restart, killAndStart, ...(RESTART_ONLY.includes(release) ? [] : [upgrade])]) {
+      await writeUntilJournaled(chat, node);
+      await changeTo(old, rollBack);
+      await chat.write(ROOMS.length);
+      await cluster.stateHashes();
+      // The release writes a checkpoint when it stops, which makes the journal stale.
+      await changeTo(BIN, rollBack === upgrade ? upgrade : restart);
+    }
+  });
 
 // Small clusters run in parallel, because they mostly wait for checkpoints.
 describe("an aged store", { concurrency: !process.env.MOIM_TEST_AGED_MESSAGES }, () => {
   for (const release of sampleOf(releases)) {
-    test(`keeps every message through upgrades from ${release} and rollbacks`, { skip: skipWithoutRelease(release) }, upgradeAndRollBack(release));
+    test(
+      `keeps every message through upgrades from ${release} and rollbacks`,
+      { skip: skipWithoutRelease(release) },
+      upgradeAndRollBack(release),
+    );
   }
 });

@@ -55,14 +55,20 @@ class Dev {
     const socket = io(`http://127.0.0.1:${this.port}`, { forceNew: true, auth: { name }, reconnectionDelay: 50 });
     this.sockets.push(socket);
     const client = { socket, lines: [], disconnects: 0 };
-    socket.on("line", (line) => client.lines.push(line)).on("disconnect", () => client.disconnects++).emit("add user", name);
+    socket
+      .on("line", (line) => client.lines.push(line))
+      .on("disconnect", () => client.disconnects++)
+      .emit("add user", name);
     await eventually(`${name} has joined`, () => client.lines.includes(`${name} has joined`));
     return client;
   }
 
   edit(name, from, to) {
     assert.ok(this.read(name).includes(from), from);
-    writeFileSync(join(this.app, name), this.read(name).replace(from, () => to));
+    writeFileSync(
+      join(this.app, name),
+      this.read(name).replace(from, () => to),
+    );
   }
 }
 
@@ -88,8 +94,13 @@ test("two tabs use an edited program without a reconnect", { skip: !CHROMIUM && 
       lines.push(`${name} ${formatted}`);
       for (const tab of tabs) await tab.page.getByText(lines.at(-1)).first().waitFor();
     }
-    assert.deepEqual(await tabs[1].page.locator("#lines p").allTextContents(), lines, "nobody has left or joined again");
-    for (const { page, id } of tabs) assert.deepEqual([await page.textContent("#socket"), await page.textContent("#disconnects")], [id, "0"]);
+    assert.deepEqual(
+      await tabs[1].page.locator("#lines p").allTextContents(),
+      lines,
+      "nobody has left or joined again",
+    );
+    for (const { page, id } of tabs)
+      assert.deepEqual([await page.textContent("#socket"), await page.textContent("#disconnects")], [id, "0"]);
   }
   await bothWrite("one", "says: one");
 
@@ -141,18 +152,27 @@ test("a script that has crashed starts again at the next change", async (t) => {
   await dev.says(/worker1 ended .*Clients wait/);
   assert.equal((await http(dev.port, "/")).status, 503);
   dev.edit("server.js", "says", "writes");
-  await dev.says(/worker2 has replaced worker1\. 0 clients moved, 1 reconnected\.\n {2}1 reconnected because its worker was lost without a graceful shutdown/);
+  await dev.says(
+    /worker2 has replaced worker1\. 0 clients moved, 1 reconnected\.\n {2}1 reconnected because its worker was lost without a graceful shutdown/,
+  );
   assert.equal((await http(dev.port, "/")).status, 200);
 });
 
 test("--deploy-every says what moved, what reconnected and why, and continues after a failed deploy", async (t) => {
   const dev = new Dev(t);
-  dev.edit("server.js", "{ handover: true }", '{ handover: { save: (socket) => socket.handshake.auth.name !== "eve", restore() {} } }');
-  appendFileSync(join(dev.app, "server.js"), `
+  dev.edit(
+    "server.js",
+    "{ handover: true }",
+    '{ handover: { save: (socket) => socket.handshake.auth.name !== "eve", restore() {} } }',
+  );
+  appendFileSync(
+    join(dev.app, "server.js"),
+    `
     (await import("node:fs")).writeFileSync("built.js", String(process.pid));
     console.log("began %d", performance.timeOrigin);
     process.on("exit", () => console.log("exits %d", Date.now()));
-  `);
+  `,
+  );
   await dev.start(dev.app, "--deploy-every", "1s");
   await dev.says(/worker1 is ready/);
   await dev.says(/worker2 has replaced/);
@@ -177,7 +197,12 @@ test("--deploy-every says what moved, what reconnected and why, and continues af
   const deploys = [...dev.log().matchAll(/^Deployed .* (\d+) clients? moved, (\d+) reconnected/gm)];
   const sum = (group) => deploys.reduce((total, deploy) => total + Number(deploy[group]), 0);
   const failed = dev.log().match(/The deploy has failed/g).length;
-  await dev.says(new RegExp(`^Deploys in total: ${deploys.length} done, ${failed} failed\\. ${sum(1)} clients moved, ${sum(2)} reconnected\\.$`, "m"));
+  await dev.says(
+    new RegExp(
+      `^Deploys in total: ${deploys.length} done, ${failed} failed\\. ${sum(1)} clients moved, ${sum(2)} reconnected\\.$`,
+      "m",
+    ),
+  );
   await eventually("the program has ended", () => dev.pids().every(hasEnded));
 });
 
@@ -197,14 +222,19 @@ test("with --stop-first, clients and page requests wait until the new process is
   assert.deepEqual(dev.pids().map(hasEnded), [true]);
   const page = http(dev.port, "/");
   ada.socket.emit("new message", "in the gap");
-  assert.match(await moim(["status", ...adminOf({ admin: dev.port + 101 })]), /^worker1 stopped .* ago: 0 clients moved, 1 still waiting, 0 reconnected$/m);
+  assert.match(
+    await moim(["status", ...adminOf({ admin: dev.port + 101 })]),
+    /^worker1 stopped .* ago: 0 clients moved, 1 still waiting, 0 reconnected$/m,
+  );
   process.kill(Number(dev.log().match(/^paused (\d+)/m)[1]), "SIGUSR2");
   await dev.says(/worker2 has replaced worker1\. 1 client moved \(1 with a gap\), 0 reconnected\./);
   assert.equal((await page).status, 200);
   await eventually("the event of the gap", () => ada.lines.includes("ada says: in the gap"));
 
   dev.edit("server.js", pause, "const");
-  await dev.says(/The deploy has failed: worker3 .*\nNo process runs, so clients wait\. The next change deploys again\./);
+  await dev.says(
+    /The deploy has failed: worker3 .*\nNo process runs, so clients wait\. The next change deploys again\./,
+  );
   assert.equal((await http(dev.port, "/")).status, 503);
   dev.edit("server.js", "const const", "const");
   await dev.says(/worker4 has replaced worker2\. 1 client moved \(1 with a gap\), 0 reconnected\./);

@@ -42,7 +42,8 @@ class Browser {
     if (!$("search").contains(document.activeElement) || isList !== previous.isList) $("find-title").focus();
     if (!isList || !location.hash) scrollTo(0, 0);
     await refreshed;
-    if (document.activeElement === $("find-title")) [...document.links].find(({ hash }) => hash === history.state?.followed)?.focus();
+    if (document.activeElement === $("find-title"))
+      [...document.links].find(({ hash }) => hash === history.state?.followed)?.focus();
   }
 
   /** Changes the URL without adding a history entry. @param {string} url */
@@ -73,7 +74,9 @@ class Browser {
   async #load() {
     if (!latest) return [remark("Waiting for the cluster…")];
     if (!mayRead() && this.route.kind !== "node") return [remark(NEEDS_READ_ROLE)];
-    const warnings = latest.leader ? [] : [element("p", "wait", `${latest.node} has no contact with a leader, so this may be out of date.`)];
+    const warnings = latest.leader
+      ? []
+      : [element("p", "wait", `${latest.node} has no contact with a leader, so this may be out of date.`)];
     if (this.#offersNamespaces) this.#readNamespaces().catch(() => {}); // The view reports why reads fail.
     return [...warnings, ...(await PAGES[this.route.kind].view(this.route))];
   }
@@ -108,7 +111,10 @@ class Browser {
       tab.ariaCurrent = String([kind, LIST_OF[kind]].includes(tab.dataset.kind));
     }
     const names = [...new Set(["/", ...this.#namespaces, ns])];
-    render($("namespace"), names.map((each) => new Option(each, each)));
+    render(
+      $("namespace"),
+      names.map((each) => new Option(each, each)),
+    );
     if ($("namespace").value !== ns) $("namespace").value = ns;
     $("namespace").hidden = names.length < 2 || !this.#offersNamespaces;
     drawNodes();

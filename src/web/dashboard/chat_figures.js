@@ -23,7 +23,10 @@ function formatBytes(bytes) {
 function retentionFigure({ messages, bytes, ttl_ms: ttl }) {
   const days = ttl / 86_400_000;
   const time = ttl >= UNLIMITED ? "forever" : Number.isInteger(days) ? count(days, "day") : duration(ttl);
-  const limits = [messages < UNLIMITED && `${formatNumber(messages)} messages`, bytes < UNLIMITED && formatBytes(bytes)].filter(Boolean);
+  const limits = [
+    messages < UNLIMITED && `${formatNumber(messages)} messages`,
+    bytes < UNLIMITED && formatBytes(bytes),
+  ].filter(Boolean);
   return [time, limits.length > 0 ? `retention; ${limits.join(" or ")} per room` : "retention"];
 }
 
@@ -48,8 +51,14 @@ function chatFigures(cluster) {
   const slowest = (percentile) => formatLatency(Math.max(...active.map((each) => each[percentile])));
   const total = (number) => (number == null ? unknown : formatNumber(number));
   return {
-    rate: [total(isComplete ? traffic.reduce((sum, each) => sum + each.per_second, 0) : null), `messages per second${partialSuffix(nodes)}`],
-    acks: active.length > 0 ? [slowest("ack_p50_ms"), `ack latency; 99 % within ${slowest("ack_p99_ms")}`] : [unknown, "ack latency"],
+    rate: [
+      total(isComplete ? traffic.reduce((sum, each) => sum + each.per_second, 0) : null),
+      `messages per second${partialSuffix(nodes)}`,
+    ],
+    acks:
+      active.length > 0
+        ? [slowest("ack_p50_ms"), `ack latency; 99 % within ${slowest("ack_p99_ms")}`]
+        : [unknown, "ack latency"],
     rooms: [total(chat?.rooms), chat?.rooms === 1 ? "room" : "rooms"],
     users: [total(chat?.users), chat?.users === 1 ? "user" : "users"],
     retention: chat?.retention ? retentionFigure(chat.retention) : [unknown, "retention"],

@@ -11,8 +11,17 @@ async function roomDetails(route) {
   const members = room.users.map(({ user, online }) => [link("user", user, ns), presence(online)]);
   const [messages, sessions] = await Promise.all([messagePage(route, roomLabel(room)), roomSessions(route, room)]);
   return [
-    properties({ conversation: room.direct && roomLabel(room), namespace: ns, members: room.members, online: onlineCount(room.online), entries: room.entries }),
-    titledGroup("Members", ...table.draw(["User", "State"], members, room.next ? { total: room.members, hasMore: true } : {})),
+    properties({
+      conversation: room.direct && roomLabel(room),
+      namespace: ns,
+      members: room.members,
+      online: onlineCount(room.online),
+      entries: room.entries,
+    }),
+    titledGroup(
+      "Members",
+      ...table.draw(["User", "State"], members, room.next ? { total: room.members, hasMore: true } : {}),
+    ),
     titledGroup("Messages", ...messages),
     titledGroup("Sessions in this room", ...sessions),
   ];
@@ -27,18 +36,24 @@ async function roomDetails(route) {
 async function roomSessions(route, { room, sids, next }) {
   const table = new Table(route, "sessions");
   const sessions = new Map(sids.map((each) => [each.sid, each]));
-  if (!next && sessions.size < Math.min(table.limit, API_LIMIT_MAX)) return sessionTable(table, [...sessions.values()], route.ns, {});
+  if (!next && sessions.size < Math.min(table.limit, API_LIMIT_MAX))
+    return sessionTable(table, [...sessions.values()], route.ns, {});
   const { rooms } = await source.read(path`/v1/rooms?ns=${route.ns}&prefix=${room}&limit=1`);
   const total = rooms.find((row) => row.room === room)?.sids;
   // Most members of a large room are offline, so its sessions are on later pages.
   let after = next;
   for (let pages = 0; after && pages < table.limit && sessions.size < Math.min(table.limit, total); pages++) {
-    const page = await source.read(resourcePath("rooms", room) + path`ns=${route.ns}&limit=${API_LIMIT_MAX}&after=${after}`);
+    const page = await source.read(
+      resourcePath("rooms", room) + path`ns=${route.ns}&limit=${API_LIMIT_MAX}&after=${after}`,
+    );
     for (const each of page.sids) sessions.set(each.sid, each);
     after = page.next;
   }
   const shown = [...sessions.values()].slice(0, Math.max(table.limit, sids.length));
-  return sessionTable(table, shown, route.ns, { total, hasMore: total > shown.length && (Boolean(next) || table.limit < API_LIMIT_MAX) });
+  return sessionTable(table, shown, route.ns, {
+    total,
+    hasMore: total > shown.length && (Boolean(next) || table.limit < API_LIMIT_MAX),
+  });
 }
 
 /** @type {View} */
@@ -46,10 +61,15 @@ async function userDetails(route) {
   const found = await source.read(resourcePath("users", route.name)).catch(nullIfNotFound);
   if (!found) return [remark("There is no such user: nobody with this name has a room, a session or a ban.")];
   const { user, online, banned, namespaces } = found;
-  const groups = await Promise.all(namespaces.map(async ({ ns, rooms, sids }) => [
-    titledGroup(`Sessions in ${ns}`, ...sessionTable(new Table(route, "sessions"), sids, ns, {})),
-    titledGroup(`Rooms in ${ns}`, ...(await joinedRoomTable(new Table(route, "rooms", `rows${ns}`), { user, ns, rooms }))),
-  ]));
+  const groups = await Promise.all(
+    namespaces.map(async ({ ns, rooms, sids }) => [
+      titledGroup(`Sessions in ${ns}`, ...sessionTable(new Table(route, "sessions"), sids, ns, {})),
+      titledGroup(
+        `Rooms in ${ns}`,
+        ...(await joinedRoomTable(new Table(route, "rooms", `rows${ns}`), { user, ns, rooms })),
+      ),
+    ]),
+  );
   const ban = banned ? element("bdi", "bad", `Banned${banned.reason ? `: ${banned.reason}` : ""}`) : undefined;
   return [properties({ state: presence(online), access: ban }), userActions(user), ...groups.flat()];
 }
@@ -79,11 +99,21 @@ async function nodeDetails(route) {
   const { name, ns } = route;
   const node = latest.nodes.find((each) => each.name === name);
   if (!node) return [remark("There is no such node in the cluster. It may have been removed.")];
-  const addresses = properties({ "client address": node.client ?? unknown, "admin address": node.admin ?? unknown, "peer address": node.peer });
+  const addresses = properties({
+    "client address": node.client ?? unknown,
+    "admin address": node.admin ?? unknown,
+    "peer address": node.peer,
+  });
   if (!mayRead()) return [addresses, remark(NEEDS_READ_ROLE)];
   const table = new Table(route, "sessions");
   const { sids, next } = await table.read(path`/v1/sids?ns=${ns}&node=${name}`, "sids");
-  return [addresses, titledGroup(`Sessions in ${ns}`, ...sessionTable(table, sids, ns, { hasMore: Boolean(next), empty: "No chat sessions in this namespace." }))];
+  return [
+    addresses,
+    titledGroup(
+      `Sessions in ${ns}`,
+      ...sessionTable(table, sids, ns, { hasMore: Boolean(next), empty: "No chat sessions in this namespace." }),
+    ),
+  ];
 }
 
 /** @param {string} user */

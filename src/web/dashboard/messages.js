@@ -39,15 +39,16 @@ async function messagePage(route, label) {
  * @param {string} url
  * @param {string} label
  */
-const sendAction = (url, label) => action("Send a message…", {
-  title: `Send a message to ${label}`,
-  text: "It comes from the server, and stays in the room's history.",
-  input: true,
-  run: async (text) => {
-    await source.change(url, { text });
-    return `Sent to ${label}.`;
-  },
-});
+const sendAction = (url, label) =>
+  action("Send a message…", {
+    title: `Send a message to ${label}`,
+    text: "It comes from the server, and stays in the room's history.",
+    input: true,
+    run: async (text) => {
+      await source.change(url, { text });
+      return `Sent to ${label}.`;
+    },
+  });
 
 /**
  * @param {string} room
@@ -56,7 +57,13 @@ const sendAction = (url, label) => action("Send a message…", {
  */
 function messageRow(room, ns, { id, at, user, text, fields, edited }) {
   const author = user === null ? element("i", "", "the server") : link("user", user, ns);
-  const head = element("p", "", author, " ", element("small", "", `${WHEN.format(at)}${edited ? " · edited" : ""} · ${id}`));
+  const head = element(
+    "p",
+    "",
+    author,
+    " ",
+    element("small", "", `${WHEN.format(at)}${edited ? " · edited" : ""} · ${id}`),
+  );
   const body = element("div", "text", element("bdi", "", messageText(text)));
   if (fields) body.append(element("small", "", JSON.stringify(fields)));
   const characters = [...messageText(text)];

@@ -31,11 +31,13 @@ function render(parent, children) {
 /** @param {Iterable<Node>} nodes */
 function byKey(nodes) {
   const counts = new Map();
-  return new Map([...nodes].map((node) => {
-    const key = `${node.nodeName} ${node instanceof HTMLElement ? node.dataset.key : ""}`;
-    counts.set(key, (counts.get(key) ?? 0) + 1);
-    return [`${counts.get(key)} ${key}`, node];
-  }));
+  return new Map(
+    [...nodes].map((node) => {
+      const key = `${node.nodeName} ${node instanceof HTMLElement ? node.dataset.key : ""}`;
+      counts.set(key, (counts.get(key) ?? 0) + 1);
+      return [`${counts.get(key)} ${key}`, node];
+    }),
+  );
 }
 
 /**
@@ -70,7 +72,11 @@ function patch(node, model) {
 /** Labelled values. Undefined ones are omitted. @param {Record<string, Node | string | number | undefined>} values */
 function properties(values) {
   const known = Object.entries(values).filter(([, value]) => value !== undefined);
-  return element("dl", "properties", ...known.map(([label, value]) => element("div", "", element("dt", "", label), element("dd", "", value))));
+  return element(
+    "dl",
+    "properties",
+    ...known.map(([label, value]) => element("div", "", element("dt", "", label), element("dd", "", value))),
+  );
 }
 
 /** @param {string} text */
@@ -80,4 +86,5 @@ const remark = (text) => element("p", "remark", text);
  * @param {string} title
  * @param {Node[]} children
  */
-const titledGroup = (title, ...children) => keyed(title, element("div", "group", element("h3", "", title), ...children));
+const titledGroup = (title, ...children) =>
+  keyed(title, element("div", "group", element("h3", "", title), ...children));

@@ -9,7 +9,10 @@ class Route {
   /** An unknown URL shows the list of rooms. @param {string} hash */
   constructor(hash) {
     this.params = new URLSearchParams(hash.slice(1));
-    this.kind = Object.entries(LIST_OF).flat().find((kind) => (kind in LIST_OF ? this.params.get(kind) : kind && this.params.has(kind))) ?? "rooms";
+    this.kind =
+      Object.entries(LIST_OF)
+        .flat()
+        .find((kind) => (kind in LIST_OF ? this.params.get(kind) : kind && this.params.has(kind))) ?? "rooms";
     this.isList = !(this.kind in LIST_OF);
     /** For a list, this is the search text. */
     this.name = this.params.get(this.kind) ?? "";
@@ -30,10 +33,12 @@ class Route {
 }
 
 /** @param {string} kind */
-const urlOf = (kind, name = "", ns = "/") => `#${new URLSearchParams({ [kind]: name, ...(ns !== "/" && { ns }) })}`.replace(/=(?=&|$)/, "");
+const urlOf = (kind, name = "", ns = "/") =>
+  `#${new URLSearchParams({ [kind]: name, ...(ns !== "/" && { ns }) })}`.replace(/=(?=&|$)/, "");
 
 /**
  * @param {keyof typeof LIST_OF} kind
  * @param {string} name
  */
-const link = (kind, name, ns = "/", label = name) => Object.assign(element("a", "", element("bdi", "", label)), { href: urlOf(kind, name, ns) });
+const link = (kind, name, ns = "/", label = name) =>
+  Object.assign(element("a", "", element("bdi", "", label)), { href: urlOf(kind, name, ns) });

@@ -29,7 +29,9 @@ class Table {
     const missing = () => this.limit - lists[fields[0]].length;
     let page;
     do {
-      page = await source.read(url + path`&limit=${Math.min(missing(), API_LIMIT_MAX)}` + (page ? path`&after=${page.next}` : ""));
+      page = await source.read(
+        url + path`&limit=${Math.min(missing(), API_LIMIT_MAX)}` + (page ? path`&after=${page.next}` : ""),
+      );
       for (const field of fields) lists[field].push(...page[field]);
     } while (page.next && missing() > 0);
     return { ...page, ...lists };
@@ -43,13 +45,27 @@ class Table {
   draw(headings, rows, { total, hasMore = total > rows.length, empty = `No ${this.noun}.` }) {
     if (rows.length === 0 && !hasMore) return [remark(empty)];
     const head = element("tr", "", ...headings.map((heading) => element("th", "", heading)));
-    const body = rows.map((cells) => keyed(cells[0].hash, element("tr", "", ...cells.map((cell) => element("td", "", cell)))));
+    const body = rows.map((cells) =>
+      keyed(cells[0].hash, element("tr", "", ...cells.map((cell) => element("td", "", cell)))),
+    );
     const table = element("table", "", element("thead", "", head), element("tbody", "", ...body));
     const isCutOff = total > rows.length;
     if (!hasMore && !isCutOff) return [table];
-    const shown = isCutOff ? `${formatNumber(rows.length)} of ${formatNumber(total)}` : `the first ${formatNumber(rows.length)}`;
-    const more = button(`Show more ${this.noun}`, () => browser.replace(this.route.with(this.param, this.limit + Math.min(this.limit * 3, API_LIMIT_MAX))));
-    return [table, element("p", "actions remark", `Showing ${shown} ${this.noun}. `, hasMore ? more : "The admin API lists no more.")];
+    const shown = isCutOff
+      ? `${formatNumber(rows.length)} of ${formatNumber(total)}`
+      : `the first ${formatNumber(rows.length)}`;
+    const more = button(`Show more ${this.noun}`, () =>
+      browser.replace(this.route.with(this.param, this.limit + Math.min(this.limit * 3, API_LIMIT_MAX))),
+    );
+    return [
+      table,
+      element(
+        "p",
+        "actions remark",
+        `Showing ${shown} ${this.noun}. `,
+        hasMore ? more : "The admin API lists no more.",
+      ),
+    ];
   }
 }
 
@@ -78,7 +94,12 @@ function sessionState({ node, attached }) {
  * @param {Parameters<Table["draw"]>[2]} extent
  */
 function sessionTable(table, sessions, ns, extent) {
-  const rows = sessions.map((each) => [link("session", each.sid, ns), link("user", each.user, ns), link("node", each.node, ns), sessionState(each)]);
+  const rows = sessions.map((each) => [
+    link("session", each.sid, ns),
+    link("user", each.user, ns),
+    link("node", each.node, ns),
+    sessionState(each),
+  ]);
   return table.draw(["Session", "User", "Node", "State"], rows, extent);
 }
 
@@ -90,7 +111,13 @@ function sessionTable(table, sessions, ns, extent) {
 async function joinedRoomTable(table, { user, ns, rooms }) {
   const shown = rooms.slice(0, table.limit);
   const hasDirect = shown.some((room) => room.startsWith("moim:"));
-  const details = hasDirect ? await table.read(resourcePath("users", user, "/rooms") + path`ns=${ns}`, "rooms").catch(nullIfNotFound) : null;
+  const details = hasDirect
+    ? await table.read(resourcePath("users", user, "/rooms") + path`ns=${ns}`, "rooms").catch(nullIfNotFound)
+    : null;
   const labels = new Map(details?.rooms.map((row) => [row.room, roomLabel(row)]));
-  return table.draw(["Room"], shown.map((room) => [link("room", room, ns, labels.get(room))]), { total: rooms.length });
+  return table.draw(
+    ["Room"],
+    shown.map((room) => [link("room", room, ns, labels.get(room))]),
+    { total: rooms.length },
+  );
 }

@@ -36,13 +36,26 @@ function workerRow(worker, nodeCount) {
 function lastStopsOf(reports) {
   const stops = new Map();
   for (const stop of reports.flatMap((report) => report.stops ?? [])) {
-    const sum = stops.get(stop.id) ?? { name: stop.name, age_ms: Infinity, moving: 0, moved: 0, moved_with_gap: 0, reasons: new Map() };
+    const sum = stops.get(stop.id) ?? {
+      name: stop.name,
+      age_ms: Infinity,
+      moving: 0,
+      moved: 0,
+      moved_with_gap: 0,
+      reasons: new Map(),
+    };
     sum.age_ms = Math.min(sum.age_ms, stop.age_ms);
     for (const field of ["moving", "moved", "moved_with_gap"]) sum[field] += stop[field];
-    for (const [why, clients] of Object.entries(stop.reconnected)) sum.reasons.set(why, (sum.reasons.get(why) ?? 0) + clients);
+    for (const [why, clients] of Object.entries(stop.reconnected))
+      sum.reasons.set(why, (sum.reasons.get(why) ?? 0) + clients);
     stops.set(stop.id, sum);
   }
-  const ready = new Set(reports.flatMap(({ connected }) => connected).filter(({ phase }) => phase === "ready").map(({ id }) => id));
+  const ready = new Set(
+    reports
+      .flatMap(({ connected }) => connected)
+      .filter(({ phase }) => phase === "ready")
+      .map(({ id }) => id),
+  );
   return [...stops.values()].sort((a, b) => b.age_ms - a.age_ms).slice(-Math.max(ready.size, 1));
 }
 
@@ -54,7 +67,8 @@ function stopItems({ name, age_ms: age, moving, moved, moved_with_gap: withGap, 
     ...(moving ? [`${moving} still ${moving === 1 ? "waits" : "wait"}`] : []),
     `${[...reasons.values()].reduce((sum, clients) => sum + clients, 0)} reconnected`,
   ];
-  const reasonItem = ([why, clients]) => element("li", "reason wait", `${clients} reconnected because `, element("bdi", "", why));
+  const reasonItem = ([why, clients]) =>
+    element("li", "reason wait", `${clients} reconnected because `, element("bdi", "", why));
   return [
     element("li", "", element("bdi", "", name), ` stopped ${when} ago: ${counts.join(", ")}`),
     ...[...reasons].sort(([whyA, a], [whyB, b]) => b - a || whyA.localeCompare(whyB, "en")).map(reasonItem),
@@ -65,15 +79,26 @@ function drawWorkers(nodes) {
   const reports = nodes.flatMap((node) => node.workers ?? []);
   const workers = workersOf(reports);
   const sum = (value) => reports.reduce((total, report) => total + value(report), 0);
-  const reconnected = sum(({ totals }) => totals.unmovable + totals.worker_lost + totals.timed_out + totals.backlog_full);
+  const reconnected = sum(
+    ({ totals }) => totals.unmovable + totals.worker_lost + totals.timed_out + totals.backlog_full,
+  );
   $("workers").hidden = reports.length === 0;
   $("worker-table").hidden = workers.length === 0;
-  setText($("worker-facts"), [
-    `${workers.length || "none"} connected${partialSuffix(nodes)}`,
-    `${count(sum((report) => report.waiting_clients), "client")} waiting`,
-    `${sum(({ totals }) => totals.moved)} moved and ${reconnected} reconnected since the nodes started`,
-  ].join(" · "));
-  render($("worker-table").tBodies[0], workers.map((worker) => workerRow(worker, nodes.length)));
+  setText(
+    $("worker-facts"),
+    [
+      `${workers.length || "none"} connected${partialSuffix(nodes)}`,
+      `${count(
+        sum((report) => report.waiting_clients),
+        "client",
+      )} waiting`,
+      `${sum(({ totals }) => totals.moved)} moved and ${reconnected} reconnected since the nodes started`,
+    ].join(" · "),
+  );
+  render(
+    $("worker-table").tBodies[0],
+    workers.map((worker) => workerRow(worker, nodes.length)),
+  );
   const stops = lastStopsOf(reports);
   $("worker-deploy").hidden = stops.length === 0;
   render($("worker-stops"), stops.flatMap(stopItems));

@@ -78,7 +78,8 @@ async function stop(io) {
 
 /** @param {Server} io */
 function checkServer(io) {
-  if (typeof io?.of !== "function" || typeof io.attach !== "function") throw new TypeError("moim: the first argument must be a socket.io Server");
+  if (typeof io?.of !== "function" || typeof io.attach !== "function")
+    throw new TypeError("moim: the first argument must be a socket.io Server");
 }
 
 /** The handle of a server for which moim is switched off. @param {Server} io @returns {Handle} */

@@ -13,8 +13,10 @@ const LIFECYCLE_HOOKS = ["handleConnection", "handleDisconnect"];
 
 /** The instances of the gateways; none if `app` is only an HTTP server. @param {any} app @returns {any[]} */
 function findGateways(app) {
-  const providers = typeof app?.select === "function" ? new DiscoveryService(app.get(ModulesContainer)).getProviders() : [];
-  const isGateway = (/** @type {unknown} */ type) => type && /** @type {any} */ (Reflect).getMetadata(GATEWAY_METADATA, type);
+  const providers =
+    typeof app?.select === "function" ? new DiscoveryService(app.get(ModulesContainer)).getProviders() : [];
+  const isGateway = (/** @type {unknown} */ type) =>
+    type && /** @type {any} */ (Reflect).getMetadata(GATEWAY_METADATA, type);
   return providers.filter(({ metatype, instance }) => instance && isGateway(metatype)).map(({ instance }) => instance);
 }
 
@@ -22,7 +24,8 @@ function findGateways(app) {
 function reportHookResults(gateway) {
   for (const name of LIFECYCLE_HOOKS.filter((name) => gateway[name])) {
     const hook = gateway[name];
-    gateway[name] = (/** @type {unknown[]} */ ...args) => addListenerResult(hook.apply(gateway, args), isAsyncFunction(hook));
+    gateway[name] = (/** @type {unknown[]} */ ...args) =>
+      addListenerResult(hook.apply(gateway, args), isAsyncFunction(hook));
   }
 }
 
@@ -50,8 +53,10 @@ class MoimIoAdapter extends IoAdapter {
     gateways.forEach(reportHookResults);
     if (gateways.length === 0) {
       const warn = this.#options?.warn ?? console.warn;
-      warn("moim: no gateway was found, so a stop does not wait for handleConnection and handleDisconnect. " +
-        "Pass the application to new MoimIoAdapter()");
+      warn(
+        "moim: no gateway was found, so a stop does not wait for handleConnection and handleDisconnect. " +
+          "Pass the application to new MoimIoAdapter()",
+      );
     }
     this.#io = super.createIOServer(port, options);
     // NestJS cannot wait here. A refusal ends the process as an unhandled rejection.

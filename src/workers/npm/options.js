@@ -23,8 +23,14 @@ const isReplayEntry = (value) => isText(value) || (isTexts(value) && value.lengt
 
 /** @type {Schema} */
 const OPTIONS = {
-  handover: ["true, false or an object such as { save, restore }", (value) => typeof value === "boolean" || isObject(value)],
-  move: ['true, false or an object such as { replay: ["join"] }', (value) => typeof value === "boolean" || isObject(value)],
+  handover: [
+    "true, false or an object such as { save, restore }",
+    (value) => typeof value === "boolean" || isObject(value),
+  ],
+  move: [
+    'true, false or an object such as { replay: ["join"] }',
+    (value) => typeof value === "boolean" || isObject(value),
+  ],
   nodes: ["a string or an array of strings", (value) => isText(value) || isTexts(value)],
   token: ["a string", isText],
   ca: ["a string or a Buffer", (value) => isText(value) || Buffer.isBuffer(value)],
@@ -33,7 +39,10 @@ const OPTIONS = {
   enabled: ["true or false", (value) => typeof value === "boolean"],
   emitOnly: ["true or false", (value) => typeof value === "boolean"],
   stopTimeout: ["at least 1000 (milliseconds)", (value) => Number.isFinite(value) && value >= 1000],
-  signals: ['an array such as ["SIGTERM"]', (value) => isTexts(value) && value.every((name) => name in constants.signals)],
+  signals: [
+    'an array such as ["SIGTERM"]',
+    (value) => isTexts(value) && value.every((name) => name in constants.signals),
+  ],
   warn: ["a function", (value) => typeof value === "function"],
 };
 /** @type {Schema} */
@@ -44,7 +53,10 @@ const HANDOVER_OPTIONS = {
 };
 /** @type {Schema} */
 const MOVE_OPTIONS = {
-  replay: ["an array of event names, or of pairs of a name and a first argument", (value) => Array.isArray(value) && value.every(isReplayEntry)],
+  replay: [
+    "an array of event names, or of pairs of a name and a first argument",
+    (value) => Array.isArray(value) && value.every(isReplayEntry),
+  ],
   skip: ["an array of event names", isTexts],
   version: HANDOVER_OPTIONS.version,
 };
@@ -54,9 +66,14 @@ function validate(options, schema, prefix) {
   if (!isObject(options)) throw new TypeError("moim: the options must be an object");
   for (const [key, value] of Object.entries(options)) {
     if (!Object.hasOwn(schema, key)) {
-      throw new TypeError(`moim: there is no option ${prefix}${key}. The options are ${Object.keys(schema).map((name) => prefix + name).join(", ")}`);
+      throw new TypeError(
+        `moim: there is no option ${prefix}${key}. The options are ${Object.keys(schema)
+          .map((name) => prefix + name)
+          .join(", ")}`,
+      );
     }
-    if (value !== undefined && !schema[key][1](value)) throw new TypeError(`moim: ${prefix}${key} must be ${schema[key][0]}`);
+    if (value !== undefined && !schema[key][1](value))
+      throw new TypeError(`moim: ${prefix}${key} must be ${schema[key][0]}`);
   }
 }
 
@@ -69,8 +86,10 @@ function parseAddress(address) {
   } catch {
     // The error below says more.
   }
-  throw new TypeError("moim: MOIM_NODES must list admin addresses such as 10.0.0.1:3100,https://moim-2:3100, " +
-    "without a path or a password");
+  throw new TypeError(
+    "moim: MOIM_NODES must list admin addresses such as 10.0.0.1:3100,https://moim-2:3100, " +
+      "without a path or a password",
+  );
 }
 
 /** @param {string} [text] */
@@ -84,7 +103,11 @@ function parseEnabled(text = "") {
 /** @param {import("./index").HandoverOptions} handover */
 function readHandoverOptions(handover) {
   validate(handover, HANDOVER_OPTIONS, "handover.");
-  return { save: handover.save?.bind(handover), restore: handover.restore?.bind(handover), version: String(handover.version ?? "") };
+  return {
+    save: handover.save?.bind(handover),
+    restore: handover.restore?.bind(handover),
+    version: String(handover.version ?? ""),
+  };
 }
 
 /** @param {import("./index").MoveOptions} move */
@@ -93,15 +116,22 @@ function readMoveOptions(move) {
   const replay = move.replay?.map((entry) => [entry].flat().join(" "));
   const both = replay?.find((name) => move.skip?.includes(name));
   if (both !== undefined) throw new TypeError(`moim: "${both}" can be in only one of move.replay and move.skip`);
-  return { replay: new Set(replay), pairs: move.replay?.filter(Array.isArray) ?? [], skip: new Set(move.skip), version: String(move.version ?? "") };
+  return {
+    replay: new Set(replay),
+    pairs: move.replay?.filter(Array.isArray) ?? [],
+    skip: new Set(move.skip),
+    version: String(move.version ?? ""),
+  };
 }
 
 /** @param {import("./index").Options} options @param {NodeJS.ProcessEnv} env */
 function readOptions(options, env) {
   validate(options, OPTIONS, "");
-  if (options.handover && options.move) throw new TypeError("moim: the handover option replaces the move option. Remove move");
+  if (options.handover && options.move)
+    throw new TypeError("moim: the handover option replaces the move option. Remove move");
   const token = (options.token ?? env.MOIM_TOKEN ?? "").trim();
-  if (/[^!-~]/.test(token)) throw new TypeError('moim: MOIM_TOKEN must be only the token that "moim token admin --role worker" prints');
+  if (/[^!-~]/.test(token))
+    throw new TypeError('moim: MOIM_TOKEN must be only the token that "moim token admin --role worker" prints');
   return {
     nodes: (String(options.nodes ?? env.MOIM_NODES ?? "").match(/[^\s,"']+/g) ?? ["127.0.0.1"]).map(parseAddress),
     token,

@@ -106,8 +106,22 @@ class Worker {
     const { name, emitOnly, handover, move } = this.settings;
     const peers = this.cluster.workers.map(({ id }) => id);
     const { confirmed } = this.outbox.producer;
-    const switches = { emit_only: emitOnly, handover_version: handover?.version, move_version: move?.version, recovery_ms: this.#recoveryMs };
-    return { type: "hello", worker: this.id, name, ...this.startup.identity(), ...switches, features: ["cors", "empty_acks", "commit", "deduplicate"], confirmed, peers };
+    const switches = {
+      emit_only: emitOnly,
+      handover_version: handover?.version,
+      move_version: move?.version,
+      recovery_ms: this.#recoveryMs,
+    };
+    return {
+      type: "hello",
+      worker: this.id,
+      name,
+      ...this.startup.identity(),
+      ...switches,
+      features: ["cors", "empty_acks", "commit", "deduplicate"],
+      confirmed,
+      peers,
+    };
   }
 
   /** @param {Link} link @param {Message} message @param {Payload} payload */
@@ -116,7 +130,8 @@ class Worker {
     switch (message.type) {
       case "welcome":
         link.knowsCommit = Boolean(message.features?.includes("commit"));
-        if (this.#recoveryMs > message.session_ttl_ms) this.settings.warn("maxDisconnectionDuration is longer than session.ttl of the nodes, which limits it");
+        if (this.#recoveryMs > message.session_ttl_ms)
+          this.settings.warn("maxDisconnectionDuration is longer than session.ttl of the nodes, which limits it");
         if (this.isReady && !this.isStopping) this.sendReady(link);
         return this.startup.onWelcome(link, message);
       case "refused":
@@ -125,7 +140,10 @@ class Worker {
         this.cluster.update(link, /** @type {any} */ (message));
         link.hasSuccessor = link.status.workers.some(({ id, successor }) => successor && id !== this.id);
         // While no worker runs, an emitter cannot know whether clients are going to recover.
-        outbox.usesLog = this.hasRecovery || this.cluster.workers.some((it) => it.recovery) || this.cluster.workers.every((it) => it.emit_only);
+        outbox.usesLog =
+          this.hasRecovery ||
+          this.cluster.workers.some((it) => it.recovery) ||
+          this.cluster.workers.every((it) => it.emit_only);
         return outbox.producer.chooseLink();
       case "confirm":
         return outbox.producer.confirm(message.sequence);
@@ -145,26 +163,34 @@ class Worker {
       case "check_handshake":
         return void this.handshakes.check(link, message.id, JSON.parse(payload.json));
       case "check_cors":
-        return checkCors(this, JSON.parse(payload.json), (cors) => link.send(encodeFrame({ type: "cors", id: message.id, ...cors })));
+        return checkCors(this, JSON.parse(payload.json), (cors) =>
+          link.send(encodeFrame({ type: "cors", id: message.id, ...cors })),
+        );
       case "change_rooms":
       case "disconnect_sockets":
         return this.#selections.apply(link, message);
       default:
-        return (link.clients.get(message.client) ?? link.releasedClients.get(message.client))?.receive(message, payload);
+        return (link.clients.get(message.client) ?? link.releasedClients.get(message.client))?.receive(
+          message,
+          payload,
+        );
     }
   }
 
   /** @param {Link} link @param {string} why */
   onClose(link, why) {
-    if (link.clients.size > 0) this.settings.warn(`the link to ${link.origin} is lost, and its clients reconnect: ${why}`);
+    if (link.clients.size > 0)
+      this.settings.warn(`the link to ${link.origin} is lost, and its clients reconnect: ${why}`);
     this.outbox.producer.chooseLink();
     for (const client of link.clients.values()) client.end("transport close");
   }
 
   warnOfLateRemoval() {
     const advice = "To remove a user reliably, call socketsLeave or disconnectSockets";
-    this.settings.warn("socket.leave or socket.disconnect may have had no effect, " +
-      `because the client had just recovered on another connection. ${advice}`);
+    this.settings.warn(
+      "socket.leave or socket.disconnect may have had no effect, " +
+        `because the client had just recovered on another connection. ${advice}`,
+    );
   }
 
   /**
@@ -236,7 +262,8 @@ class Worker {
     this.generations.record({ sid, generation });
     if (this.outbox.removals.isLate({ sid, generation })) this.warnOfLateRemoval();
     const binding = this.bindings.get(sid);
-    if (binding && !binding.client.isBlocked && this.generations.isReplaced(binding.origin)) binding.client.close("transport close");
+    if (binding && !binding.client.isBlocked && this.generations.isReplaced(binding.origin))
+      binding.client.close("transport close");
   }
 
   #heartbeat() {

@@ -1,7 +1,9 @@
 // What an app keeps if it follows the manual. It requests something again only where the manual says so.
 import { codeOf } from "../harness/manual.mjs";
 
-const code = codeOf("chat/cache.md", "js").filter((block) => /function (update|follow)\(/.test(block)).join("\n");
+const code = codeOf("chat/cache.md", "js")
+  .filter((block) => /function (update|follow)\(/.test(block))
+  .join("\n");
 const { update, follow } = await import(`data:text/javascript,${encodeURIComponent(code)}`);
 
 export class Cache {
@@ -48,7 +50,9 @@ export class Cache {
     socket.on("online", ({ room, user }) => this.room(room).online?.set(user, true));
     socket.on("offline", ({ room, user }) => this.room(room).online?.set(user, false));
     socket.on("moim:receipt", ({ room, user, id }) => this.room(room).receipts?.set(user, id));
-    socket.on("moim:conversation", (data) => (data.listed ? this.list?.set(data.room, data.with) : this.list?.delete(data.room)));
+    socket.on("moim:conversation", (data) =>
+      data.listed ? this.list?.set(data.room, data.with) : this.list?.delete(data.room),
+    );
     socket.on("moim:blocked", ({ user, removed }) => this.blocks?.[removed ? "delete" : "add"](user));
     socket.on("moim:members", ({ room }) => this.invalidate(room, { messages: false }));
     socket.on("moim:missed", ({ room }) => this.invalidate(room, { members: false }));
@@ -62,7 +66,9 @@ export class Cache {
 
   /// Nothing changes while this and `fillRoom` run, so they can apply an ack after an `await`.
   async fillLists() {
-    this.list ??= new Map((await this.device.request("rooms", { details: true })).rooms.map((entry) => [entry.room, entry.with]));
+    this.list ??= new Map(
+      (await this.device.request("rooms", { details: true })).rooms.map((entry) => [entry.room, entry.with]),
+    );
     this.blocks ??= new Set((await this.device.request("blocks", {})).users);
   }
 
@@ -71,10 +77,14 @@ export class Cache {
     if (!cache.upToDate) await update(this.socket, room, cache);
     cache.upToDate = true;
     if (!members) return;
-    const names = cache.online ? [...cache.online.keys()].filter((user) => cache.online.get(user) === undefined) : undefined;
+    const names = cache.online
+      ? [...cache.online.keys()].filter((user) => cache.online.get(user) === undefined)
+      : undefined;
     cache.online ??= new Map();
     const { users = [] } = names?.length === 0 ? {} : await this.device.request("users", { room, names });
     for (const { user, online } of users) cache.online.set(user, online);
-    cache.receipts ??= new Map((await this.device.request("receipts", { room })).receipts?.map(({ user, id }) => [user, id]));
+    cache.receipts ??= new Map(
+      (await this.device.request("receipts", { room })).receipts?.map(({ user, id }) => [user, id]),
+    );
   }
 }

@@ -17,7 +17,11 @@ const PAYLOADS = {
   message: (world) => ({ ...content(world), mid: mid(world) }),
   edit: (world, room, user) => ({ ...content(world), id: draw.messageId(world, room, user) }),
   delete: (world, room, user) => ({ id: draw.messageId(world, room, user) }),
-  react: (world, room) => ({ id: draw.messageId(world, room), emoji: world.random.pick(draw.EMOJIS), remove: world.random.chance(0.25) }),
+  react: (world, room) => ({
+    id: draw.messageId(world, room),
+    emoji: world.random.pick(draw.EMOJIS),
+    remove: world.random.chance(0.25),
+  }),
   typing: () => ({}),
   cursor: (world) => ({ ...draw.fields(world), x: world.verdict.step }),
   history: ({ random }) => random.pick([{}, { limit: 2 }, { position: true }]),
@@ -27,7 +31,8 @@ const PAYLOADS = {
 };
 
 const send = (device, event, payload) => device.request(event, payload, { noted: true });
-const sendTo = (world, device, room, event) => send(device, event, { room: room.name, ...PAYLOADS[event](world, room, device.session.user) });
+const sendTo = (world, device, room, event) =>
+  send(device, event, { room: room.name, ...PAYLOADS[event](world, room, device.session.user) });
 
 /// A step of one connected device.
 const byDevice = (action) => async (world) => {
@@ -35,28 +40,37 @@ const byDevice = (action) => async (world) => {
   if (device) await world.step(() => action(world, device));
 };
 
-const inRoom = (event, inside = 0.85) => byDevice((world, device) => sendTo(world, device, draw.room(world, device.session, inside), event));
+const inRoom = (event, inside = 0.85) =>
+  byDevice((world, device) => sendTo(world, device, draw.room(world, device.session, inside), event));
 
 /// Each page has to show the room before the change if it arrives before its event, and else after it.
 async function race(world, device) {
   const { random, verdict } = world;
   const room = draw.room(world, device.session, 1);
-  const reader = random.pick(world.connected.filter(({ tenant, session }) => tenant === device.tenant && receives(session, room)));
+  const reader = random.pick(
+    world.connected.filter(({ tenant, session }) => tenant === device.tenant && receives(session, room)),
+  );
   if (!reader) return;
   const before = page(reader.session, room);
-  const heard = () => reader.inbox.some(({ event }) => ["message", "moim:edited", "moim:reacted", "moim:deleted"].includes(event));
+  const heard = () =>
+    reader.inbox.some(({ event }) => ["message", "moim:edited", "moim:reacted", "moim:deleted"].includes(event));
   const pages = [];
   const readPages = async () => {
     while (pages.length < RACING_PAGES) {
       await new Promise((resolve) => {
-        reader.client.socket.timeout(PATIENCE).emit("history", { room: room.name }, (error, ack) => resolve(pages.push({ ack: error ?? ack, late: heard() })));
+        reader.client.socket
+          .timeout(PATIENCE)
+          .emit("history", { room: room.name }, (error, ack) =>
+            resolve(pages.push({ ack: error ?? ack, late: heard() })),
+          );
       });
     }
   };
   verdict.note(`${reader.name} reads pages of ${room.name}`);
   const change = sendTo(world, device, room, random.pick(["message", "edit", "react", "delete"]));
   await Promise.all([change, readPages(), readPages(), reader.cache.reload(room.name)]);
-  for (const { ack, late } of pages) verdict.compare("page in a race", reader.name, ack, { ok: true, ...(late ? page(reader.session, room) : before) });
+  for (const { ack, late } of pages)
+    verdict.compare("page in a race", reader.name, ack, { ok: true, ...(late ? page(reader.session, room) : before) });
 }
 
 /// All devices set marks in one step, because it has to wait for the nodes' batches. Each mark is set once, since a batch merges them.
@@ -80,7 +94,8 @@ export async function tryNewRows(world) {
       if (world.triedRows.has(row) || device.rights.readonly || (row.read && !receives(device.session, room))) continue;
       world.triedRows.add(row);
       await world.step(() => send(device, "leave", { room: room.name, only: "session" }));
-      for (const event of ["join", "history", "users", "delete", "message"]) await world.step(() => sendTo(world, device, room, event));
+      for (const event of ["join", "history", "users", "delete", "message"])
+        await world.step(() => sendTo(world, device, room, event));
     }
   }
 }
@@ -121,7 +136,8 @@ export const CLIENT_STEPS = {
   /// Everything that stores nothing.
   look: byDevice(async (world, device) => {
     const room = draw.room(world, device.session, 0.6);
-    for (const event of ["typing", "cursor", "history", "users", "receipts", "reactions"]) await sendTo(world, device, room, event);
+    for (const event of ["typing", "cursor", "history", "users", "receipts", "reactions"])
+      await sendTo(world, device, room, event);
     await send(device, "history", { to: draw.user(world, device.tenant, device.session.user) });
     for (const payload of [{}, { details: true }]) await send(device, "rooms", payload);
   }),

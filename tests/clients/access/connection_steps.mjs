@@ -36,7 +36,9 @@ async function restart(world, nodes, how) {
   const devices = world.connected.filter(({ session }) => nodes.some(({ name }) => name === session.node));
   await world.step(async () => {
     const snapshot = random.chance(0.5);
-    verdict.note(`${how} of ${nodes.map(({ name }) => name)}${snapshot ? " after a snapshot" : ""}, with ${devices.map(({ name }) => name)}`);
+    verdict.note(
+      `${how} of ${nodes.map(({ name }) => name)}${snapshot ? " after a snapshot" : ""}, with ${devices.map(({ name }) => name)}`,
+    );
     if (snapshot) for (const node of nodes) await http(node.admin, "/v1/snapshot", { method: "POST" });
     await Promise.all(nodes.map((node) => node[how]()));
     await disconnected(devices);

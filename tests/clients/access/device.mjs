@@ -33,7 +33,9 @@ export class Device {
   }
 
   get auth() {
-    return this.account ? { token: token(this.key, { sub: this.account, exp: Math.floor(Date.now() / 1000) + 86_400, ...this.claims }) } : {};
+    return this.account
+      ? { token: token(this.key, { sub: this.account, exp: Math.floor(Date.now() / 1000) + 86_400, ...this.claims }) }
+      : {};
   }
 
   get rights() {
@@ -52,7 +54,10 @@ export class Device {
 
   async renew(claims) {
     this.useClaims(claims);
-    this.verdict.compare("ack of moim:token", this.name, await this.client.request("moim:token", this.auth), { ok: true, expires: Number.isInteger });
+    this.verdict.compare("ack of moim:token", this.name, await this.client.request("moim:token", this.auth), {
+      ok: true,
+      expires: Number.isInteger,
+    });
     this.publishInfo();
   }
 
@@ -68,7 +73,10 @@ export class Device {
       this.client.socket.connect();
     } else {
       this.client = new Client(node.url, { ns: tenant.ns, auth: (give) => give(this.auth), reconnection: false });
-      this.client.socket.onAny((event, data, offset) => UNCHECKED.includes(event) || this.inbox.push({ event, data, position: offset?.split(".")[2] }));
+      this.client.socket.onAny(
+        (event, data, offset) =>
+          UNCHECKED.includes(event) || this.inbox.push({ event, data, position: offset?.split(".")[2] }),
+      );
       this.cache.listen(this.client.socket);
       this.checkedStore = new CheckedStore(this.client.socket);
     }
@@ -87,7 +95,12 @@ export class Device {
     tenant.user(user).guest = !this.account;
     tenant.setOnline(user, true);
     this.publishInfo();
-    verdict.compare("ready", this.name, { user, rooms }, { user: this.account ?? this.session.user, rooms: inAnyOrder(roomNames(this.session)) });
+    verdict.compare(
+      "ready",
+      this.name,
+      { user, rooms },
+      { user: this.account ?? this.session.user, rooms: inAnyOrder(roomNames(this.session)) },
+    );
   }
 
   /// Closes the client, and forgets its session.
@@ -111,7 +124,10 @@ export class Device {
 
     const kind = `ack of ${event} (${row}${session.rights.readonly ? ", read-only" : ""})`;
     if (ack.ok ? codes.length > 0 : codes.length + possible.length === 0) {
-      verdict[CHANGES.includes(event) ? "abort" : "fault"](kind, `${line} got ${show(ack)}, expected ${codes.join(" or ") || "ok"}`);
+      verdict[CHANGES.includes(event) ? "abort" : "fault"](
+        kind,
+        `${line} got ${show(ack)}, expected ${codes.join(" or ") || "ok"}`,
+      );
     } else {
       const refusal = { ok: false, error: { code: oneOf(...codes, ...possible), message: aString, retry: false } };
       verdict.compare(kind, line, ack, ack.ok ? { ok: true, ...accept(ack) } : refusal);

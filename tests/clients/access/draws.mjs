@@ -16,9 +16,20 @@ const RIGHTS = [
   { rooms: ["*"], moim_readonly: true },
   { rooms: [], read: ["news"], moim_readonly: true },
 ];
-const FIELDS = [{}, {}, { replyTo: 1 }, { User: "eve", ROOM: "vault" }, { ns: "/b" }, { NS: "/a", Id: "0", Text: "forged" }, { user: "eve", At: 0 }];
+const FIELDS = [
+  {},
+  {},
+  { replyTo: 1 },
+  { User: "eve", ROOM: "vault" },
+  { ns: "/b" },
+  { NS: "/a", Id: "0", Text: "forged" },
+  { user: "eve", At: 0 },
+];
 
-export const claims = ({ random, verdict }) => ({ ...random.pick(RIGHTS), ...random.pick([{}, { info: null }, { info: "text" }, { info: { step: verdict.step } }]) });
+export const claims = ({ random, verdict }) => ({
+  ...random.pick(RIGHTS),
+  ...random.pick([{}, { info: null }, { info: "text" }, { info: { step: verdict.step } }]),
+});
 
 export const fields = ({ random }) => random.pick(FIELDS);
 
@@ -33,7 +44,9 @@ export function device(world, fits = ({ connected }) => connected) {
 }
 
 export function user({ random, devices }, tenant, except) {
-  const guests = devices.filter((each) => each.tenant === tenant && !each.account && each.session).map(({ session }) => session.user);
+  const guests = devices
+    .filter((each) => each.tenant === tenant && !each.account && each.session)
+    .map(({ session }) => session.user);
   return random.pick([...USERS, ...USERS, ...guests].filter((name) => name !== except));
 }
 
@@ -50,7 +63,9 @@ export function room({ random, tenants, focus }, session, inside) {
 
 /// Mostly a recent message, by `author` if one is given. Sometimes one that is trimmed, deleted, or in another room.
 export function messageId({ random, tenants }, room, author) {
-  const recent = author ? room.messages.filter(({ user, deleted }) => user === author && !deleted).slice(-3) : room.kept.slice(-2);
+  const recent = author
+    ? room.messages.filter(({ user, deleted }) => user === author && !deleted).slice(-3)
+    : room.kept.slice(-2);
   const anywhere = tenants.flatMap((tenant) => tenant.allRooms()).flatMap(({ messages }) => messages);
   const messages = [recent, room.messages].find((list) => list.length > 0 && random.chance(0.85)) ?? anywhere;
   return random.pick(messages)?.id ?? "00000000001";

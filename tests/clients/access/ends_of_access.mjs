@@ -18,7 +18,11 @@ export async function endsOfAccess(world) {
   for (const device of [ada, bob, bobsOther]) await renew(device, { rooms: ["*"] });
   await send(ada, "join", { room });
   const byOperator = () => world.step(() => removeUser(world, tenant, tenant.room(room), "bob"));
-  for (const [only, end] of [[undefined, byOperator], ["session", byOperator], [undefined, () => send(bobsOther, "leave", { room })]]) {
+  for (const [only, end] of [
+    [undefined, byOperator],
+    ["session", byOperator],
+    [undefined, () => send(bobsOther, "leave", { room })],
+  ]) {
     await send(bob, "join", { room, only });
     await goAway(world, bob);
     const { id } = await send(ada, "message", { room, text: "before" });

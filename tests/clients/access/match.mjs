@@ -7,12 +7,16 @@ export const aString = (value) => typeof value === "string";
 
 const described = (description, predicate) => Object.assign(predicate, { [inspect.custom]: () => description });
 
-export const oneOf = (...choices) => described({ oneOf: choices }, (value) => choices.some((choice) => matches(value, choice)));
+export const oneOf = (...choices) =>
+  described({ oneOf: choices }, (value) => choices.some((choice) => matches(value, choice)));
 export const maybe = (expected) => oneOf(undefined, expected);
 
 /// A list of these distinct items.
 export const inAnyOrder = (items) =>
-  described(items, (list) => list?.length === items.length && items.every((item) => list.some((each) => matches(each, item))));
+  described(
+    items,
+    (list) => list?.length === items.length && items.every((item) => list.some((each) => matches(each, item))),
+  );
 
 /// A field that is not expected is a mismatch, because it may be a leak.
 export function matches(actual, expected) {
@@ -35,4 +39,5 @@ export function pairUp(received, due) {
   return { paired, unexpected, missing: open.filter(({ optional }) => !optional) };
 }
 
-export const show = (value) => inspect(value, { depth: 8, breakLength: Infinity, compact: true }).replace(/\w+: undefined,? /g, "");
+export const show = (value) =>
+  inspect(value, { depth: 8, breakLength: Infinity, compact: true }).replace(/\w+: undefined,? /g, "");

@@ -5,10 +5,12 @@ import { anySummary, summary } from "./views.mjs";
 const SERVER_FIELDS = ["room", "user", "text", "id", "at", "mid", "moim"];
 
 /// Leaves out these names in any letter case.
-export const without = (names, fields) => Object.fromEntries(Object.entries(fields).filter(([key]) => !names.includes(key.toLowerCase())));
+export const without = (names, fields) =>
+  Object.fromEntries(Object.entries(fields).filter(([key]) => !names.includes(key.toLowerCase())));
 export const sameEmoji = (a, b) => a.replaceAll("\ufe0f", "") === b.replaceAll("\ufe0f", "");
 export const countsOf = ({ reactions }) => Object.fromEntries(reactions.map(({ emoji, users }) => [emoji, users.size]));
-export const emojisOf = ({ reactions }, user) => reactions.filter(({ users }) => users.has(user)).map(({ emoji }) => emoji);
+export const emojisOf = ({ reactions }, user) =>
+  reactions.filter(({ users }) => users.has(user)).map(({ emoji }) => emoji);
 
 /// A message as `reader` gets it. Only a page has to have `mine`.
 export function shown(message, reader, { page = false } = {}) {
@@ -17,7 +19,16 @@ export function shown(message, reader, { page = false } = {}) {
   const mine = page && emojis.length > 0 ? inAnyOrder(emojis) : maybe(inAnyOrder(emojis));
   const reacted = message.reactions.length > 0;
   const moim = { edited, reactions: reacted ? countsOf(message) : maybe({}), mine };
-  return { ...without(SERVER_FIELDS, fields), room, user, text, id, at, mid, moim: edited || reacted ? moim : maybe(moim) };
+  return {
+    ...without(SERVER_FIELDS, fields),
+    room,
+    user,
+    text,
+    id,
+    at,
+    mid,
+    moim: edited || reacted ? moim : maybe(moim),
+  };
 }
 
 /// An event's data as `/v1/events` has it. `by` is undefined for a change that a client has made.
@@ -42,7 +53,8 @@ export function edit(tenant, room, message, content, by) {
 export function remove(tenant, room, message, { by, inSeries = false } = {}) {
   message.deleted = true;
   const data = { room: room.name, id: message.id };
-  for (const session of tenant.audience(room)) session.expect("moim:deleted", { ...data, ...(inSeries ? anySummary(room) : summary(session, room)) });
+  for (const session of tenant.audience(room))
+    session.expect("moim:deleted", { ...data, ...(inSeries ? anySummary(room) : summary(session, room)) });
   tenant.report("deleted", reported(data, by));
 }
 

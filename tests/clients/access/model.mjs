@@ -77,7 +77,8 @@ export class Tenant {
   roomsOf = (user) => this.allRooms().filter((room) => room.members.has(user));
   sessionsOf = (user) => [...this.sessions].filter((session) => session.user === user);
   audience = (room) => [...this.sessions].filter((session) => receives(session, room));
-  watchers = (room, user) => this.audience(room).filter((session) => session.user !== user && sees(session, room, user));
+  watchers = (room, user) =>
+    this.audience(room).filter((session) => session.user !== user && sees(session, room, user));
   conversation = (a, b) => this.allRooms().find(({ pair }) => pair?.includes(a) && pair.includes(b));
   blocked = (a, b) => this.user(a).blocks.has(b) || this.user(b).blocks.has(a);
   shareRoom = (a, b) => this.roomsOf(a).some((room) => !room.pair && room.members.has(b));
@@ -106,10 +107,15 @@ export class Tenant {
   removeMember(room, user, options) {
     if (!room.members.has(user)) return;
     this.announce("left", room, user, options);
-    const leave = { joins: room.joins.length, memberEvents: room.memberEvents, messages: room.messages.slice(room.members.get(user).earlier) };
+    const leave = {
+      joins: room.joins.length,
+      memberEvents: room.memberEvents,
+      messages: room.messages.slice(room.members.get(user).earlier),
+    };
     const isAnnounced = !room.pair && !this.isLarge(room);
     room.members.delete(user);
-    for (const session of this.sessionsOf(user)) if (isAnnounced && !session.connected) session.leftWhileAway.push(leave);
+    for (const session of this.sessionsOf(user))
+      if (isAnnounced && !session.connected) session.leftWhileAway.push(leave);
   }
 
   /// Called while `user` is a member.
@@ -118,7 +124,8 @@ export class Tenant {
     room.memberEvents += 1;
     this.report(event, { ...data, with: room.pair && !deleted ? room.other(user) : undefined });
     for (const session of this.sessionsOf(user)) {
-      if (room.pair) session.expect("moim:conversation", { room: room.name, with: room.other(user), listed: event === "joined" });
+      if (room.pair)
+        session.expect("moim:conversation", { room: room.name, with: room.other(user), listed: event === "joined" });
       else if (mayRead(session, room)) session.expect(event, data);
     }
     if (room.pair || deleted || room.members.size > this.presenceLimit + 1) return;
@@ -170,10 +177,19 @@ export class Tenant {
   /// For each session and each of its conversations, what it sees of the other user.
   visibility() {
     return [...this.sessions].flatMap((session) =>
-      this.allRooms().filter(({ pair }) => pair?.includes(session.user)).map((room) => {
-        const other = room.other(session.user);
-        return { session, room, visible: sees(session, room, other), shared: this.shareRoom(session.user, other), inRoom: receives(session, room) };
-      }));
+      this.allRooms()
+        .filter(({ pair }) => pair?.includes(session.user))
+        .map((room) => {
+          const other = room.other(session.user);
+          return {
+            session,
+            room,
+            visible: sees(session, room, other),
+            shared: this.shareRoom(session.user, other),
+            inRoom: receives(session, room),
+          };
+        }),
+    );
   }
 
   /// Expects `moim:members` where the visibility differs from `before`. Returns the changes that a shared room made without it.

@@ -34,7 +34,8 @@ function evict(tenant, room, user, { deleted = false } = {}) {
     const told = room.pair ? joined || (deleted && member) : joined && !member;
     if (told && mayRead(session, room)) session.expect("left", { room: room.name, user, id: aString });
     // A session may hear of the end of its own join, although its token has lost the room since.
-    if (joined && !mayRead(session, room)) session.expect("left", { room: room.name, user, id: aString }, { optional: true });
+    if (joined && !mayRead(session, room))
+      session.expect("left", { room: room.name, user, id: aString }, { optional: true });
     if (joined && !member) tenant.report("left", { room: room.name, user, id: aString }, { optional: true });
     if (deleted) session.muted.delete(room);
     session.mayRejoin.delete(room);
@@ -60,9 +61,11 @@ function erase(tenant, user) {
     if (!isOwn) continue;
     const [other] = room.pair;
     if (!room.members.has(other)) continue;
-    for (const session of tenant.sessionsOf(other)) session.expect("moim:conversation", { room: room.name, with: null, listed: true });
+    for (const session of tenant.sessionsOf(other))
+      session.expect("moim:conversation", { room: room.name, with: null, listed: true });
   }
-  for (const other of tenant.user(user).blocks) tenant.report("blocked", { user, other, removed: true }, { optional: true });
+  for (const other of tenant.user(user).blocks)
+    tenant.report("blocked", { user, other, removed: true }, { optional: true });
   for (const key of tenant.mids.keys()) if (key.startsWith(`${user} `)) tenant.mids.delete(key);
   tenant.users.delete(user);
 }
@@ -82,46 +85,73 @@ const endingSessions = (action) => async (world) => {
 };
 
 export const OPERATOR_STEPS = {
-  addUser: inRoom((room, random) => !room.reserved || ((room.pair || room.deletedAt) && random.chance(0.3)), async (world, tenant, room) => {
-    const user = world.random.pick(USERS);
-    const refused = room.reserved && !room.pair?.includes(user);
-    await call(world, "POST", `/v1/users/${user}/join?ns=${tenant.ns}`, { room: room.name }, { refused });
-    if (!refused) tenant.addMember(room, user, { added: !room.pair });
-  }),
+  addUser: inRoom(
+    (room, random) => !room.reserved || ((room.pair || room.deletedAt) && random.chance(0.3)),
+    async (world, tenant, room) => {
+      const user = world.random.pick(USERS);
+      const refused = room.reserved && !room.pair?.includes(user);
+      await call(world, "POST", `/v1/users/${user}/join?ns=${tenant.ns}`, { room: room.name }, { refused });
+      if (!refused) tenant.addMember(room, user, { added: !room.pair });
+    },
+  ),
 
   removeUser: inRoom(hasMembers, async (world, tenant, room) => {
     const user = world.random.pick([...room.members.keys(), ...tenant.audience(room).map(({ user }) => user)]);
     await removeUser(world, tenant, room, user);
   }),
 
-  post: inRoom((room) => hasMembers(room) && !room.pair, async (world, tenant, room) => {
-    const { user: _, ...fields } = draw.fields(world);
-    const body = { text: `notice ${world.verdict.step}`, user: world.random.pick([undefined, ...USERS]), fields };
-    const { id, at } = await call(world, "POST", `/v1/rooms/${room.name}/messages?ns=${tenant.ns}`, body);
-    messages.publish(tenant, room, { ...body, user: body.user ?? null, id, at }, "operator");
-    if (world.verdict.step % 2) return;
-    const edit = await call(world, "POST", `/v1/rooms/${room.name}/messages/${id}?ns=${tenant.ns}`, { text: "corrected" });
-    messages.edit(tenant, room, room.find(id), { text: "corrected", fields: {}, edited: edit.at }, "operator");
-  }),
+  post: inRoom(
+    (room) => hasMembers(room) && !room.pair,
+    async (world, tenant, room) => {
+      const { user: _, ...fields } = draw.fields(world);
+      const body = { text: `notice ${world.verdict.step}`, user: world.random.pick([undefined, ...USERS]), fields };
+      const { id, at } = await call(world, "POST", `/v1/rooms/${room.name}/messages?ns=${tenant.ns}`, body);
+      messages.publish(tenant, room, { ...body, user: body.user ?? null, id, at }, "operator");
+      if (world.verdict.step % 2) return;
+      const edit = await call(world, "POST", `/v1/rooms/${room.name}/messages/${id}?ns=${tenant.ns}`, {
+        text: "corrected",
+      });
+      messages.edit(tenant, room, room.find(id), { text: "corrected", fields: {}, edited: edit.at }, "operator");
+    },
+  ),
 
-  deleteMessage: inRoom(({ kept }) => kept.length > 0, async (world, tenant, room) => {
-    const message = world.random.pick(room.messages.filter(({ deleted }) => !deleted));
-    await call(world, "DELETE", `/v1/rooms/${room.name}/messages/${message.id}?ns=${tenant.ns}`);
-    messages.remove(tenant, room, message, { by: "operator" });
-  }),
+  deleteMessage: inRoom(
+    ({ kept }) => kept.length > 0,
+    async (world, tenant, room) => {
+      const message = world.random.pick(room.messages.filter(({ deleted }) => !deleted));
+      await call(world, "DELETE", `/v1/rooms/${room.name}/messages/${message.id}?ns=${tenant.ns}`);
+      messages.remove(tenant, room, message, { by: "operator" });
+    },
+  ),
 
-  deleteReactions: inRoom(({ kept }) => kept.some(hasReactions), async (world, tenant, room) => {
-    const { random, verdict } = world;
-    const message = random.pick(room.kept.filter(hasReactions));
-    const filter = { ...random.pick([{}, { emoji: random.pick(draw.EMOJIS) }]), ...random.pick([{}, { user: random.pick(USERS) }]) };
-    const query = new URLSearchParams({ ns: tenant.ns, ...filter });
-    const { removed } = await call(world, "DELETE", `/v1/rooms/${room.name}/messages/${message.id}/reactions?${query}`);
-    verdict.compare("number of removed reactions", "the operator", removed, messages.clearReactions(tenant, room, message, filter));
-  }),
+  deleteReactions: inRoom(
+    ({ kept }) => kept.some(hasReactions),
+    async (world, tenant, room) => {
+      const { random, verdict } = world;
+      const message = random.pick(room.kept.filter(hasReactions));
+      const filter = {
+        ...random.pick([{}, { emoji: random.pick(draw.EMOJIS) }]),
+        ...random.pick([{}, { user: random.pick(USERS) }]),
+      };
+      const query = new URLSearchParams({ ns: tenant.ns, ...filter });
+      const { removed } = await call(
+        world,
+        "DELETE",
+        `/v1/rooms/${room.name}/messages/${message.id}/reactions?${query}`,
+      );
+      verdict.compare(
+        "number of removed reactions",
+        "the operator",
+        removed,
+        messages.clearReactions(tenant, room, message, filter),
+      );
+    },
+  ),
 
   deleteRoom: inRoom(hasMembers, async (world, tenant, room) => {
     await call(world, "DELETE", `/v1/rooms/${room.name}?ns=${tenant.ns}`);
-    for (const user of new Set([...room.members.keys(), ...tenant.users.keys()])) evict(tenant, room, user, { deleted: true });
+    for (const user of new Set([...room.members.keys(), ...tenant.users.keys()]))
+      evict(tenant, room, user, { deleted: true });
     Object.assign(room, { messages: [], pair: null, deletedAt: tenant.step });
   }),
 

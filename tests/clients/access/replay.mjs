@@ -13,10 +13,16 @@ const subject = ({ event, data }) => `${event} ${data.room} ${data[LAST_ONLY[eve
 
 /// A replay may leave the reactions to an event of their own.
 const newestForm = (message, user) => oneOf(shown(message, user), shown({ ...message, reactions: [] }, user));
-const allReactions = (message, user) => ({ room: message.room, id: message.id, reactions: countsOf(message), mine: maybe(inAnyOrder(emojisOf(message, user))) });
+const allReactions = (message, user) => ({
+  room: message.room,
+  id: message.id,
+  reactions: countsOf(message),
+  mine: maybe(inAnyOrder(emojisOf(message, user))),
+});
 
 /// True if the message has a text from after the session's last membership or join.
-const isEditedSinceEnd = (session, room, message) => !hasRoom(session, room) && message?.editStep > session.hadUntil.get(room);
+const isEditedSinceEnd = (session, room, message) =>
+  !hasRoom(session, room) && message?.editStep > session.hadUntil.get(room);
 
 /// The event as it is replayed, or nothing if it must not be. `got(event, id)` says whether the replay has that for the same room.
 function replayed(session, due, got) {
@@ -34,10 +40,15 @@ function replayed(session, due, got) {
   if (ended && (event === "moim:edited" || event === "moim:reacted")) return undefined;
   if (event === "message" && isEditedSinceEnd(session, room, message)) return undefined;
   const gone = !receives(session, room);
-  const unless = (excused, form = data) => ({ ...due, data: form, optional: due.optional || excused || !mayRead(session, room) || due.step <= room.deletedAt });
+  const unless = (excused, form = data) => ({
+    ...due,
+    data: form,
+    optional: due.optional || excused || !mayRead(session, room) || due.step <= room.deletedAt,
+  });
   const changeExcused = gone || got("moim:missed") || got("message", data.id) || message?.trimmed;
   const allowedText = mayRead(session, room) || session.due.some((each) => each.data.text === message?.text);
-  const anyForm = () => (allowedText ? oneOf(data, newestForm(ended ? { ...message, reactions: [] } : message, session.user)) : data);
+  const anyForm = () =>
+    allowedText ? oneOf(data, newestForm(ended ? { ...message, reactions: [] } : message, session.user)) : data;
   switch (event) {
     case "message":
       return message && !message.deleted && unless(false, anyForm());
@@ -59,7 +70,10 @@ function replayed(session, due, got) {
 
 /// Events that tell the truth about a room, and nothing that the session may not see.
 function currentState(session, room) {
-  const events = [["moim:members", { count: aNumber }], ["moim:missed", {}]];
+  const events = [
+    ["moim:members", { count: aNumber }],
+    ["moim:missed", {}],
+  ];
   for (const [user, { mark }] of receives(session, room) ? room.members : []) {
     if (user === session.user || !sees(session, room, user) || session.tenant.isLarge(room)) continue;
     const { online, seen } = session.tenant.user(user);
@@ -72,24 +86,35 @@ function currentState(session, room) {
 function changesOutside(session, room) {
   const { user, due: missed } = session;
   const inRoom = missed.filter(({ data }) => data.room === room.name);
-  const moved = inRoom.some(({ event, data }) => event === "moim:conversation" || (["joined", "left"].includes(event) && data.user === user));
+  const moved = inRoom.some(
+    ({ event, data }) => event === "moim:conversation" || (["joined", "left"].includes(event) && data.user === user),
+  );
   return (moved && mayRead(session, room) ? room.messages : []).flatMap((message) => {
     const changes = message.deleted
       ? { "moim:deleted": { room: room.name, id: message.id, ...anySummary(room) } }
       : { "moim:edited": newestForm(message, user), "moim:reacted": allReactions(message, user) };
-    const notDue = Object.entries(changes).filter(([event]) => !inRoom.some((due) => due.event === event && due.data.id === message.id));
+    const notDue = Object.entries(changes).filter(
+      ([event]) => !inRoom.some((due) => due.event === event && due.data.id === message.id),
+    );
     return notDue.map(([event, data]) => ({ event, data, optional: true }));
   });
 }
 
 export function replayOf(session, received) {
   const { due: missed, tenant } = session;
-  const latest = missed.filter((due) => !LAST_ONLY[due.event] || missed.findLast((each) => subject(each) === subject(due)) === due);
-  const got = (room) => (name, id) => received.some(({ event, data }) => event === name && data.room === room && data.id === id);
-  const rooms = tenant.allRooms().filter((room) => receives(session, room) || missed.some(({ data }) => data.room === room.name));
+  const latest = missed.filter(
+    (due) => !LAST_ONLY[due.event] || missed.findLast((each) => subject(each) === subject(due)) === due,
+  );
+  const got = (room) => (name, id) =>
+    received.some(({ event, data }) => event === name && data.room === room && data.id === id);
+  const rooms = tenant
+    .allRooms()
+    .filter((room) => receives(session, room) || missed.some(({ data }) => data.room === room.name));
   return [
     ...latest.map((due) => replayed(session, due, got(due.data.room))).filter(Boolean),
-    ...rooms.filter((room) => hasRoom(session, room)).flatMap((room) => [...currentState(session, room), ...changesOutside(session, room)]),
+    ...rooms
+      .filter((room) => hasRoom(session, room))
+      .flatMap((room) => [...currentState(session, room), ...changesOutside(session, room)]),
   ];
 }
 
@@ -104,9 +129,13 @@ function mayHaveDroppedMembership({ tenant, user, leftWhileAway }, room, message
 /// Whether the session has "missed too much", so that `recovered: false` is right.
 export function mayBeLost(session, offset) {
   const { due: missed, tenant, user, joined } = session;
-  const concerned = (room) => room.members.has(user) || joined.has(room) || missed.some(({ data }) => data.room === room.name);
-  const isLost = (room, message) => (message.trimmed && concerned(room)) || mayHaveDroppedMembership(session, room, message);
-  return tenant.allRooms().some((room) => room.messages.some((message) => message.id > offset && isLost(room, message)));
+  const concerned = (room) =>
+    room.members.has(user) || joined.has(room) || missed.some(({ data }) => data.room === room.name);
+  const isLost = (room, message) =>
+    (message.trimmed && concerned(room)) || mayHaveDroppedMembership(session, room, message);
+  return tenant
+    .allRooms()
+    .some((room) => room.messages.some((message) => message.id > offset && isLost(room, message)));
 }
 
 /// A replay begins at the client's offset, so it may have events for which the session has got the right only since.

@@ -16,11 +16,13 @@ function directRefusals(session, room, to) {
   return [(rights.readonly || !covers(rights.rooms, `@${to}`)) && "forbidden", tenant.blocked(user, to) && "blocked"];
 }
 
-const relay = (event) => ({ tenant, session, user, room }, fields) =>
-  rule(refusals(session, room, "write"), () => {
-    const data = { ...messages.without(["room", "user"], fields), room: room.name, user };
-    for (const other of tenant.sessions) if (other !== session) other.relayed.push({ event, data });
-  });
+const relay =
+  (event) =>
+  ({ tenant, session, user, room }, fields) =>
+    rule(refusals(session, room, "write"), () => {
+      const data = { ...messages.without(["room", "user"], fields), room: room.name, user };
+      for (const other of tenant.sessions) if (other !== session) other.relayed.push({ event, data });
+    });
 
 export const RULES = {
   join: ({ tenant, session, user, room }, { only }) =>
@@ -61,10 +63,16 @@ export const RULES = {
   },
 
   edit: ({ tenant, session, user, room, message }, { id, text, ...fields }) =>
-    rule([...refusals(session, room, "write"), mayRead(session, room) && (message ? message.user !== user && "forbidden" : "not_found")], ({ at }) => {
-      messages.edit(tenant, room, message, { text, fields, edited: at });
-      return { id, at: aNumber };
-    }),
+    rule(
+      [
+        ...refusals(session, room, "write"),
+        mayRead(session, room) && (message ? message.user !== user && "forbidden" : "not_found"),
+      ],
+      ({ at }) => {
+        messages.edit(tenant, room, message, { text, fields, edited: at });
+        return { id, at: aNumber };
+      },
+    ),
 
   react: ({ tenant, session, user, room, message }, { id, emoji, remove }) =>
     rule([...refusals(session, room, "write"), mayRead(session, room) && !message && "not_found"], () => {
@@ -80,10 +88,13 @@ export const RULES = {
       return rule(refusals(session, room, "delete"), () => ({ id }), sure ? [] : ["not_found"]);
     }
     const foreign = mayRead(session, room) && message.user !== user;
-    return rule([...refusals(session, room, "delete"), foreign && "forbidden", foreign && message.trimmed && "not_found"], () => {
-      messages.remove(tenant, room, message);
-      return { id };
-    });
+    return rule(
+      [...refusals(session, room, "delete"), foreign && "forbidden", foreign && message.trimmed && "not_found"],
+      () => {
+        messages.remove(tenant, room, message);
+        return { id };
+      },
+    );
   },
 
   read: ({ tenant, session, user, room }, { id }) =>
@@ -91,8 +102,10 @@ export const RULES = {
       const member = room.members.get(user);
       if (member && id > (member.mark ?? "")) {
         member.mark = id;
-        for (const own of tenant.sessionsOf(user)) if (mayRead(own, room)) own.expect("moim:read", { room: room.name, id, ...views.summary(own, room) });
-        for (const other of tenant.isLarge(room) ? [] : tenant.watchers(room, user)) other.expect("moim:receipt", { room: room.name, user, id });
+        for (const own of tenant.sessionsOf(user))
+          if (mayRead(own, room)) own.expect("moim:read", { room: room.name, id, ...views.summary(own, room) });
+        for (const other of tenant.isLarge(room) ? [] : tenant.watchers(room, user))
+          other.expect("moim:receipt", { room: room.name, user, id });
       }
       return { room: room.name };
     }),
@@ -122,7 +135,10 @@ export const RULES = {
   users: ({ session, room }, { nodes, names }) =>
     rule(refusals(session, room, "read"), () => {
       const members = views.members(session, room, { nodes });
-      return { users: members.filter(({ user }) => names?.includes(user) ?? true), online: members.filter(({ online }) => online).length };
+      return {
+        users: members.filter(({ user }) => names?.includes(user) ?? true),
+        online: members.filter(({ online }) => online).length,
+      };
     }),
 
   receipts: ({ tenant, session, room }) =>
@@ -134,12 +150,18 @@ export const RULES = {
     const codes = mayRead(session, room) ? [tenant.isLarge(room) && "too_large", !message && "not_found"] : [];
     return rule([...refusals(session, room, "read"), ...codes], () => ({
       id,
-      reactions: inAnyOrder(message.reactions.map(({ emoji, users }) => ({ emoji, count: users.size, users: inAnyOrder([...users]) }))),
+      reactions: inAnyOrder(
+        message.reactions.map(({ emoji, users }) => ({ emoji, count: users.size, users: inAnyOrder([...users]) })),
+      ),
     }));
   },
 
   rooms: ({ session }, { details }) =>
-    rule([], () => ({ rooms: inAnyOrder(details ? views.listedRooms(session).map((room) => views.details(session, room)) : views.roomNames(session)) })),
+    rule([], () => ({
+      rooms: inAnyOrder(
+        details ? views.listedRooms(session).map((room) => views.details(session, room)) : views.roomNames(session),
+      ),
+    })),
 
   blocks: ({ tenant, user }) => rule([], () => ({ users: inAnyOrder([...tenant.user(user).blocks]) })),
 };

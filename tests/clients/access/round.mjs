@@ -18,16 +18,38 @@ import { TENANTS, World } from "./world.mjs";
 
 const STEPS = { ...CLIENT_STEPS, ...CONNECTION_STEPS, ...OPERATOR_STEPS, busyGap };
 const WEIGHTS = {
-  join: 12, leave: 8, message: 16, direct: 7, edit: 4, delete: 6, react: 7, block: 3, look: 8, race: 4, read: 0.8, renew: 3,
-  away: 2, busyGap: 3, close: 0.6, connect: 4,
-  addUser: 3, removeUser: 2, post: 2, deleteMessage: 1, deleteReactions: 1, deleteRoom: 0.8, disconnectUser: 0.1, deleteUser: 0.4,
+  join: 12,
+  leave: 8,
+  message: 16,
+  direct: 7,
+  edit: 4,
+  delete: 6,
+  react: 7,
+  block: 3,
+  look: 8,
+  race: 4,
+  read: 0.8,
+  renew: 3,
+  away: 2,
+  busyGap: 3,
+  close: 0.6,
+  connect: 4,
+  addUser: 3,
+  removeUser: 2,
+  post: 2,
+  deleteMessage: 1,
+  deleteReactions: 1,
+  deleteRoom: 0.8,
+  disconnectUser: 0.1,
+  deleteUser: 0.4,
 };
 
 /// Two of four consecutive seeds trim histories, and two have large rooms.
 const limitsOf = (seed) => ({ historySize: seed & 1 ? 4 : 1000, presenceLimit: seed & 2 ? 2 : 1000 });
 
 /// A release without receipts does not know `all`, and should fail for its faults and not for a setting.
-const abilities = () => (execFileSync(BIN, ["serve", "--help"]).includes("receipts") ? "all" : "edit,delete,react,read,direct");
+const abilities = () =>
+  execFileSync(BIN, ["serve", "--help"]).includes("receipts") ? "all" : "edit,delete,react,read,direct";
 
 const settingsOf = ({ historySize, presenceLimit }) => ({
   can: abilities(),
@@ -55,14 +77,17 @@ async function busyGap(world) {
   const device = !world.focus && (await STEPS.away(world));
   if (!device) return;
   world.focus = { tenant: device.tenant, room: draw.room(world, device.session, 1) };
-  for (let left = 4 + random.below(20); left > 0; left--) await STEPS[random.weighed({ ...WEIGHTS, message: 30, connect: 1 })](world);
+  for (let left = 4 + random.below(20); left > 0; left--)
+    await STEPS[random.weighed({ ...WEIGHTS, message: 30, connect: 1 })](world);
   world.focus = null;
   if (!device.connected) await connect(world, device);
 }
 
 /// One room gets more messages than a small history keeps.
 async function fillRoom(world) {
-  const { tenant, session } = world.devices.find((each) => each.connected && each.tenant.allRooms().some((room) => receives(each.session, room)));
+  const { tenant, session } = world.devices.find(
+    (each) => each.connected && each.tenant.allRooms().some((room) => receives(each.session, room)),
+  );
   world.focus = { tenant, room: draw.room(world, session, 1) };
   for (let left = 25; left > 0; left--) await STEPS.post(world);
   world.focus = null;

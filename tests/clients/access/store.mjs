@@ -26,7 +26,15 @@ export class CheckedStore {
     await within(PATIENCE, `the store of ${name}`, store.settled());
 
     const [{ rooms }, listed] = [store.getSnapshot(), views.listedRooms(session)];
-    if (!verdict.compare("store: list of rooms", name, rooms.map(({ room }) => room), inAnyOrder(listed.map((room) => room.name)))) return;
+    if (
+      !verdict.compare(
+        "store: list of rooms",
+        name,
+        rooms.map(({ room }) => room),
+        inAnyOrder(listed.map((room) => room.name)),
+      )
+    )
+      return;
     for (const room of tenant.allRooms()) {
       const compare = (what, ...values) => verdict.compare(`store: ${what}`, `${name} in ${room.name}`, ...values);
       const [entry, history] = [rooms.find((each) => each.room === room.name), store.getHistory(room.name)];
@@ -39,12 +47,21 @@ export class CheckedStore {
 
 /// `moim:expired` may come some steps late. Until then, the store can show and count a trimmed message.
 function checkRoom(session, room, entry, { messages, hasOlder, receipts }, compare) {
-  const late = room.messages.filter(({ id, trimmed, deleted }) => trimmed && !deleted && id > (session.expired.get(room.name) ?? ""));
+  const late = room.messages.filter(
+    ({ id, trimmed, deleted }) => trimmed && !deleted && id > (session.expired.get(room.name) ?? ""),
+  );
   const details = views.details(session, room);
   const unread = (count) => details.unread <= count && count <= details.unread + late.length;
   const only = room.members.has(session.user) ? undefined : "session";
   // No event reports a new `info`, or the end of a profile.
-  compare("entry", entry, { ...details, unread: late.length > 0 ? unread : details.unread, joined: aString, only, info: anything, seen: anything });
+  compare("entry", entry, {
+    ...details,
+    unread: late.length > 0 ? unread : details.unread,
+    joined: aString,
+    only,
+    info: anything,
+    seen: anything,
+  });
 
   const shown = messages.filter(({ id }) => !late.some((each) => each.id === id));
   compare("messages", shown, views.page(session, room, hasOlder ? Math.max(shown.length, 1) : Infinity).messages);

@@ -18,7 +18,8 @@ export const ROWS = [
 ];
 
 /// The test's patterns have `*` only at their end.
-export const covers = (patterns, name) => patterns.some((each) => (each.endsWith("*") ? name.startsWith(each.slice(0, -1)) : each === name));
+export const covers = (patterns, name) =>
+  patterns.some((each) => (each.endsWith("*") ? name.startsWith(each.slice(0, -1)) : each === name));
 
 const forRooms = (patterns) => patterns.filter((each) => !each.startsWith("@"));
 
@@ -78,7 +79,8 @@ export function refusals(session, room, action, { inRoom = receives(session, roo
 /// Whether `join` is allowed, for the user or with `only: "session"`.
 export function mayJoin(session, room, only) {
   const beginsMembership = !only && !room.members.has(session.user);
-  if (beginsMembership && session.rights.readonly && (room.pair?.includes(session.user) || !covered(session, room))) return false;
+  if (beginsMembership && session.rights.readonly && (room.pair?.includes(session.user) || !covered(session, room)))
+    return false;
   const isUnderUserPatternOnly = covered(session, room) && !hasRoomPattern(session, room);
   if (beginsMembership && isUnderUserPatternOnly) return session.mayRejoin.has(room);
   return mayRead(session, room) || (session.mayRejoin.has(room) && !only);

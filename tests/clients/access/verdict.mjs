@@ -45,7 +45,8 @@ export class Verdict {
   events(source, who, { paired, unexpected, missing }) {
     for (const { event } of paired) this.count(`${source}: ${event}`);
     for (const { event, data } of unexpected) this.fault(`${source}: unexpected ${event}`, `${who} got ${show(data)}`);
-    for (const { event, data, step = this.step } of missing) this.fault(`${source}: missing ${event}`, `${who} lacks ${show(data)} of step ${step}`);
+    for (const { event, data, step = this.step } of missing)
+      this.fault(`${source}: missing ${event}`, `${who} lacks ${show(data)} of step ${step}`);
   }
 
   /// Throws if there was a fault, and then writes all steps to `file`.
@@ -53,6 +54,8 @@ export class Verdict {
     if (this.faults.size === 0) return;
     writeFileSync(file, this.lines.join("\n"));
     const heading = `seed ${this.seed}. The steps up to the first fault (all are in ${file}):`;
-    throw new Error([heading, ...this.lastSteps, "", "The first fault of each kind:", ...this.faults.values()].join("\n"));
+    throw new Error(
+      [heading, ...this.lastSteps, "", "The first fault of each kind:", ...this.faults.values()].join("\n"),
+    );
   }
 }

@@ -43,7 +43,10 @@ export class World {
 
   async openFeeds(nodes) {
     // A node that is still catching up would report earlier steps again.
-    for (const node of this.cluster.nodes) await eventually(`a quorum at ${node.name}`, () => this.cluster.admin(node, "/v1/rooms?consistency=linearizable"));
+    for (const node of this.cluster.nodes)
+      await eventually(`a quorum at ${node.name}`, () =>
+        this.cluster.admin(node, "/v1/rooms?consistency=linearizable"),
+      );
     for (const node of nodes) this.feeds.set(node, await Feed.open(node));
     const id = await this.barrier();
     for (const node of nodes) await this.feeds.get(node).until(id);
@@ -75,8 +78,14 @@ export class World {
     for (const tenant of this.tenants) {
       const rows = (list) => this.cluster.list(this.cluster.nodes[0], `/v1/${list}?ns=${tenant.ns}`, list);
       const users = [...tenant.sessions].filter(({ connected }) => connected).map(({ user }) => user);
-      await eventually("lost connections", async () => (await rows("sids")).filter(({ attached }) => attached).length === users.length, { every: 5 });
-      await eventually("offline users", async () => (await rows("users")).every(({ user, online }) => !online || users.includes(user)));
+      await eventually(
+        "lost connections",
+        async () => (await rows("sids")).filter(({ attached }) => attached).length === users.length,
+        { every: 5 },
+      );
+      await eventually("offline users", async () =>
+        (await rows("users")).every(({ user, online }) => !online || users.includes(user)),
+      );
       for (const user of tenant.users.keys()) if (!users.includes(user)) tenant.setOnline(user, false);
     }
   }

@@ -19,7 +19,9 @@ const agent = new Agent({ keepAlive: true, maxSockets: 16 });
 const times = (length, act) => Promise.all(Array.from({ length }, (_, n) => act(n)));
 
 async function call(port, path, body) {
-  const sent = request({ host: "127.0.0.1", port, path, agent, method: body ? "POST" : "GET" }).end(JSON.stringify(body));
+  const sent = request({ host: "127.0.0.1", port, path, agent, method: body ? "POST" : "GET" }).end(
+    JSON.stringify(body),
+  );
   return text((await once(sent, "response"))[0]);
 }
 
@@ -39,12 +41,17 @@ async function compareLatency(actions) {
       ms.push(performance.now() - began);
     }
   }
-  for (const { name, ms } of samples) print({ [`${name}, p50 ms`]: ms.sort((a, b) => a - b)[ROUNDS / 2], [`${name}, p99 ms`]: ms[ROUNDS * 0.99] });
+  for (const { name, ms } of samples)
+    print({ [`${name}, p50 ms`]: ms.sort((a, b) => a - b)[ROUNDS / 2], [`${name}, p99 ms`]: ms[ROUNDS * 0.99] });
 }
 
 async function measure(port, clusters) {
   const [url, actions] = [`http://127.0.0.1:${port}/`, { "bare request": () => call(port, "/", message) }];
-  for (const [name, settings] of Object.entries({ plain: {}, check: { "backend.url": url, "backend.check": "message" }, webhook: { "webhook.url": url } })) {
+  for (const [name, settings] of Object.entries({
+    plain: {},
+    check: { "backend.url": url, "backend.check": "message" },
+    webhook: { "webhook.url": url },
+  })) {
     const cluster = (clusters[name] = await Cluster.start({ start: false }));
     const file = join(cluster.folder, "backend.secret");
     writeFileSync(file, newWebhookSecret());
@@ -57,7 +64,9 @@ async function measure(port, clusters) {
     const send = (client) => client.ok("message", { ...message, room: client.user });
     const cpu = await cpuOf(cluster, async () => {
       for (let n = 0; n < BURST; n += clients.length) await Promise.all(clients.map(send));
-      await eventually("all is delivered", async () => (await call(leader.admin, "/metrics")).includes("moim_webhook_backlog_events 0"));
+      await eventually("all is delivered", async () =>
+        (await call(leader.admin, "/metrics")).includes("moim_webhook_backlog_events 0"),
+      );
     });
     print({ [`${name}, CPU µs a message`]: (cpu * 1000) / BURST });
     actions[name] = () => send(clients[0]);

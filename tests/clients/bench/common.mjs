@@ -27,7 +27,8 @@ export async function metric(node, name) {
 }
 
 /// A number in one of the node's files in /proc, such as `VmHWM` in `status`.
-export const procField = ({ pid }, file, name) => Number(readFileSync(`/proc/${pid}/${file}`, "utf8").match(`${name}:\\s+(\\d+)`)[1]);
+export const procField = ({ pid }, file, name) =>
+  Number(readFileSync(`/proc/${pid}/${file}`, "utf8").match(`${name}:\\s+(\\d+)`)[1]);
 
 /// Bytes of the node's write calls. `wchar` leaves out `send` on sockets. `write_bytes` is far too high, because it counts whole folios.
 export const writtenBytes = (node) => procField(node, "io", "wchar");
@@ -46,7 +47,11 @@ export async function addHistory(cluster, messages) {
   if (messages === 0) return;
   const rooms = roomNames(10_000);
   const prose = proseGenerator();
-  await importHistory(await cluster.leader(), { rooms, perRoom: Math.ceil(messages / rooms.length), text: () => prose(100) });
+  await importHistory(await cluster.leader(), {
+    rooms,
+    perRoom: Math.ceil(messages / rooms.length),
+    text: () => prose(100),
+  });
   await writesSettled(cluster.nodes);
 }
 

@@ -20,7 +20,11 @@ function linkBytes({ nodes }) {
 /// Number of times that a thread of the node has gone to sleep, and so was woken.
 function wakeUps({ pid }) {
   const status = (thread) => readFileSync(`/proc/${pid}/task/${thread}/status`, "utf8");
-  return sum(readdirSync(`/proc/${pid}/task`).map((thread) => Number(status(thread).match(/^voluntary_ctxt_switches:\s*(\d+)/m)[1])));
+  return sum(
+    readdirSync(`/proc/${pid}/task`).map((thread) =>
+      Number(status(thread).match(/^voluntary_ctxt_switches:\s*(\d+)/m)[1]),
+    ),
+  );
 }
 
 const perSecond = (name) => (figures) => figures[name] * 5;
@@ -38,9 +42,19 @@ for (const size of process.argv.length > 2 ? process.argv.slice(2).map(Number) :
   const used = () => [sum(cluster.nodes.map(processorTime)), sum(cluster.nodes.map(wakeUps)), linkBytes(cluster)];
   for (const [name, [args, count]] of Object.entries(RUNS)) {
     const before = used();
-    const { stdout } = await promisify(execFile)(BIN, ["bench", ...args, "--json", "--url", cluster.nodes.map(({ url }) => url).join(",")]);
+    const { stdout } = await promisify(execFile)(BIN, [
+      "bench",
+      ...args,
+      "--json",
+      "--url",
+      cluster.nodes.map(({ url }) => url).join(","),
+    ]);
     const [ms, woken, bytes] = used().map((now, nth) => (now - before[nth]) / count(JSON.parse(stdout)));
-    print({ [`${name}_cpu_ms`]: Number(ms.toFixed(2)), [`${name}_wake_ups`]: Number(woken.toFixed(1)), [`${name}_link_bytes`]: Math.round(bytes) });
+    print({
+      [`${name}_cpu_ms`]: Number(ms.toFixed(2)),
+      [`${name}_wake_ups`]: Number(woken.toFixed(1)),
+      [`${name}_link_bytes`]: Math.round(bytes),
+    });
   }
   await cluster.destroy();
 }

@@ -16,7 +16,11 @@ import { IdleCrowd } from "./idle_crowd.mjs";
 const PROBE_TIMEOUT_MS = 2000;
 const CHECK_INTERVAL_MS = 50;
 
-const options = { clients: { type: "string", default: "10000" }, delay: { type: "string", default: "50" }, leader: { type: "boolean" } };
+const options = {
+  clients: { type: "string", default: "10000" },
+  delay: { type: "string", default: "50" },
+  leader: { type: "boolean" },
+};
 const { values } = parseArgs({ options });
 const count = Number(values.clients);
 
@@ -51,7 +55,10 @@ try {
   const healed = crowd.allConnected(count).then(() => performance.now() - began);
   const [probes, reports, acks] = await Promise.all([
     watch(healed, async () => (await http(receiver.client, "/readyz", { timeout: PATIENCE })).status === 200),
-    watch(healed, async () => (await cluster.admin(peer, "/v1/cluster")).nodes.find(({ name }) => name === receiver.name).ready),
+    watch(
+      healed,
+      async () => (await cluster.admin(peer, "/v1/cluster")).nodes.find(({ name }) => name === receiver.name).ready,
+    ),
     watch(healed, async () => (await resident.request("message", { room: "lobby", text: "hello" })).ok),
   ]);
   const { failed_attempts, not_recovered } = await crowd.counts();

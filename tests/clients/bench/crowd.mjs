@@ -16,10 +16,21 @@ import { IdleCrowd } from "./idle_crowd.mjs";
 const IDLE_MS = 25_000;
 
 const text = (given) => ({ type: "string", default: given });
-const options = { clients: text("100000"), nodes: text("3"), rate: text("1000"), window: text("10s"), "in-place": { type: "boolean" } };
+const options = {
+  clients: text("100000"),
+  nodes: text("3"),
+  rate: text("1000"),
+  window: text("10s"),
+  "in-place": { type: "boolean" },
+};
 const { values } = parseArgs({ options });
 const count = Number(values.clients);
-const settings = { "limits.connections": count * 2, "drain.delay": "1s", "drain.window": values.window, "drain.deadline": "120s" };
+const settings = {
+  "limits.connections": count * 2,
+  "drain.delay": "1s",
+  "drain.window": values.window,
+  "drain.deadline": "120s",
+};
 const cluster = await Cluster.start({ nodes: Number(values.nodes), settings, encrypted: true });
 const resident = (node) => node.residentKib;
 const all = (figure) => sum(cluster.nodes.map(figure));

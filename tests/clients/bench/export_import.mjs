@@ -14,9 +14,15 @@ async function measure(program, args) {
   const sampler = setInterval(() => {
     peakKib = Number(readFileSync(`/proc/${child.pid}/status`, "utf8").match(/^VmHWM:\s+(\d+)/m)?.[1] ?? peakKib);
   }, 20);
-  const [code] = await once(child.on("exit", () => clearInterval(sampler)), "close");
+  const [code] = await once(
+    child.on("exit", () => clearInterval(sampler)),
+    "close",
+  );
   if (code !== 0) throw new Error(output);
-  return { seconds: Number(((performance.now() - began) / 1000).toFixed(1)), command_peak_mib: Math.round(peakKib / 1024) };
+  return {
+    seconds: Number(((performance.now() - began) / 1000).toFixed(1)),
+    command_peak_mib: Math.round(peakKib / 1024),
+  };
 }
 
 /// Exports a node's chat. Imports the file into a new cluster, and its messages alone into another, as those of another chat.
@@ -25,11 +31,20 @@ export async function measureExportAndImport(node, settings) {
   const exported = await measure(BIN, ["export", file, ...adminOf(node)]);
   console.log(JSON.stringify({ step: "export", ...exported, file_mib: Math.round(statSync(file).size / 2 ** 20) }));
   await measure("sh", ["-c", 'sed -n \'s/^{"type":"message",/{/p\' "$0" > "$1"', file, messages]);
-  for (const [step, input] of [["import of the export", file], ["import of another chat", messages]]) {
+  for (const [step, input] of [
+    ["import of the export", file],
+    ["import of another chat", messages],
+  ]) {
     const target = await Cluster.start({ nodes: 1, settings });
     try {
       const imported = await measure(BIN, ["import", input, ...adminOf(target.nodes[0])]);
-      console.log(JSON.stringify({ step, ...imported, ratio_to_export: Number((imported.seconds / exported.seconds).toFixed(2)) }));
+      console.log(
+        JSON.stringify({
+          step,
+          ...imported,
+          ratio_to_export: Number((imported.seconds / exported.seconds).toFixed(2)),
+        }),
+      );
     } finally {
       await target.destroy();
       rmSync(input);

@@ -14,16 +14,25 @@ import { print } from "./common.mjs";
 const AFTER = 1500;
 
 const number = (given) => ({ type: "string", default: given });
-const { values } = parseArgs({ options: { kill: { type: "string", default: "leader" }, times: number("50"), clients: number("60"), rate: number("300") } });
+const { values } = parseArgs({
+  options: {
+    kill: { type: "string", default: "leader" },
+    times: number("50"),
+    clients: number("60"),
+    rate: number("300"),
+  },
+});
 const cluster = await Cluster.start({ encrypted: true });
-const members = await Promise.all(Array.from({ length: Number(values.clients) }, async (_, n) => {
-  const [node, room] = [cluster.nodes[n % 3], `room-${n % 10}`];
-  const client = await Client.ready(node.url, { user: `user-${n}` });
-  await client.ok("join", room);
-  // The record of a test's client would grow with every message.
-  client.socket.offAny();
-  return { node, room, socket: client.socket };
-}));
+const members = await Promise.all(
+  Array.from({ length: Number(values.clients) }, async (_, n) => {
+    const [node, room] = [cluster.nodes[n % 3], `room-${n % 10}`];
+    const client = await Client.ready(node.url, { user: `user-${n}` });
+    await client.ok("join", room);
+    // The record of a test's client would grow with every message.
+    client.socket.offAny();
+    return { node, room, socket: client.socket };
+  }),
+);
 
 let [victim, longest, failed, isOver] = [undefined, 0, 0, false];
 const talking = (async () => {

@@ -17,15 +17,28 @@ import { eventually, sleep } from "../harness/wait.mjs";
 import { measureExportAndImport } from "./export_import.mjs";
 
 const option = (value) => ({ type: "string", default: value });
-const { values } = parseArgs({ options: { messages: option("10000000"), rooms: option("1000"), imported: option("0.98") } });
+const { values } = parseArgs({
+  options: { messages: option("10000000"), rooms: option("1000"), imported: option("0.98") },
+});
 const [messages, rooms, imported] = [values.messages, values.rooms, values.imported].map(Number);
 const [WRITERS, PENDING_PER_WRITER, SAMPLES, ROWS] = [50, 16, 10_000, 10];
 const SLOW = { within: 1_800_000, every: 250 };
-const settings = { "history.size": messages, "history.bytes": "1GiB", "history.ttl": "365d", "limits.history-per-user": "100GiB" };
+const settings = {
+  "history.size": messages,
+  "history.bytes": "1GiB",
+  "history.ttl": "365d",
+  "limits.history-per-user": "100GiB",
+};
 
 /// Texts of 100 characters from a vocabulary, so that they compress about as well as a language.
-const words = Array.from({ length: 5000 }, () => randomBytes(6).toString("base64url").toLowerCase().slice(randomInt(6)));
-const texts = Array.from({ length: 50_000 }, () => Array.from({ length: 30 }, () => words[Math.floor(words.length ** Math.random()) - 1]).join(" ").slice(0, 100));
+const words = Array.from({ length: 5000 }, () =>
+  randomBytes(6).toString("base64url").toLowerCase().slice(randomInt(6)),
+);
+const texts = Array.from({ length: 50_000 }, () =>
+  Array.from({ length: 30 }, () => words[Math.floor(words.length ** Math.random()) - 1])
+    .join(" ")
+    .slice(0, 100),
+);
 const pick = (list) => list[Math.floor(Math.random() * list.length)];
 const mib = (kib) => Math.round(kib / 1024);
 const usage = (node) => ({
@@ -38,7 +51,10 @@ let [sent, refused] = [0, 0];
 async function send({ socket, own, ids }) {
   const message = { room: pick(own), text: pick(texts), mid: `mid-${sent++}` };
   for (; ; refused++) {
-    const ack = await socket.timeout(60_000).emitWithAck("message", message).catch(() => ({ error: { retry: true } }));
+    const ack = await socket
+      .timeout(60_000)
+      .emitWithAck("message", message)
+      .catch(() => ({ error: { retry: true } }));
     if (ack.ok) return sent % 10 === 0 && ids.push(ack.id);
     if (!ack.error.retry) throw new Error(ack.error.message);
     await sleep(100);
@@ -48,7 +64,12 @@ async function send({ socket, own, ids }) {
 const IMPORT_EPOCH = Date.now() - 30 * 86_400_000;
 async function importBatch(node, writers) {
   const message = () => ({ user: `user-${sent % WRITERS}`, text: pick(texts), at: IMPORT_EPOCH + sent++ });
-  const body = { rooms: Array.from({ length: 10 }, () => ({ room: pick(pick(writers).own), messages: Array.from({ length: 100 }, message) })) };
+  const body = {
+    rooms: Array.from({ length: 10 }, () => ({
+      room: pick(pick(writers).own),
+      messages: Array.from({ length: 100 }, message),
+    })),
+  };
   for (; ; refused++) {
     const { status, text } = await http(node.admin, "/v1/import", { method: "POST", body });
     if (status === 200) return;
@@ -64,7 +85,8 @@ async function readPage({ socket, own, ids }) {
 
 async function readAll({ socket, own }) {
   for (const room of own) {
-    for (let page; page?.more !== false;) page = await socket.emitWithAck("history", { room, limit: 200, before: page?.messages[0].id });
+    for (let page; page?.more !== false;)
+      page = await socket.emitWithAck("history", { room, limit: 200, before: page?.messages[0].id });
   }
 }
 
@@ -84,12 +106,15 @@ async function latencies(action, groups) {
   return times.map((list) => [0.5, 0.99].map((part) => Number(list[SAMPLES * part].toFixed(2))));
 }
 
-const connectWriters = (node) => Promise.all(Array.from({ length: WRITERS }, async (_, nth) => {
-  const socket = io(node.url, { transports: ["websocket"], forceNew: true, auth: { user: `user-${nth}` } });
-  const own = Array.from({ length: rooms / WRITERS }, (_, room) => `room-${nth}-${room}`);
-  for (const room of own) await socket.emitWithAck("join", room);
-  return { socket, own, ids: [] };
-}));
+const connectWriters = (node) =>
+  Promise.all(
+    Array.from({ length: WRITERS }, async (_, nth) => {
+      const socket = io(node.url, { transports: ["websocket"], forceNew: true, auth: { user: `user-${nth}` } });
+      const own = Array.from({ length: rooms / WRITERS }, (_, room) => `room-${nth}-${room}`);
+      for (const room of own) await socket.emitWithAck("join", room);
+      return { socket, own, ids: [] };
+    }),
+  );
 
 async function addMessages(node, writers, count) {
   const start = sent;
@@ -107,7 +132,14 @@ async function compareWithShortHistory(writers) {
     for (let row = 0; row < ROWS; row++) await addMessages(short.nodes[0], others, messages / ROWS / ROWS);
     for (const [step, action] of Object.entries({ message: send, history: readPage })) {
       const [short_ms, long_ms] = await latencies(action, [others, writers]);
-      console.log(JSON.stringify({ step, short_ms, long_ms, ratio: long_ms.map((ms, nth) => Number((ms / short_ms[nth]).toFixed(2))) }));
+      console.log(
+        JSON.stringify({
+          step,
+          short_ms,
+          long_ms,
+          ratio: long_ms.map((ms, nth) => Number((ms / short_ms[nth]).toFixed(2))),
+        }),
+      );
     }
     others.forEach(({ socket }) => socket.close());
   } finally {
@@ -118,7 +150,8 @@ async function compareWithShortHistory(writers) {
 const cluster = await Cluster.start({ nodes: 2, settings, start: false });
 try {
   const [node, newcomer] = cluster.nodes;
-  const report = (step, ms, of, more) => console.log(JSON.stringify({ step, seconds: Number((ms / 1000).toFixed(1)), ...usage(of), ...more }));
+  const report = (step, ms, of, more) =>
+    console.log(JSON.stringify({ step, seconds: Number((ms / 1000).toFixed(1)), ...usage(of), ...more }));
   cluster.join = [];
   node.start();
   await cluster.ready(node);
@@ -130,7 +163,9 @@ try {
   report("all messages read", await timed(() => Promise.all(writers.map(readAll))), node);
 
   let [isCompacting, slowest] = [true, 0];
-  const compaction = timed(() => moim(["compact", ...adminOf(node)], { timeout: SLOW.within })).finally(() => (isCompacting = false));
+  const compaction = timed(() => moim(["compact", ...adminOf(node)], { timeout: SLOW.within })).finally(
+    () => (isCompacting = false),
+  );
   while (isCompacting) slowest = Math.max(slowest, await timed(() => send(pick(writers))));
   report("compaction", await compaction, node, { slowest_message_ms: Math.round(slowest) });
   writers.forEach(({ socket }) => socket.close());
@@ -138,7 +173,13 @@ try {
 
   const { applied } = await cluster.admin(node, "/v1/cluster");
   Object.assign(newcomer, { env: { MOIM_JOIN: `127.0.0.1:${node.peer}` } }).start();
-  report("new node", await timed(() => eventually("caught up", async () => (await cluster.admin(newcomer, "/v1/cluster")).applied > applied, SLOW)), newcomer);
+  report(
+    "new node",
+    await timed(() =>
+      eventually("caught up", async () => (await cluster.admin(newcomer, "/v1/cluster")).applied > applied, SLOW),
+    ),
+    newcomer,
+  );
   await cluster.stateHashes();
   await Promise.all([newcomer.kill9(), node.kill9()]);
   node.start();

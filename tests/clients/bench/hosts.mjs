@@ -15,7 +15,9 @@ const USAGE = `node tests/clients/bench/hosts.mjs [OPTIONS] [FAULT…]     all f
 The table has the longest wait for an ack, in seconds: of WebSocket clients on other nodes, of those on the hit nodes, and of
 clients that begin with long-polling, on any node. The exit code is 1 if a check fails. MOIM_BIN names the binary.
 
-${Object.entries(FAULTS).map(([name, { what }]) => `  ${name.padEnd(23)}${what}`).join("\n")}`;
+${Object.entries(FAULTS)
+  .map(([name, { what }]) => `  ${name.padEnd(23)}${what}`)
+  .join("\n")}`;
 
 function refuse(reason) {
   console.error(`hosts.mjs: ${reason}`);
@@ -53,7 +55,13 @@ if (missing) refuse(missing);
 /// Runs a trial, and returns its row.
 async function measure(faults) {
   const pings = values["short-pings"] ? "short" : "default";
-  const { failures, waits, signals, terms } = await runInSandbox({ faults, balancer, seconds, pings, keepLogs: values["keep-logs"] });
+  const { failures, waits, signals, terms } = await runInSandbox({
+    faults,
+    balancer,
+    seconds,
+    pings,
+    keepLogs: values["keep-logs"],
+  });
   const name = faults.join("+");
   for (const failure of failures) console.error(`${name}: ${failure}`);
   if (failures.length > 0) process.exitCode = 1;
@@ -66,12 +74,16 @@ async function measure(faults) {
   return `| ${cells.join(" | ")} |`;
 }
 
-console.log("| fault | what happens | other nodes | hit node | polling first | the operator is told |\n|---|---|--:|--:|--:|---|");
+console.log(
+  "| fault | what happens | other nodes | hit node | polling first | the operator is told |\n|---|---|--:|--:|--:|---|",
+);
 const [queue, rows] = [trials.entries(), []];
 let printed = 0;
-await Promise.all(Array.from({ length: jobs }, async () => {
-  for (const [i, faults] of queue) {
-    rows[i] = await measure(faults);
-    while (rows[printed]) console.log(rows[printed++]);
-  }
-}));
+await Promise.all(
+  Array.from({ length: jobs }, async () => {
+    for (const [i, faults] of queue) {
+      rows[i] = await measure(faults);
+      while (rows[printed]) console.log(rows[printed++]);
+    }
+  }),
+);

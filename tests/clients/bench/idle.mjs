@@ -8,7 +8,8 @@ const connections = new Map(ports.map((port) => [port, 0]));
 process.on("message", () => process.send(counts));
 process.on("disconnect", () => process.exit());
 
-const HANDSHAKE = "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: moim\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n" +
+const HANDSHAKE =
+  "GET /socket.io/?EIO=4&transport=websocket HTTP/1.1\r\nHost: moim\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n" +
   "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\nSec-WebSocket-Version: 13\r\n\r\n";
 
 /// A text frame of fewer than 65,536 bytes. Its mask is zero.
@@ -35,11 +36,18 @@ let lastPort = 0;
 const nextPort = () => 10_000 + (lastPort++ % 55_000);
 
 /// The port with the fewest connections, as a balancer chooses it.
-const leastBusyBesides = (last) => ports.filter((port) => port !== last).sort((a, b) => connections.get(a) - connections.get(b))[0] ?? last;
+const leastBusyBesides = (last) =>
+  ports.filter((port) => port !== last).sort((a, b) => connections.get(a) - connections.get(b))[0] ?? last;
 
 /// Connects a client to its next node, and again whenever the connection ends.
 function attempt(client) {
-  const socket = connect({ host: "127.0.0.1", port: client.port, localAddress: from, localPort: nextPort(), noDelay: true });
+  const socket = connect({
+    host: "127.0.0.1",
+    port: client.port,
+    localAddress: from,
+    localPort: nextPort(),
+    noDelay: true,
+  });
   connections.set(client.port, connections.get(client.port) + 1);
   let [rest, isIn] = [undefined, false];
   const enter = () => ([isIn, counts.connected] = [true, counts.connected + 1]);
@@ -69,12 +77,20 @@ function attempt(client) {
     else if (rest) counts.failed_attempts += 1;
     client.wasIn ||= isIn;
     connections.set(client.port, connections.get(client.port) - 1);
-    setTimeout(() => attempt(Object.assign(client, { port: leastBusyBesides(client.port) })), delay * (0.5 + (client.number % 1000) / 1000));
+    setTimeout(
+      () => attempt(Object.assign(client, { port: leastBusyBesides(client.port) })),
+      delay * (0.5 + (client.number % 1000) / 1000),
+    );
   });
 }
 
 for (let [number, begun] = [first, performance.now()]; number < end; number++) {
   const early = begun + ((number - first) * 1000) / rate - performance.now();
   if (early > 0) await sleep(early);
-  attempt({ number, port: homes[number % homes.length], room: `room-${Math.floor(number / 10)}`, auth: { user: `user-${number}` } });
+  attempt({
+    number,
+    port: homes[number % homes.length],
+    room: `room-${Math.floor(number / 10)}`,
+    auth: { user: `user-${number}` },
+  });
 }

@@ -22,25 +22,39 @@ export class IdleCrowd {
     this.#count = count;
     this.#processes = Array.from({ length }, (_, nth) => {
       const [first, end] = [nth, nth + 1].map((n) => Math.floor((count * n) / length));
-      const order = { first, end, ports: portsOf(nodes), homes: portsOf(homes), from: `127.0.1.${nth + 1}`, rate: rate / length, delay };
+      const order = {
+        first,
+        end,
+        ports: portsOf(nodes),
+        homes: portsOf(homes),
+        from: `127.0.1.${nth + 1}`,
+        rate: rate / length,
+        delay,
+      };
       return fork(new URL("idle.mjs", import.meta.url), [JSON.stringify(order)]);
     });
   }
 
   async counts() {
-    const all = await Promise.all(this.#processes.map(async (child) => {
-      child.send("count");
-      return (await once(child, "message"))[0];
-    }));
+    const all = await Promise.all(
+      this.#processes.map(async (child) => {
+        child.send("count");
+        return (await once(child, "message"))[0];
+      }),
+    );
     return Object.fromEntries(Object.keys(all[0]).map((name) => [name, sum(all.map((each) => each[name]))]));
   }
 
   /** Waits until all clients are connected, after at least so many disconnects. */
   allConnected(disconnectsMin = 0) {
-    return eventually("all idle clients are connected", async () => {
-      const { connected, disconnects } = await this.counts();
-      return connected === this.#count && disconnects >= disconnectsMin;
-    }, { within: CONNECT_TIMEOUT_MS, every: 100 });
+    return eventually(
+      "all idle clients are connected",
+      async () => {
+        const { connected, disconnects } = await this.counts();
+        return connected === this.#count && disconnects >= disconnectsMin;
+      },
+      { within: CONNECT_TIMEOUT_MS, every: 100 },
+    );
   }
 
   close() {

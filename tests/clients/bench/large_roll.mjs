@@ -28,7 +28,17 @@ const LIMITS = [
   ["ack_p99_ms", "chatting", "release", 0.8],
   ["restart_seconds", "chatting", "release", 2],
 ];
-const FIGURES = ["gap_p50_ms", "gap_p99_ms", "ack_p50_ms", "ack_p99_ms", "restart_seconds", "disconnects", "unacked", "lost", "doubled"];
+const FIGURES = [
+  "gap_p50_ms",
+  "gap_p99_ms",
+  "ack_p50_ms",
+  "ack_p99_ms",
+  "restart_seconds",
+  "disconnects",
+  "unacked",
+  "lost",
+  "doubled",
+];
 const SETTINGS = { "drain.delay": "1s", "drain.window": "10s" };
 const MESSAGES_PER_SECOND = 300;
 
@@ -66,5 +76,7 @@ for (const name of positionals.length > 0 ? positionals : Object.keys(ROLLS)) {
   else results[name] = await measure(ROLLS[name]);
 }
 console.table(results, FIGURES);
-const hasFaults = Object.entries(results).some(([name, { lost, doubled }]) => !ROLLS[name].isRelease && lost + doubled > 0);
+const hasFaults = Object.entries(results).some(
+  ([name, { lost, doubled }]) => !ROLLS[name].isRelease && lost + doubled > 0,
+);
 process.exit(checkRatios(results, LIMITS) && !hasFaults ? 0 : 1);

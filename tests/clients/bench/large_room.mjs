@@ -13,7 +13,9 @@ import { eventually, sleep } from "../harness/wait.mjs";
 import { print, processorTime, sum } from "./common.mjs";
 
 const text = (given) => ({ type: "string", default: given });
-const { values } = parseArgs({ options: { members: text("2000"), nodes: text("3"), typing: text("1500"), seconds: text("5") } });
+const { values } = parseArgs({
+  options: { members: text("2000"), nodes: text("3"), typing: text("1500"), seconds: text("5") },
+});
 const [count, spreadMs, room] = [Number(values.members), Number(values.seconds) * 1000, "hall"];
 const CONNECTS_AT_ONCE = 100;
 const received = { events: 0, bytes: 0, messages: 0 };
@@ -64,15 +66,27 @@ async function measure(name, times, ms, send) {
   const before = busy();
   await Promise.all(Array.from({ length: times }, (_, n) => sleep((ms * n) / times).then(() => send(n))));
   await messageToAll();
-  print({ [`${name}_events`]: received.events, [`${name}_mib`]: received.bytes / 2 ** 20, [`${name}_cpu_ms`]: busy() - before });
+  print({
+    [`${name}_events`]: received.events,
+    [`${name}_mib`]: received.bytes / 2 ** 20,
+    [`${name}_cpu_ms`]: busy() - before,
+  });
 }
 
 try {
   while (members.length < count) {
-    const numbers = Array.from({ length: Math.min(CONNECTS_AT_ONCE, count - members.length) }, (_, n) => members.length + n);
-    members.push(...(await Promise.all(numbers.map((n) => join(cluster.nodes[n % cluster.nodes.length], `user-${n}`)))));
+    const numbers = Array.from(
+      { length: Math.min(CONNECTS_AT_ONCE, count - members.length) },
+      (_, n) => members.length + n,
+    );
+    members.push(
+      ...(await Promise.all(numbers.map((n) => join(cluster.nodes[n % cluster.nodes.length], `user-${n}`)))),
+    );
   }
-  for (const [name, ms] of [["react_at_once", 0], ["react_spread", spreadMs]]) {
+  for (const [name, ms] of [
+    ["react_at_once", 0],
+    ["react_spread", spreadMs],
+  ]) {
     const id = await messageToAll();
     await measure(name, count, ms, (n) => members[n].ok("react", { id, emoji: "👍" }));
     for (const { reacted } of members) assert.ok(reacted.includes(`"id":"${id}","reactions":{"👍":${count}}`), reacted);

@@ -18,7 +18,9 @@ const ROOM_MEMBERS = 20;
 const SETTLE_TIME = 500;
 
 const option = (value) => ({ type: "string", default: String(value) });
-const { values } = parseArgs({ options: { nodes: option(3), clients: option(1000), rate: option(100), upgrades: option(9) } });
+const { values } = parseArgs({
+  options: { nodes: option(3), clients: option(1000), rate: option(100), upgrades: option(9) },
+});
 
 const cluster = await Cluster.start({ nodes: Number(values.nodes) });
 const [node] = cluster.nodes;

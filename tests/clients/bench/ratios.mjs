@@ -23,7 +23,9 @@ const folder = process.argv[2];
 
 /// Reports of one program for one bench, a JSON object for each round.
 function rounds(side, bench) {
-  const objects = readFileSync(join(folder, `${side}.${bench}`), "utf8").trim().split(/(?<=^\})\n/m);
+  const objects = readFileSync(join(folder, `${side}.${bench}`), "utf8")
+    .trim()
+    .split(/(?<=^\})\n/m);
   return objects.map((object) => JSON.parse(object));
 }
 
@@ -38,7 +40,11 @@ console.log(`${"".padEnd(46)}${"old".padStart(9)}${"new".padStart(9)}${"ratio".p
 for (const [bench, figure, name] of FIGURES) {
   // Memory counts in the first round only, because later rounds use the same memory again.
   const end = figure === "kib_per_socket" ? 1 : undefined;
-  const [old, now] = ["old", "new"].map((side) => rounds(side, bench).slice(0, end).map((report) => report[figure]));
+  const [old, now] = ["old", "new"].map((side) =>
+    rounds(side, bench)
+      .slice(0, end)
+      .map((report) => report[figure]),
+  );
   const ratio = median(now) / median(old);
   console.log(`${name.padEnd(46)}${cell(median(old))}${cell(median(now))}${cell(ratio)}`);
 }

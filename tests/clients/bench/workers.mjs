@@ -35,14 +35,18 @@ class Stack {
 
   async startProgram() {
     const port = await freePort();
-    const child = spawnGuarded(process.execPath, [PROGRAM], { env: { ...process.env, ...this.env, PORT: port }, logFile: join(this.folder, "programs.log") });
+    const child = spawnGuarded(process.execPath, [PROGRAM], {
+      env: { ...process.env, ...this.env, PORT: port },
+      logFile: join(this.folder, "programs.log"),
+    });
     await eventually("the program listens", () => http(port, "/"));
     return { ...child, url: `http://127.0.0.1:${port}` };
   }
 
   async start() {
     for (let n = 0; n < this.programCount; n++) this.programs.push(await this.startProgram());
-    while (this.clients.length < this.clientCount) await Promise.all(Array.from({ length: CONNECT_BATCH }, () => this.addClient()));
+    while (this.clients.length < this.clientCount)
+      await Promise.all(Array.from({ length: CONNECT_BATCH }, () => this.addClient()));
   }
 
   addClient() {
@@ -50,8 +54,19 @@ class Stack {
     const url = () => (this.nodes ?? this.programs)[n % 3].url;
     const client = io(url(), { forceNew: true, transports: ["websocket"] });
     this.clients.push(client);
-    client.on("connect", () => client.recovered || client.emit("join", `user${n}`, Object.keys(RATES).map((size) => roomOf(n, size))));
-    client.on("said", ({ id, at }) => this.received.push({ key: id * this.clientCount + n, ms: performance.now() - at }));
+    client.on(
+      "connect",
+      () =>
+        client.recovered ||
+        client.emit(
+          "join",
+          `user${n}`,
+          Object.keys(RATES).map((size) => roomOf(n, size)),
+        ),
+    );
+    client.on("said", ({ id, at }) =>
+      this.received.push({ key: id * this.clientCount + n, ms: performance.now() - at }),
+    );
     client.on("disconnect", () => {
       this.disconnects++;
       // A balancer would send the client to the new process.
@@ -77,10 +92,18 @@ class Stack {
     await action();
     clearInterval(timer);
     const events = this.sent - first;
-    await eventually("all events arrive", () => this.received.length >= events * size, { within: 5000 }).catch(() => {});
+    await eventually("all events arrive", () => this.received.length >= events * size, { within: 5000 }).catch(
+      () => {},
+    );
     const [delays, unique] = [this.received.map(({ ms }) => ms), new Set(this.received.map(({ key }) => key)).size];
     const longest = delays.reduce((a, b) => Math.max(a, b));
-    return { p50: median(delays), cpu: (cpu() - cpuBefore) / events, longest, lost: events * size - unique, doubled: delays.length - unique };
+    return {
+      p50: median(delays),
+      cpu: (cpu() - cpuBefore) / events,
+      longest,
+      lost: events * size - unique,
+      doubled: delays.length - unique,
+    };
   }
 
   async deploy() {
@@ -99,7 +122,9 @@ class Stack {
 }
 
 function printRow(name, [ours, theirs]) {
-  const cells = [ours, theirs, ours / theirs].map((value) => (Number.isFinite(value) ? String(Number(value.toFixed(2))) : "").padStart(10));
+  const cells = [ours, theirs, ours / theirs].map((value) =>
+    (Number.isFinite(value) ? String(Number(value.toFixed(2))) : "").padStart(10),
+  );
   console.log(name.padEnd(36) + cells.join(""));
 }
 
@@ -107,7 +132,20 @@ async function compare(mode) {
   const [cluster, port] = [await Cluster.start({ settings: { "workers.namespaces": "/" } }), await freePort()];
   const [{ folder, nodes }, RECOVERY] = [cluster, mode === "recovery" ? "1" : ""];
   const logFile = join(folder, "redis.log");
-  const args = ["--port", port, "--bind", "127.0.0.1", "--dir", folder, "--save", "", "--appendonly", RECOVERY ? "yes" : "no", "--appendfsync", "always"];
+  const args = [
+    "--port",
+    port,
+    "--bind",
+    "127.0.0.1",
+    "--dir",
+    folder,
+    "--save",
+    "",
+    "--appendonly",
+    RECOVERY ? "yes" : "no",
+    "--appendfsync",
+    "always",
+  ];
   const redis = spawnGuarded("redis-server", args, { logFile });
   const stacks = [
     new Stack(folder, { RECOVERY, MOIM_NODES: `127.0.0.1:${nodes[0].admin}` }, nodes, nodes),
@@ -129,9 +167,17 @@ async function compare(mode) {
       printRow(`room of ${size}: CPU ms an event`, medians("cpu"));
     }
     const deploys = [];
-    for (const stack of stacks) deploys.push({ ...(await stack.measure(6, () => stack.deploy())), disconnects: stack.disconnects });
-    for (const figure of ["disconnects", "lost", "doubled"]) printRow(`deploy: ${figure}`, deploys.map((deploy) => deploy[figure]));
-    printRow("deploy: longest pause ms", deploys.map(({ longest }) => longest));
+    for (const stack of stacks)
+      deploys.push({ ...(await stack.measure(6, () => stack.deploy())), disconnects: stack.disconnects });
+    for (const figure of ["disconnects", "lost", "doubled"])
+      printRow(
+        `deploy: ${figure}`,
+        deploys.map((deploy) => deploy[figure]),
+      );
+    printRow(
+      "deploy: longest pause ms",
+      deploys.map(({ longest }) => longest),
+    );
   } finally {
     for (const stack of stacks) stack.stop();
     redis.kill("SIGKILL");
@@ -142,7 +188,13 @@ async function compare(mode) {
 async function measureDeploy(recovery, size) {
   const cluster = await Cluster.start({ settings: { "workers.namespaces": "/" } });
   const { folder, nodes } = cluster;
-  const stack = new Stack(folder, { RECOVERY: recovery ? "1" : "", MOIM_NODES: `127.0.0.1:${nodes[0].admin}` }, nodes, nodes, size);
+  const stack = new Stack(
+    folder,
+    { RECOVERY: recovery ? "1" : "", MOIM_NODES: `127.0.0.1:${nodes[0].admin}` },
+    nodes,
+    nodes,
+    size,
+  );
   try {
     await stack.start();
     await stack.measure(6, () => sleep(ROUND_MS));
@@ -159,9 +211,16 @@ async function measureDeploys() {
   print(["clients", "workers", "recovery", "disconnects", "lost", "doubled", "pause ms"]);
   for (const clientCount of [1000, 10_000]) {
     for (const programCount of [1, 3]) {
-      for (const recovery of [false, true]) print([clientCount, programCount, recovery ? "yes" : "no", ...(await measureDeploy(recovery, { clientCount, programCount }))]);
+      for (const recovery of [false, true])
+        print([
+          clientCount,
+          programCount,
+          recovery ? "yes" : "no",
+          ...(await measureDeploy(recovery, { clientCount, programCount })),
+        ]);
     }
   }
 }
 
-for (const mode of process.argv[2] ? [process.argv[2]] : ["plain", "recovery", "deploys"]) await (mode === "deploys" ? measureDeploys() : compare(mode));
+for (const mode of process.argv[2] ? [process.argv[2]] : ["plain", "recovery", "deploys"])
+  await (mode === "deploys" ? measureDeploys() : compare(mode));

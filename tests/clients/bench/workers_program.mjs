@@ -14,7 +14,10 @@ if (REDIS_URL) {
   const redis = await connect();
   io.adapter(RECOVERY ? createAdapter(redis) : createAdapter(redis, await connect()));
   // The ping waits until Redis has the sessions.
-  once(process, "SIGTERM").then(() => io.close()).then(() => redis.ping()).then(() => process.exit());
+  once(process, "SIGTERM")
+    .then(() => io.close())
+    .then(() => redis.ping())
+    .then(() => process.exit());
 } else {
   const { moim } = await import("../../../src/workers/npm/index.js");
   await moim(io, { handover: true });

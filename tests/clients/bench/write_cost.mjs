@@ -7,7 +7,16 @@
 // figure divided by the baseline's.
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
-import { NO_USER_LIMITS, Writers, importHistory, journalFile, proseGenerator, request, roomNames, underLoad } from "../harness/aged.mjs";
+import {
+  NO_USER_LIMITS,
+  Writers,
+  importHistory,
+  journalFile,
+  proseGenerator,
+  request,
+  roomNames,
+  underLoad,
+} from "../harness/aged.mjs";
 import { BIN, Cluster } from "../harness/cluster.mjs";
 import { upgrade } from "../harness/in_place.mjs";
 import { rng } from "../harness/rng.mjs";
@@ -24,12 +33,14 @@ const HISTORY_DURATION = 4000;
 const HISTORY_BYTES_PER_SECOND = 16 << 20;
 
 const { values, positionals } = parseArgs({ allowPositionals: true, options: { baseline: { type: "string" } } });
-if (!positionals.every((value) => /^\d+$/.test(value))) throw new Error("the sizes are whole numbers; --baseline names a second program");
+if (!positionals.every((value) => /^\d+$/.test(value)))
+  throw new Error("the sizes are whole numbers; --baseline names a second program");
 const [roomCount = 10_000, perRoom = 100, rate = 1000, seconds = 60, characters = 100] = positionals.map(Number);
 const rooms = roomNames(roomCount);
 
 async function measureMessages(node, load) {
-  const counts = () => Promise.all(["moim_sync_seconds_count", "moim_raft_snapshots_total"].map((name) => metric(node, name)));
+  const counts = () =>
+    Promise.all(["moim_sync_seconds_count", "moim_raft_snapshots_total"].map((name) => metric(node, name)));
   const used = async () => [writtenBytes(node), processorTime(node), ...(await counts())];
   const before = await used();
   const latencies = await underLoad(load, () => sleep(seconds * 1000));
@@ -87,7 +98,11 @@ async function measureRestarts(node, name, restart) {
 }
 
 async function measure(program) {
-  const cluster = await Cluster.start({ nodes: 1, start: false, settings: { ...NO_USER_LIMITS, "history.size": Math.max(1000, perRoom) } });
+  const cluster = await Cluster.start({
+    nodes: 1,
+    start: false,
+    settings: { ...NO_USER_LIMITS, "history.size": Math.max(1000, perRoom) },
+  });
   const [node, writers, prose, random] = [cluster.nodes[0], new Writers(), proseGenerator(), rng("rooms")];
   try {
     node.bin = resolve(program);

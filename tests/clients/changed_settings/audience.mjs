@@ -17,7 +17,12 @@ const CHAT_CLIENTS = [
   { name: "partner", user: "bob", partner: true },
   { name: "partner-polling", user: "bea", partner: true, transport: "polling" },
   { name: "second", user: "cyd", ns: "/second" },
-  { name: "staff", user: "eve", ns: "/staff", rights: { namespaces: ["/staff"], rooms: ["lobby", "desk-*", "staff"], read: ["news", "board"] } },
+  {
+    name: "staff",
+    user: "eve",
+    ns: "/staff",
+    rights: { namespaces: ["/staff"], rooms: ["lobby", "desk-*", "staff"], read: ["news", "board"] },
+  },
 ];
 const WORKER_CLIENTS = [
   { name: "worker", ns: "/", ofWorker: true },
@@ -27,7 +32,14 @@ const WORKER_CLIENTS = [
 function tokenOf({ user, partner, rights }, { keys }) {
   const nth = partner ? 1 : 0;
   const exp = Math.floor(Date.now() / 1000) + (partner ? -HOUR_SECONDS : HOUR_SECONDS);
-  return token(keys[nth].key, { sub: user, iss: ISSUERS[nth], aud: AUDIENCES[nth], exp, profile: `about ${user}`, ...rights });
+  return token(keys[nth].key, {
+    sub: user,
+    iss: ISSUERS[nth],
+    aud: AUDIENCES[nth],
+    exp,
+    profile: `about ${user}`,
+    ...rights,
+  });
 }
 
 class EarlierClient extends Client {
@@ -37,8 +49,18 @@ class EarlierClient extends Client {
   constructor(url, description, address, services) {
     const { name, user, partner, ofWorker, ns = "/chat", transport = "websocket" } = description;
     const token = user && tokenOf(description, services);
-    const extraHeaders = { origin: ORIGINS[partner ? 1 : 0], "x-forwarded-for": address, ...(partner && { authorization: `Bearer ${token}` }) };
-    const options = { transports: [transport], extraHeaders, autoConnect: false, reconnection: false, rejectUnauthorized: false };
+    const extraHeaders = {
+      origin: ORIGINS[partner ? 1 : 0],
+      "x-forwarded-for": address,
+      ...(partner && { authorization: `Bearer ${token}` }),
+    };
+    const options = {
+      transports: [transport],
+      extraHeaders,
+      autoConnect: false,
+      reconnection: false,
+      rejectUnauthorized: false,
+    };
     super(url, { user, ns, auth: partner ? { user } : { user, token }, ...options });
     Object.assign(this, { name, ofWorker });
     this.manager.on("close", () => (this.closes += 1));
@@ -47,7 +69,11 @@ class EarlierClient extends Client {
   /// Makes one attempt to connect to `url`, and keeps the result in `admission`.
   async attempt(url) {
     assert.ok(!this.socket.connected, `${this.name} has lost its connection, but got no "disconnect"`);
-    const { closes, readies: { length: readies }, log: { length: logged } } = this;
+    const {
+      closes,
+      readies: { length: readies },
+      log: { length: logged },
+    } = this;
     let error;
     this.manager.uri = url;
     this.socket.once("connect_error", (each) => (error = each)).connect();
@@ -55,9 +81,12 @@ class EarlierClient extends Client {
       this.handshake = { pingInterval, pingTimeout, maxPayload };
     });
     const isAdmitted = () => (this.ofWorker ? this.socket.connected : this.readies.length > readies);
-    await eventually(`${this.name} is admitted or refused`, () => isAdmitted() || error || this.closes > closes, { every: 2 });
+    await eventually(`${this.name} is admitted or refused`, () => isAdmitted() || error || this.closes > closes, {
+      every: 2,
+    });
     const code = this.log.slice(logged).find(({ event }) => event === "moim:error")?.args[0].code;
-    const refusal = error && error.type !== "TransportError" ? `${error.message}: ${error.data?.reason}` : (code ?? "no connection");
+    const refusal =
+      error && error.type !== "TransportError" ? `${error.message}: ${error.data?.reason}` : (code ?? "no connection");
     this.admission = isAdmitted() ? CONNECTED : refusal;
   }
 }
@@ -65,5 +94,7 @@ class EarlierClient extends Client {
 /// The clients of a trial, which have not connected yet. Each two share an address, which only their header names.
 export function createAudience(url, services, { hasWorker }) {
   const descriptions = [...CHAT_CLIENTS, ...(hasWorker ? WORKER_CLIENTS : [])];
-  return descriptions.map((description, nth) => new EarlierClient(url, description, `203.0.113.${1 + (nth >> 1)}`, services));
+  return descriptions.map(
+    (description, nth) => new EarlierClient(url, description, `203.0.113.${1 + (nth >> 1)}`, services),
+  );
 }

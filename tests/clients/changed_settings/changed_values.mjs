@@ -29,7 +29,8 @@ const CANDIDATES = {
   ADDR: async () => [address(await freePort())],
   "HOST:PORT": async () => [address(await freePort())],
   URL: (_, services) => [services.url("/other")],
-  FILE: (present, services) => [newWebhookSecret(), present ? readFileSync(present) : "X-Key: 1"].map((content) => services.file(content)),
+  FILE: (present, services) =>
+    [newWebhookSecret(), present ? readFileSync(present) : "X-Key: 1"].map((content) => services.file(content)),
   NS: () => ["/other"],
   ORIGIN: () => ["https://other.example"],
   NETWORK: () => ["192.0.2.0/24"],
@@ -49,7 +50,12 @@ async function candidates(kind, present, services) {
 /// A map from each setting to its value in force.
 async function presentValues(node) {
   const lines = (await moim(["config", "show", "--config", node.settingsFile])).split("\n");
-  return new Map(lines.map((line) => line.match(/^(\S+) +(?:(\S+) +)?\S+$/)).filter(Boolean).map(([, name, value = ""]) => [name, value]));
+  return new Map(
+    lines
+      .map((line) => line.match(/^(\S+) +(?:(\S+) +)?\S+$/))
+      .filter(Boolean)
+      .map(([, name, value = ""]) => [name, value]),
+  );
 }
 
 /// The changes of a trial's settings, for a node that has its base. They are valid together. The node's file is left as it was.
@@ -61,7 +67,10 @@ export async function deriveChanges(settings, node, services) {
     const refusals = [];
     for (const option of options) {
       write({ ...changes, ...option });
-      const refusal = await moim(["config", "check", "--config", node.settingsFile]).then(() => null, ({ message }) => message);
+      const refusal = await moim(["config", "check", "--config", node.settingsFile]).then(
+        () => null,
+        ({ message }) => message,
+      );
       if (!refusal) return option;
       refusals.push(`${JSON.stringify(option)}: ${refusal.split("\n")[0]}`);
     }
@@ -72,12 +81,20 @@ export async function deriveChanges(settings, node, services) {
   for (const setting of settings) {
     const { name, kind, change } = setting;
     assert.ok(present.has(name), `"moim config show" does not list ${name}`);
-    const derived = async () => (await candidates(kind, present.get(name), services)).map((value) => ({ [name]: value }));
-    Object.assign(changes, await firstValid(setting, change ? [change(services, { ...base, ...changes })] : await derived()));
+    const derived = async () =>
+      (await candidates(kind, present.get(name), services)).map((value) => ({ [name]: value }));
+    Object.assign(
+      changes,
+      await firstValid(setting, change ? [change(services, { ...base, ...changes })] : await derived()),
+    );
   }
   write(changes);
   const next = await presentValues(node);
-  assert.deepEqual(settings.map(({ name }) => name).filter((name) => next.get(name) === present.get(name)), [], "these keep their value");
+  assert.deepEqual(
+    settings.map(({ name }) => name).filter((name) => next.get(name) === present.get(name)),
+    [],
+    "these keep their value",
+  );
   write({});
   return changes;
 }

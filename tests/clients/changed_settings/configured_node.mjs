@@ -23,7 +23,13 @@ export class ConfiguredNode extends SupervisedNode {
   /// `node` has the fields `cluster`, `name`, `client`, `admin` and `peer`.
   constructor(node, settings) {
     super(node);
-    const own = { name: this.name, data: this.data, client: address(this.client), admin: address(this.admin), peer: address(this.peer) };
+    const own = {
+      name: this.name,
+      data: this.data,
+      client: address(this.client),
+      admin: address(this.admin),
+      peer: address(this.peer),
+    };
     this.install(BIN);
     this.configure({ ...own, ...SETTINGS, ...settings });
   }
@@ -53,8 +59,13 @@ export class ConfiguredNode extends SupervisedNode {
 
   /// Starts `moim ARGS` for the admin port at `url`.
   run(args, url = this.adminUrl) {
-    const credentials = this.operator ? ["--admin-token-file", this.operator.tokenFile, "--admin-ca", this.operator.ca] : [];
-    return new Command([...args, "--admin", url, ...credentials], join(this.cluster.folder, `${this.name}-command${++this.#commands}`));
+    const credentials = this.operator
+      ? ["--admin-token-file", this.operator.tokenFile, "--admin-ca", this.operator.ca]
+      : [];
+    return new Command(
+      [...args, "--admin", url, ...credentials],
+      join(this.cluster.folder, `${this.name}-command${++this.#commands}`),
+    );
   }
 
   /// Writes these changes to the settings file, and starts `moim upgrade`.
@@ -71,7 +82,11 @@ export function withConfiguredNodes({ nodes = 1, settings = {}, start = true }, 
   return withCluster({ nodes, start: false }, async (given) => {
     const { cluster } = given;
     const formation = nodes > 1 && { join: cluster.join, expect: nodes };
-    const common = { auth: "open", ...formation, ...(typeof settings === "function" ? settings(cluster.folder) : settings) };
+    const common = {
+      auth: "open",
+      ...formation,
+      ...(typeof settings === "function" ? settings(cluster.folder) : settings),
+    };
     cluster.nodes = cluster.nodes.map((node) => new ConfiguredNode(node, common));
     if (start) {
       for (const node of cluster.nodes) node.start();

@@ -41,7 +41,10 @@ const SPECIAL = {
   hook: { base: "hook" },
   // A cached response would hide the other backend.
   "hook.url": { base: "hook", before: () => ({ "hook.keep": "0s" }) },
-  "limits.text": [{ label: "smaller" }, { label: "too large for the packet size", change: () => ({ "limits.text": "512KiB" }) }],
+  "limits.text": [
+    { label: "smaller" },
+    { label: "too large for the packet size", change: () => ({ "limits.text": "512KiB" }) },
+  ],
   // The node cannot tell which polling sessions would get a connection.
   "limits.connections": { all: true },
   // The tightest rates would only make the trial slow.
@@ -58,21 +61,31 @@ const sectionOf = (name) => name.split(".")[0];
 
 function casesOf(setting) {
   const base = setting.openConnections === STAY ? "application" : "tokens";
-  return [SPECIAL[setting.name] ?? SPECIAL[sectionOf(setting.name)] ?? {}].flat().map((special) => ({ ...setting, base, ...special }));
+  return [SPECIAL[setting.name] ?? SPECIAL[sectionOf(setting.name)] ?? {}]
+    .flat()
+    .map((special) => ({ ...setting, base, ...special }));
 }
 
 /// The trials for these rows of the table, as `{ title, base, before, openConnections, settings }`.
 export function planTrials(table) {
   const names = table.flatMap(({ name }) => [name, sectionOf(name)]);
-  assert.deepEqual(Object.keys({ ...LEFT_OUT, ...SPECIAL }).filter((name) => !names.includes(name)), [], "these settings do not exist");
+  assert.deepEqual(
+    Object.keys({ ...LEFT_OUT, ...SPECIAL }).filter((name) => !names.includes(name)),
+    [],
+    "these settings do not exist",
+  );
   const trials = [];
   for (const setting of table.filter(({ name }) => !LEFT_OUT[name]).flatMap(casesOf)) {
     const { base, before, alone, openConnections } = setting;
     const isBatch = openConnections === STAY && !alone && !before;
-    const batch = isBatch && trials.find((trial) => trial.isBatch && trial.base === base && trial.settings.length < BATCH_SIZE);
+    const batch =
+      isBatch && trials.find((trial) => trial.isBatch && trial.base === base && trial.settings.length < BATCH_SIZE);
     if (batch) batch.settings.push(setting);
     else trials.push({ base, before, openConnections, isBatch, settings: [setting] });
   }
   const titleOf = ({ name, label }) => (label ? `${name} (${label})` : name);
-  return trials.map((trial) => ({ ...trial, title: `${trial.openConnections}: ${trial.settings.map(titleOf).join(", ")}` }));
+  return trials.map((trial) => ({
+    ...trial,
+    title: `${trial.openConnections}: ${trial.settings.map(titleOf).join(", ")}`,
+  }));
 }

@@ -11,7 +11,8 @@ async function request(client, event, payload) {
   const disconnected = { error: { code: "disconnected" } };
   if (!client.socket.connected) return disconnected;
   return client.request(event, payload).catch((error) => {
-    if (client.socket.connected) throw new Error(`${client.name} is connected, but gets no ack for "${event}": ${error.message}`);
+    if (client.socket.connected)
+      throw new Error(`${client.name} is connected, but gets no ack for "${event}": ${error.message}`);
     return disconnected;
   });
 }
@@ -36,7 +37,13 @@ async function readChat(client) {
     request(client, "users", { room: "lobby", names: [user] }),
     outcomes(client, { "read the news": ["history", { room: "news" }], receipts: ["receipts", { room: "lobby" }] }),
   ]);
-  return { user: user === client.readies[0].user ? "as before" : "another", can, rooms: rooms?.toSorted(), info: users?.[0]?.info, ...others };
+  return {
+    user: user === client.readies[0].user ? "as before" : "another",
+    can,
+    rooms: rooms?.toSorted(),
+    info: users?.[0]?.info,
+    ...others,
+  };
 }
 
 const writeChat = (client) =>
@@ -54,7 +61,12 @@ const writeChat = (client) =>
 async function hearChat(client) {
   // A page of history arrives after all earlier events.
   await request(client, "history", { room: "lobby", limit: 1 });
-  return { heard: client.messages("lobby").map(({ text }) => text).toSorted() };
+  return {
+    heard: client
+      .messages("lobby")
+      .map(({ text }) => text)
+      .toSorted(),
+  };
 }
 
 async function readWorker(client) {
@@ -80,11 +92,13 @@ export async function probeAll(clients) {
   // The clients of one user share its quotas, so they take turns.
   const users = [...new Set(admitted.map(({ user }) => user))];
   for (const { chat, worker } of ROUNDS) {
-    await Promise.all(users.map(async (user) => {
-      for (const client of admitted.filter((each) => each.user === user)) {
-        Object.assign(results[client.name], client.handshake, await (client.ofWorker ? worker : chat)?.(client));
-      }
-    }));
+    await Promise.all(
+      users.map(async (user) => {
+        for (const client of admitted.filter((each) => each.user === user)) {
+          Object.assign(results[client.name], client.handshake, await (client.ofWorker ? worker : chat)?.(client));
+        }
+      }),
+    );
   }
   return results;
 }

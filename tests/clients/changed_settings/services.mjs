@@ -19,7 +19,10 @@ function identify({ auth, headers }) {
 const ROUTES = {
   "/hook": identify,
   "/events": () => ({ ok: true }),
-  "/other": ({ type }) => (type === "check" ? { ok: false, error: { code: "other", message: "another backend" } } : { ok: true, user: "other" }),
+  "/other": ({ type }) =>
+    type === "check"
+      ? { ok: false, error: { code: "other", message: "another backend" } }
+      : { ok: true, user: "other" },
 };
 
 export class Services {
@@ -32,7 +35,9 @@ export class Services {
 
     const authority = new Authority(folder, "authority");
     const sections = ["tls", "admin-tls", "peer-tls"];
-    services.certificates = Object.fromEntries(sections.map((section) => [section, authority.issue({ name: "node" }, section)]));
+    services.certificates = Object.fromEntries(
+      sections.map((section) => [section, authority.issue({ name: "node" }, section)]),
+    );
     const [token, line] = (await moim(["token", "admin", "--role", "operate"])).split("\n");
     services.operator = { token: secret(token), tokenFile: services.file(token), ca: authority.cert };
     services.operatorsFile = services.file(line);

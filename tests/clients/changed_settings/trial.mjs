@@ -14,7 +14,13 @@ import { probeAll, settleIn } from "./probes.mjs";
 
 async function createNode({ base, before }, cluster, services) {
   const folder = mkdtempSync(join(cluster.folder, "trial-"));
-  const node = new ConfiguredNode({ cluster: { folder }, name: "node", client: await freePort(), admin: await freePort(), peer: await freePort() });
+  const node = new ConfiguredNode({
+    cluster: { folder },
+    name: "node",
+    client: await freePort(),
+    admin: await freePort(),
+    peer: await freePort(),
+  });
   node.configure({ ...BASES[base](services, node), ...before?.(services) });
   if (node.settings["admin-tokens-file"]) node.operator = services.operator;
   cluster.nodes.push(node);
@@ -33,7 +39,10 @@ async function withClients(node, services, body) {
     // The leader changes the cluster's limits shortly after it is ready.
     const isAboutLimits = (warning) => warning.includes("settings differ from the cluster's");
     await eventually("the cluster has the node's limits", async () => !(await node.row()).warnings.some(isAboutLimits));
-    if (hasWorker) await eventually("the worker is ready", async () => (await node.row()).workers.connected.some(({ phase }) => phase === "ready"));
+    if (hasWorker)
+      await eventually("the worker is ready", async () =>
+        (await node.row()).workers.connected.some(({ phase }) => phase === "ready"),
+      );
   };
   try {
     node.start();
@@ -55,7 +64,10 @@ const names = (clients) => clients.map(({ name }) => name);
 
 /// The names of the clients that have recovered their session, and the results of the probes.
 async function observe(clients) {
-  return { recovered: names(clients.filter(({ socket }) => socket.connected && socket.recovered)), results: await probeAll(clients) };
+  return {
+    recovered: names(clients.filter(({ socket }) => socket.connected && socket.recovered)),
+    results: await probeAll(clients),
+  };
 }
 
 async function changeInPlace(node, changes, clients, serves) {
@@ -66,7 +78,11 @@ async function changeInPlace(node, changes, clients, serves) {
   const { upgraded } = await node.row();
   await serves();
   const closedSoFar = () => clients.filter(({ closes }) => closes > 0);
-  await eventually(`${upgraded.closed} clients notice that they were closed`, () => closedSoFar().length >= upgraded.closed, { every: 2 });
+  await eventually(
+    `${upgraded.closed} clients notice that they were closed`,
+    () => closedSoFar().length >= upgraded.closed,
+    { every: 2 },
+  );
   const closed = closedSoFar();
   for (const client of closed) await client.attempt(node.clientUrl);
   const kept = clients.filter((client) => !closed.includes(client));
@@ -91,6 +107,8 @@ export async function runTrial(trial, { cluster, services, log }) {
   const changes = await deriveChanges(trial.settings, node, services);
   log(`${node.cluster.folder}: ${JSON.stringify(changes)}`);
   const inPlace = await withClients(node, services, (...given) => changeInPlace(node, changes, ...given));
-  const byRestart = await withClients(node, services, (...given) => changeByRestart(node, changes, inPlace.kept, ...given));
+  const byRestart = await withClients(node, services, (...given) =>
+    changeByRestart(node, changes, inPlace.kept, ...given),
+  );
   return { inPlace, byRestart };
 }

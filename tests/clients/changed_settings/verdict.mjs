@@ -8,13 +8,24 @@ const pick = (object, keys) => Object.fromEntries(keys.map((key) => [key, object
 
 /// True if the new settings refuse the client, or give it another handshake.
 function isAffected({ results, handshakes }, name) {
-  return results[name].admission !== CONNECTED || Object.entries(handshakes[name]).some(([key, value]) => results[name][key] !== value);
+  return (
+    results[name].admission !== CONNECTED ||
+    Object.entries(handshakes[name]).some(([key, value]) => results[name][key] !== value)
+  );
 }
 
 function checkDeclaration({ openConnections, settings }, inPlace) {
   const all = Object.keys(inPlace.results);
-  const due = { [STAY]: [], [RECHECK]: all.filter((name) => settings[0].all || isAffected(inPlace, name)), [RECONNECT]: all };
-  assert.deepEqual(inPlace.closed, due[openConnections], `the table says "${openConnections}", but other clients were closed`);
+  const due = {
+    [STAY]: [],
+    [RECHECK]: all.filter((name) => settings[0].all || isAffected(inPlace, name)),
+    [RECONNECT]: all,
+  };
+  assert.deepEqual(
+    inPlace.closed,
+    due[openConnections],
+    `the table says "${openConnections}", but other clients were closed`,
+  );
 }
 
 function checkReport({ settings }, { command, upgraded, kept, closed: { length: closed } }) {
@@ -36,7 +47,11 @@ export function checkTrial(trial, { inPlace, byRestart }) {
   assert.deepEqual(recovered(inPlace), recovered(byRestart), "other clients recover in place than after a restart");
   if (trial.openConnections === STAY) assert.doesNotMatch(inPlace.command.stderr, /reconnect/);
   if (trial.isBatch) {
-    const advice = "one value of this batch refuses all messages, and so hides the others: mark its setting as `alone` in plan.mjs";
-    assert.ok(Object.values(inPlace.results).some((result) => result["write in the lobby"] === OK), advice);
+    const advice =
+      "one value of this batch refuses all messages, and so hides the others: mark its setting as `alone` in plan.mjs";
+    assert.ok(
+      Object.values(inPlace.results).some((result) => result["write in the lobby"] === OK),
+      advice,
+    );
   }
 }

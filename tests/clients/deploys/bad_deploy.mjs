@@ -13,7 +13,9 @@ const NODE_LISTS = /(Restarted|Not restarted)[^:.]*: [^.]*\./g;
 
 /// Waits until no running node is draining.
 export async function noNodeDrains(deployment) {
-  await eventually("no node is draining", async () => [...(await deployment.rows()).values()].every((row) => !row?.draining));
+  await eventually("no node is draining", async () =>
+    [...(await deployment.rows()).values()].every((row) => !row?.draining),
+  );
 }
 
 async function deployAndStop(row, given) {
@@ -26,13 +28,20 @@ async function deployAndStop(row, given) {
   t.diagnostic(command.stderr.trim());
 
   const cause = typeof row.cause === "function" ? row.cause(killed) : row.cause;
-  assert.match(command.stderr.replace(NODE_LISTS, ""), cause, `the error does not match ${cause}\n${command.transcript}`);
+  assert.match(
+    command.stderr.replace(NODE_LISTS, ""),
+    cause,
+    `the error does not match ${cause}\n${command.transcript}`,
+  );
   await noNodeDrains(deployment);
   await traffic.served(RESIDENTS / 2 + 1);
   const untouched = await deployment.untouchedSince(before);
   const running = deployment.nodes.filter((node) => node.supervised);
   const wanted = command.code === EXIT.refused ? running.length : (row.untouched?.[method] ?? 1);
-  assert.ok(untouched.length >= wanted, `${untouched.length} nodes are untouched, not ${wanted}\n${command.transcript}`);
+  assert.ok(
+    untouched.length >= wanted,
+    `${untouched.length} nodes are untouched, not ${wanted}\n${command.transcript}`,
+  );
 }
 
 /// Corrects what was wrong, and deploys again. Only a node that is down gets more help than a corrected file.
@@ -54,11 +63,15 @@ async function repairAndDeploy(row, given, rightSettings) {
 /// Declares the test of the row `name`. With `repair`, the corrected deploy must then succeed.
 export function testBadDeploy(name, method, { repair = false } = {}) {
   const row = ROWS[name];
-  test(`a deploy ${method} stops: ${name}`, { skip: row.skip }, withDeployment(row.fixture ?? {}, async (fixture) => {
-    const { deployment, step } = fixture;
-    const given = { ...fixture, method, before: await deployment.rows() };
-    const rightSettings = new Map(deployment.nodes.map((node) => [node, node.settings]));
-    await deployAndStop(row, given);
-    if (repair) await step("the corrected deploy succeeds", () => repairAndDeploy(row, given, rightSettings));
-  }));
+  test(
+    `a deploy ${method} stops: ${name}`,
+    { skip: row.skip },
+    withDeployment(row.fixture ?? {}, async (fixture) => {
+      const { deployment, step } = fixture;
+      const given = { ...fixture, method, before: await deployment.rows() };
+      const rightSettings = new Map(deployment.nodes.map((node) => [node, node.settings]));
+      await deployAndStop(row, given);
+      if (repair) await step("the corrected deploy succeeds", () => repairAndDeploy(row, given, rightSettings));
+    }),
+  );
 }

@@ -35,7 +35,19 @@ export class Authority {
   constructor(folder, name) {
     this.path = join(folder, name);
     this.cert = `${this.path}.pem`;
-    openssl(["req", "-x509", ...NEW_KEY, "-days", "2", "-subj", `/CN=${name}`, "-keyout", `${this.path}.key`, "-out", this.cert]);
+    openssl([
+      "req",
+      "-x509",
+      ...NEW_KEY,
+      "-days",
+      "2",
+      "-subj",
+      `/CN=${name}`,
+      "-keyout",
+      `${this.path}.key`,
+      "-out",
+      this.cert,
+    ]);
     writeFileSync(`${this.path}.index`, "");
     writeFileSync(`${this.path}.cnf`, configuration(folder, `${this.path}.index`));
   }
@@ -43,7 +55,9 @@ export class Authority {
   /// Issues a certificate for 127.0.0.1 that expires in `seconds`, and returns the settings of `section` (such as `admin-tls`)
   /// that name its files. The files of an earlier certificate for the same node and section are overwritten.
   issue(node, section, { seconds = DAY_SECONDS } = {}) {
-    const [cert, key, request] = ["pem", "key", "csr"].map((suffix) => `${this.path}-${node.name}-${section}.${suffix}`);
+    const [cert, key, request] = ["pem", "key", "csr"].map(
+      (suffix) => `${this.path}-${node.name}-${section}.${suffix}`,
+    );
     const extensions = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=critical,CA:FALSE"];
     openssl(["req", "-new", ...NEW_KEY, "-subj", `/CN=${node.name}`, ...extensions, "-keyout", key, "-out", request]);
     const signer = ["-config", `${this.path}.cnf`, "-cert", this.cert, "-keyfile", `${this.path}.key`];

@@ -26,7 +26,8 @@ export function refusedClients({ key, foreignKey }) {
 }
 
 /// Sends events that a healthy node refuses, and resolves to their acks.
-export const sendBadEvents = (client) => Promise.allSettled(BAD_EVENTS.map(([event, payload]) => client.request(event, payload, { timeout: 5000 })));
+export const sendBadEvents = (client) =>
+  Promise.allSettled(BAD_EVENTS.map(([event, payload]) => client.request(event, payload, { timeout: 5000 })));
 
 /// Ends a client without a DISCONNECT packet, as a closed tab does.
 function closeTab(client) {
@@ -62,7 +63,8 @@ export function addChurn(traffic) {
   const joinClosedRoom = ({ socket }) => [1, 2, 3].forEach(() => socket.emit("join", "staff"));
   traffic.arrivals({ intervalMs: 600, stayMs: 1000, options: narrowToken, onReady: joinClosedRoom });
   // A stranger with bad tokens, and with an account from which it sends bad events.
-  const badClient = (nth) => [...Object.values(refusedClients(services)), { auth: { token: "garbage" } }, { auth: {} }][nth % 7];
+  const badClient = (nth) =>
+    [...Object.values(refusedClients(services)), { auth: { token: "garbage" } }, { auth: {} }][nth % 7];
   traffic.arrivals({ intervalMs: 300, stayMs: 1000, options: badClient });
   traffic.arrivals({ intervalMs: 900, stayMs: 1000, onReady: sendBadEvents });
 }

@@ -15,7 +15,11 @@ export class Command {
   constructor(args, path) {
     this.files = [`${path}.out`, `${path}.err`];
     const outputs = this.files.map((file) => openSync(file, "w"));
-    this.child = spawnGuarded(BIN, args, { env: { PATH: process.env.PATH }, logFile: this.files[0], stdio: ["ignore", ...outputs] });
+    this.child = spawnGuarded(BIN, args, {
+      env: { PATH: process.env.PATH },
+      logFile: this.files[0],
+      stdio: ["ignore", ...outputs],
+    });
     for (const output of outputs) closeSync(output);
   }
 
@@ -34,7 +38,8 @@ export class Command {
 
   /// Waits until the command has begun the step of its `nth` node, and returns that node's name.
   async step(nth) {
-    const name = () => [...this.stdout.matchAll(/^(\S+): (?:draining \((?!.* left)|upgrading in place)/gm)][nth - 1]?.[1];
+    const name = () =>
+      [...this.stdout.matchAll(/^(\S+): (?:draining \((?!.* left)|upgrading in place)/gm)][nth - 1]?.[1];
     await eventually(`step ${nth} of the deploy`, () => name() || !this.child.running, { every: 5 });
     assert.ok(name(), `the command ended before step ${nth}\n${this.transcript}`);
     return name();
@@ -43,7 +48,10 @@ export class Command {
   /// Waits for the end, and checks that the exit code is one of `codes` and that no secret was printed.
   async exits(...codes) {
     const { code, signal } = await within(COMMAND_TIMEOUT_MS, "the command ends", this.child.exit);
-    assert.ok(codes.includes(code), `the command ended with ${code ?? signal}, not with ${codes.join(" or ")}\n${this.transcript}`);
+    assert.ok(
+      codes.includes(code),
+      `the command ended with ${code ?? signal}, not with ${codes.join(" or ")}\n${this.transcript}`,
+    );
     assert.deepEqual(leaks(this.files), []);
     return Object.assign(this, { code });
   }

@@ -94,17 +94,27 @@ class Deployment {
 
   /// Starts `moim rolling-restart` with one of `METHODS`.
   deploy(method, { flags = [], restart = `kill -TERM $(cat ${this.file("{name}.pid")})`, adminArgs } = {}) {
-    return this.run(["rolling-restart", ...(method === IN_PLACE ? ["--in-place"] : ["--restart", restart]), ...flags], adminArgs);
+    return this.run(
+      ["rolling-restart", ...(method === IN_PLACE ? ["--in-place"] : ["--restart", restart]), ...flags],
+      adminArgs,
+    );
   }
 
   healthy() {
-    return eventually("every node is healthy", () => moim(["status", "--check-all", ...this.adminArgs]).then(() => true), { every: 100 });
+    return eventually(
+      "every node is healthy",
+      () => moim(["status", "--check-all", ...this.adminArgs]).then(() => true),
+      { every: 100 },
+    );
   }
 
   /// Status and text of a GET on a node's admin port.
   async get(node, path) {
     const options = { ca: readFileSync(this.authority.cert), agent: false, signal: AbortSignal.timeout(PATIENCE) };
-    const request = get(`https://${node.settings.admin}${path}`, { ...options, headers: { authorization: `Bearer ${this.adminToken}` } });
+    const request = get(`https://${node.settings.admin}${path}`, {
+      ...options,
+      headers: { authorization: `Bearer ${this.adminToken}` },
+    });
     const [response] = await once(request, "response");
     return { status: response.statusCode, text: await text(response) };
   }
@@ -117,13 +127,16 @@ class Deployment {
 
   /// A map from each running node to its own row. Waits for nodes that are starting.
   rows() {
-    const read = () => Promise.all(this.nodes.filter((node) => node.supervised).map(async (node) => [node, await this.row(node)]));
+    const read = () =>
+      Promise.all(this.nodes.filter((node) => node.supervised).map(async (node) => [node, await this.row(node)]));
     return eventually("the rows of the running nodes", async () => new Map(await read()));
   }
 
   /// The running nodes that were neither restarted nor upgraded since `rows` returned `before`.
   async untouchedSince(before) {
-    return [...(await this.rows())].filter(([node, row]) => row?.incarnation === before.get(node).incarnation).map(([node]) => node);
+    return [...(await this.rows())]
+      .filter(([node, row]) => row?.incarnation === before.get(node).incarnation)
+      .map(([node]) => node);
   }
 
   /// Restarts a node without the command, and waits until it is back in the cluster. It need not be ready.

@@ -8,8 +8,19 @@ export async function healthyDeploy({ deployment, traffic }, method, options) {
   const before = await deployment.rows();
   const logged = new Map(deployment.nodes.map((node) => [node, node.log().length]));
   const command = await deployment.deploy(method, options).exits(EXIT.done);
-  assert.deepEqual((await deployment.untouchedSince(before)).map(({ name }) => name), [], command.transcript);
+  assert.deepEqual(
+    (await deployment.untouchedSince(before)).map(({ name }) => name),
+    [],
+    command.transcript,
+  );
   await traffic.served(traffic.residents.length);
-  for (const [node, length] of logged) assert.equal(node.log().slice(length).match(/.*(ends|loses) the quorum.*/)?.[0], undefined);
+  for (const [node, length] of logged)
+    assert.equal(
+      node
+        .log()
+        .slice(length)
+        .match(/.*(ends|loses) the quorum.*/)?.[0],
+      undefined,
+    );
   return command;
 }

@@ -136,7 +136,9 @@ export const ROWS = {
     async during(given) {
       const first = await firstNode(given);
       first.supervised = false;
-      await (given.method === IN_PLACE ? first.logged(LEFT) : eventually(`${first.name} has stopped`, () => !first.running));
+      await (given.method === IN_PLACE
+        ? first.logged(LEFT)
+        : eventually(`${first.name} has stopped`, () => !first.running));
       const victim = await loseSecondNode(given, first);
       first.resume();
       return victim;

@@ -10,25 +10,39 @@ export async function metric(deployment, node, series) {
 
 /// Waits until the `service` of a node's row fulfils `isWanted`, as `via` reports it, and returns that `service`.
 export function serviceOf(deployment, node, isWanted, via = node) {
-  return eventually(`the service of ${node.name} fulfils ${isWanted}`, async () => {
-    const { service } = await deployment.row(node, via);
-    if (!isWanted(service)) throw new Error(JSON.stringify(service));
-    return service;
-  }, { every: 100 });
+  return eventually(
+    `the service of ${node.name} fulfils ${isWanted}`,
+    async () => {
+      const { service } = await deployment.row(node, via);
+      if (!isWanted(service)) throw new Error(JSON.stringify(service));
+      return service;
+    },
+    { every: 100 },
+  );
 }
 
 /// Waits until another node reports the problem `kind` of `node`, with a reason.
 export async function reportsProblem(deployment, node, kind) {
   const isOfKind = (problem) => problem.kind === kind;
-  const { problems } = await serviceOf(deployment, node, (service) => service.problems.some(isOfKind), deployment.cluster.others(node)[0]);
+  const { problems } = await serviceOf(
+    deployment,
+    node,
+    (service) => service.problems.some(isOfKind),
+    deployment.cluster.others(node)[0],
+  );
   assert.match(problems.find(isOfKind).why, /\w/);
 }
 
 /// Waits until a node's `/readyz` responds with `status`, and with a text that matches `pattern`.
 export function readiness(deployment, node, status, pattern = /^/) {
-  return eventually(`/readyz of ${node.name} responds with ${status} and ${pattern}`, async () => {
-    const response = await deployment.get(node, "/readyz");
-    if (response.status !== status || !pattern.test(response.text)) throw new Error(`${response.status} ${response.text}`);
-    return true;
-  }, { every: 100 });
+  return eventually(
+    `/readyz of ${node.name} responds with ${status} and ${pattern}`,
+    async () => {
+      const response = await deployment.get(node, "/readyz");
+      if (response.status !== status || !pattern.test(response.text))
+        throw new Error(`${response.status} ${response.text}`);
+      return true;
+    },
+    { every: 100 },
+  );
 }

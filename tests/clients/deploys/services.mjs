@@ -49,7 +49,11 @@ export class Services {
       "key URL": { ...jwt, "jwt.keys": [this.keyServer.url], "jwt.plain-http": true },
       hook: { auth: "hook", "hook.url": this.hook.url },
     };
-    const backend = { "backend.url": this.backend.url, "backend.check": ["message"], "backend.secret-file": [this.backend.secretFile] };
+    const backend = {
+      "backend.url": this.backend.url,
+      "backend.check": ["message"],
+      "backend.secret-file": [this.backend.secretFile],
+    };
     return { origins: [ORIGIN], ...auth[this.auth], ...(this.usesBackend && backend) };
   }
 

@@ -14,7 +14,8 @@ const STOCK_TRANSPORTS = { transports: ["polling", "websocket"] };
 
 /// Joins a room and sends a message to it. Resolves to true if the message was acknowledged as stored.
 async function chat(client, room) {
-  const request = (event, payload) => client.request(event, payload, { timeout: ACK_TIMEOUT_MS }).catch(() => undefined);
+  const request = (event, payload) =>
+    client.request(event, payload, { timeout: ACK_TIMEOUT_MS }).catch(() => undefined);
   if (!client.joined) client.joined = (await request("join", room))?.ok === true;
   return client.joined && (await request("message", { room, text: TEXT }))?.ok === true;
 }
@@ -47,7 +48,8 @@ export class Traffic {
       else client.close();
       return this.residents.length === RESIDENTS;
     });
-    for (const { client, room } of this.residents) this.repeat(MESSAGE_INTERVAL_MS, () => client.socket.connected && chat(client, room));
+    for (const { client, room } of this.residents)
+      this.repeat(MESSAGE_INTERVAL_MS, () => client.socket.connected && chat(client, room));
     this.arrivals({
       intervalMs: 250,
       stayMs: 1500,
@@ -75,12 +77,18 @@ export class Traffic {
 
   /// Waits until at least `count` residents are connected and get an ok ack for a new message.
   async served(count) {
-    await eventually(`${count} of ${RESIDENTS} residents are served`, async () => {
-      const results = await Promise.all(this.residents.map(({ client, room }) => client.socket.connected && chat(client, room)));
-      const served = results.filter(Boolean).length;
-      if (served < count) throw new Error(`only ${served} are`);
-      return true;
-    }, { every: 200 });
+    await eventually(
+      `${count} of ${RESIDENTS} residents are served`,
+      async () => {
+        const results = await Promise.all(
+          this.residents.map(({ client, room }) => client.socket.connected && chat(client, room)),
+        );
+        const served = results.filter(Boolean).length;
+        if (served < count) throw new Error(`only ${served} are`);
+        return true;
+      },
+      { every: 200 },
+    );
   }
 
   /// Waits until `count` more visitors were served.

@@ -27,7 +27,8 @@ export function proseGenerator() {
   const word = () => String.fromCharCode(...Array.from({ length: 2 + random.below(6) }, () => 97 + random.below(26)));
   const words = Array.from({ length: 5000 }, () => Buffer.from(`${word()} `));
   const bytes = Buffer.alloc(PROSE_CHARACTERS);
-  for (let at = 0; at < bytes.length; ) at += words[Math.floor(words.length ** random.between(0, 1)) - 1].copy(bytes, at);
+  for (let at = 0; at < bytes.length;)
+    at += words[Math.floor(words.length ** random.between(0, 1)) - 1].copy(bytes, at);
   const prose = bytes.toString();
   return (characters) => {
     const start = random.below(prose.length - characters);
@@ -40,7 +41,11 @@ export async function importHistory(node, { rooms, perRoom, text }) {
   const epoch = Date.now() - perRoom;
   let [batch, messages, characters] = [[], 0, 0];
   async function flush() {
-    const response = await http(node.admin, "/v1/import", { method: "POST", body: { rooms: batch }, timeout: PATIENCE });
+    const response = await http(node.admin, "/v1/import", {
+      method: "POST",
+      body: { rooms: batch },
+      timeout: PATIENCE,
+    });
     if (response.status === 503) return sleep(RETRY_DELAY).then(flush);
     assert.equal(response.status, 200, response.text);
     [batch, messages, characters] = [[], 0, 0];
@@ -61,7 +66,9 @@ export async function importHistory(node, { rooms, perRoom, text }) {
 /// The `fs.Stats` of the journal in the node's current checkpoint, if there is one.
 export function journalFile(node) {
   const state = join(node.data, "state");
-  const file = statSync(join(state, readFileSync(join(state, "CURRENT"), "utf8"), "journal"), { throwIfNoEntry: false });
+  const file = statSync(join(state, readFileSync(join(state, "CURRENT"), "utf8"), "journal"), {
+    throwIfNoEntry: false,
+  });
   return file?.size > 0 ? file : undefined;
 }
 
@@ -72,16 +79,26 @@ export function rotateNodes({ io: manager }, nodes) {
 }
 
 const connect = ({ url }, user) =>
-  io(url, { auth: { user }, transports: ["websocket"], forceNew: true, reconnectionDelay: 50, reconnectionDelayMax: 500 });
+  io(url, {
+    auth: { user },
+    transports: ["websocket"],
+    forceNew: true,
+    reconnectionDelay: 50,
+    reconnectionDelayMax: 500,
+  });
 const ready = (socket) => within(PATIENCE, `${socket.auth.user} is ready`, once(socket, "ready"));
 
 /// Returns the positive ack of an idempotent request. A timeout, a disconnect or a refusal with `retry` repeats the request.
 export async function request(socket, event, payload) {
   const deadline = performance.now() + 3 * PATIENCE;
   for (;;) {
-    const ack = await socket.timeout(ACK_TIMEOUT).emitWithAck(event, payload).catch(({ message }) => ({ error: { message, retry: true } }));
+    const ack = await socket
+      .timeout(ACK_TIMEOUT)
+      .emitWithAck(event, payload)
+      .catch(({ message }) => ({ error: { message, retry: true } }));
     if (ack.ok) return ack;
-    if (!ack.error.retry || !socket.active || performance.now() > deadline) throw new Error(`${event}: ${JSON.stringify(ack.error)}`);
+    if (!ack.error.retry || !socket.active || performance.now() > deadline)
+      throw new Error(`${event}: ${JSON.stringify(ack.error)}`);
     await sleep(RETRY_DELAY);
   }
 }
@@ -90,7 +107,7 @@ export const byId = (a, b) => (a.id < b.id ? -1 : 1);
 
 async function readHistory(socket, room) {
   const messages = [];
-  for (let page; page?.more !== false; ) {
+  for (let page; page?.more !== false;) {
     page = await request(socket, "history", { room, limit: 200, before: messages[0]?.id });
     messages.unshift(...page.messages.map(({ id, text }) => ({ id, text })));
   }
@@ -107,15 +124,17 @@ export class Writers {
   async join(nodes, rooms) {
     const count = Math.max(WRITERS_MIN, Math.ceil(rooms.length / ROOMS_PER_WRITER));
     this.sockets = Array.from({ length: count }, (_, nth) => connect(nodes[nth % nodes.length], `writer-${nth}`));
-    await Promise.all(this.sockets.map(async (socket, nth) => {
-      rotateNodes(socket, nodes);
-      socket.on("message", ({ mid }) => this.deliveries.set(mid, this.deliveries.get(mid) + 1));
-      await ready(socket);
-      for (const room of rooms.filter((_, index) => index % count === nth)) {
-        await request(socket, "join", room);
-        this.socketOf.set(room, socket);
-      }
-    }));
+    await Promise.all(
+      this.sockets.map(async (socket, nth) => {
+        rotateNodes(socket, nodes);
+        socket.on("message", ({ mid }) => this.deliveries.set(mid, this.deliveries.get(mid) + 1));
+        await ready(socket);
+        for (const room of rooms.filter((_, index) => index % count === nth)) {
+          await request(socket, "join", room);
+          this.socketOf.set(room, socket);
+        }
+      }),
+    );
   }
 
   /// Sends a message and returns its id. Fails unless its writer has received it exactly once before the ack.
@@ -134,7 +153,8 @@ export class Writers {
       const socket = connect(node, writer.auth.user);
       try {
         await ready(socket);
-        for (const [room, member] of this.socketOf) if (member === writer) yield [room, await readHistory(socket, room)];
+        for (const [room, member] of this.socketOf)
+          if (member === writer) yield [room, await readHistory(socket, room)];
       } finally {
         socket.disconnect();
       }

@@ -12,12 +12,15 @@ export async function refusalOf(client, event, payload) {
   return answer.error.code;
 }
 
-const code = codeOf("chat/cache.md", "js").filter((block) => block.startsWith("// room-cache.mjs")).join("\n");
+const code = codeOf("chat/cache.md", "js")
+  .filter((block) => block.startsWith("// room-cache.mjs"))
+  .join("\n");
 export const { follow, update } = await import(`data:text/javascript,${encodeURIComponent(code)}`);
 
 /// Runs the manual's loop that makes a cache right, with pages of `limit` messages. Returns the cache's messages in order.
 export async function updated(client, room, cache, limit = 3) {
-  const emit = (event, request, ack) => client.request(event, { ...request, limit }).then((page) => ack(null, page), ack);
+  const emit = (event, request, ack) =>
+    client.request(event, { ...request, limit }).then((page) => ack(null, page), ack);
   await update({ timeout: () => ({ emit }) }, room, cache);
   return [...cache.messages.values()].sort((a, b) => (a.id < b.id ? -1 : 1));
 }
@@ -25,7 +28,10 @@ export async function updated(client, room, cache, limit = 3) {
 /// The messages of a room as an app shows them that follows nothing but the events in a client's log.
 export function followed(client, room) {
   const messages = new Map();
-  for (const { event, args: [data] } of client.log.filter(({ args }) => args[0]?.room === room)) {
+  for (const {
+    event,
+    args: [data],
+  } of client.log.filter(({ args }) => args[0]?.room === room)) {
     const known = messages.get(data.id);
     if (event === "message" && !known) messages.set(data.id, { text: data.text, reactions: {} });
     if (event === "moim:edited" && known) known.text = data.text;
@@ -36,7 +42,8 @@ export function followed(client, room) {
 }
 
 /// Messages of `history` in the form that `followed` returns.
-export const inShort = (messages) => messages.map(({ id, text, moim }) => ({ id, text, reactions: moim?.reactions ?? {} }));
+export const inShort = (messages) =>
+  messages.map(({ id, text, moim }) => ({ id, text, reactions: moim?.reactions ?? {} }));
 
 /// The entry of a room in a client's list of rooms.
 export async function detailsOf(client, room) {

@@ -12,6 +12,9 @@ export function readComposeFile() {
 
 /// Runs the commands at the top of the file in `folder`, under a strict umask. The words of `moim` stand for "docker run moim".
 export function makeComposeSecrets(folder, moim) {
-  const commands = TEXT.split("docker compose up")[0].match(/(?<=^# {3}).+/gm).join("\n").replaceAll("docker run --rm moim", '"$@"');
+  const commands = TEXT.split("docker compose up")[0]
+    .match(/(?<=^# {3}).+/gm)
+    .join("\n")
+    .replaceAll("docker run --rm moim", '"$@"');
   execFileSync("sh", ["-ec", `umask 077\n${commands}`, "sh", ...moim], { cwd: folder, stdio: "pipe" });
 }

@@ -6,9 +6,13 @@ export async function openDashboard(browser, address, { hash = "", ...options } 
   const context = await browser.newContext({ viewport: { width: 1280, height: 800 }, ...options });
   const page = await context.newPage();
   const errors = [];
-  page.on("console", (message) => message.type() === "error" && errors.push(`${message.text()} ${message.location().url}`));
+  page.on(
+    "console",
+    (message) => message.type() === "error" && errors.push(`${message.text()} ${message.location().url}`),
+  );
   page.on("pageerror", (error) => errors.push(error.stack));
   await page.goto(`http://${address}/${hash}`);
-  const shows = (selector, wanted) => eventually(`${selector} shows ${wanted}`, async () => wanted.test(await page.textContent(selector)));
+  const shows = (selector, wanted) =>
+    eventually(`${selector} shows ${wanted}`, async () => wanted.test(await page.textContent(selector)));
   return { page, errors, shows };
 }

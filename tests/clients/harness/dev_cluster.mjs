@@ -16,7 +16,10 @@ export const freeDevPort = () => freePort([0, 1, 2, 3, 101, 102, 103, 201, 202, 
 export async function startDevCluster(t, [program, ...args] = [BIN], { flags = [], variables } = {}) {
   const [folder, port] = [mkdtempSync(join(tmpdir(), "moim-test-dev-")), await freeDevPort()];
   const [env, logFile] = [{ PATH: process.env.PATH, TMPDIR: folder }, join(folder, "log")];
-  const dev = spawnGuarded(program, [...args, "dev", `--port=${port}`, ...flags], { env: { ...env, ...variables }, logFile });
+  const dev = spawnGuarded(program, [...args, "dev", `--port=${port}`, ...flags], {
+    env: { ...env, ...variables },
+    logFile,
+  });
   t.after(async () => {
     closeAll();
     dev.kill("SIGTERM");
@@ -26,5 +29,11 @@ export async function startDevCluster(t, [program, ...args] = [BIN], { flags = [
   const output = () => readFileSync(logFile, "utf8");
   await eventually("moim dev is ready", () => !dev.running || output().includes("are ready"));
   if (!dev.running) throw new Error(`moim dev has ended: ${output()}`);
-  return { dev, port, url: `http://127.0.0.1:${port}`, adminPorts: [101, 102, 103].map((offset) => port + offset), env };
+  return {
+    dev,
+    port,
+    url: `http://127.0.0.1:${port}`,
+    adminPorts: [101, 102, 103].map((offset) => port + offset),
+    env,
+  };
 }

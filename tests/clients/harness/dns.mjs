@@ -16,7 +16,9 @@ export async function startDns(addresses, { host = "127.0.0.1", port = 0 } = {})
     const header = [query[0], query[1], 0x85, address ? 0 : NXDOMAIN, 0, 1, 0, hasRecord ? 1 : 0, 0, 0, 0, 0];
     const question = query.subarray(HEADER_BYTES, nameEnd + 5);
     // Pointer to the question's name, type A, class IN, TTL, length and address.
-    const answer = hasRecord ? [0xc0, HEADER_BYTES, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, ...address.split(".").map(Number)] : [];
+    const answer = hasRecord
+      ? [0xc0, HEADER_BYTES, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, ...address.split(".").map(Number)]
+      : [];
     socket.send(Buffer.from([...header, ...question, ...answer]), sender.port, sender.address);
   });
   await once(socket.bind(port, host), "listening");

@@ -37,4 +37,5 @@ export function outputOf(page, script) {
 }
 
 /// Replaces the admin ports of `moim dev`. A cluster with fewer nodes stands in for all three.
-export const withAdminPorts = (text, nodes) => text.replace(/:310([123])\b/g, (_, n) => `:${nodes[(n - 1) % nodes.length].admin}`);
+export const withAdminPorts = (text, nodes) =>
+  text.replace(/:310([123])\b/g, (_, n) => `:${nodes[(n - 1) % nodes.length].admin}`);

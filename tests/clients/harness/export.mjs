@@ -11,10 +11,18 @@ export async function exported(node, ...flags) {
   const file = join(node.cluster.folder, `${unique("export")}.jsonl`);
   await moim(["export", file, ...flags, ...adminOf(node)]);
   const text = readFileSync(file, "utf8");
-  return { file, text, lines: text.trimEnd().split("\n").map((line) => JSON.parse(line)) };
+  return {
+    file,
+    text,
+    lines: text
+      .trimEnd()
+      .split("\n")
+      .map((line) => JSON.parse(line)),
+  };
 }
 
-export const importInto = (node, input, { flags = [], code = 0 } = {}) => moim(["import", "-", ...flags, ...adminOf(node)], { input, code });
+export const importInto = (node, input, { flags = [], code = 0 } = {}) =>
+  moim(["import", "-", ...flags, ...adminOf(node)], { input, code });
 
 /// Sends a change over admin HTTP, which must succeed.
 export async function change(node, path, body, method = "POST") {

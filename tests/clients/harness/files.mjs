@@ -21,6 +21,8 @@ function* contents(bytes) {
 
 /// Names of the files below `folder` that hold `text`.
 export function filesWith(folder, text) {
-  const files = readdirSync(folder, { recursive: true }).filter((name) => statSync(join(folder, name), { throwIfNoEntry: false })?.isFile());
+  const files = readdirSync(folder, { recursive: true }).filter((name) =>
+    statSync(join(folder, name), { throwIfNoEntry: false })?.isFile(),
+  );
   return files.filter((name) => [...contents(readFileSync(join(folder, name)))].some((bytes) => bytes.includes(text)));
 }

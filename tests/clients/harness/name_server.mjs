@@ -47,7 +47,11 @@ export class NameServer {
 
   /// The names that a look-up of this process has resolved.
   resolvedBy(pid) {
-    return new Set(this.calls().filter((call) => call.pid === pid && call.what === "resolved").map(({ name }) => name));
+    return new Set(
+      this.calls()
+        .filter((call) => call.pid === pid && call.what === "resolved")
+        .map(({ name }) => name),
+    );
   }
 
   /// The names of which one program had several pending look-ups at some time.
@@ -64,7 +68,9 @@ export class NameServer {
 
   calls() {
     const lines = readFileSync(join(this.folder, "calls"), "utf8").split("\n").slice(0, -1);
-    return lines.map((line) => line.split(" ")).map(([pid, program, name, what]) => ({ pid: Number(pid), program, name, what }));
+    return lines
+      .map((line) => line.split(" "))
+      .map(([pid, program, name, what]) => ({ pid: Number(pid), program, name, what }));
   }
 
   /// Replaces a file atomically, because a look-up may read it at any time.

@@ -20,8 +20,16 @@ export async function startPostgres() {
   const folder = mkdtempSync(join(tmpdir(), "moim-postgres-"));
   if (NOBODY.uid) chownSync(folder, NOBODY.uid, NOBODY.gid);
   const [data, options] = [join(folder, "data"), { cwd: folder, ...NOBODY }];
-  await promisify(execFile)(join(POSTGRES, "initdb"), ["-D", data, "-U", "chat", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"], options);
-  const start = () => spawnGuarded(join(POSTGRES, "postgres"), ["-D", data, "-k", folder, "-h", "", "-F"], { logFile: join(folder, "log"), ...options });
+  await promisify(execFile)(
+    join(POSTGRES, "initdb"),
+    ["-D", data, "-U", "chat", "-A", "trust", "-E", "UTF8", "--no-locale", "--no-sync"],
+    options,
+  );
+  const start = () =>
+    spawnGuarded(join(POSTGRES, "postgres"), ["-D", data, "-k", folder, "-h", "", "-F"], {
+      logFile: join(folder, "log"),
+      ...options,
+    });
   let server = start();
   const pool = new pg.Pool({ host: folder, port: 5432, user: "chat", database: "postgres" }).on("error", () => {});
   await eventually("PostgreSQL is up", () => pool.query("select 1"));
@@ -38,5 +46,10 @@ export async function startPostgres() {
     await server.exit;
     rmSync(folder, { recursive: true });
   }
-  return { env: { PGHOST: folder, PGUSER: "chat", PGDATABASE: "postgres" }, query: (text) => pool.query(text), restart, close };
+  return {
+    env: { PGHOST: folder, PGUSER: "chat", PGDATABASE: "postgres" },
+    query: (text) => pool.query(text),
+    restart,
+    close,
+  };
 }

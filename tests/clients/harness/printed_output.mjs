@@ -29,14 +29,19 @@ const SID = /(?<=sid )[\w-]{16}|(?<=")[\w-]{16}(?=")/g;
 function linesOf(output, sids) {
   const numbered = output.replace(SID, (sid) => `SID${sids.includes(sid) ? sids.indexOf(sid) : sids.push(sid) - 1}`);
   const general = VARIABLE.reduce((text, [pattern, replacement]) => text.replace(pattern, replacement), numbered);
-  return general.split("\n").map((line) => line.trim().replace(/ +/g, " ")).filter(Boolean);
+  return general
+    .split("\n")
+    .map((line) => line.trim().replace(/ +/g, " "))
+    .filter(Boolean);
 }
 
 /// Parses JSON, and sorts its lists of sessions, whose order follows from the random sids.
 function parseJson(lines) {
   const keyOf = (item) => item.sid ?? item;
   const isSessions = (value) => Array.isArray(value) && value.every((item) => /^SID/.test(keyOf(item)));
-  return JSON.parse(lines.join(""), (_key, value) => (isSessions(value) ? value.sort((a, b) => keyOf(a).localeCompare(keyOf(b))) : value));
+  return JSON.parse(lines.join(""), (_key, value) =>
+    isSessions(value) ? value.sort((a, b) => keyOf(a).localeCompare(keyOf(b))) : value,
+  );
 }
 
 /// The comparisons of one page with one run.
@@ -69,7 +74,11 @@ export class PrintedOutput {
       const isComplete = expected.every((line) => lines.includes(line)) && lines.at(-1) === expected.at(-1);
       return (unknown.length > 0 || isComplete) && { lines, unknown };
     });
-    assert.deepEqual(unknown, [], `the page does not print ${JSON.stringify(unknown)}. The terminal shows:\n${terminal.text}`);
+    assert.deepEqual(
+      unknown,
+      [],
+      `the page does not print ${JSON.stringify(unknown)}. The terminal shows:\n${terminal.text}`,
+    );
     this.#progress.set(terminal, { compared: compared + lines.length, previous: expected });
   }
 }

@@ -60,7 +60,9 @@ class Connection extends EventEmitter {
     const values = { transport, sid: sid ? `&sid=${sid}` : "", host: `127.0.0.1:${port}` };
     const fill = (template) => template.replace(/\{(\w+)\}/g, (_, name) => values[name]);
     const query = fill((transport === "polling" && profile.pollingQuery) || profile.query);
-    const headers = Object.fromEntries(Object.entries({ ...profile.headers, ...extraHeaders }).map(([name, value]) => [name, fill(value)]));
+    const headers = Object.fromEntries(
+      Object.entries({ ...profile.headers, ...extraHeaders }).map(([name, value]) => [name, fill(value)]),
+    );
     const sent = request({ host: "127.0.0.1", port, method, path: `/socket.io/?${query}`, headers, agent: false });
     return sent.on("socket", (socket) => (this.ended ? socket.destroy() : this.sockets.add(socket)));
   }
@@ -90,7 +92,12 @@ class Connection extends EventEmitter {
 
   dial() {
     const key = randomBytes(16).toString("base64");
-    const headers = { Connection: "Upgrade", Upgrade: "websocket", "Sec-WebSocket-Version": "13", "Sec-WebSocket-Key": key };
+    const headers = {
+      Connection: "Upgrade",
+      Upgrade: "websocket",
+      "Sec-WebSocket-Version": "13",
+      "Sec-WebSocket-Key": key,
+    };
     return new Promise((resolve, reject) => {
       this.request("websocket", "GET", { ...headers, ...this.profile.websocketHeaders })
         .on("upgrade", (_, socket, head) => resolve(this.readFrames(socket, head)))
@@ -139,7 +146,9 @@ class Connection extends EventEmitter {
 
   write(packet) {
     const fragments = this.profile.fragments(packet);
-    fragments.forEach((text, i) => this.websocket.write(frame(text, { first: i === 0, last: i === fragments.length - 1 })));
+    fragments.forEach((text, i) =>
+      this.websocket.write(frame(text, { first: i === 0, last: i === fragments.length - 1 })),
+    );
   }
 
   end(ending) {
@@ -176,7 +185,8 @@ export class ProfileClient {
     Object.assign(this, { connection, isFirstSession, failure: undefined, hasConnectReply: false, isReady: false });
     connection.on("packet", (packet) => this.receive(packet)).on("end", (ending) => this.onEnd(ending));
     const session = profile.recovers ? { pid: this.pid, offset: this.offset } : {};
-    const connectPacket = () => profile.connectPrefix + JSON.stringify({ token: this.token(), ...profile.auth, ...session });
+    const connectPacket = () =>
+      profile.connectPrefix + JSON.stringify({ token: this.token(), ...profile.auth, ...session });
     connection.open(connectPacket).catch((error) => connection.end(error.message));
   }
 

@@ -84,11 +84,19 @@ const DIFFERENCES = {
   },
   "Java 2.1.2 on OkHttp 3.13": { source: "run", headers: { "User-Agent": "okhttp/3.13.1", "Accept-Encoding": "gzip" } },
   "Java 2.1.2 on OkHttp 4.12": OKHTTP_4,
-  "Java 2.1.2 on OkHttp 4.12, WebSocket, csr as a string": { ...OKHTTP_4, transports: WEBSOCKET_ONLY, auth: { csr: "false" } },
+  "Java 2.1.2 on OkHttp 4.12, WebSocket, csr as a string": {
+    ...OKHTTP_4,
+    transports: WEBSOCKET_ONLY,
+    auth: { csr: "false" },
+  },
   "Java 2.1.2 on OkHttp 4.12, with the manual's recovery": { ...OKHTTP_4, recovers: true },
   "C# 3.1.2": { ...CSHARP, endings: { beforeConnectReply: "stops" } },
   "C# 4.0.3": { ...CSHARP, endings: { closeFrame: "stops", beforeConnectReply: "stops" } },
-  "C# 4.0.3, WebSocket": { ...CSHARP, transports: WEBSOCKET_ONLY, endings: { closeFrame: "stops", beforeConnectReply: "stops" } },
+  "C# 4.0.3, WebSocket": {
+    ...CSHARP,
+    transports: WEBSOCKET_ONLY,
+    endings: { closeFrame: "stops", beforeConnectReply: "stops" },
+  },
   "Swift 16.1 on Starscream 4": { ...SWIFT, websocketHeaders: { Origin: "ws://{host}" } },
   "Swift 16.1 with useCustomEngine(false)": { ...SWIFT, endings: { tcpEnd: "waits" } },
   "Go 0.1": {

@@ -49,7 +49,8 @@ class Terminal {
 
   constructor(child) {
     this.#process = child;
-    for (const stream of [child.stdout, child.stderr]) stream.setEncoding("utf8").on("data", (text) => (this.#raw += text));
+    for (const stream of [child.stdout, child.stderr])
+      stream.setEncoding("utf8").on("data", (text) => (this.#raw += text));
     child.stdin.on("error", () => {}); // the wait for the output reports a terminal that has ended
   }
 
@@ -114,8 +115,16 @@ export class Reader {
     // The data of "moim dev" is in memory, so that a disk which other tests keep busy stalls no node.
     // A node that is installed on the real machine is hidden.
     const hide = "{ [ ! -e /etc/moim ] || mount -t tmpfs tmpfs /etc/moim; }";
-    const init = ["sh", "-c", hide + ' && ip link set lo up && mount -t tmpfs tmpfs "$TMPDIR" && touch "$0" && exec tail -f /dev/null', up];
-    reader.first = spawnGuarded("unshare", [...UNSHARE, ...init], { env: reader.env, logFile: join(reader.folder, "log") });
+    const init = [
+      "sh",
+      "-c",
+      hide + ' && ip link set lo up && mount -t tmpfs tmpfs "$TMPDIR" && touch "$0" && exec tail -f /dev/null',
+      up,
+    ];
+    reader.first = spawnGuarded("unshare", [...UNSHARE, ...init], {
+      env: reader.env,
+      logFile: join(reader.folder, "log"),
+    });
     t.after(() => reader.#close());
     await eventually("the reader's machine is up", () => existsSync(up));
     return reader;
@@ -142,6 +151,9 @@ export class Reader {
     for (const terminal of this.#terminals) terminal.close();
     await this.first.exit;
     // The kernel may still be ending nodes that write here.
-    await eventually("the reader's folder is removed", () => (rmSync(this.folder, { recursive: true, force: true }), true));
+    await eventually(
+      "the reader's folder is removed",
+      () => (rmSync(this.folder, { recursive: true, force: true }), true),
+    );
   }
 }

@@ -25,11 +25,14 @@ export function superviseOnce(cluster, bin = BIN) {
 export async function rollingRestart(cluster, ...options) {
   const args = ["rolling-restart", ...superviseOnce(cluster), ...options];
   const pids = cluster.nodes.map(({ pid }) => pid);
-  const run = () => new Promise((resolve) => execFile(BIN, args, (error, stdout, stderr) => resolve({ error, stdout, stderr })));
+  const run = () =>
+    new Promise((resolve) => execFile(BIN, args, (error, stdout, stderr) => resolve({ error, stdout, stderr })));
   // It does not begin while a node takes long to answer, as on a busy machine. It can be asked again.
   const { error, stdout } = await eventually("the rolling restart begins", async () => {
     const done = await run();
-    return /refused: /.test(done.stderr) && cluster.nodes.every(({ running, pid }, i) => running && pid === pids[i]) ? undefined : done;
+    return /refused: /.test(done.stderr) && cluster.nodes.every(({ running, pid }, i) => running && pid === pids[i])
+      ? undefined
+      : done;
   });
   assert.ifError(error);
   return stdout;

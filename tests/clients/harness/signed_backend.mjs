@@ -36,12 +36,15 @@ export class SignedBackend {
   }
 
   async respond(request, response) {
-    const body = await text(request).then((raw) => new Webhook(this.secret).verify(raw, request.headers)).catch(() => null);
+    const body = await text(request)
+      .then((raw) => new Webhook(this.secret).verify(raw, request.headers))
+      .catch(() => null);
     if (!body) return response.writeHead(401).end();
     this.requests.push(body);
     const [status, result, headers] = (await this[body.type](body, request.headers)) ?? [];
     if (!status) return response.destroy();
-    if (status === 200) this.delivered.push(...(body.events ?? []).filter(({ id }) => id > (this.delivered.at(-1)?.id ?? "")));
+    if (status === 200)
+      this.delivered.push(...(body.events ?? []).filter(({ id }) => id > (this.delivered.at(-1)?.id ?? "")));
     response.writeHead(status, headers).end(typeof result === "string" ? result : JSON.stringify(result));
   }
 
@@ -60,8 +63,15 @@ export function withBackend({ settings, ...options }, body) {
     const backend = await SignedBackend.start(cluster.folder);
     cleanup(() => backend.close());
     cluster.settings = {
-      ...cluster.settings, ...CAN_ALL, "backend.secret-file": backend.secretFile, "backend.url": backend.url, "webhook.url": backend.url,
-      "backend.check": "message,edit,react,join", "backend.forward": "search", "hook.timeout": "60s", ...settings,
+      ...cluster.settings,
+      ...CAN_ALL,
+      "backend.secret-file": backend.secretFile,
+      "backend.url": backend.url,
+      "webhook.url": backend.url,
+      "backend.check": "message,edit,react,join",
+      "backend.forward": "search",
+      "hook.timeout": "60s",
+      ...settings,
     };
     for (const node of cluster.nodes) node.start();
     await cluster.allReady();

@@ -18,6 +18,9 @@ export function copyWorkerExample(parent) {
     copyFileSync(new URL(`../../../src/examples/worker/${name}`, import.meta.url), join(folder, name));
   }
   mkdirSync(join(parent, "node_modules"));
-  symlinkSync(fileURLToPath(new URL("../node_modules/socket.io", import.meta.url)), join(parent, "node_modules", "socket.io"));
+  symlinkSync(
+    fileURLToPath(new URL("../node_modules/socket.io", import.meta.url)),
+    join(parent, "node_modules", "socket.io"),
+  );
   return folder;
 }

@@ -22,14 +22,23 @@ const shipped = (name) => readFileSync(new URL(`../../../scripts/deploy/${name}`
 
 /// Replaces each block of `server` lines by one for each node, with the options of the last line.
 function withServers(text, nodes, server) {
-  return text.replace(/(?:^ +server .*:3000(.*)\n)+/gm, (_, options) => nodes.map((node) => `  server ${server(node)}:3000${options}\n`).join(""));
+  return text.replace(/(?:^ +server .*:3000(.*)\n)+/gm, (_, options) =>
+    nodes.map((node) => `  server ${server(node)}:3000${options}\n`).join(""),
+  );
 }
 
 /// For each balancer, a function that writes its files and returns its arguments.
 export const BALANCERS = {
   haproxy({ nodes }, write, previous) {
     const config = withServers(shipped("haproxy.cfg"), nodes, ({ name, address }) => `${name} ${address}`);
-    return ["-db", "-n", "4000", "-f", write("haproxy.cfg", config), ...(previous ? ["-sf", String(previous.pid)] : [])];
+    return [
+      "-db",
+      "-n",
+      "4000",
+      "-f",
+      write("haproxy.cfg", config),
+      ...(previous ? ["-sf", String(previous.pid)] : []),
+    ];
   },
   nginx({ nodes, folder, settings }, write, previous) {
     let site = withServers(shipped("nginx.conf"), nodes, ({ address }) => address);
@@ -61,6 +70,9 @@ export class Balancer {
       return join(folder, name);
     };
     const args = BALANCERS[this.name](this.cluster, write, this.child);
-    this.child = spawnGuarded(requireProgram(this.name), args, { env: { HOME: folder }, logFile: join(folder, `${this.name}.log`) });
+    this.child = spawnGuarded(requireProgram(this.name), args, {
+      env: { HOME: folder },
+      logFile: join(folder, `${this.name}.log`),
+    });
   }
 }

@@ -26,7 +26,9 @@ export class Chat {
     chat.members = chat.loads.flatMap(({ members }) => members);
     for (const { name, client } of chat.members) {
       client.socket.on("disconnect", (reason) => {
-        console.log(`${new Date().toISOString()} ${name} lost its ${client.manager.engine.transport.name} to ${client.last.node}: ${reason}`);
+        console.log(
+          `${new Date().toISOString()} ${name} lost its ${client.manager.engine.transport.name} to ${client.last.node}: ${reason}`,
+        );
       });
     }
     return chat;
@@ -37,7 +39,8 @@ export class Chat {
     const targets = members.map(({ n }) => n + count);
     await eventually("every client is served", () => {
       const waiting = members.filter(({ n, sends }, i) => (sends ? n - 1 : n) < targets[i]);
-      if (waiting.length > 0) throw new Error(`clients wait on ${[...new Set(waiting.map(({ client }) => client.last.node))]}`);
+      if (waiting.length > 0)
+        throw new Error(`clients wait on ${[...new Set(waiting.map(({ client }) => client.last.node))]}`);
       return true;
     });
   }
@@ -64,7 +67,8 @@ export class Chat {
       pollingFirst: this.pollingFirst.members,
     };
     for (const member of this.members) member.longestWait = 0;
-    const wait = ({ longestWait, sends, sentAt }) => Math.round(Math.max(longestWait, sends ? performance.now() - sentAt : 0));
+    const wait = ({ longestWait, sends, sentAt }) =>
+      Math.round(Math.max(longestWait, sends ? performance.now() - sentAt : 0));
     const occupied = Object.entries(groups).filter(([, members]) => members.length > 0);
     return () => Object.fromEntries(occupied.map(([name, members]) => [name, Math.max(...members.map(wait))]));
   }
@@ -75,8 +79,11 @@ export class Chat {
     const reader = await Client.ready(node.url, { user: unique("reader") });
     for (const { ledger } of this.loads) {
       for (const room of ledger.rooms()) {
-        const [stored, received] = [await wholeHistory(reader, room), ledger.list(room)].map((list) => list.map(({ id, mid }) => id + mid));
-        if (stored.join() !== received.join()) wrong.push(`${room}: the ${stored.length} stored messages are not the ${received.length} received ones`);
+        const [stored, received] = [await wholeHistory(reader, room), ledger.list(room)].map((list) =>
+          list.map(({ id, mid }) => id + mid),
+        );
+        if (stored.join() !== received.join())
+          wrong.push(`${room}: the ${stored.length} stored messages are not the ${received.length} received ones`);
       }
     }
     return wrong;

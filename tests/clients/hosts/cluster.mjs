@@ -43,7 +43,11 @@ export class HostCluster extends Cluster {
   async makeSecrets() {
     const [token, operator] = (await run(BIN, ["token", "admin", "--role", "operate", "--name", "test"])).split("\n");
     this.adminToken = secret(token);
-    const files = { [TOKEN_FILE]: token, [SETTINGS["admin-tokens-file"]]: operator, [SETTINGS["cluster-secret-file"]]: newSecret() };
+    const files = {
+      [TOKEN_FILE]: token,
+      [SETTINGS["admin-tokens-file"]]: operator,
+      [SETTINGS["cluster-secret-file"]]: newSecret(),
+    };
     for (const [file, text] of Object.entries(files)) writeFileSync(file, text, { mode: 0o600 });
   }
 
@@ -55,7 +59,10 @@ export class HostCluster extends Cluster {
   }
 
   publishNames() {
-    writeFileSync(HOSTS_FILE, this.hosts.map(({ address, hostname }) => `${address} ${hostname}\n`).join("") + "127.0.0.1 localhost\n");
+    writeFileSync(
+      HOSTS_FILE,
+      this.hosts.map(({ address, hostname }) => `${address} ${hostname}\n`).join("") + "127.0.0.1 localhost\n",
+    );
   }
 
   settingsOf(host) {
@@ -97,11 +104,15 @@ export class HostCluster extends Cluster {
 
   /// Runs a rolling restart as soon as it agrees to begin. It refuses while a node responds slowly, as on a busy machine.
   rollingRestart(...options) {
-    return eventually("the rolling restart begins", async () => {
-      const result = await this.tryRollingRestart(...options);
-      assert.notEqual(result.code, REFUSED, result.stderr);
-      return result;
-    }, { every: 500 });
+    return eventually(
+      "the rolling restart begins",
+      async () => {
+        const result = await this.tryRollingRestart(...options);
+        assert.notEqual(result.code, REFUSED, result.stderr);
+        return result;
+      },
+      { every: 500 },
+    );
   }
 
   /// Mends the network and the disks, and resumes or starts each node that has not refused to run.

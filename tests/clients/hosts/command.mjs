@@ -8,7 +8,8 @@ const DEFAULT_TIMEOUT_MS = 600_000;
 export function attempt(program, args, { input, ...options } = {}) {
   return new Promise((resolve) => {
     const child = execFile(program, args, { timeout: DEFAULT_TIMEOUT_MS, ...options }, (error, stdout, stderr) =>
-      resolve({ code: error ? (error.code ?? error.signal) : 0, stdout, stderr }));
+      resolve({ code: error ? (error.code ?? error.signal) : 0, stdout, stderr }),
+    );
     child.stdin.on("error", () => {}); // The exit code says why it did not read its input.
     child.stdin.end(input);
   });

@@ -12,18 +12,26 @@ export async function stallIsReported(cluster, node, cause) {
   const sentence = new RegExp(`(?=.*is stalled).*${cause === "link" ? "link to (node\\d|the leader)" : cause}`);
   const row = async () => (await cluster.admin(node, "/v1/cluster")).nodes.find(({ name }) => name === node.name);
   const signals = {
-    "the log": () => node.log().split("\n").some((line) => line.includes("WARN") && sentence.test(line)),
+    "the log": () =>
+      node
+        .log()
+        .split("\n")
+        .some((line) => line.includes("WARN") && sentence.test(line)),
     moim_stall_seconds: async () => (await stallCauses(node)).includes(cause),
     "/v1/cluster": async () => (await row()).stall?.cause === cause,
     "moim status": async () => sentence.test((await cluster.command([node], "status")).stdout),
   };
-  const named = ([signal, probe]) => eventually(`${signal} names the ${cause} of ${node.name}`, probe, { every: POLL_INTERVAL });
+  const named = ([signal, probe]) =>
+    eventually(`${signal} names the ${cause} of ${node.name}`, probe, { every: POLL_INTERVAL });
   await Promise.all(Object.entries(signals).map(named));
 }
 
 /// Checks that the hit node responds on both ports that it is alive and not ready, and serves its metrics.
 export async function probesRespond({ hit: [node] }) {
-  for (const [path, status] of [["/livez", 200], ["/readyz", 503]]) {
+  for (const [path, status] of [
+    ["/livez", 200],
+    ["/readyz", 503],
+  ]) {
     assert.equal((await node.request(path)).status, status, `${path} on the admin port`);
     assert.equal((await http(node.client, path, { host: node.address })).status, status, `${path} on the client port`);
   }
@@ -36,9 +44,13 @@ export async function refusesToRun(node, reason) {
   assert.ok(reason.test(node.log()), `${reason} is in the log of ${node.hostname}`);
 }
 
-export const refused = (reason) => ({ hit: [node] }) => refusesToRun(node, reason);
+export const refused =
+  (reason) =>
+  ({ hit: [node] }) =>
+    refusesToRun(node, reason);
 
-export const someNodeRefuses = ({ hit }) => eventually(`a node ends with code ${REFUSED}`, () => hit.some(({ hasRefused }) => hasRefused));
+export const someNodeRefuses = ({ hit }) =>
+  eventually(`a node ends with code ${REFUSED}`, () => hit.some(({ hasRefused }) => hasRefused));
 
 /// Waits until the hit nodes are not ready, and other nodes have the leadership and serve all clients.
 export async function released({ cluster, chat, hit, others }) {
@@ -49,11 +61,14 @@ export async function released({ cluster, chat, hit, others }) {
   await chat.everyoneIsServed();
 }
 
-export const stalled = (cause) => (context) => Promise.all([stallIsReported(context.cluster, context.hit[0], cause), released(context)]);
+export const stalled = (cause) => (context) =>
+  Promise.all([stallIsReported(context.cluster, context.hit[0], cause), released(context)]);
 
 export async function reportedDown({ cluster, hit: [{ name }], others }) {
   const line = new RegExp(`(?=.*${name}).*is considered down`);
-  await eventually(`a log says that ${name} is down`, () => others.some((node) => line.test(node.log())), { every: POLL_INTERVAL });
+  await eventually(`a log says that ${name} is down`, () => others.some((node) => line.test(node.log())), {
+    every: POLL_INTERVAL,
+  });
   const { code, stdout, stderr } = await cluster.command(others, "status", "--check-all");
   assert.equal(code, 1, `moim status --check-all: ${stdout}${stderr}`);
 }
@@ -63,7 +78,11 @@ export async function rollingRestartStops({ cluster }) {
   const result = await cluster.tryRollingRestart();
   assert.match(result.stderr, /moim: (refused|stopped at)/, `rolling-restart: ${result.stdout}${result.stderr}`);
   assert.equal(result.code, result.stderr.includes("moim: refused") ? REFUSED : 1, result.stderr);
-  assert.deepEqual(cluster.nodes.flatMap(({ exits }) => exits), [], "no node was restarted");
+  assert.deepEqual(
+    cluster.nodes.flatMap(({ exits }) => exits),
+    [],
+    "no node was restarted",
+  );
   return result;
 }
 

@@ -35,10 +35,22 @@ export class Host extends Node {
   start() {
     clearTimeout(this.restartTimer);
     const config = join(this.cluster.folder, `${this.hostname}.toml`);
-    writeFileSync(config, Object.entries(this.cluster.settingsOf(this)).map(([key, value]) => `${key} = ${JSON.stringify(value)}\n`).join(""));
-    const env = { PATH: process.env.PATH, LD_PRELOAD: this.cluster.slowSyncLibrary, SLOW_SYNC_FILE: this.syncDelayFile };
+    writeFileSync(
+      config,
+      Object.entries(this.cluster.settingsOf(this))
+        .map(([key, value]) => `${key} = ${JSON.stringify(value)}\n`)
+        .join(""),
+    );
+    const env = {
+      PATH: process.env.PATH,
+      LD_PRELOAD: this.cluster.slowSyncLibrary,
+      SLOW_SYNC_FILE: this.syncDelayFile,
+    };
     this.url = `http://${this.address}:${this.client}`;
-    this.child = spawnGuarded("nsenter", [`--net=/run/netns/${this.hostname}`, this.bin, "serve", "--config", config], { env, logFile: this.logFile });
+    this.child = spawnGuarded("nsenter", [`--net=/run/netns/${this.hostname}`, this.bin, "serve", "--config", config], {
+      env,
+      logFile: this.logFile,
+    });
     writeFileSync(`/run/${this.hostname}.pid`, String(this.pid));
     this.exit.then(({ code, signal }) => {
       this.exits.push(code ?? signal);
@@ -75,7 +87,11 @@ export class Host extends Node {
 
   /// A request to the admin port.
   request(path, options) {
-    return http(this.admin, path, { host: this.adminAddress, headers: { authorization: `Bearer ${this.cluster.adminToken}` }, ...options });
+    return http(this.admin, path, {
+      host: this.adminAddress,
+      headers: { authorization: `Bearer ${this.cluster.adminToken}` },
+      ...options,
+    });
   }
 
   async isReady() {

@@ -10,7 +10,8 @@ import { compile, run } from "./command.mjs";
 
 export const ROUTER = "10.0.0.9";
 
-const ip = (commands, host) => run("ip", [...(host ? ["-netns", host.hostname] : []), "-batch", "-"], { input: `${commands.join("\n")}\n` });
+const ip = (commands, host) =>
+  run("ip", [...(host ? ["-netns", host.hostname] : []), "-batch", "-"], { input: `${commands.join("\n")}\n` });
 const nft = (script) => run("nft", [script]);
 const addresses = (hosts) => `{ ${hosts.map(({ address }) => address).join(", ")} }`;
 let filters = 0;
@@ -30,24 +31,35 @@ export async function attach(host) {
     `link add ${link} up type veth peer name eth0 netns ${host.hostname}`,
     ...own.map((address) => `route add ${address} dev ${link}`),
   ]);
-  await ip([
-    "link set lo up",
-    "link set eth0 gso_max_segs 1 up", // With segmentation offload, the router would see packets of up to 64 KiB.
-    ...own.map((address) => `address add ${address}/32 dev eth0`),
-    `route add default via ${ROUTER} dev eth0 onlink src ${host.address}`,
-  ], host);
+  await ip(
+    [
+      "link set lo up",
+      "link set eth0 gso_max_segs 1 up", // With segmentation offload, the router would see packets of up to 64 KiB.
+      ...own.map((address) => `address add ${address}/32 dev eth0`),
+      `route add default via ${ROUTER} dev eth0 onlink src ${host.address}`,
+    ],
+    host,
+  );
 }
 
 /// Gives a host another address. Packets to the old one are lost, until another host gets it.
 export async function readdress(host, address) {
-  await ip([`address del ${host.address}/32 dev eth0`, `address add ${address}/32 dev eth0`,
-    `route replace default via ${ROUTER} dev eth0 onlink src ${address}`], host);
+  await ip(
+    [
+      `address del ${host.address}/32 dev eth0`,
+      `address add ${address}/32 dev eth0`,
+      `route replace default via ${ROUTER} dev eth0 onlink src ${address}`,
+    ],
+    host,
+  );
   await ip([`route replace ${address} dev to-${host.hostname}`]);
   host.address = address;
 }
 
 /// Rules that apply `action` to the packets from some hosts to others. A delayed packet passes the router twice, and matches once.
-export const oneWay = (from, to, action) => [`iifname "to-*" ip saddr ${addresses(from)} ip daddr ${addresses(to)} ${action}`];
+export const oneWay = (from, to, action) => [
+  `iifname "to-*" ip saddr ${addresses(from)} ip daddr ${addresses(to)} ${action}`,
+];
 export const bothWays = (some, others, action) => [...oneWay(some, others, action), ...oneWay(others, some, action)];
 
 /// Adds rules for the packets between hosts. Returns a function that removes them.
@@ -64,7 +76,13 @@ export const removeFilters = () => nft("flush ruleset");
 
 /// Delays each packet between these hosts by `ms`, for the rest of the trial.
 export async function addLatency(hosts, ms, folder) {
-  spawnGuarded(await compile("delay_line.c", join(folder, "delay_line")), ["delay", String(ms)], { logFile: join(folder, "delay_line.log") });
+  spawnGuarded(await compile("delay_line.c", join(folder, "delay_line")), ["delay", String(ms)], {
+    logFile: join(folder, "delay_line.log"),
+  });
   await eventually("the delay line exists", () => run("ip", ["link", "show", "dev", "delay"]));
-  await ip(["link set dev delay up", "route add default dev delay table 1", ...hosts.map(({ hostname }) => `rule add iif to-${hostname} table 1`)]);
+  await ip([
+    "link set dev delay up",
+    "route add default dev delay table 1",
+    ...hosts.map(({ hostname }) => `rule add iif to-${hostname} table 1`),
+  ]);
 }

@@ -9,7 +9,13 @@ import { spawnGuarded } from "../harness/guard.mjs";
 import { skipWithout } from "../harness/installed.mjs";
 
 const MAIN = fileURLToPath(new URL("main.mjs", import.meta.url));
-const UNSHARE = [...(process.getuid?.() === 0 ? [] : ["--map-root-user"]), "--net", "--pid", "--kill-child", "--mount-proc"];
+const UNSHARE = [
+  ...(process.getuid?.() === 0 ? [] : ["--map-root-user"]),
+  "--net",
+  "--pid",
+  "--kill-child",
+  "--mount-proc",
+];
 /// Ends a trial that hangs in spite of the timeouts of its own waits.
 const TRIAL_TIMEOUT = 480_000;
 const env = {
@@ -37,14 +43,25 @@ export function skipWithoutHosts(balancer = "haproxy") {
 export async function runInSandbox({ keepLogs = false, timeout = TRIAL_TIMEOUT, ...options }) {
   const folder = mkdtempSync(join(tmpdir(), "moim-test-hosts-"));
   const [logFile, reportFile] = ["trial.log", "report.json"].map((name) => join(folder, name));
-  const child = spawnGuarded("unshare", [...UNSHARE, process.execPath, MAIN, reportFile, JSON.stringify({ folder, ...options })], { env, logFile });
+  const child = spawnGuarded(
+    "unshare",
+    [...UNSHARE, process.execPath, MAIN, reportFile, JSON.stringify({ folder, ...options })],
+    { env, logFile },
+  );
   const timer = setTimeout(() => child.kill("SIGKILL"), timeout);
   const { code, signal } = await child.exit;
   clearTimeout(timer);
   const report = existsSync(reportFile)
     ? JSON.parse(readFileSync(reportFile, "utf8"))
-    : { failures: [`the trial ended with ${code ?? signal}: ${readFileSync(logFile, "utf8").slice(-2000)}`], waits: {}, signals: [] };
-  if (keepLogs || report.failures.length > 0) console.error(`${options.page ?? options.scenario ?? options.faults?.join(" + ") ?? options.trial}: logs kept in ${folder}`);
+    : {
+        failures: [`the trial ended with ${code ?? signal}: ${readFileSync(logFile, "utf8").slice(-2000)}`],
+        waits: {},
+        signals: [],
+      };
+  if (keepLogs || report.failures.length > 0)
+    console.error(
+      `${options.page ?? options.scenario ?? options.faults?.join(" + ") ?? options.trial}: logs kept in ${folder}`,
+    );
   else rmSync(folder, { recursive: true });
   return report;
 }

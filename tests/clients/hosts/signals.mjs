@@ -35,6 +35,8 @@ export function recordSignals({ hosts }) {
       log: PHRASES.filter((phrase) => logs.includes(phrase)).map((phrase) => `"${phrase}"`),
       "exit code": hosts.some(({ hasRefused }) => hasRefused) ? [REFUSED] : [],
     };
-    return Object.entries(kinds).filter(([, seen]) => seen.length > 0).map(([kind, seen]) => `${kind}: ${seen.join(", ")}`);
+    return Object.entries(kinds)
+      .filter(([, seen]) => seen.length > 0)
+      .map(([kind, seen]) => `${kind}: ${seen.join(", ")}`);
   };
 }

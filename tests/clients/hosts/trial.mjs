@@ -13,7 +13,14 @@ const log = (text) => console.log(`${new Date().toISOString()} ${text}`);
 
 /// Runs the faults with these names at once, for at least `seconds`. Two faults may end the quorum, so they are checked for safety
 /// and recovery alone. `seed` picks their followers. Returns `{ failures, waits, signals, terms, disconnects }`.
-export async function runTrial({ folder, faults: names, seconds = 0, seed = 0, balancer: balancerName = "haproxy", pings = "default" }) {
+export async function runTrial({
+  folder,
+  faults: names,
+  seconds = 0,
+  seed = 0,
+  balancer: balancerName = "haproxy",
+  pings = "default",
+}) {
   const faults = names.map((name) => FAULTS[name]);
   const single = faults.length === 1 ? faults[0] : undefined;
   const cluster = await HostCluster.start({ folder, ...single?.cluster, settings: PINGS[pings] });
@@ -45,7 +52,11 @@ export async function runTrial({ folder, faults: names, seconds = 0, seed = 0, b
   if (single && !single.losesData) await step("during the fault", () => chat.everyoneIsServed(2, members));
   if (single?.expect && failures.length === 0) await step("during the fault", () => single.expect(contexts[0]));
   await duration;
-  const [signals, terms, disconnects] = [stopRecording(), highestTerm(cluster) - before.term, chat.disconnects - before.disconnects];
+  const [signals, terms, disconnects] = [
+    stopRecording(),
+    highestTerm(cluster) - before.term,
+    chat.disconnects - before.disconnects,
+  ];
   if (single?.keepsLeader && terms > 0) failures.push(`there was an election, and the term rose by ${terms}`);
   if (single?.keepsClients && disconnects > 0) failures.push(`clients were disconnected ${disconnects} times`);
 
@@ -66,7 +77,9 @@ async function checkRecovery(cluster, chat) {
 
 /// Highest term that has had a leader. It is read from the logs, which a frozen or dead node also has.
 function highestTerm({ nodes }) {
-  const terms = nodes.flatMap((node) => [...node.log().matchAll(/leads, in term (\d+)/g)].map(([, term]) => Number(term)));
+  const terms = nodes.flatMap((node) =>
+    [...node.log().matchAll(/leads, in term (\d+)/g)].map(([, term]) => Number(term)),
+  );
   assert.ok(terms.length > 0, "the logs name a term");
   return Math.max(...terms);
 }

@@ -8,5 +8,6 @@ const PLANNED = ["restart", "kill", "killAll", "restart", "kill"];
 
 // The rounds are parts of one test, because `--test-force-exit` ends the process when no test is left that it knows.
 test("clients get what the manual's table of access says", async (t) => {
-  for (let seed = SEED; seed < SEED + ROUNDS; seed++) await t.test(`seed ${seed}`, round({ seed, draws: 1500, planned: PLANNED }));
+  for (let seed = SEED; seed < SEED + ROUNDS; seed++)
+    await t.test(`seed ${seed}`, round({ seed, draws: 1500, planned: PLANNED }));
 });

@@ -4,7 +4,11 @@ import { trial } from "../overlapping_faults/trial.mjs";
 
 const SEED = Number(process.env.MOIM_TEST_SEED ?? 100);
 /// The workers of each seed.
-const WORKERS = [{ option: "handover", tls: true }, { option: "handover", tls: false }, { option: "move", tls: false }];
+const WORKERS = [
+  { option: "handover", tls: true },
+  { option: "handover", tls: false },
+  { option: "move", tls: false },
+];
 const PASSES = 4;
 
 // The trials are parts of one test, because `--test-force-exit` ends the process when no test is left that it knows.

@@ -22,11 +22,16 @@ export class AdminTls {
     const ca = readFileSync(this.authority.cert);
     for (const node of cluster.nodes) {
       const port = node.admin;
-      const tunnel = createServer((socket) => pipeline(socket, connect({ host: "127.0.0.1", port, ca }), socket, () => {}));
+      const tunnel = createServer((socket) =>
+        pipeline(socket, connect({ host: "127.0.0.1", port, ca }), socket, () => {}),
+      );
       await once(tunnel.listen(0, "127.0.0.1"), "listening");
       cleanup(() => void tunnel.close());
       Object.assign(node, { admin: tunnel.address().port, addresses: { admin: `127.0.0.1:${port}` } });
     }
-    return { MOIM_NODES: cluster.nodes.map(({ addresses }) => `https://${addresses.admin}`).join(), MOIM_ADMIN_CA: this.authority.cert };
+    return {
+      MOIM_NODES: cluster.nodes.map(({ addresses }) => `https://${addresses.admin}`).join(),
+      MOIM_ADMIN_CA: this.authority.cert,
+    };
   }
 }

@@ -6,7 +6,10 @@ import { difference, linesOf } from "./difference.mjs";
 /// Waits until `reader.events` has the newest acknowledged message, or a later one.
 export function caughtUp(name, reader, chat) {
   const { id } = chat.messages.findLast(({ isDeleted }) => !isDeleted);
-  return eventually(`${name} reaches ${id}`, () => reader.events.findLast(({ type }) => type === "message")?.data.id >= id);
+  return eventually(
+    `${name} reaches ${id}`,
+    () => reader.events.findLast(({ type }) => type === "message")?.data.id >= id,
+  );
 }
 
 /// Applies the events in their order, and compares the result with the acknowledged messages.

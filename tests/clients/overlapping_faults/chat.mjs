@@ -12,8 +12,15 @@ const MESSAGES_PER_SECOND = 30;
 
 export class Chat {
   static async start(balancer, seed) {
-    const editors = await Promise.all((await balancer.urls(EDITORS)).map((url, index) => Editor.start(url, index, seed)));
-    const load = await Load.start({ urls: await balancer.urls(SENDERS), clients: SENDERS, rooms: ROOMS, rate: MESSAGES_PER_SECOND });
+    const editors = await Promise.all(
+      (await balancer.urls(EDITORS)).map((url, index) => Editor.start(url, index, seed)),
+    );
+    const load = await Load.start({
+      urls: await balancer.urls(SENDERS),
+      clients: SENDERS,
+      rooms: ROOMS,
+      rate: MESSAGES_PER_SECOND,
+    });
     for (const { client } of load.members) discardLateEvents(client.socket);
     for (const editor of editors) editor.begin();
     return Object.assign(new Chat(), { load, editors });
@@ -35,7 +42,9 @@ export class Chat {
 
   /// All acknowledged messages in their last form, ordered by id. Deleted ones have `isDeleted`.
   get messages() {
-    return [...this.load.ledger.acked.values(), ...this.editors.flatMap(({ messages }) => messages)].sort((a, b) => (a.id < b.id ? -1 : 1));
+    return [...this.load.ledger.acked.values(), ...this.editors.flatMap(({ messages }) => messages)].sort((a, b) =>
+      a.id < b.id ? -1 : 1,
+    );
   }
 
   /// Waits until every client has an ack for a request that it sends from now on.
@@ -43,7 +52,10 @@ export class Chat {
     const counts = () => [...this.load.members.map(({ n }) => n), ...this.editors.map(({ acks }) => acks)];
     const before = counts();
     const problems = () => [...this.load.ledger.wrong, ...this.editors.flatMap(({ problems }) => problems)];
-    await eventually("every chat client gets acks", () => problems().length > 0 || counts().every((count, index) => count >= before[index] + 2));
+    await eventually(
+      "every chat client gets acks",
+      () => problems().length > 0 || counts().every((count, index) => count >= before[index] + 2),
+    );
     if (problems().length > 0) throw new Error(problems().join("\n"));
   }
 
@@ -62,7 +74,13 @@ export class Chat {
     const problems = [];
     for (const room of new Set(this.messages.map(({ room }) => room))) {
       for (const node of cluster.nodes) {
-        problems.push(...difference(`the history of ${room} on ${node.name}`, linesOf(await historyOf(node, room)), linesOf(this.#kept(room))));
+        problems.push(
+          ...difference(
+            `the history of ${room} on ${node.name}`,
+            linesOf(await historyOf(node, room)),
+            linesOf(this.#kept(room)),
+          ),
+        );
       }
     }
     return problems;
@@ -80,7 +98,7 @@ export class Chat {
 
 async function historyOf(node, room) {
   const entries = [];
-  for (let more = true; more; ) {
+  for (let more = true; more;) {
     const path = `/v1/rooms/${room}/messages?consistency=linearizable&limit=1000&after=${entries.at(-1)?.id ?? "0".repeat(11)}`;
     const page = await eventually(`a page of ${room} on ${node.name}`, () => node.cluster.admin(node, path));
     entries.push(...page.messages);

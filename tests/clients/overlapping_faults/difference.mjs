@@ -3,7 +3,8 @@
 /// No sentence if the lists are equal, and otherwise one about the first difference.
 export function difference(subject, actual, expected) {
   for (let index = 0; index < Math.max(actual.length, expected.length); index++) {
-    if (actual[index] !== expected[index]) return [`${subject} has ${actual[index] ?? "nothing"} where ${expected[index] ?? "nothing"} is due`];
+    if (actual[index] !== expected[index])
+      return [`${subject} has ${actual[index] ?? "nothing"} where ${expected[index] ?? "nothing"} is due`];
   }
   return [];
 }

@@ -49,7 +49,9 @@ export class EventFeed {
       const blocks = (rest + text).split("\n\n");
       rest = blocks.pop();
       for (const block of blocks) {
-        const [id, type, data] = ["id", "event", "data"].map((field) => block.match(new RegExp(`^${field}: (.*)`, "m"))?.[1]);
+        const [id, type, data] = ["id", "event", "data"].map(
+          (field) => block.match(new RegExp(`^${field}: (.*)`, "m"))?.[1],
+        );
         if (type) pending.push({ type, data: JSON.parse(data) });
         if (!id) continue;
         this.events.push(...pending.splice(0));

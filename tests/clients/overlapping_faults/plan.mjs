@@ -17,7 +17,7 @@ const take = (list, random) => list.splice(random.below(list.length), 1)[0];
 /// Rounds of about the same size that have each fault once.
 export function planRounds(random) {
   const rounds = Array.from({ length: Math.ceil(FAULTS.length / FAULTS_MAX) }, () => []);
-  for (const left = [...FAULTS]; left.length > 0; ) {
+  for (const left = [...FAULTS]; left.length > 0;) {
     const fault = take(left, random);
     const round = rounds.toSorted((a, b) => a.length - b.length).find((faults) => fits([...faults, fault]));
     if (round) round.push(fault);
@@ -32,7 +32,8 @@ export async function chooseTargets(faults, { cluster, workers }, random) {
   const [leaders, followers] = [[leader], cluster.others(leader)];
   const serving = [...workers.serving];
   const takeNode = (role) => {
-    const wantsLeader = role === "leader" || (role === "any" && !faults.some(({ node }) => node === "leader") && random.chance(0.5));
+    const wantsLeader =
+      role === "leader" || (role === "any" && !faults.some(({ node }) => node === "leader") && random.chance(0.5));
     return (wantsLeader && leaders.pop()) || take(followers, random);
   };
   return faults.map(({ node, worker }) => ({ node: node && takeNode(node), worker: worker && take(serving, random) }));

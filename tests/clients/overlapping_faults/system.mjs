@@ -38,7 +38,10 @@ export class System {
     const attempts = () => chat.failures + balancer.connections;
     const goal = { acks: chat.acks + messages, attempts: attempts() + messages * ATTEMPTS_PER_MESSAGE };
     const isOutage = () => balancer.impaired.size > 1 || backend.failing.has("check");
-    return eventually(`${messages} more messages`, () => chat.acks >= goal.acks || (isOutage() && attempts() >= goal.attempts));
+    return eventually(
+      `${messages} more messages`,
+      () => chat.acks >= goal.acks || (isOutage() && attempts() >= goal.attempts),
+    );
   }
 
   /// Waits until everything works again, and checks the workers' sessions. Their traffic is paused afterwards.
@@ -63,11 +66,17 @@ export class System {
       await workers.finish(),
       cluster.nodes.flatMap((node) => node.log().match(/.*panicked.*/g) ?? []),
     ];
-    assert.deepEqual(checks.flatMap((problems) => problems.slice(0, 5)), []);
+    assert.deepEqual(
+      checks.flatMap((problems) => problems.slice(0, 5)),
+      [],
+    );
     await cluster.stateHashes();
   }
 
   async #readersCaughtUp() {
-    await Promise.all([caughtUp("the webhook", this.backend, this.chat), caughtUp("the event feed", this.feed, this.chat)]);
+    await Promise.all([
+      caughtUp("the webhook", this.backend, this.chat),
+      caughtUp("the event feed", this.feed, this.chat),
+    ]);
   }
 }

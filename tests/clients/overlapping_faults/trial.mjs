@@ -20,11 +20,13 @@ const OFFSET_MESSAGES_MAX = 6;
 
 async function round(system, faults, random) {
   const targets = await chooseTargets(faults, system, random);
-  await Promise.all(faults.map(async ({ inject }, index) => {
-    const target = { ...targets[index], random: rng(random.below(2 ** 32)) };
-    await system.progress(random.below(OFFSET_MESSAGES_MAX + 1));
-    await inject(system, target);
-  }));
+  await Promise.all(
+    faults.map(async ({ inject }, index) => {
+      const target = { ...targets[index], random: rng(random.below(2 ** 32)) };
+      await system.progress(random.below(OFFSET_MESSAGES_MAX + 1));
+      await inject(system, target);
+    }),
+  );
   await system.healed();
 }
 
@@ -33,7 +35,9 @@ async function run(context, { seed, passes }, workerConfig) {
   const system = await System.start(context, seed, workerConfig);
   const rounds = Array.from({ length: passes }, (_, pass) => planRounds(rng(seed, "plan", pass))).flat();
   for (const [index, faults] of rounds.entries()) {
-    t.diagnostic(`seed ${seed}, round ${index + 1} at ${new Date().toISOString()}: ${faults.map(({ name }) => name).join(" + ")}`);
+    t.diagnostic(
+      `seed ${seed}, round ${index + 1} at ${new Date().toISOString()}: ${faults.map(({ name }) => name).join(" + ")}`,
+    );
     system.workers.resume();
     await round(system, faults, rng(seed, "round", index));
   }
@@ -43,9 +47,11 @@ async function run(context, { seed, passes }, workerConfig) {
 }
 
 /// A test body. Each of its `passes` has every fault once. The workers have `option`, and with `tls` their links are encrypted.
-export const trial = ({ seed, passes, option, tls }) => (t) => {
-  const adminTls = tls ? new AdminTls(t) : undefined;
-  return withBackend({ links: true, settings: { ...SETTINGS, ...adminTls?.settings } }, async (context) => {
-    await run(context, { seed, passes }, { option, env: await adminTls?.openTunnels(context) });
-  })(t);
-};
+export const trial =
+  ({ seed, passes, option, tls }) =>
+  (t) => {
+    const adminTls = tls ? new AdminTls(t) : undefined;
+    return withBackend({ links: true, settings: { ...SETTINGS, ...adminTls?.settings } }, async (context) => {
+      await run(context, { seed, passes }, { option, env: await adminTls?.openTunnels(context) });
+    })(t);
+  };

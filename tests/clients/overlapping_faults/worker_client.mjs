@@ -22,7 +22,9 @@ export class WorkerClient {
     discardLateEvents(this.socket);
     this.socket.on("connect", () => this.socket.recovered || this.sessions.push({ acked: undefined, broadcasts: [] }));
     this.socket.on("disconnect", (reason) => this.socket.active || this.#report(`is disconnected for good: ${reason}`));
-    this.socket.on("stepped", (broadcast, offset) => this.session.broadcasts.push({ ...broadcast, position: offset.split(".").slice(2).join(".") }));
+    this.socket.on("stepped", (broadcast, offset) =>
+      this.session.broadcasts.push({ ...broadcast, position: offset.split(".").slice(2).join(".") }),
+    );
   }
 
   get session() {
@@ -50,7 +52,10 @@ export class WorkerClient {
   /// replaced connection ends only when its node learns of the new one.
   async compareState(workers) {
     if (this.#pending === 0 && !this.#isSettled) this.step();
-    assert.ok(this.#isSettled, `step ${this.#sent} has no ack, and the client is ${this.socket.connected ? "" : "not "}connected`);
+    assert.ok(
+      this.#isSettled,
+      `step ${this.#sent} has no ack, and the client is ${this.socket.connected ? "" : "not "}connected`,
+    );
     const { acked } = this.session;
     for (const { name, config } of workers) {
       const { json, text } = await http(config.port, `${this.socket.nsp}/${this.socket.id}`);
@@ -62,7 +67,8 @@ export class WorkerClient {
   #onAck(step, { found, broadcast }) {
     const { acked, broadcasts } = this.session;
     if (step < acked) this.#report(`got the ack of step ${step} after that of ${acked}`);
-    if (!this.#isPossible(found, acked, step)) this.#report(`had ${JSON.stringify(found)} at step ${step}, although step ${acked} was acknowledged`);
+    if (!this.#isPossible(found, acked, step))
+      this.#report(`had ${JSON.stringify(found)} at step ${step}, although step ${acked} was acknowledged`);
     const isOwn = ({ worker, number }) => worker === broadcast.worker && number === broadcast.number;
     if (!broadcasts.findLast(isOwn)) this.#report(`got the ack of step ${step} without its broadcast`);
     this.session.acked = step;

@@ -17,7 +17,9 @@ const STEP_INTERVAL_MS = 150;
 /// The broadcasts that any of these clients has received, in the order of the log.
 function broadcastsOf(clients) {
   const all = clients.flatMap(({ sessions }) => sessions.flatMap(({ broadcasts }) => broadcasts));
-  return [...new Map(all.map((broadcast) => [broadcast.position, broadcast])).values()].sort((a, b) => (a.position < b.position ? -1 : 1));
+  return [...new Map(all.map((broadcast) => [broadcast.position, broadcast])).values()].sort((a, b) =>
+    a.position < b.position ? -1 : 1,
+  );
 }
 
 export class Workers {
@@ -48,7 +50,9 @@ export class Workers {
     for (const [index, url] of (await balancer.urls(CONNECTIONS)).entries()) {
       const options = { server: { url }, transports: transportsOf(index), forceNew: false };
       const namespaces = index < MULTIPLEXED_CONNECTIONS ? NAMESPACES : NAMESPACES.slice(0, 1);
-      const clients = namespaces.map((namespace) => new WorkerClient(`client${index}${namespace}`, this.app.client(namespace, options)));
+      const clients = namespaces.map(
+        (namespace) => new WorkerClient(`client${index}${namespace}`, this.app.client(namespace, options)),
+      );
       assert.equal(new Set(clients.map(({ socket }) => socket.io)).size, 1, "the namespaces share a connection");
       this.#connections.push(clients);
     }
@@ -98,17 +102,27 @@ export class Workers {
   /// what it has changed itself, and the recovery shows what the log has.
   async compareSessions() {
     clearInterval(this.#timer);
-    await Promise.all(this.#connections.map(async (clients) => {
-      const isDecided = (each) => each.problems.length > 0 || each.compareState(this.serving);
-      const compare = () => Promise.all(clients.map((each) => eventually(`the state of ${each.user}`, () => isDecided(each), { every: 100 })));
-      await compare();
-      const sessions = clients.map(({ session }) => session);
-      await clients[0].client.drop();
-      await Promise.all(clients.map(({ client }) => client.reconnect()));
-      clients.forEach(({ user, session }, index) => assert.ok(session === sessions[index], `${user} cannot recover although there is no fault`));
-      await compare();
-    }));
-    assert.deepEqual(this.clients.flatMap(({ problems }) => problems), []);
+    await Promise.all(
+      this.#connections.map(async (clients) => {
+        const isDecided = (each) => each.problems.length > 0 || each.compareState(this.serving);
+        const compare = () =>
+          Promise.all(
+            clients.map((each) => eventually(`the state of ${each.user}`, () => isDecided(each), { every: 100 })),
+          );
+        await compare();
+        const sessions = clients.map(({ session }) => session);
+        await clients[0].client.drop();
+        await Promise.all(clients.map(({ client }) => client.reconnect()));
+        clients.forEach(({ user, session }, index) =>
+          assert.ok(session === sessions[index], `${user} cannot recover although there is no fault`),
+        );
+        await compare();
+      }),
+    );
+    assert.deepEqual(
+      this.clients.flatMap(({ problems }) => problems),
+      [],
+    );
   }
 
   /// Replaces all workers while there is no fault, and checks that all sockets move. Beside a fault, each of them may reconnect.
@@ -129,13 +143,19 @@ export class Workers {
   get counts() {
     const histories = this.clients.flatMap(({ client }) => client.history.slice(1));
     const count = (what) => histories.filter((each) => each === what).length;
-    return { steps: this.clients.reduce((sum, { acks }) => sum + acks, 0), recovered: count("recovered"), newSessions: count("new") };
+    return {
+      steps: this.clients.reduce((sum, { acks }) => sum + acks, 0),
+      recovered: count("recovered"),
+      newSessions: count("new"),
+    };
   }
 
   /// Returns the problems of the whole run. The traffic is paused.
   async finish() {
     const ofNamespace = (namespace) => this.clients.filter(({ socket }) => socket.nsp === namespace);
-    const ofBroadcasts = await Promise.all(NAMESPACES.map((namespace) => this.#checkBroadcasts(ofNamespace(namespace))));
+    const ofBroadcasts = await Promise.all(
+      NAMESPACES.map((namespace) => this.#checkBroadcasts(ofNamespace(namespace))),
+    );
     const twice = duplicates(this.started.flatMap((worker) => worker.lines("step")));
     return [
       ...twice.map((step) => `the step ${step} ran twice`),
@@ -171,14 +191,20 @@ export class Workers {
     const all = broadcastsOf(clients);
     const problems = this.started.flatMap(({ name }) => {
       const own = all.filter(({ worker }) => worker === name);
-      return difference("the log", own.map(nameOf), own.map((_, index) => `${name}#${index + 1}`));
+      return difference(
+        "the log",
+        own.map(nameOf),
+        own.map((_, index) => `${name}#${index + 1}`),
+      );
     });
     const names = all.map(nameOf);
     for (const { user, sessions, session: present } of clients) {
       for (const session of sessions.filter(({ broadcasts }) => broadcasts.length > 0)) {
         const received = session.broadcasts.map(nameOf);
         const first = names.indexOf(received[0]);
-        problems.push(...difference(user, received, names.slice(first, session === present ? undefined : first + received.length)));
+        problems.push(
+          ...difference(user, received, names.slice(first, session === present ? undefined : first + received.length)),
+        );
       }
     }
     return problems;

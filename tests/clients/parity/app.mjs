@@ -16,7 +16,9 @@ export async function startApp({ recovers }) {
   io.use((socket, next) => (socket.data.user === "mallory" ? next(new Error("banned")) : next()));
   for (const module of [emits, rooms, presence]) io.on("connection", (socket) => module(socket, io, online));
   io.of("/game").on("connection", (socket) => socket.emit("welcome", socket.nsp.name));
-  io.of(/^\/table\/\w+$/).use(logIn).on("connection", (socket) => socket.emit("welcome", socket.nsp.name));
+  io.of(/^\/table\/\w+$/)
+    .use(logIn)
+    .on("connection", (socket) => socket.emit("welcome", socket.nsp.name));
   io.of("/table/vip").on("connection", (socket) => socket.emit("champagne", 1));
   await once(http.listen(0, "127.0.0.1"), "listening");
   const close = () => {
@@ -67,10 +69,11 @@ function emits(socket, io) {
 
 function rooms(socket, io) {
   /// Registers a handler whose event is acknowledged afterwards.
-  const on = (event, handler) => socket.on(event, (...args) => {
-    handler(...args);
-    args.at(-1)(true);
-  });
+  const on = (event, handler) =>
+    socket.on(event, (...args) => {
+      handler(...args);
+      args.at(-1)(true);
+    });
   const joined = () => [...socket.rooms].filter((room) => room !== socket.id).sort();
   socket.on("twice", () => socket.emit("second", 1));
   socket.onAny((event) => socket.listenerCount(event) || socket.emit("any again", 1));

@@ -4,7 +4,8 @@ import { Client, closeAll } from "../harness/client.mjs";
 import { Proxy } from "../harness/proxy.mjs";
 import { PATIENCE, eventually, within } from "../harness/wait.mjs";
 
-const plain = (arg) => (Buffer.isBuffer(arg) ? `${arg.length} bytes ${createHash("sha1").update(arg).digest("hex")}` : arg);
+const plain = (arg) =>
+  Buffer.isBuffer(arg) ? `${arg.length} bytes ${createHash("sha1").update(arg).digest("hex")}` : arg;
 
 export class Player extends Client {
   constructor(url, user, options) {
@@ -69,7 +70,9 @@ export async function tour(urls) {
     new Player(urls[0], "gatecrasher", { ns: "/table/vip", auth: {} }),
   ];
   for (const player of refused) await player.next("connect_error");
-  const guests = await Promise.all(["/game", "/table/oak", "/table/vip"].map((ns) => Player.enter(urls[1], ns, { ns })));
+  const guests = await Promise.all(
+    ["/game", "/table/oak", "/table/vip"].map((ns) => Player.enter(urls[1], ns, { ns })),
+  );
   await guests[2].next("champagne");
   const early = new Player(urls[0], "early");
   early.socket.emit("twice");
@@ -140,7 +143,10 @@ export async function comeback({ from, to, interrupt, transports = ["websocket"]
   for (const room of ["oak", "ash", "hall"]) await bob.call("shout", room, `after in ${room}`);
   await settle(bob, ada);
   // Each event has one argument. Node.js adds an offset to all of them.
-  const events = ada.seen().filter(([event]) => event !== "mark").map(([event, first]) => `${event}: ${first}`);
+  const events = ada
+    .seen()
+    .filter(([event]) => event !== "mark")
+    .map(([event, first]) => `${event}: ${first}`);
   const saw = { recovered: ada.socket.recovered, sameId: ada.socket.id === id, me, events };
   // The room of watchers has to be quiet for the next scene.
   const before = bob.events("offline", isAda).length;
@@ -155,7 +161,9 @@ export async function comeback({ from, to, interrupt, transports = ["websocket"]
 export async function phones(url) {
   const network = await Proxy.start({ target: Number(new URL(url).port) });
   try {
-    const all = await Promise.all(Array.from({ length: 30 }, (_, n) => Player.enter(`http://127.0.0.1:${network.port}`, `phone${n}`)));
+    const all = await Promise.all(
+      Array.from({ length: 30 }, (_, n) => Player.enter(`http://127.0.0.1:${network.port}`, `phone${n}`)),
+    );
     network.link().hold();
     for (const phone of all) phone.dropTransport();
     await Promise.all(all.map((phone) => phone.returnTo(url)));

@@ -24,7 +24,10 @@ class Program {
     Object.assign(this, { program, config, name: config.name, url: `http://127.0.0.1:${config.port}` });
     this.logFile = join(config.folder, `${config.name}.log`);
     const file = fileURLToPath(new URL(`programs/${program}.mjs`, import.meta.url));
-    this.child = spawnGuarded(process.execPath, [...(config.launcher ?? []), file, JSON.stringify(config)], { env: { ...env, ...config.env }, logFile: this.logFile });
+    this.child = spawnGuarded(process.execPath, [...(config.launcher ?? []), file, JSON.stringify(config)], {
+      env: { ...env, ...config.env },
+      logFile: this.logFile,
+    });
   }
 
   log() {
@@ -33,7 +36,10 @@ class Program {
 
   /// What follows `label` in each line of the log that begins with it.
   lines(label) {
-    return this.log().split("\n").filter((line) => line.startsWith(`${label} `)).map((line) => line.slice(label.length + 1));
+    return this.log()
+      .split("\n")
+      .filter((line) => line.startsWith(`${label} `))
+      .map((line) => line.slice(label.length + 1));
   }
 
   async logged(text) {
@@ -71,7 +77,9 @@ class Client {
       this.id = this.socket.id;
       secret(this.socket._pid);
       this.history.push(this.socket.recovered ? "recovered" : "new");
-      this.socket.once("disconnect", (reason) => this.history.push(/^(transport|forced) /.test(reason) ? "lost" : reason));
+      this.socket.once("disconnect", (reason) =>
+        this.history.push(/^(transport|forced) /.test(reason) ? "lost" : reason),
+      );
     });
   }
 
@@ -165,7 +173,8 @@ export class Application {
   /// What a node reports about its workers.
   async status(node = this.cluster.nodes[0]) {
     const headers = this.readToken && { authorization: `Bearer ${this.readToken}` };
-    return (await http(node.admin, "/v1/cluster", { headers })).json.nodes.find(({ name }) => name === node.name).workers;
+    return (await http(node.admin, "/v1/cluster", { headers })).json.nodes.find(({ name }) => name === node.name)
+      .workers;
   }
 
   /// Waits until the status of every running node satisfies `probe`.
@@ -176,7 +185,9 @@ export class Application {
   }
 
   inPhase({ name }, phase) {
-    return this.reports(`${name} is ${phase}`, ({ connected }) => connected.some((it) => it.name === name && it.phase === phase));
+    return this.reports(`${name} is ${phase}`, ({ connected }) =>
+      connected.some((it) => it.name === name && it.phase === phase),
+    );
   }
 
   /// Sends SIGTERM, and waits until the stop has begun. Something must keep the stop from ending.
@@ -199,7 +210,15 @@ export class Application {
 
   /// A client that begins to connect to `server`, which is a node or a program.
   client(ns = "/", { server = this.cluster.nodes[0], ...options } = {}) {
-    return this.#add(io(server.url + ns, { forceNew: true, transports: ["websocket"], reconnectionDelay: 50, reconnectionDelayMax: 200, ...options }));
+    return this.#add(
+      io(server.url + ns, {
+        forceNew: true,
+        transports: ["websocket"],
+        reconnectionDelay: 50,
+        reconnectionDelayMax: 200,
+        ...options,
+      }),
+    );
   }
 
   #add(socket) {
@@ -219,7 +238,9 @@ export class Application {
 
   /// Two clients on each node, one for each transport. With two workers, each worker gets one of them.
   async connectToAllNodes(ns) {
-    const pairs = this.cluster.nodes.flatMap((server) => ["websocket", "polling"].map((transport) => ({ server, transports: [transport] })));
+    const pairs = this.cluster.nodes.flatMap((server) =>
+      ["websocket", "polling"].map((transport) => ({ server, transports: [transport] })),
+    );
     return Promise.all(pairs.map((options) => this.connect(ns, options)));
   }
 

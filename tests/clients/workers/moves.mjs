@@ -18,7 +18,10 @@ export function logEndings(socket, { hasOnRelease = true } = {}) {
 /// The calls that `logEndings` has logged for a socket, when there are at least `count`.
 export function endings(worker, id, count = 0) {
   const calls = () => worker.lines(`ended ${id}`);
-  return eventually(`${worker.name} ends the socket ${id}`, () => (calls().length >= count || !worker.child.running) && calls());
+  return eventually(
+    `${worker.name} ends the socket ${id}`,
+    () => (calls().length >= count || !worker.child.running) && calls(),
+  );
 }
 
 /// Checks that a worker has run these listeners of a socket, and no others.
@@ -29,7 +32,11 @@ export async function assertEndings(worker, id, expected) {
 /// Logs the adapter's events for these rooms, with the value of `replaying` for a join or a leave.
 export function logRoomEvents(nsp, rooms) {
   for (const event of ["create-room", "join-room", "leave-room", "delete-room"]) {
-    nsp.adapter.on(event, (room, id) => rooms.includes(room) && console.log("room", room, id ? `${event} ${nsp.sockets.get(id)?.replaying}` : event));
+    nsp.adapter.on(
+      event,
+      (room, id) =>
+        rooms.includes(room) && console.log("room", room, id ? `${event} ${nsp.sockets.get(id)?.replaying}` : event),
+    );
   }
 }
 
@@ -71,7 +78,14 @@ export async function checkFeedThroughStop(app, client, old, next) {
   await change();
   for (const event of ["local", "subscribed"]) {
     await client.until(`the last change as "${event}"`, () => client.values(event).includes(sent.at(-1)));
-    assert.deepEqual([...new Set(client.values(event))].sort((a, b) => a - b), sent, event);
+    assert.deepEqual(
+      [...new Set(client.values(event))].sort((a, b) => a - b),
+      sent,
+      event,
+    );
   }
-  assert.deepEqual([client.history, await app.stopOf(old)], [["new"], { moved: 1, moved_with_gap: 0, reconnected: {} }]);
+  assert.deepEqual(
+    [client.history, await app.stopOf(old)],
+    [["new"], { moved: 1, moved_with_gap: 0, reconnected: {} }],
+  );
 }

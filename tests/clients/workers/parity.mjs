@@ -26,7 +26,12 @@ class Group {
   async renew(index) {
     this.clients[index]?.socket.close();
     if (this.clients[index]) await this.awaitLoss([index]);
-    const options = { server: this.servers[index], transports: TRANSPORTS[index], autoConnect: false, ...this.script.options?.(USERS[index]) };
+    const options = {
+      server: this.servers[index],
+      transports: TRANSPORTS[index],
+      autoConnect: false,
+      ...this.script.options?.(USERS[index]),
+    };
     const client = (this.clients[index] = this.app.client(`/${this.name}`, options));
     this.#records.push({ user: USERS[index], client });
     await this.connect(index);
@@ -46,9 +51,13 @@ class Group {
 
   /// Waits until these users and the program know that their connections have ended.
   async awaitLoss(indexes) {
-    for (const client of indexes.map((index) => this.clients[index])) await client.until("a disconnect", () => !client.socket.connected);
+    for (const client of indexes.map((index) => this.clients[index]))
+      await client.until("a disconnect", () => !client.socket.connected);
     const [witness] = this.#online;
-    await witness?.until("the program has noticed a disconnect", async () => (await witness.request("count")) === this.#online.length);
+    await witness?.until(
+      "the program has noticed a disconnect",
+      async () => (await witness.request("count")) === this.#online.length,
+    );
   }
 
   async round() {
@@ -60,18 +69,30 @@ class Group {
 
   /// All that the clients saw, without offsets. Each id is replaced by the number of its first appearance.
   transcript() {
-    const withoutOffset = (event) => (this.hasOffsets && event[0] !== "ack" ? event.with(-1, typeof event.at(-1)) : event);
+    const withoutOffset = (event) =>
+      this.hasOffsets && event[0] !== "ack" ? event.with(-1, typeof event.at(-1)) : event;
     const records = this.#records.map(({ user, client: { id, history, events } }) => {
-      return { user, id, history, events: events.filter(([name]) => name !== "flushed").map((event) => JSON.stringify(withoutOffset(event))) };
+      return {
+        user,
+        id,
+        history,
+        events: events.filter(([name]) => name !== "flushed").map((event) => JSON.stringify(withoutOffset(event))),
+      };
     });
     const numbers = new Map();
     const numberOf = (id) => numbers.get(id) ?? numbers.set(id, `id${numbers.size}`).get(id);
-    return { [this.name]: JSON.parse(JSON.stringify(records).replace(new RegExp([UUID, ...this.#ids].join("|"), "g"), numberOf)) };
+    return {
+      [this.name]: JSON.parse(
+        JSON.stringify(records).replace(new RegExp([UUID, ...this.#ids].join("|"), "g"), numberOf),
+      ),
+    };
   }
 
   async #send(client, events) {
     for (const event of events) {
-      const acked = new Promise((resolve) => client.socket.emit(...event, (...args) => resolve(client.events.push(["ack", event[0], ...args]))));
+      const acked = new Promise((resolve) =>
+        client.socket.emit(...event, (...args) => resolve(client.events.push(["ack", event[0], ...args]))),
+      );
       await within(PATIENCE, `the ack of "${event[0]}" in /${this.name}`, acked);
     }
     await flush(client, this.#online);
@@ -83,9 +104,19 @@ export class Comparison {
 
   /// `scripts` has one script for each namespace of the program.
   static async start(app, program, scripts, config = {}) {
-    const [reference, worker] = await Promise.all([app.start(program, { ...config, plain: true }), app.start(program, config)]);
-    const groups = (servers) => Object.entries(scripts).map(([name, script]) => new Group(app, name, script, servers, Boolean(config.recovery)));
-    const comparison = Object.assign(new Comparison(), { app, reference, worker, plain: groups(USERS.map(() => reference)), moim: groups(app.cluster.nodes) });
+    const [reference, worker] = await Promise.all([
+      app.start(program, { ...config, plain: true }),
+      app.start(program, config),
+    ]);
+    const groups = (servers) =>
+      Object.entries(scripts).map(([name, script]) => new Group(app, name, script, servers, Boolean(config.recovery)));
+    const comparison = Object.assign(new Comparison(), {
+      app,
+      reference,
+      worker,
+      plain: groups(USERS.map(() => reference)),
+      moim: groups(app.cluster.nodes),
+    });
     for (const index of USERS.keys()) await comparison.#each((group) => group.renew(index));
     return comparison;
   }
@@ -120,7 +151,10 @@ export class Comparison {
 
   async crashWorker() {
     await Promise.all(this.plain.map(({ clients }) => clients[0].request("forget")));
-    await Promise.all([this.worker.kill9(), ...this.plain.flatMap(({ clients }) => clients.map((client) => client.drop()))]);
+    await Promise.all([
+      this.worker.kill9(),
+      ...this.plain.flatMap(({ clients }) => clients.map((client) => client.drop())),
+    ]);
     await this.#each((group) => group.awaitLoss([...USERS.keys()]));
     for (const { clients } of this.plain) for (const { id } of clients) await this.reference.logged(`forgotten ${id}`);
     await this.#startWorker();
@@ -137,7 +171,10 @@ export class Comparison {
   #recover(index) {
     return this.#each(async (group) => {
       await group.connect(index);
-      assert.ok(group.clients[index].socket.recovered, `${USERS[index]} recovers in /${group.name} of ${group.servers[index].name}`);
+      assert.ok(
+        group.clients[index].socket.recovered,
+        `${USERS[index]} recovers in /${group.name} of ${group.servers[index].name}`,
+      );
     });
   }
 

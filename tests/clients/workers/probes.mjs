@@ -8,7 +8,8 @@ export function addProbes(nsp, memory) {
     // Plain socket.io cannot recover after a crash. This has a crash's effect on the program, but keeps the sessions.
     socket.on("forget", (ack) => {
       memory?.clear();
-      for (const each of nsp.sockets.values()) each.removeAllListeners("disconnect").on("disconnect", () => console.log("forgotten", each.id));
+      for (const each of nsp.sockets.values())
+        each.removeAllListeners("disconnect").on("disconnect", () => console.log("forgotten", each.id));
       ack();
     });
   });
@@ -20,5 +21,6 @@ let markers = 0;
 export async function flush(sender, clients) {
   const marker = ++markers;
   sender.socket.emit("flush", marker);
-  for (const client of clients) await client.until(`the marker in ${client.socket.nsp}`, () => client.values("flushed").includes(marker));
+  for (const client of clients)
+    await client.until(`the marker in ${client.socket.nsp}`, () => client.values("flushed").includes(marker));
 }

@@ -23,10 +23,19 @@ export function openProject({ cluster, cleanup }) {
   return async (name, code) => {
     const [file, logFile] = [join(project, `${name}.mjs`), join(cluster.folder, `${name}.log`)];
     writeFileSync(file, code);
-    const env = { MOIM_NODES: `127.0.0.1:${cluster.nodes[0].admin}`, MOIM_WORKER_NAME: name, PORT: String(await freePort()) };
+    const env = {
+      MOIM_NODES: `127.0.0.1:${cluster.nodes[0].admin}`,
+      MOIM_WORKER_NAME: name,
+      PORT: String(await freePort()),
+    };
     const child = spawnGuarded(process.execPath, [file], { env, logFile });
     cleanup(() => child.kill("SIGKILL") && child.exit);
     const log = () => readFileSync(logFile, "utf8");
-    return { name, child, log, prints: (pattern) => eventually(`${name} prints ${pattern}`, () => pattern.test(log())) };
+    return {
+      name,
+      child,
+      log,
+      prints: (pattern) => eventually(`${name} prints ${pattern}`, () => pattern.test(log())),
+    };
   };
 }

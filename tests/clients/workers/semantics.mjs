@@ -29,7 +29,8 @@ export const rejections = {
       next();
     });
     nsp.on("connection", (socket) => {
-      socket[captureRejectionSymbol] = ({ message }, event, value) => reports.push(`captured ${message} of ${event} ${value}`);
+      socket[captureRejectionSymbol] = ({ message }, event, value) =>
+        reports.push(`captured ${message} of ${event} ${value}`);
       socket.on("async", async () => await fail("async"));
       socket.once("once", async () => await fail("once"));
       socket.on("returned", () => fail("returned"));
@@ -51,7 +52,13 @@ export const rejections = {
   },
   expected: [
     ["own catch caught", "unhandled async", "unhandled once", "unhandled returned"],
-    ["captured async of async 7", "captured caught of caught 7", "captured once of once 7", "captured returned of returned 7", "own catch caught"],
+    [
+      "captured async of async 7",
+      "captured caught of caught 7",
+      "captured once of once 7",
+      "captured returned of returned 7",
+      "own catch caught",
+    ],
   ],
 };
 
@@ -69,7 +76,8 @@ export const contexts = {
   },
   async observe(connect) {
     const [admin, guest] = [await connect({ auth: { user: "admin" } }), await connect()];
-    for (const client of [admin, guest]) client.socket.on("question", (...args) => args.find((it) => typeof it === "function")());
+    for (const client of [admin, guest])
+      client.socket.on("question", (...args) => args.find((it) => typeof it === "function")());
     const rounds = Array.from({ length: 50 }, () => Promise.all([admin.request("who"), guest.request("who")]));
     const seen = new Set((await Promise.all(rounds)).map(String));
     await admin.request("ask");
@@ -85,13 +93,30 @@ export const values = {
     nsp.on("connection", (socket) => {
       if (!socket.recovered) {
         const until = new Date(4e12);
-        Object.assign(socket.data, { room, until, blocked: new Set(["eve"]), nested: [{ room, until, names: new Map([[1, /a/]]) }], format() {} });
+        Object.assign(socket.data, {
+          room,
+          until,
+          blocked: new Set(["eve"]),
+          nested: [{ room, until, names: new Map([[1, /a/]]) }],
+          format() {},
+        });
         socket.join([room, 2n ** 64n + 1n, first]);
       }
       socket.emit("welcome");
       socket.on("data", (ack) => {
-        const { until, blocked, nested: [inner] } = socket.data;
-        ack([socket.data.room, until.getTime(), blocked.has("eve"), inner.room, inner.until.getTime(), inner.names.get(1).test("a")]);
+        const {
+          until,
+          blocked,
+          nested: [inner],
+        } = socket.data;
+        ack([
+          socket.data.room,
+          until.getTime(),
+          blocked.has("eve"),
+          inner.room,
+          inner.until.getTime(),
+          inner.names.get(1).test("a"),
+        ]);
       });
       socket.on("count", (ack) => ack(nsp.sockets.size));
       socket.on("leave", (ack) => ack(socket.leave(room)));
@@ -123,7 +148,10 @@ export const values = {
   },
   expected: [
     ["new", "lost", "recovered", "lost", "recovered"],
-    ...[["constant", "data", "big"], ["constant", "data", "big"], ["big"]].map((heard) => [["65f0", 4e12, true, "65f0", 4e12, true], heard]),
+    ...[["constant", "data", "big"], ["constant", "data", "big"], ["big"]].map((heard) => [
+      ["65f0", 4e12, true, "65f0", 4e12, true],
+      heard,
+    ]),
   ],
 };
 
@@ -135,7 +163,14 @@ export const connections = {
     engine.on("connection_error", ({ code, message, context }) => refusals.push([code, message, context]));
     nsp.on("connection", (socket) => {
       const { server, id } = socket.conn;
-      socket.on("look", (ack) => ack([server === engine, server.clients[id] === socket.conn, server.clientsCount === Object.keys(server.clients).length, refusals]));
+      socket.on("look", (ack) =>
+        ack([
+          server === engine,
+          server.clients[id] === socket.conn,
+          server.clientsCount === Object.keys(server.clients).length,
+          refusals,
+        ]),
+      );
     });
   },
   async observe(connect, create) {

@@ -11,7 +11,14 @@ export class Traffic {
     const { nodes } = app.cluster;
     const clients = await app.connectToAllNodes();
     await Promise.all(clients.map((client, user) => client.request("login", { user })));
-    const senders = clients.map((client, user) => ({ client, user, sent: 0, pending: 0, acked: [], url: client.socket.io.uri }));
+    const senders = clients.map((client, user) => ({
+      client,
+      user,
+      sent: 0,
+      pending: 0,
+      acked: [],
+      url: client.socket.io.uri,
+    }));
     // As behind a balancer, a client tries the other nodes too.
     for (const { client, user } of senders) {
       const manager = client.socket.io;
@@ -33,7 +40,11 @@ export class Traffic {
       clearInterval(timer);
     }
     await eventually("all acks", () => this.senders.every(({ pending }) => pending === 0));
-    assert.deepEqual(this.clients.map(({ id }) => id), before.map(({ id }) => id), "all clients keep their ids");
+    assert.deepEqual(
+      this.clients.map(({ id }) => id),
+      before.map(({ id }) => id),
+      "all clients keep their ids",
+    );
     for (const client of this.clients) await this.#check(client);
     return this.clients.map(({ history }, index) => history.slice(before[index].length));
   }
@@ -41,7 +52,9 @@ export class Traffic {
   /// Waits until every client has acks for events that it sends from now on.
   progress() {
     const goals = this.senders.map(({ acked }) => acked.length + 2 * WINDOW);
-    return eventually("every client gets acks", () => this.senders.every(({ acked }, index) => acked.length >= goals[index]));
+    return eventually("every client gets acks", () =>
+      this.senders.every(({ acked }, index) => acked.length >= goals[index]),
+    );
   }
 
   /// Returns the clients to their first nodes, so that a fault of any node hits both transports.
@@ -60,7 +73,10 @@ export class Traffic {
       const wanted = new Set(acked);
       const inOrder = acked.toSorted((a, b) => a.split(":")[1] - b.split(":")[1]);
       assert.deepEqual(acked, inOrder);
-      assert.deepEqual(client.values("said").filter((text) => wanted.has(text)), inOrder);
+      assert.deepEqual(
+        client.values("said").filter((text) => wanted.has(text)),
+        inOrder,
+      );
     }
     assert.deepEqual(duplicates(client.values("said")), []);
   }
@@ -72,7 +88,13 @@ function send(sender) {
   const number = sender.sent++;
   sender.pending++;
   // A disconnect rejects the promise. Such an event may be lost, and is not sent again.
-  socket.emitWithAck("say", number).then(() => sender.acked.push(`${sender.user}:${number}`), () => {}).finally(() => sender.pending--);
+  socket
+    .emitWithAck("say", number)
+    .then(
+      () => sender.acked.push(`${sender.user}:${number}`),
+      () => {},
+    )
+    .finally(() => sender.pending--);
 }
 
 export const duplicates = (texts) => texts.toSorted().filter((text, index, all) => text === all[index - 1]);

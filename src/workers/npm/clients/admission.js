@@ -35,12 +35,18 @@ const BODY_BYTES_MAX = 16 << 10;
 /** True if the program may refuse a handshake for a reason other than its origin. @param {Worker} worker */
 function hasAdmissionChecks({ internals }) {
   const { allowRequest, transports } = internals.effectiveEngine.opts;
-  return Boolean(allowRequest) || internals.hasEngineMiddleware() || !["polling", "websocket"].every((name) => transports.includes(name));
+  return (
+    Boolean(allowRequest) ||
+    internals.hasEngineMiddleware() ||
+    !["polling", "websocket"].every((name) => transports.includes(name))
+  );
 }
 
 /** @param {unknown} body */
 function toText(body) {
-  return typeof body === "string" || body instanceof Uint8Array ? Buffer.from(body).toString("utf8", 0, BODY_BYTES_MAX) : "";
+  return typeof body === "string" || body instanceof Uint8Array
+    ? Buffer.from(body).toString("utf8", 0, BODY_BYTES_MAX)
+    : "";
 }
 
 /**
@@ -63,7 +69,9 @@ function collectHeaders({ internals }, request) {
  * @returns {Cors}
  */
 function readCors({ headers: { origin } }, headers, withCredentials) {
-  const [allowed, allowsCredentials] = ["origin", "credentials"].map((name) => String(headers[`access-control-allow-${name}`]));
+  const [allowed, allowsCredentials] = ["origin", "credentials"].map((name) =>
+    String(headers[`access-control-allow-${name}`]),
+  );
   const credentials = allowed === origin && allowsCredentials === "true";
   return { origin: credentials || (!withCredentials && (allowed === origin || allowed === "*")), credentials };
 }
@@ -76,8 +84,10 @@ function hasCredentials({ headers }) {
 /** @param {Worker} worker @param {IncomingMessage} request */
 function warnOfRefusedOrigin({ settings }, request) {
   const option = hasCredentials(request) ? "cors option, by name and with credentials: true" : "cors option";
-  settings.warn(`a page from the origin ${quote(request.headers.origin)} is refused. ` +
-    `If it is yours, allow it in the ${option}, or in the nodes' origins setting`);
+  settings.warn(
+    `a page from the origin ${quote(request.headers.origin)} is refused. ` +
+      `If it is yours, allow it in the ${option}, or in the nodes' origins setting`,
+  );
 }
 
 /**
@@ -93,7 +103,11 @@ function checkCors(worker, first, done) {
   internals.applyCorsOption(request, response, () => {
     const cors = readCors(request, response.getHeaders(), request.headers.cookie);
     if (cors.origin) return done(cors);
-    if (internals.hasEngineMiddleware() || HEADER_EVENTS.some((event) => internals.effectiveEngine.listenerCount(event) > 0)) return done();
+    if (
+      internals.hasEngineMiddleware() ||
+      HEADER_EVENTS.some((event) => internals.effectiveEngine.listenerCount(event) > 0)
+    )
+      return done();
     warnOfRefusedOrigin(worker, request);
     done(cors);
   });
@@ -102,13 +116,20 @@ function checkCors(worker, first, done) {
 /** @param {Worker} worker @param {ClientRequest} first @param {any} request @param {Headers} headers */
 function passesCors(worker, { cross_origin, cors_checked }, request, headers) {
   const { origin, host, cookie } = request.headers;
-  if (cross_origin === false || !origin || readCors(request, headers, cors_checked ? cookie : hasCredentials(request)).origin) return true;
+  if (
+    cross_origin === false ||
+    !origin ||
+    readCors(request, headers, cors_checked ? cookie : hasCredentials(request)).origin
+  )
+    return true;
   if (cross_origin) {
     warnOfRefusedOrigin(worker, request);
   } else if (request._query.transport === "polling" && origin.split("://")[1] !== host) {
     // A node of a released version does not say whether its setting `origins` has allowed the page.
-    worker.settings.warn(`a page from the origin ${quote(origin)} has connected, although the cors option does not allow it. ` +
-      "Set origins on the nodes, or upgrade them");
+    worker.settings.warn(
+      `a page from the origin ${quote(origin)} has connected, although the cors option does not allow it. ` +
+        "Set origins on the nodes, or upgrade them",
+    );
   }
   return !cross_origin;
 }
@@ -147,7 +168,11 @@ function admit(worker, first, request, done) {
     const { code, message } = REFUSALS[kind];
     const isForbidden = kind === "allowRequest";
     engine.emit("connection_error", { req: request, code, message, context });
-    respond(isForbidden ? 403 : 400, tryJson({ code, message: context.message || message }), isForbidden && !context.message);
+    respond(
+      isForbidden ? 403 : 400,
+      tryJson({ code, message: context.message || message }),
+      isForbidden && !context.message,
+    );
   }
 
   /**
@@ -157,7 +182,10 @@ function admit(worker, first, request, done) {
   function accept() {
     if (!response.headersSent) response.writeHead(200);
     const headers = { ...response.getHeaders(), ...collectHeaders(worker, request) };
-    if (headers["set-cookie"]) settings.warn("a cookie set during a Socket.IO handshake does not reach the client. Set it in an HTTP route instead");
+    if (headers["set-cookie"])
+      settings.warn(
+        "a cookie set during a Socket.IO handshake does not reach the client. Set it in an HTTP route instead",
+      );
     if (!passesCors(worker, first, request, headers)) return respond(403, "", false);
     if (transport !== "polling") return decide();
     onEnd = () => decide();
@@ -173,7 +201,9 @@ function admit(worker, first, request, done) {
       return refuse("transport", { transport });
     }
     if (!allowRequest) return accept();
-    allowRequest(request, (/** @type {unknown} */ message, /** @type {boolean} */ isAllowed) => (isAllowed ? accept() : refuse("allowRequest", { message })));
+    allowRequest(request, (/** @type {unknown} */ message, /** @type {boolean} */ isAllowed) =>
+      isAllowed ? accept() : refuse("allowRequest", { message }),
+    );
   });
 }
 

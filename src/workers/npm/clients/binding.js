@@ -130,7 +130,9 @@ class Binding {
       return void origin.restore?.();
     }
     if (socket.id !== origin.sid) {
-      worker.settings.warn("a client was refused, because a middleware changed socket.id. Join a room with that name instead");
+      worker.settings.warn(
+        "a client was refused, because a middleware changed socket.id. Join a room with that name instead",
+      );
       this.refuse({ message: "server error" });
       return void process.nextTick(() => worker.internals.closeSocket(socket, "forced close"));
     }
@@ -155,14 +157,24 @@ class Binding {
   sendDeferredRooms(further = []) {
     const rooms = new Set([...further, ...encodeRooms(this.socket.rooms)]);
     this.defersRooms = false;
-    this.#sendRooms([...rooms].filter((room) => !this.rooms.has(room)), true);
-    this.#sendRooms([...this.rooms].filter((room) => !rooms.has(canonicalName(room))), false);
+    this.#sendRooms(
+      [...rooms].filter((room) => !this.rooms.has(room)),
+      true,
+    );
+    this.#sendRooms(
+      [...this.rooms].filter((room) => !rooms.has(canonicalName(room))),
+      false,
+    );
   }
 
   /** @param {{ message: string, data?: unknown }} error */
   refuse(error) {
-    if (this.phase === "restoring") return this.client.reject("transport close", "a middleware refused it on the new worker: " +
-      `${quote(error.message)}${error.message === "Invalid namespace" ? "" : EXPIRY_ADVICE}`);
+    if (this.phase === "restoring")
+      return this.client.reject(
+        "transport close",
+        "a middleware refused it on the new worker: " +
+          `${quote(error.message)}${error.message === "Invalid namespace" ? "" : EXPIRY_ADVICE}`,
+      );
     this.#send({ type: "refuse", retry: false }, { json: JSON.stringify(error) });
     this.end();
   }
@@ -177,8 +189,12 @@ class Binding {
     // The socket's node ends the session too, unless it dies first.
     this.client.forbidRecovery([this.origin]);
     if (!this.client.isInRestartedTimeout) this.#send({ type: "disconnect", close });
-    else this.client.close("forced close", "a timeout that the move had restarted disconnected it. " +
-      "Switch from move to handover, or add the event that clears it to move.replay, which repeats its writes");
+    else
+      this.client.close(
+        "forced close",
+        "a timeout that the move had restarted disconnected it. " +
+          "Switch from move to handover, or add the event that clears it to move.replay, which repeats its writes",
+      );
     return !this.#isGivenAway;
   }
 
@@ -203,7 +219,11 @@ class Binding {
     const { internals } = this.worker;
     if (this.worker.currentRerun()?.mute(data[0], id !== undefined)) return;
     if (id !== undefined) {
-      const job = this.client.jobs.begin(String(data[0]), "had no ack from the client", () => !this.#canAck || !this.socket.connected || !internals.awaitsAck(this.socket, id));
+      const job = this.client.jobs.begin(
+        String(data[0]),
+        "had no ack from the client",
+        () => !this.#canAck || !this.socket.connected || !internals.awaitsAck(this.socket, id),
+      );
       job.isAck = true;
     }
     this.#send({ type: "emit", id, volatile }, internals.encode(data));
@@ -259,7 +279,8 @@ class Binding {
   /** Emits `connect` or `connection` on the socket's namespace. @param {string} name */
   emitConnection(name) {
     const { socket } = this;
-    if (this.phase !== "ended" && socket.nsp.listenerCount(name) > 0) this.call("connection", () => this.client.emitEvent(socket.nsp, name, [socket]), true);
+    if (this.phase !== "ended" && socket.nsp.listenerCount(name) > 0)
+      this.call("connection", () => this.client.emitEvent(socket.nsp, name, [socket]), true);
   }
 
   /**
@@ -289,8 +310,10 @@ class Binding {
   applyRemoteRooms(rooms, join) {
     this.#applyRooms(rooms, join);
     if (this.worker.hasRecovery && rooms.some((room) => this.rooms.has(room) !== join)) {
-      this.worker.settings.warn("a listener has undone another worker's socketsJoin or socketsLeave. " +
-        "With recovery, the nodes may apply the two in the other order. Check before that call instead");
+      this.worker.settings.warn(
+        "a listener has undone another worker's socketsJoin or socketsLeave. " +
+          "With recovery, the nodes may apply the two in the other order. Check before that call instead",
+      );
     }
   }
 
@@ -315,7 +338,10 @@ class Binding {
     if (Buffer.byteLength(data) > DATA_BYTES_MAX) data = "";
     if (data === this.savedData) return;
     this.savedData = data;
-    if (!data) this.worker.settings.warn("socket.data is circular or larger than 256 KiB. Other workers see it as empty, and its client cannot recover");
+    if (!data)
+      this.worker.settings.warn(
+        "socket.data is circular or larger than 256 KiB. Other workers see it as empty, and its client cannot recover",
+      );
     this.#send({ type: "describe", data });
     if (this.worker.hasRecovery) this.worker.outbox.changeSessionData(this.origin, data);
   }

@@ -99,7 +99,8 @@ class Client {
   /** @param {Message} message @param {Payload} payload */
   receive(message, payload) {
     // A middleware that never finishes must not keep a client that has left.
-    if (message.type === "detach" && this.connection && !this.#isAllowed && !this.request.id) return this.end("transport close");
+    if (message.type === "detach" && this.connection && !this.#isAllowed && !this.request.id)
+      return this.end("transport close");
     if (MOVE_MESSAGES.has(message.type)) return this.move?.receive(message);
     if (message.type === "no_acks") return this.bindings.get(message.socket)?.stopAwaitingAcks();
     // A handler may wait for an ack while the client arrives and its events wait, or after it has left.
@@ -141,7 +142,8 @@ class Client {
   closeForProgram() {
     const rerun = this.worker.currentRerun();
     if (rerun) rerun.refuse(this, "closed the connection");
-    else if (this.isBlocked && this.move) this.reject("forced close", "the program closed its connection on the new worker");
+    else if (this.isBlocked && this.move)
+      this.reject("forced close", "the program closed its connection on the new worker");
     else this.close("forced close");
   }
 
@@ -187,7 +189,8 @@ class Client {
         return this.connection.markUpgraded();
       case "end":
         if (!message.reason.includes("namespace")) this.#closeReason = message.reason;
-        if (message.reason === "parse error") isolate(() => binding?.socket && binding.emitReserved("error", [new Error("invalid packet")]));
+        if (message.reason === "parse error")
+          isolate(() => binding?.socket && binding.emitReserved("error", [new Error("invalid packet")]));
         // socket.io drops an event if its socket ends in the same tick.
         return nextTurn().then(() => isolate(() => binding?.close(message.reason)));
       case "detach":
@@ -200,7 +203,8 @@ class Client {
   /** @param {Message} message @param {string} auth */
   async #connect({ socket, ns, sid, generation, session, recovered }, auth) {
     // The handshake of a shared connection always succeeds, so a denied client would retry forever without backing off.
-    if (this.#isDenied && this.request.shared) return this.send({ type: "refuse", socket, retry: false }, { json: '{"message":"Forbidden"}' });
+    if (this.#isDenied && this.request.shared)
+      return this.send({ type: "refuse", socket, retry: false }, { json: '{"message":"Forbidden"}' });
     if (!this.#isAllowed) return this.send({ type: "refuse", socket, retry: true });
     const { bindings, generations, settings } = this.worker;
     const isReplaced = () => generations.isReplaced({ sid, generation });

@@ -47,7 +47,10 @@ class Connection extends EventEmitter {
 
   /** @param {string} event @param {(...args: any[]) => void} listener */
   on(event, listener) {
-    if (MISSING_EVENTS.has(event)) this.#client.worker.settings.warn(`socket.conn does not emit "${event}" in a worker. Use socket.onAny and socket.onAnyOutgoing`);
+    if (MISSING_EVENTS.has(event))
+      this.#client.worker.settings.warn(
+        `socket.conn does not emit "${event}" in a worker. Use socket.onAny and socket.onAnyOutgoing`,
+      );
     return super.on(event, listener);
   }
 
@@ -80,7 +83,12 @@ class Connection extends EventEmitter {
 
 /** @param {ClientRequest} request */
 function buildRequest({ url, headers, address, port, secure }) {
-  const socket = Object.assign(new EventEmitter(), { remoteAddress: address, remotePort: port, encrypted: secure || undefined, destroy() {} });
+  const socket = Object.assign(new EventEmitter(), {
+    remoteAddress: address,
+    remotePort: port,
+    encrypted: secure || undefined,
+    destroy() {},
+  });
   const request = new IncomingMessage(/** @type {any} */ (socket));
   request.httpVersion = "1.1";
   request.httpVersionMajor = request.httpVersionMinor = 1;

@@ -78,7 +78,8 @@ class Dispatch {
   #call(listeners, args, action) {
     const { guard } = this.#binding;
     const joins = guard?.joins;
-    this.#seesAck ||= typeof args.at(-1) === "function" && listeners.some(({ length }) => length === 0 || length >= args.length);
+    this.#seesAck ||=
+      typeof args.at(-1) === "function" && listeners.some(({ length }) => length === 0 || length >= args.length);
     this.#outcome.isAsync = this.#binding.call(this.#name, action) || this.#outcome.isAsync;
     this.#outcome.hasJoined ||= guard?.joins !== joins;
   }

@@ -34,14 +34,24 @@ class Handshakes {
     const { socket } = link;
     const request = buildRequest(first);
     /** @type {Handshake} */
-    const handshake = { request, refusal: new Promise((resolve) => admit(this.#worker, first, request, resolve)), isExpired: after(HANDSHAKE_TTL_MS) };
+    const handshake = {
+      request,
+      refusal: new Promise((resolve) => admit(this.#worker, first, request, resolve)),
+      isExpired: after(HANDSHAKE_TTL_MS),
+    };
     if (!this.#pending.has(link)) this.#pending.set(link, new Map());
     this.#pending.get(link).set(ticket, handshake);
     const refusal = await handshake.refusal;
     if (refusal) this.take(link, ticket);
     // After an upgrade in place, the node no longer waits. It may also be an older version that rejects this message.
     if (link.isPaused || link.socket !== socket) return;
-    link.send(encodeFrame({ type: "handshake_checked", id: ticket, refusal: refusal && { status: refusal.status, body: refusal.body } }));
+    link.send(
+      encodeFrame({
+        type: "handshake_checked",
+        id: ticket,
+        refusal: refusal && { status: refusal.status, body: refusal.body },
+      }),
+    );
   }
 
   /** @param {Link} link @param {number | undefined} ticket */

@@ -13,7 +13,22 @@ const SUPPORTED_VERSIONS = /^4\.[678]\./;
 const PRIVATE_MEMBERS = {
   server: ["_nsps", "_opts", "_parser", "encoder", "onconnection", "parentNsps"],
   namespace: ["_createSocket", "_onServerSideEmit", "emitReserved", "run"],
-  socket: ["_events", "_onclose", "_onconnect", "_onerror", "ack", "acks", "emitReserved", "fns", "leaveAll", "notifyOutgoingListeners", "onack", "onevent", "packet", "run"],
+  socket: [
+    "_events",
+    "_onclose",
+    "_onconnect",
+    "_onerror",
+    "ack",
+    "acks",
+    "emitReserved",
+    "fns",
+    "leaveAll",
+    "notifyOutgoingListeners",
+    "onack",
+    "onevent",
+    "packet",
+    "run",
+  ],
   engine: ["_applyMiddlewares", "clients", "handleRequest", "handleUpgrade", "middlewares", "opts"],
 };
 /** Properties that a socket gets after its construction, and not from the program. */
@@ -25,17 +40,42 @@ const VOLATILE_PROPERTIES = new Map([
 ]);
 /** The properties of the objects behind a socket that are not from the program. */
 const INNER_PROPERTIES = {
-  client: new Set([...VOLATILE_PROPERTIES.get("client"), "server", "conn", "encoder", "decoder", "id", "onclose", "ondata", "ondecoded", "onerror"]),
-  conn: new Set([...VOLATILE_PROPERTIES.get("conn"), "_maxListeners", "protocol", "writeBuffer", "id", "remoteAddress", "request", "server"]),
-  request: new Set([...Object.keys(buildRequest({ url: "", headers: [], address: "", port: 0, secure: false, transport: "" })), "res"]),
+  client: new Set([
+    ...VOLATILE_PROPERTIES.get("client"),
+    "server",
+    "conn",
+    "encoder",
+    "decoder",
+    "id",
+    "onclose",
+    "ondata",
+    "ondecoded",
+    "onerror",
+  ]),
+  conn: new Set([
+    ...VOLATILE_PROPERTIES.get("conn"),
+    "_maxListeners",
+    "protocol",
+    "writeBuffer",
+    "id",
+    "remoteAddress",
+    "request",
+    "server",
+  ]),
+  request: new Set([
+    ...Object.keys(buildRequest({ url: "", headers: [], address: "", port: 0, secure: false, transport: "" })),
+    "res",
+  ]),
   handshake: new Set(["headers", "time", "address", "xdomain", "secure", "issued", "url", "query", "auth"]),
 };
 const PacketType = { DISCONNECT: 1, EVENT: 2, ACK: 3, CONNECT_ERROR: 4, BINARY_EVENT: 5, BINARY_ACK: 6 };
 
 /** @param {string} found */
 function unsupported(found) {
-  return new Error(`moim: this package supports socket.io 4.6 to 4.8, but ${found}. ` +
-    "Install socket.io@4.8, or the package of a newer moim");
+  return new Error(
+    `moim: this package supports socket.io 4.6 to 4.8, but ${found}. ` +
+      "Install socket.io@4.8, or the package of a newer moim",
+  );
 }
 
 /** @param {keyof typeof PRIVATE_MEMBERS} kind @param {any} object */
@@ -49,8 +89,11 @@ function checkMembers(kind, object) {
  * @param {any} io
  */
 function findLibrary(io) {
-  const madeServer = (/** @type {any} */ library) => typeof library === "function" && io instanceof (library.Server ?? library);
-  const modules = Object.values(require.cache ?? {}).filter((module) => /socket\.io[^\\/]*[\\/](dist|lib)[\\/]index\.js$/.test(module.filename));
+  const madeServer = (/** @type {any} */ library) =>
+    typeof library === "function" && io instanceof (library.Server ?? library);
+  const modules = Object.values(require.cache ?? {}).filter((module) =>
+    /socket\.io[^\\/]*[\\/](dist|lib)[\\/]index\.js$/.test(module.filename),
+  );
   const found = modules.find((module) => madeServer(module.exports));
   const version = found && JSON.parse(readFileSync(join(found.filename, "../../package.json"), "utf8")).version;
   const library = found?.exports ?? require("socket.io");
@@ -228,7 +271,9 @@ class Internals {
     const sample = new Socket(stock.sockets, { conn: {}, request: { headers: {}, connection: {} } }, {});
     checkMembers("socket", sample);
     if (io.encoder.encode({ type: PacketType.EVENT, nsp: "/", data: ["a"] })?.[0] !== '2["a"]') {
-      throw new Error("moim: the nodes speak only Socket.IO's default format. Remove the parser option here and in the clients");
+      throw new Error(
+        "moim: the nodes speak only Socket.IO's default format. Remove the parser option here and in the clients",
+      );
     }
     this.#io = io;
     this.#Server = Server;
@@ -251,7 +296,9 @@ class Internals {
   }
 
   hasConnectionListener() {
-    return [...this.#io._nsps.values(), ...this.#io.parentNsps.values()].some((nsp) => nsp.listenerCount("connection") + nsp.listenerCount("connect") > 0);
+    return [...this.#io._nsps.values(), ...this.#io.parentNsps.values()].some(
+      (nsp) => nsp.listenerCount("connection") + nsp.listenerCount("connect") > 0,
+    );
   }
 
   /**
@@ -283,7 +330,10 @@ class Internals {
 
   /** The program's engine, or one with its options if it has attached no HTTP server. @returns {any} */
   get effectiveEngine() {
-    return this.engine ?? (this.#detachedEngine ??= new this.#Server(createServer(), { ...this.options, adapter: undefined }).engine);
+    return (
+      this.engine ??
+      (this.#detachedEngine ??= new this.#Server(createServer(), { ...this.options, adapter: undefined }).engine)
+    );
   }
 
   /**
@@ -356,7 +406,8 @@ class Internals {
       return socket;
     };
     const { emitReserved, run } = nsp;
-    nsp.run = (/** @type {object} */ socket, /** @type {() => void} */ done) => (bindings.get(socket)?.client.isStandIn ? done() : run.call(nsp, socket, done));
+    nsp.run = (/** @type {object} */ socket, /** @type {() => void} */ done) =>
+      bindings.get(socket)?.client.isStandIn ? done() : run.call(nsp, socket, done);
     nsp.emitReserved = (/** @type {string} */ name, /** @type {object} */ value) => {
       if (!bindings.has(value)) return emitReserved.call(nsp, name, value);
       return bindings.get(value).emitConnection(name);
@@ -404,7 +455,8 @@ class Internals {
   /** @param {unknown[]} data @returns {Payload} */
   encode(data) {
     const [text, ...binaries] = this.#io.encoder.encode({ type: PacketType.EVENT, nsp: "/", data });
-    const toBuffer = (/** @type {any} */ it) => (ArrayBuffer.isView(it) ? Buffer.from(it.buffer, it.byteOffset, it.byteLength) : Buffer.from(it));
+    const toBuffer = (/** @type {any} */ it) =>
+      ArrayBuffer.isView(it) ? Buffer.from(it.buffer, it.byteOffset, it.byteLength) : Buffer.from(it);
     return { json: text.slice(text.indexOf("[")), attachments: binaries.map(toBuffer) };
   }
 
@@ -416,7 +468,11 @@ class Internals {
   decode({ json, attachments }, kind) {
     this.#decoded = undefined;
     try {
-      this.#decoder.add(attachments.length > 0 ? `${PacketType[`BINARY_${kind}`]}${attachments.length}-${json}` : PacketType[kind] + json);
+      this.#decoder.add(
+        attachments.length > 0
+          ? `${PacketType[`BINARY_${kind}`]}${attachments.length}-${json}`
+          : PacketType[kind] + json,
+      );
       for (const attachment of attachments) this.#decoder.add(attachment);
     } catch {
       this.#decoder.destroy();

@@ -34,7 +34,8 @@ class SocketRelease {
 
   /** @param {Function} listener */
   addListener(listener) {
-    if (typeof listener !== "function") throw new TypeError("moim: the argument of socket.onRelease must be a function");
+    if (typeof listener !== "function")
+      throw new TypeError("moim: the argument of socket.onRelease must be a function");
     // A `connection` handler may get here after an `await`, when its move has failed already.
     if (this.hasBegun) process.nextTick(() => listener.call(this.#binding.socket));
     else this.#listeners.push(listener);
@@ -75,9 +76,12 @@ class SocketRelease {
    */
   warnIfDone(method) {
     if (this.#step !== "done" || this.#binding.phase !== "released") return;
-    const advice = "Stop timers in socket.onRelease, return a promise from a handler that is not finished, " +
+    const advice =
+      "Stop timers in socket.onRelease, return a promise from a handler that is not finished, " +
       `or call io.in(socket.id).${CLUSTER_CALLS[method]}`;
-    this.#binding.worker.settings.warn(`socket.${method} had no effect, because the socket had moved to another worker. ${advice}`);
+    this.#binding.worker.settings.warn(
+      `socket.${method} had no effect, because the socket had moved to another worker. ${advice}`,
+    );
   }
 }
 

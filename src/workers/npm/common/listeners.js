@@ -55,10 +55,12 @@ function emitEvent(emitter, name, args) {
     if (isWrapped) events[name] = listeners;
     isWrapped = false;
   };
-  const wrap = (/** @type {Function} */ listener) => (/** @type {unknown[]} */ ...values) => {
-    unwrap();
-    return callListener(listener, emitter, values);
-  };
+  const wrap =
+    (/** @type {Function} */ listener) =>
+    (/** @type {unknown[]} */ ...values) => {
+      unwrap();
+      return callListener(listener, emitter, values);
+    };
   if (isWrapped) events[name] = emitter.rawListeners(name).map(wrap);
   try {
     return collectResults(() => EventEmitter.prototype.emit.call(emitter, name, ...args));

@@ -32,7 +32,8 @@ class PromiseWatch {
   poll(promise) {
     const since = performance.now();
     const check = () => {
-      if (!this.check()) setTimeout(check, Math.min((performance.now() - since) * POLL_DELAY_SHARE, POLL_DELAY_MS_MAX)).unref();
+      if (!this.check())
+        setTimeout(check, Math.min((performance.now() - since) * POLL_DELAY_SHARE, POLL_DELAY_MS_MAX)).unref();
     };
     this.#polled = promise;
     setImmediate(check);

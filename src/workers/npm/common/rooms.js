@@ -59,7 +59,10 @@ function encodeRooms(rooms) {
  * @param {string[]} names
  */
 function objectNames(names) {
-  return names.filter((name) => !name.startsWith("\0")).map((name) => `\0${JSON.stringify(name)}`).filter((name) => !names.includes(name));
+  return names
+    .filter((name) => !name.startsWith("\0"))
+    .map((name) => `\0${JSON.stringify(name)}`)
+    .filter((name) => !names.includes(name));
 }
 
 exports.canonicalName = canonicalName;

@@ -66,13 +66,23 @@ function toPlain(value, copies = new Map()) {
   if (typeof value === "function" || typeof value === "symbol") return undefined;
   if (typeof value !== "object" || value === null || isBuiltInValue(value)) return value;
   if (copies.has(value)) return copies.get(value);
-  const copy = value.toJSON ? undefined : value instanceof Map ? new Map() : value instanceof Set ? new Set() : Array.isArray(value) ? [] : isRecord(value) && {};
+  const copy = value.toJSON
+    ? undefined
+    : value instanceof Map
+      ? new Map()
+      : value instanceof Set
+        ? new Set()
+        : Array.isArray(value)
+          ? []
+          : isRecord(value) && {};
   if (!copy) return JSON.parse(JSON.stringify(value) ?? "null");
   copies.set(value, copy);
   if (copy instanceof Map) for (const [key, item] of value) copy.set(toPlain(key, copies), toPlain(item, copies));
   else if (copy instanceof Set) for (const item of value) copy.add(toPlain(item, copies));
   else if (Array.isArray(copy)) for (const item of value) copy.push(toPlain(item, copies));
-  else for (const [key, item] of Object.entries(value)) if (typeof item !== "function") define(copy, key, toPlain(item, copies));
+  else
+    for (const [key, item] of Object.entries(value))
+      if (typeof item !== "function") define(copy, key, toPlain(item, copies));
   return copy;
 }
 
@@ -86,7 +96,9 @@ function isJson(value, depth = 0, seen = new Set()) {
   if (!(Array.isArray(value) || isRecord(value)) || seen.has(value) || depth > DEPTH_MAX) return false;
   seen.add(value);
   const items = Object.values(value);
-  return (!Array.isArray(value) || items.length === value.length) && items.every((item) => isJson(item, depth + 1, seen));
+  return (
+    (!Array.isArray(value) || items.length === value.length) && items.every((item) => isJson(item, depth + 1, seen))
+  );
 }
 
 /** @param {unknown} value */
@@ -119,7 +131,9 @@ function encodeData(data) {
 
 /** Reads the result of `serialize` or `encodeData`. @param {string} text */
 function deserialize(text) {
-  return text.startsWith(CLONE_PREFIX) ? v8.deserialize(Buffer.from(text.slice(CLONE_PREFIX.length), "base64")) : JSON.parse(text || "{}");
+  return text.startsWith(CLONE_PREFIX)
+    ? v8.deserialize(Buffer.from(text.slice(CLONE_PREFIX.length), "base64"))
+    : JSON.parse(text || "{}");
 }
 
 /**

@@ -20,7 +20,13 @@ const { captureState, isSameState } = require("./state");
 const LATE_SET_UP_MS = 1000;
 const LISTED_ITEMS_MAX = 4;
 /** @type {import("../transfer/method").MoveRules} */
-const RULES = { planBatches: planPacedBatches, needsFinalState: true, forbidsRecoveryIfUnsaved: true, hasLiveSetUp: true, ownsUntilCommit: true };
+const RULES = {
+  planBatches: planPacedBatches,
+  needsFinalState: true,
+  forbidsRecoveryIfUnsaved: true,
+  hasLiveSetUp: true,
+  ownsUntilCommit: true,
+};
 
 /** @param {Binding} binding */
 function capture(binding) {
@@ -28,7 +34,14 @@ function capture(binding) {
   const { time, issued } = binding.socket.handshake;
   // `save` runs first, because it may remove listeners and properties that need not move.
   const state = captureState(binding);
-  return { origin: { id, ns, sid, generation, auth }, handshake: { time, issued }, rooms: [...binding.rooms], savedData: binding.savedData, state, inventory: takeInventory(binding) };
+  return {
+    origin: { id, ns, sid, generation, auth },
+    handshake: { time, issued },
+    rooms: [...binding.rooms],
+    savedData: binding.savedData,
+    state,
+    inventory: takeInventory(binding),
+  };
 }
 
 /**
@@ -37,21 +50,41 @@ function capture(binding) {
  * @param {SocketSnapshot} captured
  */
 function compare(binding, { state, inventory }) {
-  if (!isSameState(captureState(binding), state) || JSON.stringify(takeInventory(binding)) !== JSON.stringify(inventory)) {
+  if (
+    !isSameState(captureState(binding), state) ||
+    JSON.stringify(takeInventory(binding)) !== JSON.stringify(inventory)
+  ) {
     throw new Error("its state changed on the old worker during the move");
   }
 }
 
 /** @param {import("../clients/client").Client} client @param {{ sockets: SocketSnapshot[] }} snapshot */
 async function verify(client, { sockets }) {
-  const missing = () => sockets.flatMap(({ origin, inventory }) => (client.bindings.has(origin.id) ? findMissing(client.bindings.get(origin.id), inventory) : []));
+  const missing = () =>
+    sockets.flatMap(({ origin, inventory }) =>
+      client.bindings.has(origin.id) ? findMissing(client.bindings.get(origin.id), inventory) : [],
+    );
   if (missing().length === 0 || (await until(() => missing().length === 0, LATE_SET_UP_MS))) return;
   const items = missing();
   const more = items.length > LISTED_ITEMS_MAX ? `, and ${items.length - LISTED_ITEMS_MAX} more` : "";
-  const skipped = client.worker.internals.options.connectionStateRecovery?.skipMiddlewares ? ". If a middleware does that, set skipMiddlewares to false" : "";
-  client.reject("transport close", `its new socket lacks ${items.slice(0, LISTED_ITEMS_MAX).join(", ")}${more}. ` +
-    `Set that up again in handover.restore${skipped}`);
+  const skipped = client.worker.internals.options.connectionStateRecovery?.skipMiddlewares
+    ? ". If a middleware does that, set skipMiddlewares to false"
+    : "";
+  client.reject(
+    "transport close",
+    `its new socket lacks ${items.slice(0, LISTED_ITEMS_MAX).join(", ")}${more}. ` +
+      `Set that up again in handover.restore${skipped}`,
+  );
 }
 
 /** @type {import("../transfer/method").MoveMethod} */
-exports.method = { format: "handover/1", rules: RULES, capture, compare, rebuild, verify, beforeDisconnect, onSetUp: recordBaseline };
+exports.method = {
+  format: "handover/1",
+  rules: RULES,
+  capture,
+  compare,
+  rebuild,
+  verify,
+  beforeDisconnect,
+  onSetUp: recordBaseline,
+};

@@ -26,7 +26,8 @@ const holders = new WeakMap();
 function propertiesOf({ socket, data, worker: { internals } }) {
   const properties = new Map();
   for (const [key, value] of internals.propertiesOf(socket)) properties.set(`socket.${key}`, value);
-  for (const [object, entries] of internals.innerPropertiesOf(socket)) for (const [key, value] of entries) properties.set(`${object}.${key}`, value);
+  for (const [object, entries] of internals.innerPropertiesOf(socket))
+    for (const [key, value] of entries) properties.set(`${object}.${key}`, value);
   for (const key of Object.keys(data ?? {})) if (!isPlain(data[key])) properties.set(`socket.data.${key}`, data[key]);
   return properties;
 }
@@ -49,7 +50,10 @@ function describeValue(value, isItem = false) {
   if (value instanceof Date) return `date ${value.getTime()}`;
   if (isItem || !(value instanceof Map || value instanceof Set || Array.isArray(value))) return "object";
   if (sizeOf(value) > FIELDS_MAX) return `${sizeOf(value)} items`;
-  const items = value instanceof Map ? Array.from(value, (pair) => pair.map((item) => describeValue(item, true)).join()) : Array.from(value, (item) => describeValue(item, true));
+  const items =
+    value instanceof Map
+      ? Array.from(value, (pair) => pair.map((item) => describeValue(item, true)).join())
+      : Array.from(value, (item) => describeValue(item, true));
   return JSON.stringify(items.sort());
 }
 
@@ -59,7 +63,8 @@ function describeValue(value, isItem = false) {
  * @returns {[string, unknown][]}
  */
 function fieldsOf(value) {
-  const hasFields = Object.prototype.toString.call(value) === "[object Object]" && !("hasRef" in value) && !("emit" in value);
+  const hasFields =
+    Object.prototype.toString.call(value) === "[object Object]" && !("hasRef" in value) && !("emit" in value);
   const fields = hasFields ? Object.entries(value) : [];
   return fields.length <= FIELDS_MAX ? fields : [];
 }
@@ -74,7 +79,8 @@ function fieldsOf(value) {
 function describeDeeply(value, path, isOwn, all) {
   const isShared = Object(value) === value && !isOwn(value);
   all.set(JSON.stringify(path), isShared ? "shared" : describeValue(value));
-  if (!isShared && path.length <= DEPTH_MAX) for (const [key, field] of fieldsOf(value)) describeDeeply(field, [...path, key], isOwn, all);
+  if (!isShared && path.length <= DEPTH_MAX)
+    for (const [key, field] of fieldsOf(value)) describeDeeply(field, [...path, key], isOwn, all);
 }
 
 /** The properties of one socket at the end of its set-up. */
@@ -85,7 +91,8 @@ class Baseline {
   /** @param {Binding} binding */
   constructor(binding) {
     const { id } = binding.client.connection;
-    const claim = (/** @type {object} */ object) => holders.set(object, (holders.get(object) ?? id) === id ? id : SEVERAL).get(object) === id;
+    const claim = (/** @type {object} */ object) =>
+      holders.set(object, (holders.get(object) ?? id) === id ? id : SEVERAL).get(object) === id;
     for (const [name, value] of propertiesOf(binding)) describeDeeply(value, [name], claim, this.#values);
     this.dataKeys = Object.keys(binding.data ?? {});
   }
@@ -99,12 +106,20 @@ class Baseline {
     /** @type {Map<string, string>} */
     const now = new Map();
     for (const [name, value] of properties) {
-      if (this.#values.has(JSON.stringify([name]))) describeDeeply(value, [name], (object) => holders.get(object) !== SEVERAL, now);
+      if (this.#values.has(JSON.stringify([name])))
+        describeDeeply(value, [name], (object) => holders.get(object) !== SEVERAL, now);
       else if (Object(value) !== value) now.set(JSON.stringify([name]), describeValue(value));
     }
-    const isShared = (/** @type {string[]} */ path) => path.some((_, index) => [now, this.#values].some((all) => all.get(JSON.stringify(path.slice(0, index + 1))) === "shared"));
-    const changed = [...new Set([...now.keys(), ...this.#values.keys()])].filter((key) => (now.get(key) ?? "") !== (this.#values.get(key) ?? ""));
-    return changed.map((key) => /** @type {Change} */ ([JSON.parse(key), now.get(key) ?? ""])).filter(([path]) => !isShared(path));
+    const isShared = (/** @type {string[]} */ path) =>
+      path.some((_, index) =>
+        [now, this.#values].some((all) => all.get(JSON.stringify(path.slice(0, index + 1))) === "shared"),
+      );
+    const changed = [...new Set([...now.keys(), ...this.#values.keys()])].filter(
+      (key) => (now.get(key) ?? "") !== (this.#values.get(key) ?? ""),
+    );
+    return changed
+      .map((key) => /** @type {Change} */ ([JSON.parse(key), now.get(key) ?? ""]))
+      .filter(([path]) => !isShared(path));
   }
 }
 

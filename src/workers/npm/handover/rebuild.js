@@ -48,10 +48,13 @@ async function rebuild(client, batch, { request, sockets }, { rooms, gap }) {
  * @type {import("../transfer/method").MoveMethod["beforeDisconnect"]}
  */
 function beforeDisconnect(worker, { ns, rooms, except }) {
-  const isIn = (/** @type {SocketSnapshot} */ saved, /** @type {string[]} */ names) => names.some((name) => saved.rooms.includes(name));
-  const isSelected = (/** @type {SocketSnapshot} */ saved) => saved.origin.ns === ns && (rooms.length === 0 || isIn(saved, rooms)) && !isIn(saved, except);
+  const isIn = (/** @type {SocketSnapshot} */ saved, /** @type {string[]} */ names) =>
+    names.some((name) => saved.rooms.includes(name));
+  const isSelected = (/** @type {SocketSnapshot} */ saved) =>
+    saved.origin.ns === ns && (rooms.length === 0 || isIn(saved, rooms)) && !isIn(saved, except);
   for (const [client, sockets] of arriving) {
-    if (client.worker === worker && sockets.some(isSelected)) client.reject("transport close", "the program disconnected it on the new worker");
+    if (client.worker === worker && sockets.some(isSelected))
+      client.reject("transport close", "the program disconnected it on the new worker");
   }
 }
 
@@ -62,7 +65,8 @@ function beforeDisconnect(worker, { ns, rooms, except }) {
  * @param {() => boolean} isDone
  */
 async function waitForStep(client, name, isDone) {
-  if (!(await until(() => client.isClosed || isDone(), STEP_TIMEOUT_MS))) throw new Error(`${name} did not finish on the new worker within 10 s`);
+  if (!(await until(() => client.isClosed || isDone(), STEP_TIMEOUT_MS)))
+    throw new Error(`${name} did not finish on the new worker within 10 s`);
   if (client.isClosed) throw new Error("its move has ended");
 }
 
@@ -86,7 +90,11 @@ async function setUp(client, saved, roomsOfNode) {
     Object.assign(socket.handshake, saved.handshake);
     internals.whileListed(socket, () => socket.join(Array.from(rooms, decodeRoom)));
   };
-  const binding = Object.assign(new Binding(client, { ...saved.origin, restore }), { rooms, savedData: saved.savedData, defersRooms: true });
+  const binding = Object.assign(new Binding(client, { ...saved.origin, restore }), {
+    rooms,
+    savedData: saved.savedData,
+    defersRooms: true,
+  });
   isolate(() => binding.connect());
   // An ack that no handler awaits does not count, because the client may never send it.
   await waitForStep(client, SET_UP, () => client.jobs.pending().every((job) => job.isAck));
@@ -103,15 +111,22 @@ function checkSetUp(binding, { origin: { sid }, state, inventory }) {
   const { socket, rooms } = binding;
   const deleted = Object.fromEntries(inventory.deletedData.map((key) => [key, undefined]));
   const key = findChangedKey({ ...deleted, ...decodeState(state).data }, binding.data);
-  if (key !== undefined) throw new Error(`${SET_UP} changed ${quote(`socket.data.${key}`)}. Skip that if socket.moved, or do it in handover.restore`);
+  if (key !== undefined)
+    throw new Error(
+      `${SET_UP} changed ${quote(`socket.data.${key}`)}. Skip that if socket.moved, or do it in handover.restore`,
+    );
   // socket.io joins this room at each connect.
   if (!rooms.has(sid)) socket.leave(sid);
   const room = encodeRooms(socket.rooms).find((room) => !rooms.has(room));
   if (room !== undefined) {
     // The reason leaves the room out, so that the nodes count all such clients together.
-    binding.worker.settings.warn(`a moved socket has joined the room ${quote(room)} during its set-up: ` +
-      "in its own handlers, or through any socketsJoin of this worker");
-    throw new Error(`${SET_UP} joined a room that it was not in. Skip that if socket.moved, or do it in handover.restore`);
+    binding.worker.settings.warn(
+      `a moved socket has joined the room ${quote(room)} during its set-up: ` +
+        "in its own handlers, or through any socketsJoin of this worker",
+    );
+    throw new Error(
+      `${SET_UP} joined a room that it was not in. Skip that if socket.moved, or do it in handover.restore`,
+    );
   }
   binding.sendDeferredRooms();
 }
@@ -124,7 +139,8 @@ async function callRestore(binding, value, gap) {
   let outcome;
   isolate(async () => {
     try {
-      outcome = (await restore(binding.socket, value, { gap })) === false ? { problem: "handover.restore declined it" } : {};
+      outcome =
+        (await restore(binding.socket, value, { gap })) === false ? { problem: "handover.restore declined it" } : {};
     } catch (error) {
       outcome = { problem: describeException(binding, "restore", error) };
     }

@@ -44,7 +44,9 @@ function captureState(binding) {
   }
   if (!isPlain(value)) {
     const path = pathOfInstance(value);
-    throw new Error(`handover.save returned a function or an instance of a class${path && ` in ${quote(path)}`}. Return plain values`);
+    throw new Error(
+      `handover.save returned a function or an instance of a class${path && ` in ${quote(path)}`}. Return plain values`,
+    );
   }
   if (!isRecord(binding.data)) throw new Error("its socket.data is not a plain object");
   const data = Object.fromEntries(Object.entries(binding.data).filter(([, item]) => isPlain(item)));
@@ -68,7 +70,8 @@ function isSameState(a, b) {
  */
 function findChangedKey(carried, data) {
   // A value is compared as its copy, because a copy has lost some details, such as a missing prototype.
-  const isSame = (/** @type {unknown} */ a, /** @type {unknown} */ b) => isDeepStrictEqual(a, b) || (isPlain(b) && isSameState(serialize([a]), serialize([b])));
+  const isSame = (/** @type {unknown} */ a, /** @type {unknown} */ b) =>
+    isDeepStrictEqual(a, b) || (isPlain(b) && isSameState(serialize([a]), serialize([b])));
   return Object.keys(carried).find((key) => !isSame(carried[key], data?.[key]));
 }
 

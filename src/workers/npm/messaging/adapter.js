@@ -64,8 +64,10 @@ function createAdapter(worker) {
       this.#ns = Buffer.from(nsp.name).toString();
       internals.adoptNamespace(nsp);
       if (nsp.adapter?.eventNames?.().some((name) => String(name).endsWith("-room"))) {
-        worker.settings.warn("a listener for the adapter's room events was lost, because moim() replaces the adapter. " +
-          "Add it after that call");
+        worker.settings.warn(
+          "a listener for the adapter's room events was lost, because moim() replaces the adapter. " +
+            "Add it after that call",
+        );
       }
     }
 
@@ -111,10 +113,16 @@ function createAdapter(worker) {
       const [room] = options.rooms;
       const receiver = options.rooms.size === 1 ? bindings.get(room) : undefined;
       const rerun = currentRerun();
-      if (rerun) return void rerun[receiver?.client === rerun.client ? "mute" : "muteBroadcast"](packet.data[0], packet.id !== undefined);
+      if (rerun)
+        return void rerun[receiver?.client === rerun.client ? "mute" : "muteBroadcast"](
+          packet.data[0],
+          packet.id !== undefined,
+        );
       if (worker.shutdown?.missesClients) {
-        worker.settings.warn("a signal handler emitted an event after this worker's clients were disconnected. " +
-          "To reach them, set signals to [], emit, and then await stop(io)");
+        worker.settings.warn(
+          "a signal handler emitted an event after this worker's clients were disconnected. " +
+            "To reach them, set signals to [], emit, and then await stop(io)",
+        );
       }
       this.#notifyOutgoing(packet, options);
       // The log takes no event with an ack, and none before the session is open.
@@ -134,7 +142,8 @@ function createAdapter(worker) {
     broadcastWithAck(packet, options, onCount, onAck) {
       // socket.io expects one count from each server.
       const { serverCount } = worker;
-      const report = (/** @type {number} */ count) => Array.from({ length: serverCount }, (_, index) => onCount(index === 0 ? count : 0));
+      const report = (/** @type {number} */ count) =>
+        Array.from({ length: serverCount }, (_, index) => onCount(index === 0 ? count : 0));
       const to = !currentRerun()?.mute(packet.data[0], true) && this.#select(options);
       if (!to) return void report(0);
       this.#notifyOutgoing(packet, options);
@@ -146,16 +155,29 @@ function createAdapter(worker) {
     async fetchSockets(options) {
       const own = this.#ownSockets(options);
       if (options.flags?.local) return own;
-      const to = this.#selectOthers(options, own.map(({ id }) => ({ sid: id })));
+      const to = this.#selectOthers(
+        options,
+        own.map(({ id }) => ({ sid: id })),
+      );
       const responses = await outbox.query({ type: "fetch_sockets", to });
-      if (responses.length === 0) worker.settings.warn("fetchSockets returned only this worker's sockets, because no node is reachable");
+      if (responses.length === 0)
+        worker.settings.warn("fetchSockets returned only this worker's sockets, because no node is reachable");
       const others = responses.flat().map(({ sid, rooms, handshake, data }) => {
         const ordered = rooms.includes(sid) ? new Set([sid, ...rooms]) : rooms;
-        return { id: sid, rooms: Array.from(ordered, decodeRoom), handshake: JSON.parse(handshake || "{}"), data: deserialize(data) };
+        return {
+          id: sid,
+          rooms: Array.from(ordered, decodeRoom),
+          handshake: JSON.parse(handshake || "{}"),
+          data: deserialize(data),
+        };
       });
       // A client that recovers is on two nodes for a moment. A rerun sees the sockets of its batch only in the rooms
       // that they have so far.
-      const unique = new Map(others.filter(({ id }) => !currentRerun() || bindings.get(id)?.phase !== "restoring").map((socket) => [socket.id, socket]));
+      const unique = new Map(
+        others
+          .filter(({ id }) => !currentRerun() || bindings.get(id)?.phase !== "restoring")
+          .map((socket) => [socket.id, socket]),
+      );
       return [...own, ...unique.values()].sort((a, b) => a.handshake.issued - b.handshake.issued);
     }
 
@@ -171,23 +193,35 @@ function createAdapter(worker) {
 
     /** @param {BroadcastOptions} options @param {string[]} rooms */
     addSockets(options, rooms) {
-      this.#forAll(options, (socket) => socket.join(rooms), (to) => outbox.changeRooms(to, encodeRooms(rooms), true));
+      this.#forAll(
+        options,
+        (socket) => socket.join(rooms),
+        (to) => outbox.changeRooms(to, encodeRooms(rooms), true),
+      );
     }
 
     /** @param {BroadcastOptions} options @param {string[]} rooms */
     delSockets(options, rooms) {
       const names = encodeRooms(rooms);
-      this.#forAll(options, (socket) => rooms.forEach((room) => socket.leave(room)), (to) => outbox.changeRooms(to, [...names, ...objectNames(names)], false));
+      this.#forAll(
+        options,
+        (socket) => rooms.forEach((room) => socket.leave(room)),
+        (to) => outbox.changeRooms(to, [...names, ...objectNames(names)], false),
+      );
     }
 
     /** @param {BroadcastOptions} options @param {boolean} close */
     disconnectSockets(options, close) {
       // A handler that ends a user's other sockets would find the moved one in its restored rooms.
       if (currentRerun()) return;
-      this.#forAll(options, (socket) => socket.disconnect(close), (to) => {
-        worker.method?.beforeDisconnect?.(worker, to);
-        outbox.disconnectSockets(to, Boolean(close));
-      });
+      this.#forAll(
+        options,
+        (socket) => socket.disconnect(close),
+        (to) => {
+          worker.method?.beforeDisconnect?.(worker, to);
+          outbox.disconnectSockets(to, Boolean(close));
+        },
+      );
     }
 
     /** @param {any[]} args */
@@ -210,7 +244,12 @@ function createAdapter(worker) {
      * @param {Epoch[]} own
      */
     #selectOthers({ rooms, except = new Set() }, own) {
-      return { ns: this.#ns, rooms: encodeRooms(rooms), except: encodeRooms(except).concat(own.map(({ sid }) => sid)), own: own.filter(({ sid }) => !except.has(sid)) };
+      return {
+        ns: this.#ns,
+        rooms: encodeRooms(rooms),
+        except: encodeRooms(except).concat(own.map(({ sid }) => sid)),
+        own: own.filter(({ sid }) => !except.has(sid)),
+      };
     }
 
     /** @param {boolean} isSilent True to raise no room events. @param {() => void} change */
@@ -228,9 +267,13 @@ function createAdapter(worker) {
      * @param {BroadcastOptions} options @param {(sid: string) => unknown} [findUnlisted]
      */
     #ownSockets({ rooms, except = new Set(), flags }, findUnlisted) {
-      const isOwn = (/** @type {string | undefined} */ phase) => phase !== "released" && (phase !== "leaving" || flags?.local);
-      const withTexts = (/** @type {Set<string>} */ rooms) => new Set([...rooms, ...encodeRooms(rooms).map(decodeRoom)]);
-      return internals.selectLocal(this, { rooms: withTexts(rooms), except: withTexts(except) }, findUnlisted).filter(({ id }) => isOwn(bindings.get(id)?.phase));
+      const isOwn = (/** @type {string | undefined} */ phase) =>
+        phase !== "released" && (phase !== "leaving" || flags?.local);
+      const withTexts = (/** @type {Set<string>} */ rooms) =>
+        new Set([...rooms, ...encodeRooms(rooms).map(decodeRoom)]);
+      return internals
+        .selectLocal(this, { rooms: withTexts(rooms), except: withTexts(except) }, findUnlisted)
+        .filter(({ id }) => isOwn(bindings.get(id)?.phase));
     }
 
     /**
@@ -241,7 +284,10 @@ function createAdapter(worker) {
      */
     #forAll(options, changeOwn, changeOthers) {
       const sockets = this.#ownSockets(options, worker.rules.hasLiveSetUp ? findSocketInSetUp : undefined);
-      const own = sockets.map(({ id }) => ({ sid: id, generation: worker.hasRecovery ? bindings.get(id)?.origin.generation : undefined }));
+      const own = sockets.map(({ id }) => ({
+        sid: id,
+        generation: worker.hasRecovery ? bindings.get(id)?.origin.generation : undefined,
+      }));
       const isLocal = options.flags?.local;
       if (currentRerun() || (isLocal && !own.some(({ generation }) => generation))) return sockets.forEach(changeOwn);
       outbox.beforeRepeating(() => sockets.forEach(changeOwn));
@@ -250,7 +296,8 @@ function createAdapter(worker) {
 
     /** @param {object} packet @param {BroadcastOptions} options */
     #notifyOutgoing(packet, options) {
-      if (worker.hasOutgoingListeners) for (const socket of this.#ownSockets(options)) internals.notifyOutgoing(socket, packet);
+      if (worker.hasOutgoingListeners)
+        for (const socket of this.#ownSockets(options)) internals.notifyOutgoing(socket, packet);
     }
   };
 }

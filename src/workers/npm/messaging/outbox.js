@@ -89,7 +89,13 @@ class Outbox {
    * @returns {Promise<any[]>}
    */
   request(link, message, payload) {
-    return new Promise((resolve) => this.enqueue(() => resolve(Promise.all(this.#request(link, message, payload)).then((all) => all.filter((one) => one !== undefined)))));
+    return new Promise((resolve) =>
+      this.enqueue(() =>
+        resolve(
+          Promise.all(this.#request(link, message, payload)).then((all) => all.filter((one) => one !== undefined)),
+        ),
+      ),
+    );
   }
 
   /**
@@ -99,7 +105,9 @@ class Outbox {
    */
   async query(message) {
     /** @type {unknown[]} */
-    const responses = await new Promise((resolve) => this.enqueue(() => resolve(Promise.all(this.#cluster.links.map((link) => this.queryNow(link, message))))));
+    const responses = await new Promise((resolve) =>
+      this.enqueue(() => resolve(Promise.all(this.#cluster.links.map((link) => this.queryNow(link, message))))),
+    );
     return responses.filter((response) => response !== undefined);
   }
 
@@ -154,15 +162,21 @@ class Outbox {
   /** @param {Selection} to @param {Payload} payload @param {boolean} volatile */
   broadcast(to, payload, volatile) {
     if (this.producer.unconfirmedBytes > UNCONFIRMED_BYTES_MAX) {
-      throw new Error("moim: 256 MiB of events are waiting for the cluster, so no more can be emitted. See moim status");
+      throw new Error(
+        "moim: 256 MiB of events are waiting for the cluster, so no more can be emitted. See moim status",
+      );
     }
     this.enqueue(() => {
-      if (volatile || !this.usesLog) return this.#write("all", encodeFrame({ type: "broadcast", to, volatile }, payload));
+      if (volatile || !this.usesLog)
+        return this.#write("all", encodeFrame({ type: "broadcast", to, volatile }, payload));
       const names = roomBytes(to.rooms) + roomBytes(to.except);
       const bytes = payload.attachments.reduce((sum, one) => sum + one.length, names + Buffer.byteLength(payload.json));
       if (bytes <= OPERATION_BYTES_MAX) return this.producer.propose({ type: "broadcast", to }, payload);
       // The log gets an empty placeholder, so that a client which misses the event does not count as recovered.
-      this.producer.propose({ type: "broadcast", to: names <= OPERATION_BYTES_MAX ? to : { ...to, rooms: [], except: [] } });
+      this.producer.propose({
+        type: "broadcast",
+        to: names <= OPERATION_BYTES_MAX ? to : { ...to, rooms: [], except: [] },
+      });
       this.#write("all", encodeFrame({ type: "broadcast", to, offset: true }, payload));
       return within(Promise.all(this.#request("all", { type: "sync" })), REQUEST_TIMEOUT_MS);
     });
@@ -211,10 +225,13 @@ class Outbox {
   changeRooms(to, rooms, join) {
     const call = ++this.#calls;
     this.enqueue(() => {
-      const changes = this.#request("all", { type: "change_rooms", to, rooms, join, call, epochs: true }).map(async (response) => {
-        // A node of a released version lists only sids.
-        for (const session of (await response) ?? []) this.#proposeRooms(typeof session === "string" ? { sid: session } : session, rooms, join);
-      });
+      const changes = this.#request("all", { type: "change_rooms", to, rooms, join, call, epochs: true }).map(
+        async (response) => {
+          // A node of a released version lists only sids.
+          for (const session of (await response) ?? [])
+            this.#proposeRooms(typeof session === "string" ? { sid: session } : session, rooms, join);
+        },
+      );
       return this.usesLog ? within(Promise.all(changes), REQUEST_TIMEOUT_MS) : undefined;
     });
   }
@@ -230,7 +247,8 @@ class Outbox {
    * this event.
    */
   awaitCalls() {
-    if (this.#awaitedCalls < this.#calls) this.enqueue(() => within(Promise.all(this.#request("all", { type: "sync" })), CALL_TIMEOUT_MS));
+    if (this.#awaitedCalls < this.#calls)
+      this.enqueue(() => within(Promise.all(this.#request("all", { type: "sync" })), CALL_TIMEOUT_MS));
     return (this.#awaitedCalls = this.#calls);
   }
 

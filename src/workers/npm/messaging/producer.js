@@ -39,7 +39,10 @@ class Producer {
 
   /** @param {import("../nodes/frame").Message} operation @param {import("../nodes/frame").Payload} [payload] */
   propose(operation, payload) {
-    const frame = encodeFrame({ type: "propose", sequence: this.sequence + 1, confirmed: this.confirmed, operation }, payload);
+    const frame = encodeFrame(
+      { type: "propose", sequence: this.sequence + 1, confirmed: this.confirmed, operation },
+      payload,
+    );
     this.#frames.set(++this.sequence, frame);
     this.unconfirmedBytes += frame.length;
     this.#fillWindow();
@@ -70,8 +73,11 @@ class Producer {
   /** Prefers the leader, which saves a round trip. */
   chooseLink() {
     const now = performance.now();
-    const rank = (/** @type {Link} */ link) => Math.max(this.#avoidedUntil.get(link) ?? 0, now) - (link.status.leader ? 1 : 0);
-    const [link] = this.#cluster.links.filter((link) => link.status && !link.isPaused).sort((a, b) => rank(a) - rank(b));
+    const rank = (/** @type {Link} */ link) =>
+      Math.max(this.#avoidedUntil.get(link) ?? 0, now) - (link.status.leader ? 1 : 0);
+    const [link] = this.#cluster.links
+      .filter((link) => link.status && !link.isPaused)
+      .sort((a, b) => rank(a) - rank(b));
     if (link === this.#link) return;
     this.#link = link;
     this.#sent = this.confirmed;
@@ -91,7 +97,11 @@ class Producer {
   }
 
   #fillWindow() {
-    while (this.#link && this.#sent < Math.min(this.sequence, this.confirmed + WINDOW_OPERATIONS) && this.#bytesInFlight < WINDOW_BYTES) {
+    while (
+      this.#link &&
+      this.#sent < Math.min(this.sequence, this.confirmed + WINDOW_OPERATIONS) &&
+      this.#bytesInFlight < WINDOW_BYTES
+    ) {
       const frame = this.#frames.get(++this.#sent);
       this.#bytesInFlight += frame.length;
       this.#link.send(frame);

@@ -33,7 +33,13 @@ class Selections {
     const handledIds = new Set(handled);
     for (const socket of internals.selectLocal(nsp.adapter, options)) {
       const binding = bindings.get(socket.id);
-      if (binding?.phase !== "connected" || binding.client.link !== link || binding.client.isBlocked || handledIds.has(binding.origin.id)) continue;
+      if (
+        binding?.phase !== "connected" ||
+        binding.client.link !== link ||
+        binding.client.isBlocked ||
+        handledIds.has(binding.origin.id)
+      )
+        continue;
       isolate(() => (type === "change_rooms" ? binding.applyMissedRooms(rooms, join) : socket.disconnect(close)));
     }
   }

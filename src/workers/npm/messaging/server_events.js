@@ -57,19 +57,26 @@ class ServerEvents {
     const finish = (/** @type {number} */ missing) => {
       if (!callback) return;
       worker.unfinished--;
-      process.nextTick(callback, missing > 0 ? new Error(`timeout reached: missing ${missing} responses`) : null, responses);
+      process.nextTick(
+        callback,
+        missing > 0 ? new Error(`timeout reached: missing ${missing} responses`) : null,
+        responses,
+      );
     };
     const attempt = () => {
       // An event queues behind those that a silent node holds, so that all are repeated in order.
       const [oldest] = this.#unconfirmed;
       const link = tried.length === 0 && oldest?.isOverdue() ? oldest.link : outbox.chooseRelay(tried);
       if (!link || (tried.length > 0 && ![...tried, link].every(deduplicates))) {
-        if (!worker.isStopping) settings.warn("serverSideEmit may have missed other workers, because a node is unreachable");
+        if (!worker.isStopping)
+          settings.warn("serverSideEmit may have missed other workers, because a node is unreachable");
         return finish(0);
       }
       tried.push(link);
       responses = [];
-      const outcome = callback ? this.#relayWithAcks(link, message, payload, responses) : this.#relay(link, message, payload);
+      const outcome = callback
+        ? this.#relayWithAcks(link, message, payload, responses)
+        : this.#relay(link, message, payload);
       void outcome.then((missing) => (missing === undefined ? outbox.enqueue(attempt) : finish(missing)));
     };
     // An oversized event throws here, in the caller.
@@ -84,7 +91,8 @@ class ServerEvents {
     const history = this.#historyOf(sender);
     const known = history.recent.get(serial);
     const delivery = known ?? { isExpired: after(DELIVERY_TTL_MS) };
-    const reply = () => outbox.send(delivery.replyTo.link, { type: "server_ack", worker: sender, id: delivery.replyTo.id }, delivery.ack);
+    const reply = () =>
+      outbox.send(delivery.replyTo.link, { type: "server_ack", worker: sender, id: delivery.replyTo.id }, delivery.ack);
     // The sender waits only for its latest attempt, which has the highest id.
     if (id > (delivery.replyTo?.id ?? 0)) delivery.replyTo = { link, id };
     if (known?.ack) reply();

@@ -15,15 +15,19 @@ const { SetUp, valuesByPath } = require("./state");
 /** @typedef {ReturnType<Guard["snapshot"]>} SocketSnapshot */
 /** @typedef {ReturnType<SetUp["capture"]> & { rooms: string[] }} SocketState */
 
-const REPLAY_ADVICE = "Switch from move to handover, which replays no events. " +
+const REPLAY_ADVICE =
+  "Switch from move to handover, which replays no events. " +
   "Or add the event to move.replay, which repeats all of its writes at each deploy";
-const ADVICE_FOR_PROPERTY = "Switch from move to handover, or add the event that sets it to move.replay, which repeats all of its writes";
+const ADVICE_FOR_PROPERTY =
+  "Switch from move to handover, or add the event that sets it to move.replay, which repeats all of its writes";
 /** Largest number of rooms that are remembered for a socket. Above that, the rooms of its replay are not compared. */
 const KNOWN_ROOMS_MAX = 1000;
 
 /** The fields of an object, and their sizes. @param {[string, object]} entry The object with its name. */
 function observe([name, object]) {
-  const values = Object.entries(object).filter(([key]) => !VOLATILE_PROPERTIES.get(name)?.includes(key)).map(([, value]) => value);
+  const values = Object.entries(object)
+    .filter(([key]) => !VOLATILE_PROPERTIES.get(name)?.includes(key))
+    .map(([, value]) => value);
   return [values.length, ...values, ...values.map(sizeOf)];
 }
 
@@ -76,8 +80,15 @@ class Guard {
   record(name, payload, hasAck) {
     if (this.finding || !this.#move.replay.has(name)) return undefined;
     const outcome = {};
-    this.events.push({ name, payload: encodePayload(payload), hasAck, at: performance.timeOrigin + performance.now(), outcome });
-    if (exceedsLimits(this.events)) this.#fail(`the event ${quote(name)} exceeded the 64 events or 1 MiB that move.replay keeps for a socket`);
+    this.events.push({
+      name,
+      payload: encodePayload(payload),
+      hasAck,
+      at: performance.timeOrigin + performance.now(),
+      outcome,
+    });
+    if (exceedsLimits(this.events))
+      this.#fail(`the event ${quote(name)} exceeded the 64 events or 1 MiB that move.replay keeps for a socket`);
     try {
       this.beforeReplay ??= this.captureState();
     } catch {
@@ -93,7 +104,8 @@ class Guard {
 
   /** @param {Iterable<unknown>} rooms */
   recordJoin(rooms) {
-    for (const room of rooms) if (this.#knownRooms?.add(encodeRoom(room)).size > KNOWN_ROOMS_MAX) this.#knownRooms = undefined;
+    for (const room of rooms)
+      if (this.#knownRooms?.add(encodeRoom(room)).size > KNOWN_ROOMS_MAX) this.#knownRooms = undefined;
   }
 
   /**
@@ -103,7 +115,8 @@ class Guard {
   findDifference({ knownRooms, clientKeys = [] }) {
     const { socket, rooms } = this.#binding;
     const known = new Set([...(knownRooms ?? []), ...rooms]);
-    if (knownRooms && [...socket.rooms].some((room) => !known.has(encodeRoom(room)))) return "the new worker put it into a room that it was never in";
+    if (knownRooms && [...socket.rooms].some((room) => !known.has(encodeRoom(room))))
+      return "the new worker put it into a room that it was never in";
     for (const room of known) this.#knownRooms?.add(room);
     const lost = clientKeys.find((key) => !(key in socket.client));
     return lost && `the new worker did not set ${quote(`socket.client.${lost}`)}. ${ADVICE_FOR_PROPERTY}`;
@@ -118,18 +131,31 @@ class Guard {
     if (name === undefined || this.isDeclared(name)) return this.#watchDeclared(name);
     const { socket, worker } = this.#binding;
     const [joins, listeners, ended] = [this.joins, this.#countListeners(), this.#ended];
-    const properties = new Map(worker.internals.propertiesOf(socket).map(([key, value]) => [key, { value, size: sizeOf(value) }]));
+    const properties = new Map(
+      worker.internals.propertiesOf(socket).map(([key, value]) => [key, { value, size: sizeOf(value) }]),
+    );
     const immovable = new Map(this.#immovableObjects().map((entry) => [entry[1], observe(entry)]));
-    const isChanged = (/** @type {[string, unknown]} */ [key, value]) => !Object.is(properties.get(key)?.value, value) || sizeOf(value) > properties.get(key)?.size;
+    const isChanged = (/** @type {[string, unknown]} */ [key, value]) =>
+      !Object.is(properties.get(key)?.value, value) || sizeOf(value) > properties.get(key)?.size;
     return () => {
       if (this.#binding.phase !== "connected" || (!isSynchronous && this.#begun !== ended)) return;
       const [key] = worker.internals.propertiesOf(socket).find(isChanged) ?? [];
-      const change = (this.joins > joins && "joined a room") || (key && `set the socket's property ${quote(key)}`) || (this.#countListeners() > listeners && "added a listener");
-      if (change) this.#fail(`the event ${quote(name)} ${change}. ${REPLAY_ADVICE}, or to move.skip if it keeps nothing else in memory`);
-      const differs = (/** @type {[string, object]} */ entry) => observe(entry).some((value, index) => !Object.is(value, immovable.get(entry[1])?.[index]));
+      const change =
+        (this.joins > joins && "joined a room") ||
+        (key && `set the socket's property ${quote(key)}`) ||
+        (this.#countListeners() > listeners && "added a listener");
+      if (change)
+        this.#fail(
+          `the event ${quote(name)} ${change}. ${REPLAY_ADVICE}, or to move.skip if it keeps nothing else in memory`,
+        );
+      const differs = (/** @type {[string, object]} */ entry) =>
+        observe(entry).some((value, index) => !Object.is(value, immovable.get(entry[1])?.[index]));
       const [changed] = (!change && this.#immovableObjects().find(differs)) || [];
-      if (changed) this.#fail(`the event ${quote(name)} changed ${quote(changed)}, which does not move. ` +
-        `${REPLAY_ADVICE}, or to move.skip if a database has the change`);
+      if (changed)
+        this.#fail(
+          `the event ${quote(name)} changed ${quote(changed)}, which does not move. ` +
+            `${REPLAY_ADVICE}, or to move.skip if a database has the change`,
+        );
     };
   }
 
@@ -138,7 +164,10 @@ class Guard {
   }
 
   captureState() {
-    return serialize({ ...this.setUp.capture(this.#entries()), rooms: Array.from(this.#binding.socket.rooms, encodeRoom) });
+    return serialize({
+      ...this.setUp.capture(this.#entries()),
+      rooms: Array.from(this.#binding.socket.rooms, encodeRoom),
+    });
   }
 
   snapshot() {
@@ -149,7 +178,10 @@ class Guard {
       handshake: { time: socket.handshake.time, issued: socket.handshake.issued },
       recovered: socket.recovered,
       knownRooms: this.#knownRooms && [...this.#knownRooms],
-      clientKeys: worker.internals.clientPropertiesOf(socket).filter(([, value]) => value).map(([key]) => key),
+      clientKeys: worker.internals
+        .clientPropertiesOf(socket)
+        .filter(([, value]) => value)
+        .map(([key]) => key),
       state: this.captureState(),
       savedData: this.#binding.savedData,
       beforeReplay: this.beforeReplay,
@@ -167,7 +199,8 @@ class Guard {
     return () => {
       this.#ended++;
       for (const [event, count] of this.#listeners()) {
-        if (count > (before.get(event) ?? 0)) this.#optionalListeners.set(event, this.#move.replay.has(name) ? 0 : count);
+        if (count > (before.get(event) ?? 0))
+          this.#optionalListeners.set(event, this.#move.replay.has(name) ? 0 : count);
       }
       if (!this.#move.skip.has(name)) this.setUp.record(values, this.values());
     };
@@ -185,17 +218,32 @@ class Guard {
    */
   #immovableObjects() {
     const { client, conn, request, handshake } = this.#binding.socket;
-    return [...Object.entries({ client, conn, request, "handshake.auth": handshake.auth, handshake }).filter(([, object]) => object), ...findInstances(this.#entries())];
+    return [
+      ...Object.entries({ client, conn, request, "handshake.auth": handshake.auth, handshake }).filter(
+        ([, object]) => object,
+      ),
+      ...findInstances(this.#entries()),
+    ];
   }
 
   #listeners() {
     const { socket } = this.#binding;
-    return new Map(socket.eventNames().filter((name) => typeof name === "string").map((name) => [name, socket.listenerCount(name)]));
+    return new Map(
+      socket
+        .eventNames()
+        .filter((name) => typeof name === "string")
+        .map((name) => [name, socket.listenerCount(name)]),
+    );
   }
 
   #countListeners() {
     const { socket, worker } = this.#binding;
-    return socket.eventNames().reduce((sum, name) => sum + socket.listenerCount(name), socket.listenersAny().length + worker.internals.countMiddleware(socket));
+    return socket
+      .eventNames()
+      .reduce(
+        (sum, name) => sum + socket.listenerCount(name),
+        socket.listenersAny().length + worker.internals.countMiddleware(socket),
+      );
   }
 
   /** @param {string} finding */

@@ -45,8 +45,10 @@ function compare({ guard, worker }, captured, hasHeardWorkers) {
   const [before, now] = [captured.state, guard.captureState()];
   if (before === now || isDeepStrictEqual(deserialize(before).fields, deserialize(now).fields)) return;
   if (hasHeardWorkers) throw new Error("its state changed on the old worker during the move");
-  worker.settings.warn("the state of a socket changed on this worker during its move, and that change is lost. " +
-    "With handover, the client would reconnect");
+  worker.settings.warn(
+    "the state of a socket changed on this worker during its move, and that change is lost. " +
+      "With handover, the client would reconnect",
+  );
 }
 
 /**

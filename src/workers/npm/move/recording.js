@@ -17,7 +17,9 @@ const BYTES_MAX = 1 << 20;
 /** Tells the usual forms of success and failure apart, and ignores the values in them. @param {any[]} args */
 function classifyAck([first]) {
   if (first === undefined || first === null || typeof first === "boolean") return String(first ?? null);
-  return first.error || first.ok === false || first.success === false || first.status === "error" ? "error" : typeof first;
+  return first.error || first.ok === false || first.success === false || first.status === "error"
+    ? "error"
+    : typeof first;
 }
 
 /** @param {Outcome} a @param {Outcome} b */
@@ -32,16 +34,20 @@ function haveDifferentAcks(a, b) {
  * @param {boolean} hasJoinedAtAll
  */
 function checkOutcome({ name, outcome }, replayed, hasJoinedAtAll) {
-  if (haveDifferentAcks(outcome, replayed)) throw new Error(`the event ${quote(name)} got another kind of ack in its replay`);
+  if (haveDifferentAcks(outcome, replayed))
+    throw new Error(`the event ${quote(name)} got another kind of ack in its replay`);
   // A join may come before an `await` in one run and after it in the other.
   if (outcome.hasJoined ? hasJoinedAtAll : !replayed.hasJoined || outcome.isAsync) return;
-  throw new Error(`the event ${quote(name)} joined a room ${outcome.hasJoined ? "the first time, but not" : "only"} in its replay`);
+  throw new Error(
+    `the event ${quote(name)} joined a room ${outcome.hasJoined ? "the first time, but not" : "only"} in its replay`,
+  );
 }
 
 /** Leaves out the attempts that the program refused before it accepted one. @param {RecordedEvent[]} events */
 function withoutRefused(events) {
   return events.filter(({ name, outcome }, index) => {
-    const isAcceptedRetry = (/** @type {RecordedEvent} */ later) => later.name === name && later.outcome.hasJoined && haveDifferentAcks(outcome, later.outcome);
+    const isAcceptedRetry = (/** @type {RecordedEvent} */ later) =>
+      later.name === name && later.outcome.hasJoined && haveDifferentAcks(outcome, later.outcome);
     return outcome.hasJoined || !events.slice(index + 1).some(isAcceptedRetry);
   });
 }

@@ -98,9 +98,12 @@ class Rerun {
     if (!(await until(() => hasFailed() || (isDone() && client.jobs.pending().length === 0), STEP_TIMEOUT_MS))) {
       throw new Error(`${name} did not finish on the new worker within 10 s`);
     }
-    const isQuiet = () => hasFailed() || (this.pending.size === 0 && this.#timers.every((timer) => timer._destroyed || !timer.hasRef()));
+    const isQuiet = () =>
+      hasFailed() || (this.pending.size === 0 && this.#timers.every((timer) => timer._destroyed || !timer.hasRef()));
     if (!isQuiet() && !(await until(isQuiet, HIDDEN_WORK_TIMEOUT_MS))) {
-      client.worker.settings.warn(`${name} left a promise pending, which delayed a move by 2 s. What it emits later is not muted`);
+      client.worker.settings.warn(
+        `${name} left a promise pending, which delayed a move by 2 s. What it emits later is not muted`,
+      );
       this.pending.clear();
     }
     if (hasFailed()) throw new Error(this.#failure);
@@ -128,7 +131,8 @@ class Rerun {
    */
   mute(event, wantsAck) {
     if (wantsAck && !this.client.worker.settings.move.skip.has(String(event))) {
-      this.#failure ??= `${this.#step} wants an ack for ${quote(event)}. ` +
+      this.#failure ??=
+        `${this.#step} wants an ack for ${quote(event)}. ` +
         "If the program does not need that ack, add the event to move.skip";
     }
     return true;
@@ -141,8 +145,10 @@ class Rerun {
    */
   muteBroadcast(event, wantsAck) {
     if (this.client.isInRestartedTimeout) {
-      this.client.worker.settings.warn(`a move has dropped the broadcast ${quote(event)} of a timer. ` +
-        "If clients share that timer, their events are lost: switch from move to handover");
+      this.client.worker.settings.warn(
+        `a move has dropped the broadcast ${quote(event)} of a timer. ` +
+          "If clients share that timer, their events are lost: switch from move to handover",
+      );
     }
     return this.mute(event, wantsAck);
   }

@@ -25,8 +25,13 @@ async function rebuild(client, batch, { request, sockets }, { rooms }) {
   const rerun = new Rerun(client, batch);
   try {
     let isOpen = false;
-    const onResult = (/** @type {boolean} */ isAllowed) => (isAllowed ? (isOpen = true) : rerun.refuse(client, "refused it"));
-    await rerun.step("io.engine.use or allowRequest", () => client.open(request, onResult), () => isOpen);
+    const onResult = (/** @type {boolean} */ isAllowed) =>
+      isAllowed ? (isOpen = true) : rerun.refuse(client, "refused it");
+    await rerun.step(
+      "io.engine.use or allowRequest",
+      () => client.open(request, onResult),
+      () => isOpen,
+    );
     for (const snapshot of sockets) await restoreSocket(rerun, snapshot, rooms[snapshot.origin.id]);
   } finally {
     rerun.end();
@@ -52,7 +57,9 @@ async function restoreSocket(rerun, snapshot, rooms) {
   const restore = () => {
     const { socket, guard } = binding;
     Object.assign(socket.handshake, snapshot.handshake);
-    internals.whileListed(socket, () => applyState(rerun, binding, { ...state(), ownership: before.ownership, deleted: [] }, binding.rooms));
+    internals.whileListed(socket, () =>
+      applyState(rerun, binding, { ...state(), ownership: before.ownership, deleted: [] }, binding.rooms),
+    );
     guard.hasEnteredRooms = true;
   };
   const binding = new Binding(client, { ...snapshot.origin, restore });
@@ -63,7 +70,8 @@ async function restoreSocket(rerun, snapshot, rooms) {
   const { socket, guard } = binding;
   const waitForListeners = async (/** @type {string} */ name, /** @type {number} */ count) => {
     const isRegistered = () => socket.listenerCount(name) >= count;
-    if (!isRegistered() && !(await until(isRegistered, HIDDEN_WORK_TIMEOUT_MS))) throw new Error(`the new worker did not add its listener for ${quote(name)}`);
+    if (!isRegistered() && !(await until(isRegistered, HIDDEN_WORK_TIMEOUT_MS)))
+      throw new Error(`the new worker did not add its listener for ${quote(name)}`);
   };
 
   if (snapshot.beforeReplay) {
@@ -88,7 +96,10 @@ async function restoreSocket(rerun, snapshot, rooms) {
   for (const name of snapshot.removedListeners) socket.removeAllListeners(name);
   const [missing] = applyState(rerun, binding, last, binding.rooms);
   guard.setUp.retain(last.ownership);
-  if (missing) throw new Error(`its property ${quote(missing)} is not plain data, and the new worker did not set it. ${ADVICE_FOR_PROPERTY}`);
+  if (missing)
+    throw new Error(
+      `its property ${quote(missing)} is not plain data, and the new worker did not set it. ${ADVICE_FOR_PROPERTY}`,
+    );
   Object.assign(socket, { recovered: snapshot.recovered });
   Object.assign(guard, { events: snapshot.events, beforeReplay: snapshot.beforeReplay });
   binding.origin.restore = undefined;
@@ -103,7 +114,9 @@ async function replayEvent(rerun, binding, event) {
   const outcome = {};
   await rerun.batch.schedule(event.at);
   const { joins } = guard;
-  await rerun.step(`the event ${quote(event.name)}`, () => binding.deliverEvent(data, event.hasAck ? -1 : undefined, outcome));
+  await rerun.step(`the event ${quote(event.name)}`, () =>
+    binding.deliverEvent(data, event.hasAck ? -1 : undefined, outcome),
+  );
   // A listener with callbacks has finished when it acks.
   if (event.outcome.ack && !outcome.ack && !outcome.isAsync) await until(() => outcome.ack, HIDDEN_WORK_TIMEOUT_MS);
   checkOutcome(event, outcome, guard.joins > joins);

@@ -24,8 +24,10 @@ function hasAsyncHooks() {
 
 function checkRuntime() {
   if (!hasAsyncHooks()) {
-    throw new Error("moim: the move option needs v8.promiseHooks and async_hooks, which this runtime lacks. " +
-      "Run the program with Node.js, or replace move with handover");
+    throw new Error(
+      "moim: the move option needs v8.promiseHooks and async_hooks, which this runtime lacks. " +
+        "Run the program with Node.js, or replace move with handover",
+    );
   }
 }
 

@@ -47,7 +47,8 @@ function captureFields(entries, seen = new Set()) {
   const fields = { plain: [], nested: [], opaque: [] };
   for (const [key, value] of entries) {
     if (isPlain(value)) fields.plain.push([key, value]);
-    else if (isRecord(value) && !seen.has(value)) fields.nested.push([key, captureFields(Object.entries(value), seen.add(value))]);
+    else if (isRecord(value) && !seen.has(value))
+      fields.nested.push([key, captureFields(Object.entries(value), seen.add(value))]);
     else fields.opaque.push(key);
   }
   return fields;
@@ -101,14 +102,19 @@ class SetUp {
     const pathOf = (/** @type {string} */ key) => JSON.stringify([...parents, key]);
     const valueOf = (/** @type {string} */ key) => (Object.hasOwn(target, key) ? target[key] : undefined);
     const isShared = (/** @type {string} */ key) => ownership[pathOf(key)] === "shared" && valueOf(key);
-    const isOwn = (/** @type {string} */ key) => ownership[pathOf(key)] === "own" && !Object.isFrozen(valueOf(key)) && !this.#isHeldByOther(valueOf(key));
-    const descend = (/** @type {string} */ key, /** @type {Fields} */ fields) => this.restore(target[key], fields, ownership, deleted, [...parents, key]);
-    if (deleted.size > 0) for (const key of Object.keys(target)) if (deleted.has(pathOf(key))) Reflect.deleteProperty(target, key);
+    const isOwn = (/** @type {string} */ key) =>
+      ownership[pathOf(key)] === "own" && !Object.isFrozen(valueOf(key)) && !this.#isHeldByOther(valueOf(key));
+    const descend = (/** @type {string} */ key, /** @type {Fields} */ fields) =>
+      this.restore(target[key], fields, ownership, deleted, [...parents, key]);
+    if (deleted.size > 0)
+      for (const key of Object.keys(target)) if (deleted.has(pathOf(key))) Reflect.deleteProperty(target, key);
     for (const [key, value] of plain) {
       const current = valueOf(key);
       if (isShared(key)) continue;
-      if (isOwn(key) && isRecord(current) && isRecord(value)) descend(key, { plain: Object.entries(value), nested: [], opaque: [] });
-      else if (!isDeepStrictEqual(current, value) && !(isOwn(key) && refill(current, value))) define(target, key, value);
+      if (isOwn(key) && isRecord(current) && isRecord(value))
+        descend(key, { plain: Object.entries(value), nested: [], opaque: [] });
+      else if (!isDeepStrictEqual(current, value) && !(isOwn(key) && refill(current, value)))
+        define(target, key, value);
     }
     const missing = opaque.filter((key) => isPlain(target[key]));
     for (const [key, fields] of nested.filter(([key]) => !isShared(key))) {

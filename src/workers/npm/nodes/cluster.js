@@ -57,7 +57,9 @@ class Cluster {
 
   /** The link to a node that knows the most workers. */
   get bestConnected() {
-    return this.links.filter((link) => link.status).sort((a, b) => b.status.workers.length - a.status.workers.length)[0];
+    return this.links
+      .filter((link) => link.status)
+      .sort((a, b) => b.status.workers.length - a.status.workers.length)[0];
   }
 
   get workers() {
@@ -136,8 +138,12 @@ class Cluster {
       } catch (error) {
         this.#dialled.set(origin, error);
         failingSince ??= performance.now();
-        const advice = this.#links.size === 0 ? ". To run the program without a node, as in a unit test, set MOIM_ENABLED=false" : "";
-        if (!this.#isClosed && performance.now() - failingSince > MISSING_NODE_MS) this.#settings.warn(`${error.message}. The worker keeps trying${advice}`);
+        const advice =
+          this.#links.size === 0
+            ? ". To run the program without a node, as in a unit test, set MOIM_ENABLED=false"
+            : "";
+        if (!this.#isClosed && performance.now() - failingSince > MISSING_NODE_MS)
+          this.#settings.warn(`${error.message}. The worker keeps trying${advice}`);
       }
       await sleep(this.#links.get(node)?.isPaused ? RESUME_DELAY_MS : REDIAL_DELAY_MS, undefined, { ref: false });
     }
@@ -150,7 +156,8 @@ class Cluster {
     if (this.#isClosed || known?.socket || !this.#observer.claim(node)) {
       socket.destroy();
       // The address is dialled again, because a name may still resolve to an address that another node has taken over.
-      if ((this.#listed.get(origin)?.id ?? node) !== node) throw new Error(`${origin} leads to a different node from the one that advertises it. Check advertise-admin`);
+      if ((this.#listed.get(origin)?.id ?? node) !== node)
+        throw new Error(`${origin} leads to a different node from the one that advertises it. Check advertise-admin`);
       return node;
     }
     if (!known?.isPaused) {
@@ -181,19 +188,29 @@ function dial(origin, lookup, { token, ca }) {
       reject(new Error(`cannot reach ${origin} (${error.code ?? error.message}). ${adviceFor(error.code)}`));
     });
     request.on("response", async (response) => {
-      const body = await text(response).then(JSON.parse).catch(() => ({}));
+      const body = await text(response)
+        .then(JSON.parse)
+        .catch(() => ({}));
       const status = response.statusCode;
-      const why = status === 404 || !body?.error?.message ? "it is not the admin port of a moim version with workers" : body.error.message;
-      const advice = status === 401 || status === 403 ? '. Set MOIM_TOKEN to a token from "moim token admin --role worker"' : "";
-      reject(new (status < 500 ? Refusal : Error)(`${origin} refuses this worker with status ${status}: ${why}${advice}`));
+      const why =
+        status === 404 || !body?.error?.message
+          ? "it is not the admin port of a moim version with workers"
+          : body.error.message;
+      const advice =
+        status === 401 || status === 403 ? '. Set MOIM_TOKEN to a token from "moim token admin --role worker"' : "";
+      reject(
+        new (status < 500 ? Refusal : Error)(`${origin} refuses this worker with status ${status}: ${why}${advice}`),
+      );
     });
   });
 }
 
 /** @param {string} [code] */
 function adviceFor(code = "") {
-  if (/CERT|SIGNATURE/.test(code)) return "Set MOIM_ADMIN_CA to the authority that signed a certificate for this address";
-  if (/^HPE_|EPROTO|SSL/.test(code)) return "The addresses in MOIM_NODES need https:// if and only if the nodes have admin-tls";
+  if (/CERT|SIGNATURE/.test(code))
+    return "Set MOIM_ADMIN_CA to the authority that signed a certificate for this address";
+  if (/^HPE_|EPROTO|SSL/.test(code))
+    return "The addresses in MOIM_NODES need https:// if and only if the nodes have admin-tls";
   return "Check MOIM_NODES, and the node's admin and advertise-admin";
 }
 

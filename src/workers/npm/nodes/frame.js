@@ -24,13 +24,16 @@ function encodeFrame(message, { json, attachments = [] } = { json: "" }) {
 /** @param {Buffer} frame @returns {[Message, Payload]} */
 function decodeFrame(frame) {
   const parts = [];
-  for (let at = 0; at < frame.length; ) {
+  for (let at = 0; at < frame.length;) {
     const end = at + LENGTH_BYTES + frame.readUInt32BE(at);
     parts.push(frame.subarray(at + LENGTH_BYTES, end));
     at = end;
   }
   // Attachments are copied, because the program may keep them, and the chunk holds the events of other clients.
-  return [JSON.parse(parts[0].toString()), { json: parts[1].toString(), attachments: parts.slice(2).map((part) => Buffer.from(part)) }];
+  return [
+    JSON.parse(parts[0].toString()),
+    { json: parts[1].toString(), attachments: parts.slice(2).map((part) => Buffer.from(part)) },
+  ];
 }
 
 class FrameReader {

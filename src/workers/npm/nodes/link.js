@@ -130,7 +130,8 @@ class Link {
   get isFlushed() {
     const pending = this.socket?.writableLength ?? 0;
     // TLS writes one record at once unless an earlier write is pending, but reports that only in a later turn.
-    const isOneRecord = pending === this.#lastWriteBytes && pending <= TLS_RECORD_BYTES && "encrypted" in Object(this.socket);
+    const isOneRecord =
+      pending === this.#lastWriteBytes && pending <= TLS_RECORD_BYTES && "encrypted" in Object(this.socket);
     return this.#frames.length === 0 && (pending === 0 || isOneRecord);
   }
 
@@ -153,7 +154,8 @@ class Link {
   heartbeat(message) {
     this.#closeIfStalled();
     this.#heartbeatAt = performance.now();
-    if (++this.#silence > (this.isPaused ? PAUSED_HEARTBEATS_MAX : SILENT_HEARTBEATS_MAX)) this.close("the node stopped sending heartbeats");
+    if (++this.#silence > (this.isPaused ? PAUSED_HEARTBEATS_MAX : SILENT_HEARTBEATS_MAX))
+      this.close("the node stopped sending heartbeats");
     if (this.#bytes + (this.socket?.writableLength ?? 0) > UNSENT_BYTES_MAX) this.close("the node reads too slowly");
     this.send(encodeFrame(message));
   }
@@ -182,7 +184,8 @@ class Link {
 
   /** Drops the events that have waited in the connection, because their clients have another worker by now. */
   #closeIfStalled() {
-    if (performance.now() - this.#heartbeatAt > WORKER_SILENCE_MS) this.close("this process was blocked for more than 20 s");
+    if (performance.now() - this.#heartbeatAt > WORKER_SILENCE_MS)
+      this.close("this process was blocked for more than 20 s");
   }
 
   /** @param {Message} message @param {Payload} payload */

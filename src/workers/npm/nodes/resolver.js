@@ -16,7 +16,8 @@ const BACKOFF_MIN_MS = 200;
 const BACKOFF_MAX_MS = 30_000;
 /** Largest backoff after a look-up that fails at once, as that of a pod does until the pod is back. */
 const QUICK_FAILURE_BACKOFF_MAX_MS = 1000;
-const ADVICE = "Check the name and the name servers in /etc/resolv.conf, or use IP addresses in MOIM_NODES and advertise-admin";
+const ADVICE =
+  "Check the name and the name servers in /etc/resolv.conf, or use IP addresses in MOIM_NODES and advertise-admin";
 
 /**
  * The end of the queue of look-ups, and the name of the current one. All copies of the package share it.
@@ -55,12 +56,17 @@ class Resolver {
     if (isIP(host)) return undefined;
     if (!this.#names.has(host)) this.#names.set(host, { failures: 0, dueAt: 0 });
     const name = this.#names.get(host);
-    if (!name.pending && performance.now() >= name.dueAt) name.pending = queue.last = queue.last.then(() => this.#lookUp(host, name));
-    if (name.pending && !(isUrgent && name.addresses)) await within(name.pending, name.addresses ? REFRESH_TIMEOUT_MS : SLOW_LOOKUP_MS);
+    if (!name.pending && performance.now() >= name.dueAt)
+      name.pending = queue.last = queue.last.then(() => this.#lookUp(host, name));
+    if (name.pending && !(isUrgent && name.addresses))
+      await within(name.pending, name.addresses ? REFRESH_TIMEOUT_MS : SLOW_LOOKUP_MS);
     const { addresses, error = `no response for ${queue.host} yet` } = name;
-    if (!addresses) throw new Error(`cannot reach ${origin}, because the DNS resolver has no address for it (${error}). ${ADVICE}`);
-    if (name.failures > 0) this.#warn(`the DNS resolver has no address for ${host} (${error}), so the worker dials the last one`);
-    return (_, { all }, callback) => setImmediate(() => (all ? callback(null, addresses) : callback(null, addresses[0].address, addresses[0].family)));
+    if (!addresses)
+      throw new Error(`cannot reach ${origin}, because the DNS resolver has no address for it (${error}). ${ADVICE}`);
+    if (name.failures > 0)
+      this.#warn(`the DNS resolver has no address for ${host} (${error}), so the worker dials the last one`);
+    return (_, { all }, callback) =>
+      setImmediate(() => (all ? callback(null, addresses) : callback(null, addresses[0].address, addresses[0].family)));
   }
 
   /** Drops the look-ups that have not begun. */
@@ -73,7 +79,11 @@ class Resolver {
     if (this.#isClosed) return;
     const startedAt = performance.now();
     queue.host = host;
-    const timer = setTimeout(() => this.#warn(`the DNS resolver takes more than 2 s for ${host}, which delays the link to that node. ${ADVICE}`), SLOW_LOOKUP_MS);
+    const timer = setTimeout(
+      () =>
+        this.#warn(`the DNS resolver takes more than 2 s for ${host}, which delays the link to that node. ${ADVICE}`),
+      SLOW_LOOKUP_MS,
+    );
     try {
       name.addresses = await lookUpAll(host);
       name.failures = 0;
@@ -90,7 +100,9 @@ class Resolver {
 /** Resolves a name as `net.connect` does. @param {string} host @returns {Promise<dns.LookupAddress[]>} */
 function lookUpAll(host) {
   return new Promise((resolve, reject) => {
-    dns.lookup(host, { all: true, hints: dns.ADDRCONFIG }, (error, addresses) => (error ? reject(error) : resolve(addresses)));
+    dns.lookup(host, { all: true, hints: dns.ADDRCONFIG }, (error, addresses) =>
+      error ? reject(error) : resolve(addresses),
+    );
   });
 }
 

@@ -26,22 +26,42 @@ const isNot = (byDefault) => (/** @type {unknown} */ value) => Number(value) !==
  */
 const IGNORED_OPTIONS = {
   allowEIO3: [Boolean, "clients need socket.io 3 or later. Upgrade them, and remove the option"],
-  allowUpgrades: [(value) => !value, 'the nodes always offer the upgrade to WebSocket. Give the clients "upgrade: false" instead'],
+  allowUpgrades: [
+    (value) => !value,
+    'the nodes always offer the upgrade to WebSocket. Give the clients "upgrade: false" instead',
+  ],
   connectTimeout: [isNot(45_000), "the nodes wait 45 s. Remove the option"],
-  cookie: [Boolean, "the nodes set no cookie, and need no sticky sessions. Remove the option, and set other cookies in an HTTP route"],
+  cookie: [
+    Boolean,
+    "the nodes set no cookie, and need no sticky sessions. Remove the option, and set other cookies in an HTTP route",
+  ],
   generateId: [Boolean, "socket.conn.id is always random. Keep your own id in socket.data"],
-  httpCompression: [isCustomCompression, "the nodes do not compress responses. Remove the option, or compress at the balancer"],
-  httpRequestBodyTimeout: [isNot(30_000), "the nodes have their own timeouts. Remove the option, or set a timeout at the balancer"],
+  httpCompression: [
+    isCustomCompression,
+    "the nodes do not compress responses. Remove the option, or compress at the balancer",
+  ],
+  httpRequestBodyTimeout: [
+    isNot(30_000),
+    "the nodes have their own timeouts. Remove the option, or set a timeout at the balancer",
+  ],
   initialPacket: [Boolean, "the nodes do not send it. Emit an event in the connection handler instead"],
   maxBufferedChunks: [isNot(10_000), "set limits.packet on the nodes, and remove the option"],
-  perMessageDeflate: [Boolean, "the nodes do not compress WebSocket messages. Remove the option, and compress large payloads in the program"],
-  serveClient: [(value) => !value, "the nodes always serve the client library. Remove the option, and block that file at the balancer if you must"],
+  perMessageDeflate: [
+    Boolean,
+    "the nodes do not compress WebSocket messages. Remove the option, and compress large payloads in the program",
+  ],
+  serveClient: [
+    (value) => !value,
+    "the nodes always serve the client library. Remove the option, and block that file at the balancer if you must",
+  ],
   upgradeTimeout: [isNot(10_000), "the nodes have their own timeout. Remove the option"],
 };
 
 /** @param {unknown} value */
 function isCustomCompression(value) {
-  return typeof value === "object" && Object.entries(value).some(([key, number]) => key !== "threshold" || number !== 1024);
+  return (
+    typeof value === "object" && Object.entries(value).some(([key, number]) => key !== "threshold" || number !== 1024)
+  );
 }
 
 /**
@@ -63,28 +83,44 @@ function pathOf(io) {
 function* compareOptions(io, given, path, nodes) {
   const { engine } = io;
   const generateId = engine && Object.hasOwn(engine, "generateId");
-  const options = { ...given, ...engine?.opts, connectTimeout: io.connectTimeout(), serveClient: io.serveClient(), generateId };
+  const options = {
+    ...given,
+    ...engine?.opts,
+    connectTimeout: io.connectTimeout(),
+    serveClient: io.serveClient(),
+    generateId,
+  };
   if (path !== undefined && path !== nodes.path) {
-    const advice = nodes === RELEASED_NODE_SETTINGS ? `Make the balancer rewrite ${path}/, or upgrade the nodes and set their path` : `Set path = "${path || "/"}" on the nodes`;
+    const advice =
+      nodes === RELEASED_NODE_SETTINGS
+        ? `Make the balancer rewrite ${path}/, or upgrade the nodes and set their path`
+        : `Set path = "${path || "/"}" on the nodes`;
     yield `the program has the path ${path}/, but the nodes serve only the path ${nodes.path}/. ${advice}`;
   }
   for (const { option, byDefault, setting, field, unit } of REPLACED_OPTIONS) {
     const value = Number(options[option] ?? byDefault);
     if (value === (nodes[field] ?? byDefault)) continue;
     const difference = nodes[field] === undefined ? "" : `it is ${value}, but the nodes have ${nodes[field]}, so `;
-    yield `the option ${option} has no effect in a worker: ` +
-      `${difference}set ${setting} on the nodes to ${value}${unit}${difference && ", or change the option to match"}`;
+    yield (
+      `the option ${option} has no effect in a worker: ` +
+      `${difference}set ${setting} on the nodes to ${value}${unit}${difference && ", or change the option to match"}`
+    );
   }
   for (const [option, [matters, advice]] of Object.entries(IGNORED_OPTIONS)) {
-    if ((options[option] ?? null) !== null && matters(options[option])) yield `the option ${option} has no effect in a worker: ${advice}`;
+    if ((options[option] ?? null) !== null && matters(options[option]))
+      yield `the option ${option} has no effect in a worker: ${advice}`;
   }
   if (options.cors?.allowedHeaders) {
-    yield "the option cors.allowedHeaders has no effect in a worker: a page that cors allows may send any header. " +
-      "Remove it, and refuse a header in allowRequest";
+    yield (
+      "the option cors.allowedHeaders has no effect in a worker: a page that cors allows may send any header. " +
+      "Remove it, and refuse a header in allowRequest"
+    );
   }
   if (engine?.constructor.name === "uServer") {
-    yield "attachApp does not work in a worker: uWebSockets.js replaces the adapter's methods, " +
-      "and keeps serving clients on this port. Remove that call, because the nodes hold the connections";
+    yield (
+      "attachApp does not work in a worker: uWebSockets.js replaces the adapter's methods, " +
+      "and keeps serving clients on this port. Remove that call, because the nodes hold the connections"
+    );
   }
 }
 

@@ -22,13 +22,14 @@ const registry = (globalThis[Symbol.for("moim.workers")] ??= new Set());
 function findConflict(entry) {
   const own = entry.describe();
   for (const other of registry) {
-    const sharesCluster = other.origins.some((it) => entry.origins.includes(it)) || [...other.nodes].some((it) => entry.nodes.has(it));
+    const sharesCluster =
+      other.origins.some((it) => entry.origins.includes(it)) || [...other.nodes].some((it) => entry.nodes.has(it));
     if (other === entry || !sharesCluster || canShare(own, other.describe())) continue;
     return (
       `this process has another Server${label(other.describe())} for the same cluster, ` +
-        `so this one${label(own)} would share its clients. ` +
+      `so this one${label(own)} would share its clients. ` +
       "A cluster serves one program: use a cluster for each, or one Server with namespaces. " +
-        "If both are the same program, give them the same program and path options"
+      "If both are the same program, give them the same program and path options"
     );
   }
   return undefined;
@@ -36,14 +37,17 @@ function findConflict(entry) {
 
 /** @param {ReturnType<Entry["describe"]>} a @param {ReturnType<Entry["describe"]>} b */
 function canShare(a, b) {
-  const differs = (/** @type {keyof Identity} */ key) => a[key] !== undefined && b[key] !== undefined && a[key] !== b[key];
+  const differs = (/** @type {keyof Identity} */ key) =>
+    a[key] !== undefined && b[key] !== undefined && a[key] !== b[key];
   if (differs("path") || differs("program")) return false;
   return !(a.serves && b.serves) || (a.program !== undefined && b.program !== undefined);
 }
 
 /** @param {Identity} identity */
 function label({ path, program }) {
-  const parts = [program !== undefined && `program "${program}"`, path !== undefined && `path ${path}/`].filter(Boolean);
+  const parts = [program !== undefined && `program "${program}"`, path !== undefined && `path ${path}/`].filter(
+    Boolean,
+  );
   return parts.length > 0 ? ` (${parts.join(", ")})` : "";
 }
 

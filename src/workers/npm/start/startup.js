@@ -41,7 +41,11 @@ function identityOf(io, { emitOnly, program }) {
  * @param {Settings} settings
  */
 function checkProcess(io, settings) {
-  const conflict = findConflict({ origins: settings.nodes, nodes: new Set(), describe: () => ({ ...identityOf(io, settings), serves: !settings.emitOnly }) });
+  const conflict = findConflict({
+    origins: settings.nodes,
+    nodes: new Set(),
+    describe: () => ({ ...identityOf(io, settings), serves: !settings.emitOnly }),
+  });
   if (conflict) throw new Error(`moim: ${conflict}`);
 }
 
@@ -69,7 +73,11 @@ class Startup {
     this.#worker = worker;
     this.#io = io;
     this.#readiness = new Readiness(worker);
-    this.#entry = { origins: settings.nodes, nodes: new Set(), describe: () => ({ ...this.identity(), serves: !settings.emitOnly && !worker.isStopping }) };
+    this.#entry = {
+      origins: settings.nodes,
+      nodes: new Set(),
+      describe: () => ({ ...this.identity(), serves: !settings.emitOnly && !worker.isStopping }),
+    };
     internals.onEngine((engine) => {
       serveOwnPort(engine, pathOf(io), () => this.whyNotReady(), settings.warn);
       // The program may still change the options of the new engine in this tick.
@@ -98,8 +106,10 @@ class Startup {
     const worker = this.#worker;
     const { internals, settings } = worker;
     this.#readiness = new Readiness(worker);
-    const canServe = () => this.#isOver || (internals.httpServer ? internals.httpServer.listening : internals.hasConnectionListener());
-    while (!(await until(canServe, NOT_READY_WARNING_MS))) settings.warn(`${this.#whyNoClients}. Set emitOnly if it needs none`);
+    const canServe = () =>
+      this.#isOver || (internals.httpServer ? internals.httpServer.listening : internals.hasConnectionListener());
+    while (!(await until(canServe, NOT_READY_WARNING_MS)))
+      settings.warn(`${this.#whyNoClients}. Set emitOnly if it needs none`);
     await until(() => this.#isOver || internals.hasConnectionListener(), HANDLER_GRACE_MS);
     if (!this.#isOver) this.#requestAdmission(() => worker.askForClients());
   }
@@ -120,7 +130,9 @@ class Startup {
     if (hasAsked && this.#readiness.isComplete) return undefined;
     if (!cluster.bestConnected) return ["this worker has no link to a node", ...cluster.errors].join("\n");
     if (this.#hasStarted && !hasAsked) return this.#whyNoClients;
-    return [`these nodes have not admitted this worker: ${this.#readiness.missing.join(", ")}`, ...cluster.errors].join("\n");
+    return [`these nodes have not admitted this worker: ${this.#readiness.missing.join(", ")}`, ...cluster.errors].join(
+      "\n",
+    );
   }
 
   /** @param {Link} link @param {Message} welcome */

@@ -34,7 +34,12 @@ const POLL_INTERVAL_MS = 5;
 
 /** @param {Client} client */
 function isIdle(client) {
-  return !client.isBlocked && !client.move && client.jobs.pending().length === 0 && performance.now() - client.lastEventAt >= QUIET_MS;
+  return (
+    !client.isBlocked &&
+    !client.move &&
+    client.jobs.pending().length === 0 &&
+    performance.now() - client.lastEventAt >= QUIET_MS
+  );
 }
 
 /** True if clients can leave while others stay. @param {Worker} worker */
@@ -94,8 +99,14 @@ class PlannedStop {
   async #announce() {
     const worker = this.#worker;
     await within(worker.outbox.request("all", { type: "stopping" }), SLOW_NODE_MS);
-    if (worker.rules.needsFinalState && worker.serverCount > 1 && worker.clients.some(({ link }) => !link.knowsCommit)) {
-      worker.settings.warn("a node is too old to pass clients directly to the next worker, so they move with a gap. Upgrade the nodes");
+    if (
+      worker.rules.needsFinalState &&
+      worker.serverCount > 1 &&
+      worker.clients.some(({ link }) => !link.knowsCommit)
+    ) {
+      worker.settings.warn(
+        "a node is too old to pass clients directly to the next worker, so they move with a gap. Upgrade the nodes",
+      );
     }
   }
 
@@ -127,7 +138,9 @@ class PlannedStop {
       // The plan changes if the successor stops too, or if one becomes ready.
       const plan = canLeaveOneByOne(worker) ? worker.rules.planBatches(facts) : planOneBatch(facts);
       const isDue = performance.now() >= nextBatchAt || held.size <= plan.window;
-      const batch = isDue ? take(worker.clients, plan.size, (client) => !this.#requested.has(client) && this.#canBeHeld(client)) : [];
+      const batch = isDue
+        ? take(worker.clients, plan.size, (client) => !this.#requested.has(client) && this.#canBeHeld(client))
+        : [];
       if (batch.length > 0) {
         const clientsLeft = Math.max(worker.clientCount - held.size, 1);
         nextBatchAt = batch.length === plan.size ? performance.now() + plan.intervalMs(clientsLeft, this.#msLeft) : 0;
@@ -181,11 +194,16 @@ class PlannedStop {
   #endAtDeadline(client) {
     const { method, rules } = this.#worker;
     const [{ move }, [job]] = [client, client.jobs.pending()];
-    if (move instanceof Departure && (move.isRestored || !rules.ownsUntilCommit) && !move.isCommitting && !job) move.commit();
+    if (move instanceof Departure && (move.isRestored || !rules.ownsUntilCommit) && !move.isCommitting && !job)
+      move.commit();
     if (client.isClosed) return;
     if (move?.isCommitting) return this.#departures.onCommitted(client);
-    const delay = move ? "the new worker had not restored it" : "it was still busy, its batch had not begun, or its node did not respond";
-    const why = job ? `the event ${quote(job.event)} ${job.problem}` : `${delay}. Raise stopTimeout, and the timeout of your process manager`;
+    const delay = move
+      ? "the new worker had not restored it"
+      : "it was still busy, its batch had not begun, or its node did not respond";
+    const why = job
+      ? `the event ${quote(job.event)} ${job.problem}`
+      : `${delay}. Raise stopTimeout, and the timeout of your process manager`;
     if (move) client.reject("server shutting down", `after stopTimeout ${why}`);
     else client.close("server shutting down", method && `after stopTimeout ${why}`);
   }
@@ -198,13 +216,17 @@ class PlannedStop {
     if (cluster.links.length > 0) await outbox.sync(SLOW_NODE_MS);
     await until(() => worker.unfinished === 0 || this.#msLeft <= 0);
     if (!(await until(() => worker.unfinishedCleanUps === 0, CLEAN_UP_GRACE_MS))) {
-      settings.warn(`disconnect or onRelease listeners are unfinished ${CLEAN_UP_GRACE_MS} ms after stopTimeout, ` +
-        "so their work may be lost");
+      settings.warn(
+        `disconnect or onRelease listeners are unfinished ${CLEAN_UP_GRACE_MS} ms after stopTimeout, ` +
+          "so their work may be lost",
+      );
     }
     this.#departures.finish();
     if (worker.unfinished > 0) {
-      settings.warn(`handlers or acks are unfinished after ${this.#timeoutMs} ms, and the stop no longer waits for them. ` +
-        "Raise stopTimeout. A handler must not await stop(io) or io.close(), which wait for it");
+      settings.warn(
+        `handlers or acks are unfinished after ${this.#timeoutMs} ms, and the stop no longer waits for them. ` +
+          "Raise stopTimeout. A handler must not await stop(io) or io.close(), which wait for it",
+      );
     }
   }
 }

@@ -21,8 +21,10 @@ function limitStopTimeout({ stopTimeout, emitOnly, warn }, env) {
   const killTimeout = Number(env.kill_timeout) || Number(env.PM2_KILL_TIMEOUT) || DEFAULT_KILL_TIMEOUT_MS;
   const available = Math.max(killTimeout - EXIT_MS, killTimeout / 2);
   if (available >= stopTimeout) return stopTimeout;
-  warn(`PM2 kills this process after ${killTimeout} ms, so a stop waits only ${available} ms for handlers and acks. ` +
-    `Set kill_timeout to ${stopTimeout + 2000} in PM2`);
+  warn(
+    `PM2 kills this process after ${killTimeout} ms, so a stop waits only ${available} ms for handlers and acks. ` +
+      `Set kill_timeout to ${stopTimeout + 2000} in PM2`,
+  );
   return available;
 }
 

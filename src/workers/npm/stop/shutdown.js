@@ -111,8 +111,11 @@ class Shutdown {
 
   #flushAtExit = () => {
     const { outbox, settings } = this.#worker;
-    if (!outbox.flushNow()) settings.warn("the process is exiting before the nodes have received all of its output, so its last events may be lost. " +
-      "Call await io.close() first");
+    if (!outbox.flushNow())
+      settings.warn(
+        "the process is exiting before the nodes have received all of its output, so its last events may be lost. " +
+          "Call await io.close() first",
+      );
   };
 }
 

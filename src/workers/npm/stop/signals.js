@@ -10,7 +10,19 @@ const { SHUTDOWN_MESSAGE, usesShutdownMessage } = require("./pm2");
 
 /** Bun and Deno call the listeners of a signal without `process.emit`. */
 const BYPASSES_EMIT = "bun" in process.versions || "deno" in process.versions;
-const LISTENER_METHODS = ["addListener", "listenerCount", "listeners", "off", "on", "once", "prependListener", "prependOnceListener", "rawListeners", "removeAllListeners", "removeListener"];
+const LISTENER_METHODS = [
+  "addListener",
+  "listenerCount",
+  "listeners",
+  "off",
+  "on",
+  "once",
+  "prependListener",
+  "prependOnceListener",
+  "rawListeners",
+  "removeAllListeners",
+  "removeListener",
+];
 
 /** The interception of each event, until the event has been forwarded. @type {Map<string, Interception>} */
 const interceptions = new Map();
@@ -72,7 +84,8 @@ class Interception {
     // tsx hides its listener from `listeners()`, and kills the process unless that listener reports the signal within
     // 30 ms.
     const visible = emitter.listeners(this.#name);
-    for (const listener of this.#listeners()) if (!visible.includes(listener.listener ?? listener)) listener.apply(process, args);
+    for (const listener of this.#listeners())
+      if (!visible.includes(listener.listener ?? listener)) listener.apply(process, args);
     // A second signal is ignored, because npm forwards one that the whole process group has got.
     if (this.#isStopping) return;
     this.#isStopping = true;
@@ -108,13 +121,17 @@ function divertListeners(name) {
   for (const method of LISTENER_METHODS) {
     const original = Reflect.get(process, method);
     Reflect.set(process, method, (/** @type {unknown[]} */ ...args) => {
-      const result = isDiverted && args[0] === name ? Reflect.get(diverted, method).apply(diverted, args) : original.apply(process, args);
+      const result =
+        isDiverted && args[0] === name
+          ? Reflect.get(diverted, method).apply(diverted, args)
+          : original.apply(process, args);
       return result === diverted ? process : result;
     });
   }
   return () => {
     isDiverted = false;
-    for (const raw of /** @type {RawListener[]} */ (diverted.rawListeners(name))) emitter[raw.listener ? "once" : "on"](name, raw.listener ?? raw);
+    for (const raw of /** @type {RawListener[]} */ (diverted.rawListeners(name)))
+      emitter[raw.listener ? "once" : "on"](name, raw.listener ?? raw);
   };
 }
 

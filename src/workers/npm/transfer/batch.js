@@ -55,8 +55,10 @@ class Batch {
       const isFirst = this.#finished === 0;
       const awaited = isFirst || rules.waitsWhileBatchProgresses ? this.#finished + 1 : this.#size;
       if (!(await until(() => this.#finished >= awaited, isFirst ? Infinity : STRAGGLER_TIMEOUT_MS))) {
-        return settings.warn("some moved clients are slow to restore. " +
-          "The others have resumed, and their handlers may not find the slow clients yet");
+        return settings.warn(
+          "some moved clients are slow to restore. " +
+            "The others have resumed, and their handlers may not find the slow clients yet",
+        );
       }
     }
   }

@@ -47,7 +47,10 @@ function planOneBatch({ timeoutMs }) {
  * @type {BatchPlanner}
  */
 function planLargeBatches({ clients, timeoutMs, isScaledOut }) {
-  const size = Math.max(isScaledOut ? SCALED_OUT_BATCH_CLIENTS_MIN : BATCH_CLIENTS_MIN, Math.ceil(clients / BATCHES_MAX));
+  const size = Math.max(
+    isScaledOut ? SCALED_OUT_BATCH_CLIENTS_MIN : BATCH_CLIENTS_MIN,
+    Math.ceil(clients / BATCHES_MAX),
+  );
   return { size, busyTimeoutMs: busyTimeoutOf(timeoutMs), intervalMs: () => timeoutMs / BATCHES_MAX / 4, window: -1 };
 }
 
@@ -57,14 +60,22 @@ function planLargeBatches({ clients, timeoutMs, isScaledOut }) {
  * @type {BatchPlanner}
  */
 function planPacedBatches({ clients, timeoutMs }) {
-  const size = Math.max(PACED_BATCH_CLIENTS_MIN, Math.ceil(clients / Math.min(PACED_BATCHES_MAX, timeoutMs / BATCH_MS)));
+  const size = Math.max(
+    PACED_BATCH_CLIENTS_MIN,
+    Math.ceil(clients / Math.min(PACED_BATCHES_MAX, timeoutMs / BATCH_MS)),
+  );
   const batches = Math.max(Math.ceil(clients / size), 1);
   const intervalMs = (/** @type {number} */ clientsLeft, /** @type {number} */ msLeft) => {
     // An early batch gets twice its share of the time, because the successor's code is not optimised yet.
     const share = Math.min((2 * size) / clientsLeft, 1);
     return Math.min(Math.max(msLeft - LAST_BATCH_MS, 0) * share, BATCH_MS + size * CLIENT_MS);
   };
-  return { size, busyTimeoutMs: Math.min(busyTimeoutOf(timeoutMs), (timeoutMs * ALL_WAITS_SHARE_MAX) / batches), intervalMs, window: size };
+  return {
+    size,
+    busyTimeoutMs: Math.min(busyTimeoutOf(timeoutMs), (timeoutMs * ALL_WAITS_SHARE_MAX) / batches),
+    intervalMs,
+    window: size,
+  };
 }
 
 exports.WAIT_SHARE_MAX = WAIT_SHARE_MAX;

@@ -53,7 +53,8 @@ class Departure {
     const { worker } = client;
     if (client.isClosed) return;
     try {
-      for (const [binding, captured] of this.#captured) worker.method.compare(binding, captured, worker.serverEventCount > this.#serverEvents);
+      for (const [binding, captured] of this.#captured)
+        worker.method.compare(binding, captured, worker.serverEventCount > this.#serverEvents);
     } catch (error) {
       return client.reject("server shutting down", error.message);
     }

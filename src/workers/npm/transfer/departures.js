@@ -42,7 +42,9 @@ class Departures {
   releaseTogether(clients) {
     const saved = clients.map((client) => this.#save(client));
     if (!saved.every(Boolean)) return false;
-    clients.forEach((client, index) => client.send({ type: "release", client: client.id }, { json: saved[index].json }));
+    clients.forEach((client, index) =>
+      client.send({ type: "release", client: client.id }, { json: saved[index].json }),
+    );
     for (const client of clients) this.#giveUp(client);
     if (!this.#worker.rules.removesSocketsLate) this.removeSockets();
     return true;
@@ -84,7 +86,8 @@ class Departures {
     for (const binding of bindings) binding.release.finish();
     for (const { link, id } of this.#released) link.releasedClients.delete(id);
     if (!bindings.some(({ socket, release }) => !release.hasListener && socket.listenerCount("disconnect") > 0)) return;
-    const warning = "this process is still running after its sockets have moved. " +
+    const warning =
+      "this process is still running after its sockets have moved. " +
       "They get no disconnect event, so stop their timers and forget them in socket.onRelease";
     setTimeout(this.#worker.settings.warn, EXIT_WARNING_MS, warning).unref();
   }

@@ -25,7 +25,11 @@ const SNAPSHOT_BYTES_MAX = 4 << 20;
 
 /** @param {import("../worker").Worker} worker @returns {Switches} */
 function ownSwitches({ settings: { handover, move }, hasRecovery }) {
-  return { option: handover ? "handover" : move ? "move" : undefined, version: (handover ?? move)?.version, hasRecovery };
+  return {
+    option: handover ? "handover" : move ? "move" : undefined,
+    version: (handover ?? move)?.version,
+    hasRecovery,
+  };
 }
 
 /** @param {import("../nodes/link").NodeStatus["workers"][0]} listed @returns {Switches} */
@@ -69,7 +73,15 @@ function encodeSnapshot({ worker, request, connection, bindings }, sockets) {
   const { option, version, hasRecovery } = ownSwitches(worker);
   const current = Object.assign({}, request, { id: connection.id, transport: connection.transport.name });
   const standIns = Object.fromEntries(Array.from(bindings, ([id, binding]) => [id, saveForStandIn(binding)]));
-  const text = JSON.stringify({ format: worker.method.format, option, version, hasRecovery, request: current, sockets, standIns });
+  const text = JSON.stringify({
+    format: worker.method.format,
+    option,
+    version,
+    hasRecovery,
+    request: current,
+    sockets,
+    standIns,
+  });
   if (text.length > SNAPSHOT_BYTES_MAX) throw new Error("the state of its sockets exceeds 4 MiB");
   return text;
 }
@@ -86,7 +98,8 @@ function decodeSnapshot(client, text) {
   const snapshot = JSON.parse(text);
   snapshot.option ??= "move";
   const own = ownSwitches(worker);
-  if (snapshot.option === own.option && snapshot.format !== worker.method.format) throw new Error("its last worker has another version of this package");
+  if (snapshot.option === own.option && snapshot.format !== worker.method.format)
+    throw new Error("its last worker has another version of this package");
   client.movedEpochs = snapshot.sockets.map(({ origin }) => origin);
   checkCompatible(client, snapshot, own);
   return snapshot;

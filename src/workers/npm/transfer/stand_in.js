@@ -77,7 +77,8 @@ class StandIn extends Client {
 
   /** @type {Client["prepareSocket"]} */
   prepareSocket(socket) {
-    for (const { owner, key, value } of this.#properties) if (value) define(resolveOwner(socket, owner), key, deserialize(value)[0]);
+    for (const { owner, key, value } of this.#properties)
+      if (value) define(resolveOwner(socket, owner), key, deserialize(value)[0]);
   }
 
   /**
@@ -85,7 +86,10 @@ class StandIn extends Client {
    * @type {Client["emitEvent"]}
    */
   emitEvent(emitter, name, args) {
-    const report = (/** @type {any} */ error) => this.worker.settings.warn(`a ${quote(name)} handler threw while cleaning up after a failed move: ${error?.stack ?? error}`);
+    const report = (/** @type {any} */ error) =>
+      this.worker.settings.warn(
+        `a ${quote(name)} handler threw while cleaning up after a failed move: ${error?.stack ?? error}`,
+      );
     process.off("uncaughtExceptionMonitor", captureStandInError).on("uncaughtExceptionMonitor", captureStandInError);
     const catching = (/** @type {Function} */ listener) => async () => {
       try {
@@ -132,8 +136,10 @@ async function disconnectUnrestoredSockets(failed, snapshot, facts) {
     const missing = findMissingProperty(failed, properties);
     if (missing) {
       const name = quote(`${missing.owner}.${missing.key}`);
-      worker.settings.warn(`no disconnect handler ran after a failed move, because ${name} cannot be copied. ` +
-        "With handover, you can avoid this by starting the new worker before you stop the old one");
+      worker.settings.warn(
+        `no disconnect handler ran after a failed move, because ${name} cannot be copied. ` +
+          "With handover, you can avoid this by starting the new worker before you stop the old one",
+      );
       continue;
     }
     const standIn = new StandIn(failed, properties);

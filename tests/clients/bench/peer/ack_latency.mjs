@@ -48,14 +48,20 @@ async function probe(url, seconds, roundTrip) {
   try {
     await within(PATIENCE, "the probe is ready", once(socket, "ready"));
     await request("join", room);
-    return (await medianLatency(() => request("message", { room, text: "x".repeat(100) }), seconds, roundTrip)) / roundTrip;
+    return (
+      (await medianLatency(() => request("message", { room, text: "x".repeat(100) }), seconds, roundTrip)) / roundTrip
+    );
   } finally {
     socket.disconnect();
   }
 }
 
 export async function measureAcks(stack, seconds) {
-  const { roundTrip, cluster, urls: [leader, follower] } = stack;
+  const {
+    roundTrip,
+    cluster,
+    urls: [leader, follower],
+  } = stack;
   const link = await measureLink(stack);
   const [load, loaded] = await Promise.all([
     stack.bench(`fanout --sockets 9 --rate ${LOAD_RATE} --seconds ${seconds + 2 * LOAD_MARGIN}`),

@@ -57,7 +57,11 @@ export async function measureAged(cluster, { seconds, roomCount, messages }) {
   const saturating = { concurrency: CONCURRENCY, action: () => writers.send(random.pick(rooms), prose(CHARACTERS)) };
   const steady = { ...saturating, rate: STEADY_RATE };
   try {
-    await importHistory(await cluster.leader(), { rooms, perRoom: Math.ceil(messages / roomCount), text: () => prose(CHARACTERS) });
+    await importHistory(await cluster.leader(), {
+      rooms,
+      perRoom: Math.ceil(messages / roomCount),
+      text: () => prose(CHARACTERS),
+    });
     await writers.join(cluster.nodes, rooms);
     await writesSettled(cluster.nodes);
     await underLoad(steady, () => sleep(WARM_UP));

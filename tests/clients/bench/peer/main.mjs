@@ -22,7 +22,9 @@ const USAGE = `scripts/bench-peer.sh [OPTIONS] [SCENARIO…]     all scenarios u
   PEER_BIN         the same for the peer on socketioxide (tests/peer)
   BENCH_BIN        the moim that makes the load, if it is not the measured one
 
-${Object.entries(SCENARIOS).map(([name, trials]) => `  ${name.padEnd(17)}${trials.map(({ title }) => title).join("; ")}`).join("\n")}
+${Object.entries(SCENARIOS)
+  .map(([name, trials]) => `  ${name.padEnd(17)}${trials.map(({ title }) => title).join("; ")}`)
+  .join("\n")}
 
 A peer's "leader" is the process beside Redis; its other two are one round trip away. The peers need redis-server, and the delays cc.
 The summary goes to stdout, and all other figures to stderr. The exit code is 1 if a trial fails.`;
@@ -35,7 +37,14 @@ function refuse(reason) {
 function parseCommandLine() {
   const text = (value) => ({ type: "string", default: value });
   const sizes = { messages: text("1000000"), rooms: text("10000") };
-  const options = { peers: text("node,socketioxide"), seconds: text("5"), runs: text("1"), history: text("0"), ...sizes, help: { type: "boolean" } };
+  const options = {
+    peers: text("node,socketioxide"),
+    seconds: text("5"),
+    runs: text("1"),
+    history: text("0"),
+    ...sizes,
+    help: { type: "boolean" },
+  };
   try {
     return parseArgs({ allowPositionals: true, options });
   } catch (error) {
@@ -51,7 +60,10 @@ function givenBinary(variable) {
 }
 
 function buildBinary(crate, name) {
-  const { status } = spawnSync("cargo", ["build", "--release", "--locked", "-p", crate, "--bin", name], { cwd: ROOT, stdio: "inherit" });
+  const { status } = spawnSync("cargo", ["build", "--release", "--locked", "-p", crate, "--bin", name], {
+    cwd: ROOT,
+    stdio: "inherit",
+  });
   return status === 0 ? resolve(ROOT, "target/release", name) : refuse(`cargo did not build ${name}`);
 }
 
@@ -67,18 +79,22 @@ if (values.help) {
   process.exit();
 }
 const [seconds, runCount] = [Number(values.seconds), Number(values.runs)];
-if (![seconds, runCount].every((number) => Number.isInteger(number) && number >= 1)) refuse("--seconds and --runs are whole numbers from 1");
+if (![seconds, runCount].every((number) => Number.isInteger(number) && number >= 1))
+  refuse("--seconds and --runs are whole numbers from 1");
 const sizes = { messages: Number(values.messages), roomCount: Number(values.rooms) };
-if (!Object.values(sizes).every((number) => Number.isInteger(number) && number >= 1)) refuse("--messages and --rooms are whole numbers from 1");
+if (!Object.values(sizes).every((number) => Number.isInteger(number) && number >= 1))
+  refuse("--messages and --rooms are whole numbers from 1");
 const history = Number(values.history);
 if (!Number.isInteger(history) || history < 0) refuse("--history is a whole number");
 const namedPeers = values.peers === "none" ? [] : values.peers.split(",");
 for (const name of namedPeers) if (!Object.hasOwn(PEERS, name)) refuse(`there is no peer ${name}; --help lists them`);
 const scenarios = positionals.length === 0 || positionals.includes("all") ? Object.keys(SCENARIOS) : positionals;
-for (const name of scenarios) if (!Object.hasOwn(SCENARIOS, name)) refuse(`there is no scenario ${name}; --help lists them`);
+for (const name of scenarios)
+  if (!Object.hasOwn(SCENARIOS, name)) refuse(`there is no scenario ${name}; --help lists them`);
 const trials = scenarios.flatMap((name) => SCENARIOS[name]);
 const peers = trials.every(({ baseline }) => baseline) ? [] : namedPeers;
-const missing = (peers.length > 0 && skipWithout("redis-server")) || (trials.some(({ roundTrip }) => roundTrip) && skipWithout("cc"));
+const missing =
+  (peers.length > 0 && skipWithout("redis-server")) || (trials.some(({ roundTrip }) => roundTrip) && skipWithout("cc"));
 if (missing) refuse(`${missing}. On Debian: apt-get install redis-server gcc`);
 
 process.env.MOIM_BIN = givenBinary("MOIM_BIN") ?? buildBinary("moim", "moim");
@@ -92,7 +108,9 @@ async function runTrial({ title, roundTrip, baseline, settings, measure }) {
   for (const name of ["moim", ...(baseline ? [baseline] : peers)]) {
     const stack = new Stack({ name, generator, roundTrip });
     try {
-      await (name === "moim" || name === baseline ? stack.startMoim(settings, baseline ? 0 : history) : stack.startPeer(...commands[name]));
+      await (name === "moim" || name === baseline
+        ? stack.startMoim(settings, baseline ? 0 : history)
+        : stack.startPeer(...commands[name]));
       figures[name] = await measure(stack, seconds, sizes);
     } catch (error) {
       console.error(`bench-peer.sh: ${name} failed in "${title}": ${error.message}`);
@@ -110,5 +128,9 @@ for (const trial of trials) {
   results.push({ title: trial.title, baseline: trial.baseline, runs });
 }
 const tables = [...new Set(results.map(({ baseline }) => baseline))].map((baseline) =>
-  formatSummary(results.filter((result) => result.baseline === baseline), baseline ? [baseline] : peers));
+  formatSummary(
+    results.filter((result) => result.baseline === baseline),
+    baseline ? [baseline] : peers,
+  ),
+);
 console.log(tables.join("\n\n"));

@@ -15,7 +15,8 @@ const server = createServer((_, response) => response.end());
 const io = new Server(server, { adapter: createAdapter(redis, { onlyPlaintext: true }), connectionStateRecovery: {} });
 
 /// Does what `io.to(room).emit(...data)` does, but returns the adapter's promise, so that an ack can wait for Redis at no further cost.
-const broadcast = (room, ...data) => io.sockets.adapter.broadcast({ type: EVENT_PACKET, data }, { rooms: new Set([room]), except: new Set() });
+const broadcast = (room, ...data) =>
+  io.sockets.adapter.broadcast({ type: EVENT_PACKET, data }, { rooms: new Set([room]), except: new Set() });
 
 io.on("connection", async (socket) => {
   const { user } = socket.handshake.auth;

@@ -15,7 +15,8 @@ const fanout = (title, sockets, rate, duration = 1) => ({
       "p50, ms": figures.p50_ms,
       "p99, ms": figures.p99_ms,
       "CPU of a message, ms": figures.cpu_seconds_per_1000_deliveries * sockets,
-      "CPU of a message in the busiest process, ms": figures.cpu_seconds_per_1000_deliveries * sockets * figures.busiest_share,
+      "CPU of a message in the busiest process, ms":
+        figures.cpu_seconds_per_1000_deliveries * sockets * figures.busiest_share,
       "missing deliveries": figures.missing || undefined,
     };
   },
@@ -26,11 +27,13 @@ const connect = {
   async measure(stack, seconds) {
     // The memory of a connection is measured first, while the processes have none to use again.
     const crowd = await stack.bench("connect --sockets 5000 --rate 1000");
-    const cpuAt = async (rate) => (await stack.bench(`connect --sockets ${rate * seconds} --rate ${rate}`)).cpu_seconds_per_1000_connects;
+    const cpuAt = async (rate) =>
+      (await stack.bench(`connect --sockets ${rate * seconds} --rate ${rate}`)).cpu_seconds_per_1000_connects;
     return {
       "memory of an idle connection, of 5,000, KiB": crowd.kib_per_socket,
       "CPU of one at 1,000 a second, ms": crowd.cpu_seconds_per_1000_connects,
-      "CPU of one at 1,000 a second in the busiest process, ms": crowd.cpu_seconds_per_1000_connects * crowd.busiest_share,
+      "CPU of one at 1,000 a second in the busiest process, ms":
+        crowd.cpu_seconds_per_1000_connects * crowd.busiest_share,
       "CPU of one at 300 a second, ms": await cpuAt(300),
       "CPU of one at 100 a second, ms": await cpuAt(100),
       "one after another, p50, ms": (await stack.bench("connect --sockets 500")).p50_ms,
@@ -69,7 +72,9 @@ const ramp = {
   title: "200 rooms of 5",
   async measure(stack, seconds) {
     await warmUp(stack);
-    const figures = await stack.bench(`ramp --rooms 200 --members 5 --rate 1000 --p99-ms 250 --seconds ${Math.ceil(seconds / 3)}`);
+    const figures = await stack.bench(
+      `ramp --rooms 200 --members 5 --rate 1000 --p99-ms 250 --seconds ${Math.ceil(seconds / 3)}`,
+    );
     return {
       "most messages a second with a p99 within 250 ms": figures.sustained_messages_per_second,
       "p99 at 2,000 a second, ms": figures.at_2000_p99_ms,
@@ -106,7 +111,10 @@ export const SCENARIOS = {
   // The quiet room runs twice as long, because Linux counts CPU time in hundredths of a second.
   quiet: [fanout("20 messages a second to 30 readers", 30, 20, 2)],
   rooms: [rooms],
-  fanout: [fanout("400 messages a second to 300 readers", 300, 400), fanout("2,000 messages a second to 300 readers", 300, 2000)],
+  fanout: [
+    fanout("400 messages a second to 300 readers", 300, 400),
+    fanout("2,000 messages a second to 300 readers", 300, 2000),
+  ],
   ramp: [ramp],
   delay2: [delay(2)],
   delay40: [delay(40)],

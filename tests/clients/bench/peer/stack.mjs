@@ -40,7 +40,15 @@ export class Stack {
 
   /// Starts a peer, whose last two arguments are its port and the URL of Redis.
   async startPeer(program, ...args) {
-    this.redis = await this.listen("redis-server", (port) => ["--port", port, "--bind", "127.0.0.1", "--dir", this.folder, ...DURABLE]);
+    this.redis = await this.listen("redis-server", (port) => [
+      "--port",
+      port,
+      "--bind",
+      "127.0.0.1",
+      "--dir",
+      this.folder,
+      ...DURABLE,
+    ]);
     const remote = await this.delayed(this.redis.port);
     for (const redisPort of [this.redis.port, remote, remote]) {
       const server = await this.listen(program, (port) => [...args, port, `redis://127.0.0.1:${redisPort}/`]);
@@ -55,7 +63,10 @@ export class Stack {
     this.children.push(child);
     await eventually(`${program} listens`, () => {
       const socket = connect(port, "127.0.0.1");
-      return once(socket, "connect").then(() => socket.destroy(), () => !child.running);
+      return once(socket, "connect").then(
+        () => socket.destroy(),
+        () => !child.running,
+      );
     });
     if (!child.running) throw new Error(`${program} did not start`);
     return { port, pid: child.pid };
@@ -64,13 +75,24 @@ export class Stack {
   /// Returns a port that leads to `target` with the stack's round trip.
   async delayed(target) {
     if (!this.roundTrip) return target;
-    this.proxy ??= await compile(new URL("delay_proxy.c", import.meta.url), join(this.folder, "delay_proxy"), "-pthread");
+    this.proxy ??= await compile(
+      new URL("delay_proxy.c", import.meta.url),
+      join(this.folder, "delay_proxy"),
+      "-pthread",
+    );
     return (await this.listen(this.proxy, (port) => [port, target, (this.roundTrip * 1000) / 2])).port;
   }
 
   /// Runs `moim bench` with these arguments. Prints its figures to stderr, and returns them.
   async bench(command) {
-    const args = ["bench", ...command.split(" "), "--json", "--url", this.urls.join(), ...(this.redis ? ["--pid", this.redis.pid] : [])];
+    const args = [
+      "bench",
+      ...command.split(" "),
+      "--json",
+      "--url",
+      this.urls.join(),
+      ...(this.redis ? ["--pid", this.redis.pid] : []),
+    ];
     const processes = this.cluster?.nodes ?? this.children;
     const before = processes.map(processorTime);
     const { bench, ...figures } = JSON.parse((await promisify(execFile)(this.generator, args)).stdout);

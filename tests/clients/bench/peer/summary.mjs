@@ -12,7 +12,11 @@ export function formatSummary(results, peers) {
     const names = new Set(figures.filter(([, value]) => value !== undefined).map(([name]) => name));
     return [...names].map((name) => {
       const of = (stack) => median(runs.map((run) => run[stack]?.[name]).filter(Number.isFinite));
-      return [`${title}: ${name}`, cell(of("moim")), ...peers.flatMap((peer) => [cell(of(peer)), cell(of("moim") / of(peer))])];
+      return [
+        `${title}: ${name}`,
+        cell(of("moim")),
+        ...peers.flatMap((peer) => [cell(of(peer)), cell(of("moim") / of(peer))]),
+      ];
     });
   });
   return [header, header.map(() => "---"), ...rows].map((cells) => `| ${cells.join(" | ")} |`).join("\n");

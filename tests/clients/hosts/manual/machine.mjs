@@ -60,8 +60,18 @@ export class Machine {
 
   /// Runs shell commands as root, up to the first that fails. Returns the exit code and all output.
   async attempt(commands) {
-    const command = this.enter(`HOME=${this.home}`, `MACHINE=${this.hostname}`, "bash", "-ec", `umask 022; exec 2>&1\n${commands}`);
-    const { code, stdout, stderr } = await within(COMMAND_TIMEOUT, `on ${this.hostname}: ${commands}`, attempt("nsenter", command));
+    const command = this.enter(
+      `HOME=${this.home}`,
+      `MACHINE=${this.hostname}`,
+      "bash",
+      "-ec",
+      `umask 022; exec 2>&1\n${commands}`,
+    );
+    const { code, stdout, stderr } = await within(
+      COMMAND_TIMEOUT,
+      `on ${this.hostname}: ${commands}`,
+      attempt("nsenter", command),
+    );
     return { code, text: stdout + stderr };
   }
 

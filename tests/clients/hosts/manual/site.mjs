@@ -17,11 +17,15 @@ const TOKEN_SECONDS = 3600;
 
 /// Repeats commands for as long as moim refuses them. A refused command has changed nothing.
 function untilAccepted(machine, commands) {
-  return eventually(`moim accepts ${commands}`, async () => {
-    const printed = await machine.attempt(commands);
-    assert.notEqual(printed.code, REFUSED, printed.text);
-    return printed;
-  }, { every: 250 });
+  return eventually(
+    `moim accepts ${commands}`,
+    async () => {
+      const printed = await machine.attempt(commands);
+      assert.notEqual(printed.code, REFUSED, printed.text);
+      return printed;
+    },
+    { every: 250 },
+  );
 }
 
 class Page {
@@ -85,7 +89,10 @@ export class Site {
   client(hostname, claims) {
     const url = hostname === "balancer" ? `http://${ROUTER}` : `http://${this.machines[hostname].address}:3000`;
     const exp = Math.floor(Date.now() / 1000) + TOKEN_SECONDS;
-    return Client.ready(url, { user: claims.sub, auth: { token: token(this.secret("jwt.secret"), { exp, ...claims }) } });
+    return Client.ready(url, {
+      user: claims.sub,
+      auth: { token: token(this.secret("jwt.secret"), { exp, ...claims }) },
+    });
   }
 
   /// The response to a GET on a node's admin port.
@@ -98,7 +105,8 @@ export class Site {
 
   async ready(...hostnames) {
     for (const hostname of hostnames) {
-      const isReady = async () => (await http(3000, "/readyz", { host: this.machines[hostname].address })).status === 200;
+      const isReady = async () =>
+        (await http(3000, "/readyz", { host: this.machines[hostname].address })).status === 200;
       await eventually(`${hostname} is ready`, isReady);
     }
   }

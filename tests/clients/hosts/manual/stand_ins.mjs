@@ -42,7 +42,9 @@ async function installMoim(machine, file) {
   const [, version] = readFileSync(repository("Cargo.toml"), "utf8").match(/^version = "(.*)"/m);
   assert.equal(file, `./moim_${version}_amd64.deb`);
   const [, settings] = readFileSync(repository("scripts/package.sh"), "utf8").match(/<<'SETTINGS'\n(.*?)^SETTINGS/ms);
-  const [, user, home] = readFileSync(repository("scripts/deploy/debian/sysusers.conf"), "utf8").match(/^u (\S+) .* (\S+)$/m);
+  const [, user, home] = readFileSync(repository("scripts/deploy/debian/sysusers.conf"), "utf8").match(
+    /^u (\S+) .* (\S+)$/m,
+  );
   await machine.run(`
     ln -sf ${DOWNLOADS}/moim /usr/bin/moim
     install -D -m 644 -t /usr/lib/systemd/system ${UNITS.map((name) => join(DOWNLOADS, name)).join(" ")}
@@ -56,7 +58,9 @@ async function startService(machine, unit, command, ports) {
   const service = spawnGuarded("nsenter", machine.enter(...command), { logFile: machine.logFile(unit) });
   machine.services.set(unit, service);
   const listens = async () => (await machine.run("ss -Hltnp")).split(`pid=${service.pid},`).length > ports;
-  await eventually(`${unit} listens on ${machine.hostname}`, async () => !service.running || (await listens()), { every: 100 });
+  await eventually(`${unit} listens on ${machine.hostname}`, async () => !service.running || (await listens()), {
+    every: 100,
+  });
   assert.ok(service.running, `${unit} has exited: ${readFileSync(machine.logFile(unit), "utf8").slice(-2000)}`);
 }
 
@@ -67,19 +71,31 @@ async function stopService(machine, unit) {
 }
 
 function readUnit(machine, name) {
-  return readFileSync(["/etc", "/usr/lib"].map((folder) => machine.path(`${folder}/systemd/system/${name}`)).find(existsSync), "utf8");
+  return readFileSync(
+    ["/etc", "/usr/lib"].map((folder) => machine.path(`${folder}/systemd/system/${name}`)).find(existsSync),
+    "utf8",
+  );
 }
 
 /// An installed timer, which never elapses.
-const timerUnit = (machine, name) => ({ start: () => assert.match(readUnit(machine, name), /^WantedBy=timers.target$/m) });
+const timerUnit = (machine, name) => ({
+  start: () => assert.match(readUnit(machine, name), /^WantedBy=timers.target$/m),
+});
 
 /// An installed service of moim: its commands run as its user, with its umask, and without root's environment. A node that exits is not
 /// restarted, so the test notices the exit.
 function moimUnit(machine, name) {
   const value = (key) => readUnit(machine, `${name}.service`).match(new RegExp(`^${key}=(.*)$`, "m"))[1];
   const [user, state] = [value("User"), `/var/lib/${value("StateDirectory")}`];
-  const asUser = (key) => ["setpriv", `--reuid=${user}`, `--regid=${user}`, "--init-groups",
-    "sh", "-c", `cd /; umask ${value("UMask")}; exec ${value(key)}`];
+  const asUser = (key) => [
+    "setpriv",
+    `--reuid=${user}`,
+    `--regid=${user}`,
+    "--init-groups",
+    "sh",
+    "-c",
+    `cd /; umask ${value("UMask")}; exec ${value(key)}`,
+  ];
   return {
     async start() {
       // systemd changes the owners inside the state directory only if the directory itself has a wrong owner.
@@ -131,7 +147,9 @@ const PROGRAMS = {
   async systemctl(machine, args) {
     if (args.join(" ") === "daemon-reload") return;
     const [verb, name] = [args.slice(0, -1).join(" "), args.at(-1)];
-    const unit = { moim: moimUnit, "moim-backup": moimUnit, "moim-backup.timer": timerUnit, haproxy: haproxyUnit }[name](machine, name);
+    const unit = { moim: moimUnit, "moim-backup": moimUnit, "moim-backup.timer": timerUnit, haproxy: haproxyUnit }[
+      name
+    ](machine, name);
     const start = () => machine.services.get(name)?.running || unit.start();
     const stop = () => stopService(machine, name);
     const restart = () => stop().then(start);
@@ -144,7 +162,8 @@ export async function provideStandIns(machines) {
   mkdirSync(DOWNLOADS);
   copyFileSync(BIN, join(DOWNLOADS, "moim"));
   chmodSync(join(DOWNLOADS, "moim"), 0o755);
-  for (const name of [...UNITS, "haproxy.cfg"]) copyFileSync(repository(`scripts/deploy/${name}`), join(DOWNLOADS, name));
+  for (const name of [...UNITS, "haproxy.cfg"])
+    copyFileSync(repository(`scripts/deploy/${name}`), join(DOWNLOADS, name));
   mkdirSync(STAND_INS);
   for (const name of Object.keys(PROGRAMS)) writeFileSync(join(STAND_INS, name), FORWARDER, { mode: 0o755 });
   const server = createServer(async (request, response) => {

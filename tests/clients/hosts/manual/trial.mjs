@@ -22,7 +22,11 @@ function assertListsVoters(output) {
 }
 
 /// On a busy machine, HAProxy may take a reloading node for frozen and disconnect its clients. They must recover then.
-const assertKeptSession = (client) => assert.deepEqual(client.readies.slice(1).filter(({ recovered }) => !recovered), []);
+const assertKeptSession = (client) =>
+  assert.deepEqual(
+    client.readies.slice(1).filter(({ recovered }) => !recovered),
+    [],
+  );
 
 /// The last step of a page that has rebuilt the cluster.
 async function checkRebuiltCluster(site, page) {
@@ -33,8 +37,16 @@ async function checkRebuiltCluster(site, page) {
 
 async function assertRoomIsPrivate(site) {
   const eve = await site.client("balancer", { sub: "eve" });
-  for (const [event, payload] of [["join", room], ["join", { room, only: "session" }], ["history", { room }]]) {
-    assert.equal((await eve.request(event, payload)).error?.code, "forbidden", `${event} with a token that has no rooms`);
+  for (const [event, payload] of [
+    ["join", room],
+    ["join", { room, only: "session" }],
+    ["history", { room }],
+  ]) {
+    assert.equal(
+      (await eve.request(event, payload)).error?.code,
+      "forbidden",
+      `${event} with a token that has no rooms`,
+    );
   }
   eve.close();
 }
@@ -67,7 +79,9 @@ async function install(site, { hasPackage }) {
   const incarnations = async () => (await site.admin("a", "/v1/cluster")).nodes.map(({ incarnation }) => incarnation);
   const before = await incarnations();
   await guide.next("systemctl reload moim");
-  await eventually("each node runs anew", async () => (await incarnations()).every((incarnation, nth) => incarnation > before[nth]));
+  await eventually("each node runs anew", async () =>
+    (await incarnations()).every((incarnation, nth) => incarnation > before[nth]),
+  );
   assert.deepEqual(await texts(ada), ["hello"]);
   assertKeptSession(ada);
   ada.close();
@@ -82,7 +96,10 @@ async function restoreBackup(site) {
   const ada = await site.client("a", ADA);
   const kept = await ada.ok("message", { room, text: "kept", mid: "1" });
   assert.match(await page.next("moim backup"), /^chat\.backup contains 1 room, 1 membership, 2 messages, 0 bans/m);
-  assert.match(await page.next("--admin-token-file"), /^chat\.backup contains 1 room, 1 membership, 2 messages, 0 bans/m);
+  assert.match(
+    await page.next("--admin-token-file"),
+    /^chat\.backup contains 1 room, 1 membership, 2 messages, 0 bans/m,
+  );
   const lost = await ada.ok("message", { room, text: "too late" });
 
   await page.next("systemctl stop");
@@ -174,7 +191,10 @@ async function changeNodes(site) {
   await site.allVote();
   await page.next("systemctl reload moim");
   await page.next("systemctl reload haproxy");
-  await eventually("the balancer sends a client to c", async () => (await site.client("balancer", ADA)).last.node === "c");
+  await eventually(
+    "the balancer sends a client to c",
+    async () => (await site.client("balancer", ADA)).last.node === "c",
+  );
 
   const oldSecret = site.secret("cluster.secret");
   for (const about of ["moim token secret", "scp", "chgrp", "systemctl reload", "rm "]) await page.next(about);
@@ -188,7 +208,8 @@ async function changeNodes(site) {
 async function encrypt(site) {
   const page = site.open("encryption.md");
   const { a, balancer } = site.machines;
-  const certificate = (name, options = "") => "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 " +
+  const certificate = (name, options = "") =>
+    "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 " +
     `-subj /CN=${name.split("/").at(-1)} -keyout ${name}.key -out ${name}.pem ${options}`;
 
   await balancer.run(certificate("chat", `-addext subjectAltName=IP:${ROUTER}`));
@@ -203,7 +224,9 @@ async function encrypt(site) {
   await a.run(certificate("authority"));
   const signed = `-CA ${a.path("authority.pem")} -CAkey ${a.path("authority.key")} -addext basicConstraints=critical,CA:FALSE`;
   for (const hostname of ["a", "b", "c"]) {
-    await site.machines[hostname].run(`${certificate("/etc/moim/peer", signed)}; cp ${a.path("authority.pem")} /etc/moim/peer-ca.pem`);
+    await site.machines[hostname].run(
+      `${certificate("/etc/moim/peer", signed)}; cp ${a.path("authority.pem")} /etc/moim/peer-ca.pem`,
+    );
   }
   await page.next("peer-tls.cert");
   await page.next("peer-tls.ca");
@@ -214,7 +237,12 @@ async function encrypt(site) {
   page.assertFinished();
 }
 
-const PAGES = { "backup.md": restoreBackup, "lost-majority.md": recoverLostMajority, "nodes.md": changeNodes, "encryption.md": encrypt };
+const PAGES = {
+  "backup.md": restoreBackup,
+  "lost-majority.md": recoverLostMajority,
+  "nodes.md": changeNodes,
+  "encryption.md": encrypt,
+};
 
 /// Follows the install guide and then `page`. `folder` gets the logs. Returns a report with the failure, if there is one.
 export async function runTrial({ folder, page, hasPackage = true }) {

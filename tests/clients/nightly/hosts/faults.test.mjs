@@ -24,7 +24,8 @@ describe(`each fault, seed ${SEED}`, { concurrency: 2 }, () => {
 
 describe("other balancers, with the pings that their files recommend", { concurrency: 2 }, () => {
   for (const balancer of ["nginx", "caddy"]) {
-    for (const name of ["vanish-leader", "stop-follower", "disk-follower-hang"]) trial(`${balancer}: ${name}`, { faults: [name], balancer, pings: "short" });
+    for (const name of ["vanish-leader", "stop-follower", "disk-follower-hang"])
+      trial(`${balancer}: ${name}`, { faults: [name], balancer, pings: "short" });
   }
 });
 

@@ -20,17 +20,28 @@ export const connect = () => Client.ready(SERVICE_URL, { auth: auth(unique("user
 
 /// Connects 24 clients through the Service, which chat until `finishChat`.
 export function startChat(options) {
-  return Load.start({ urls: [SERVICE_URL], clients: 24, rooms: 8, rate: 6, auth, options: { ...RECONNECTION, ...options } });
+  return Load.start({
+    urls: [SERVICE_URL],
+    clients: 24,
+    rooms: 8,
+    rate: 6,
+    auth,
+    options: { ...RECONNECTION, ...options },
+  });
 }
 
 /// Waits until each client has the ack of a message that it sends from now on.
 export async function everyoneIsServed({ members, ledger }) {
   const earlier = new Map(members.map(({ name, n }) => [name, n]));
-  await eventually("every client is served", () => {
-    const acks = [...ledger.acked.values()].filter(({ name, text }) => text.n > earlier.get(name));
-    assert.equal(new Set(acks.map(({ name }) => name)).size, members.length);
-    return true;
-  }, { every: 250 });
+  await eventually(
+    "every client is served",
+    () => {
+      const acks = [...ledger.acked.values()].filter(({ name, text }) => text.n > earlier.get(name));
+      assert.equal(new Set(acks.map(({ name }) => name)).size, members.length);
+      return true;
+    },
+    { every: 250 },
+  );
 }
 
 /// Checks that every client kept its session, and got each message once and in order. Returns figures for the report.
@@ -46,7 +57,8 @@ export async function finishChat(chat) {
 export function startVisitors(options) {
   setInterval(() => {
     const client = new Client(SERVICE_URL, { auth: auth(unique("visitor")), reconnection: false, ...options });
-    const send = () => client.socket.emit("message", { room: "lobby", text: "a line from a visitor" }, () => client.close());
+    const send = () =>
+      client.socket.emit("message", { room: "lobby", text: "a line from a visitor" }, () => client.close());
     client.socket.once("ready", () => client.socket.emit("join", "lobby", send));
   }, 1000);
 }

@@ -19,14 +19,16 @@ const quote = (word) => `'${word.replaceAll("'", "'\\''")}'`;
 async function prepareVolume(pod, { name, persistentVolumeClaim, secret, projected }) {
   assert.ok(persistentVolumeClaim || secret || projected, `the stand-in does not know the kind of the volume ${name}`);
   const { fsGroup = 0 } = pod.spec.securityContext;
-  const claim = persistentVolumeClaim && (await api("GET", `${CORE}/persistentvolumeclaims/${persistentVolumeClaim.claimName}`));
+  const claim =
+    persistentVolumeClaim && (await api("GET", `${CORE}/persistentvolumeclaims/${persistentVolumeClaim.claimName}`));
   const directory = `/run/volumes/${claim ? claim.metadata.uid : `${pod.metadata.uid}-${name}`}`;
   mkdirSync(directory, { recursive: true });
   chownSync(directory, 0, fsGroup);
   chmodSync(directory, 0o2775);
   if (secret) {
     const { data } = await api("GET", `${CORE}/secrets/${secret.secretName}`);
-    for (const [key, value] of Object.entries(data)) writeFileSync(`${directory}/${key}`, value, { encoding: "base64", mode: secret.defaultMode });
+    for (const [key, value] of Object.entries(data))
+      writeFileSync(`${directory}/${key}`, value, { encoding: "base64", mode: secret.defaultMode });
   }
   return directory;
 }
@@ -42,11 +44,15 @@ export class Container {
     this.root = `/run/roots/${pod.metadata.uid}`;
     this.execScript = `${EXEC_DIRECTORY}/${pod.metadata.name}`;
     const fields = { "metadata.name": pod.metadata.name, "status.podIP": link.address };
-    this.env = new Map(this.spec.env?.map(({ name, value, valueFrom }) => [name, value ?? fields[valueFrom.fieldRef.fieldPath]]));
+    this.env = new Map(
+      this.spec.env?.map(({ name, value, valueFrom }) => [name, value ?? fields[valueFrom.fieldRef.fieldPath]]),
+    );
   }
 
   async create({ binary, dnsCache }) {
-    await run("sh", ["-ec", `
+    await run("sh", [
+      "-ec",
+      `
       mount --mkdir -t tmpfs -o mode=755 tmpfs ${this.root}
       cd ${this.root}
       mkdir dev etc image proc
@@ -58,9 +64,13 @@ export class Container {
       mount --bind /dev/null dev/null
       mount --bind -o ro ${quote(binary)} image/moim
       mount --mkdir --bind -o ro /usr usr
-      mount --mkdir --bind -o ro ${dnsCache.directory} dns`]);
+      mount --mkdir --bind -o ro ${dnsCache.directory} dns`,
+    ]);
     for (const { name, mountPath, readOnly } of this.spec.volumeMounts) {
-      const directory = await prepareVolume(this.pod, this.pod.spec.volumes.find((volume) => volume.name === name));
+      const directory = await prepareVolume(
+        this.pod,
+        this.pod.spec.volumes.find((volume) => volume.name === name),
+      );
       await run("mount", ["--mkdir", "--bind", "-o", readOnly ? "ro" : "rw", directory, this.root + mountPath]);
     }
     if (this.spec.securityContext.readOnlyRootFilesystem) await run("mount", ["-o", "remount,bind,ro", this.root]);
@@ -70,9 +80,21 @@ export class Container {
   #writeExecScript() {
     const { runAsUser, runAsGroup, fsGroup = runAsGroup } = this.pod.spec.securityContext;
     const words = [
-      "nsenter", `--net=${this.link.namespace}`, "unshare", "--pid", "--kill-child", `--mount-proc=${this.root}/proc`,
-      "chroot", `--userspec=${runAsUser}:${runAsGroup}`, `--groups=${fsGroup}`, this.root,
-      "env", "--ignore-environment", "PATH=/image:/usr/bin", ...IMAGE_ENV, ...[...this.env].map((pair) => pair.join("=")),
+      "nsenter",
+      `--net=${this.link.namespace}`,
+      "unshare",
+      "--pid",
+      "--kill-child",
+      `--mount-proc=${this.root}/proc`,
+      "chroot",
+      `--userspec=${runAsUser}:${runAsGroup}`,
+      `--groups=${fsGroup}`,
+      this.root,
+      "env",
+      "--ignore-environment",
+      "PATH=/image:/usr/bin",
+      ...IMAGE_ENV,
+      ...[...this.env].map((pair) => pair.join("=")),
     ];
     mkdirSync(EXEC_DIRECTORY, { recursive: true });
     writeFileSync(this.execScript, `exec ${words.map(quote).join(" ")} "$@"\n`);

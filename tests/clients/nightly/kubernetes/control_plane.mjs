@@ -13,7 +13,16 @@ const SERVER = "https://127.0.0.1:6443";
 const CERTIFICATE = `${STATE}/apiserver.crt`;
 const TOKEN = newSecret();
 /// The controllers of nodes and volumes are left out, because the stand-ins report neither heartbeats nor disks.
-const CONTROLLERS = ["statefulset", "job", "disruption", "endpointslice", "garbagecollector", "namespace", "serviceaccount", "pvc-protection"];
+const CONTROLLERS = [
+  "statefulset",
+  "job",
+  "disruption",
+  "endpointslice",
+  "garbagecollector",
+  "namespace",
+  "serviceaccount",
+  "pvc-protection",
+];
 
 export const KUBECONFIG = `${STATE}/kubeconfig`;
 export const NAMESPACE = "chat";
@@ -23,10 +32,18 @@ export const CORE = `/api/v1/namespaces/${NAMESPACE}`;
 export async function api(method, path, body) {
   const type = method === "PATCH" ? "application/strategic-merge-patch+json" : "application/json";
   const payload = JSON.stringify(body) ?? "";
-  const headers = { authorization: `Bearer ${TOKEN}`, "content-type": type, "content-length": Buffer.byteLength(payload) };
-  const [response] = await once(request(SERVER + path, { method, headers, ca: readFileSync(CERTIFICATE) }).end(payload), "response");
+  const headers = {
+    authorization: `Bearer ${TOKEN}`,
+    "content-type": type,
+    "content-length": Buffer.byteLength(payload),
+  };
+  const [response] = await once(
+    request(SERVER + path, { method, headers, ca: readFileSync(CERTIFICATE) }).end(payload),
+    "response",
+  );
   const content = await text(response);
-  if (response.statusCode >= 300) throw Object.assign(new Error(`${method} ${path}: ${content}`), { status: response.statusCode });
+  if (response.statusCode >= 300)
+    throw Object.assign(new Error(`${method} ${path}: ${content}`), { status: response.statusCode });
   return response.headers["content-type"] === "application/json" ? JSON.parse(content) : content;
 }
 
@@ -36,12 +53,15 @@ function writeCredentials() {
   mkdirSync(STATE);
   writeFileSync(`${STATE}/tokens.csv`, `${TOKEN},admin,1,system:masters\n`);
   writeFileSync(`${STATE}/key.pem`, pairs().RS256.privateKey.export({ type: "pkcs1", format: "pem" }));
-  writeFileSync(KUBECONFIG, JSON.stringify({
-    clusters: [{ name: "test", cluster: { server: SERVER, "certificate-authority": CERTIFICATE } }],
-    users: [{ name: "admin", user: { token: TOKEN } }],
-    contexts: [{ name: "test", context: { cluster: "test", user: "admin", namespace: NAMESPACE } }],
-    "current-context": "test",
-  }));
+  writeFileSync(
+    KUBECONFIG,
+    JSON.stringify({
+      clusters: [{ name: "test", cluster: { server: SERVER, "certificate-authority": CERTIFICATE } }],
+      users: [{ name: "admin", user: { token: TOKEN } }],
+      contexts: [{ name: "test", context: { cluster: "test", user: "admin", namespace: NAMESPACE } }],
+      "current-context": "test",
+    }),
+  );
 }
 
 /// Starts the control plane with its logs in `folder`, and creates a namespace that admits only restricted pods.
@@ -50,23 +70,42 @@ export async function startControlPlane({ folder, network, featureGates = "" }) 
   const patiently = { within: 300_000, every: 500 };
   const etcd = "http://127.0.0.1:2379";
   writeCredentials();
-  start("etcd", [`--listen-client-urls=${etcd}`, `--advertise-client-urls=${etcd}`, "--listen-peer-urls=http://127.0.0.1:2380"]);
+  start("etcd", [
+    `--listen-client-urls=${etcd}`,
+    `--advertise-client-urls=${etcd}`,
+    "--listen-peer-urls=http://127.0.0.1:2380",
+  ]);
   await eventually("etcd is healthy", async () => (await fetch(`${etcd}/health`)).ok, patiently);
 
   start("kube-apiserver", [
-    `--etcd-servers=${etcd}`, "--bind-address=127.0.0.1", `--advertise-address=${network.gateway}`, "--endpoint-reconciler-type=none",
-    `--service-cluster-ip-range=${network.serviceRange}`, "--cert-dir=.", "--token-auth-file=tokens.csv", "--authorization-mode=RBAC",
-    "--service-account-issuer=test", "--service-account-key-file=key.pem", "--service-account-signing-key-file=key.pem",
+    `--etcd-servers=${etcd}`,
+    "--bind-address=127.0.0.1",
+    `--advertise-address=${network.gateway}`,
+    "--endpoint-reconciler-type=none",
+    `--service-cluster-ip-range=${network.serviceRange}`,
+    "--cert-dir=.",
+    "--token-auth-file=tokens.csv",
+    "--authorization-mode=RBAC",
+    "--service-account-issuer=test",
+    "--service-account-key-file=key.pem",
+    "--service-account-signing-key-file=key.pem",
     `--feature-gates=${featureGates}`,
   ]);
   await eventually("the API server is ready", () => api("GET", "/readyz"), patiently);
 
   // As with kubeadm, each controller has its own service account. The rollout policy relies on that.
   start("kube-controller-manager", [
-    `--kubeconfig=${KUBECONFIG}`, "--use-service-account-credentials", `--controllers=${CONTROLLERS}`, "--leader-elect=false",
-    "--secure-port=0", `--feature-gates=${featureGates}`,
+    `--kubeconfig=${KUBECONFIG}`,
+    "--use-service-account-credentials",
+    `--controllers=${CONTROLLERS}`,
+    "--leader-elect=false",
+    "--secure-port=0",
+    `--feature-gates=${featureGates}`,
   ]);
-  const labels = { "pod-security.kubernetes.io/enforce": "restricted", "pod-security.kubernetes.io/warn": "restricted" };
+  const labels = {
+    "pod-security.kubernetes.io/enforce": "restricted",
+    "pod-security.kubernetes.io/warn": "restricted",
+  };
   await api("POST", "/api/v1/namespaces", { metadata: { name: NAMESPACE, labels } });
   await eventually("the controllers run", () => api("GET", `${CORE}/serviceaccounts/default`), patiently);
 }

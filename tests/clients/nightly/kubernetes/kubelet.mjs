@@ -53,7 +53,10 @@ export class Kubelet {
     const { name, uid, labels } = pod.metadata;
     const machine = Number(labels["apps.kubernetes.io/pod-index"] ?? 0) % MACHINES.length;
     await api("POST", `${CORE}/pods/${name}/binding`, { metadata: { name }, target: { name: MACHINES[machine] } });
-    const container = new Container(pod, { link: await this.network.attach(), logFile: join(this.folder, `${name}.log`) });
+    const container = new Container(pod, {
+      link: await this.network.attach(),
+      logFile: join(this.folder, `${name}.log`),
+    });
     const tag = container.spec.image.split(":").at(-1);
     await container.create({ binary: this.images[tag] ?? this.images.latest, dnsCache: this.dnsCaches[machine] });
     this.#workers.set(uid, new PodWorker(container));

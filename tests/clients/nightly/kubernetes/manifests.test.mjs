@@ -30,7 +30,12 @@ describe("Kubernetes", { skip, concurrency: 5 }, () => {
     test(scenario, { skip: needsRelease && skipWithoutRelease(RELEASE) }, async (t) => {
       const images = { latest: resolve(BIN) };
       if (needsRelease) images[RELEASE] = unpack(RELEASE, folder);
-      const { failures, figures } = await runInSandbox({ trial: "../nightly/kubernetes/trial.mjs", scenario, images, timeout: 1_800_000 });
+      const { failures, figures } = await runInSandbox({
+        trial: "../nightly/kubernetes/trial.mjs",
+        scenario,
+        images,
+        timeout: 1_800_000,
+      });
       if (figures) t.diagnostic(JSON.stringify(figures));
       assert.deepEqual(failures, []);
     });

@@ -16,10 +16,13 @@ export class Network {
 
   async start() {
     // Without a fixed MAC address, a bridge changes its own as pods come and go.
-    await run("sh", ["-ec", `
+    await run("sh", [
+      "-ec",
+      `
       ip link set lo up
       ip link add pods address 02:00:00:00:00:01 up type bridge
-      ip address add ${this.gateway}${this.suffix} dev pods`]);
+      ip address add ${this.gateway}${this.suffix} dev pods`,
+    ]);
   }
 
   /// Creates a pod's network namespace. After `detach`, nothing responds at its address.
@@ -27,12 +30,15 @@ export class Network {
     this.#lastHost += 1;
     const name = `pod${this.#lastHost}`;
     const address = this.prefix + this.#lastHost;
-    await run("sh", ["-ec", `
+    await run("sh", [
+      "-ec",
+      `
       ip netns add ${name}
       ip link add ${name} up master pods type veth peer name eth0 netns ${name}
       ip -n ${name} address add ${address}${this.suffix} dev eth0
       ip -n ${name} link set eth0 up
-      ip -n ${name} link set lo up`]);
+      ip -n ${name} link set lo up`,
+    ]);
     return { address, namespace: `/run/netns/${name}`, detach: () => run("ip", ["link", "delete", name]) };
   }
 }

@@ -30,11 +30,15 @@ export function prepareShell(binary) {
 /// Runs commands that must all succeed, and returns their output.
 export function shell(commands) {
   console.log(`${new Date().toISOString()} $ ${commands}`);
-  return run("bash", ["-eo", "pipefail", "-c", commands], { cwd: HOME, env: { HOME, KUBECONFIG, PATH: `${HOME}/bin:${process.env.PATH}` } });
+  return run("bash", ["-eo", "pipefail", "-c", commands], {
+    cwd: HOME,
+    env: { HOME, KUBECONFIG, PATH: `${HOME}/bin:${process.env.PATH}` },
+  });
 }
 
 /// Runs a command of moim in a pod, with the operator's token.
-export const moim = (command, pod = "moim-0") => shell(`kubectl exec ${pod} -- env MOIM_TOKEN="$(head -1 admin.token)" moim ${command}`);
+export const moim = (command, pod = "moim-0") =>
+  shell(`kubectl exec ${pod} -- env MOIM_TOKEN="$(head -1 admin.token)" moim ${command}`);
 
 /// Sends a request that must succeed to a pod's admin port.
 export async function post(pod, path, body) {
@@ -45,7 +49,9 @@ export async function post(pod, path, body) {
 
 /// The shell blocks below a heading of a page in `src/docs/operate/`.
 export function printedCommands(page, heading) {
-  const blocks = new Page(`src/docs/operate/${page}`).blocks.filter((block) => block.heading === heading && block.lang === "sh");
+  const blocks = new Page(`src/docs/operate/${page}`).blocks.filter(
+    (block) => block.heading === heading && block.lang === "sh",
+  );
   assert.ok(blocks.length > 0, `${page} has no commands below "${heading}"`);
   return blocks.map(({ text }) => text);
 }

@@ -97,7 +97,11 @@ export class PodWorker {
     if (!probe) return;
     const { path, port } = probe.httpGet;
     const number = this.container.spec.ports.find(({ name }) => name === port)?.containerPort ?? port;
-    const options = { host: this.address, headers: { "user-agent": "kube-probe/1.34" }, timeout: probe.timeoutSeconds * 1000 };
+    const options = {
+      host: this.address,
+      headers: { "user-agent": "kube-probe/1.34" },
+      timeout: probe.timeoutSeconds * 1000,
+    };
     let failures = 0;
     await sleep((probe.initialDelaySeconds ?? 0) * 1000);
     while (process.running) {
@@ -116,7 +120,9 @@ export class PodWorker {
     this.#reported = summary;
     if (this.isReady) this.timesReady += 1;
     this.#log(`is ${summary}`);
-    const conditions = [{ type: "Ready", status: this.isReady ? "True" : "False", lastTransitionTime: new Date().toISOString() }];
+    const conditions = [
+      { type: "Ready", status: this.isReady ? "True" : "False", lastTransitionTime: new Date().toISOString() },
+    ];
     const status = { phase: this.#phase, podIP: this.address, podIPs: [{ ip: this.address }], conditions };
     await api("PATCH", `${this.path}/status`, { status });
   }

@@ -4,7 +4,17 @@ import { fileURLToPath } from "node:url";
 import { codeTitled } from "../../harness/manual.mjs";
 import { run } from "../../hosts/command.mjs";
 import { connect, everyoneIsServed, finishChat, startChat, startVisitors } from "./clients.mjs";
-import { addArgument, editManifest, moim, post, printedCommands, readFile, setImageTag, shell, writeManifest } from "./operator.mjs";
+import {
+  addArgument,
+  editManifest,
+  moim,
+  post,
+  printedCommands,
+  readFile,
+  setImageTag,
+  shell,
+  writeManifest,
+} from "./operator.mjs";
 import { allAvailable, allReady, assertPolicyHoldsRollout, evict, oneIsUnavailable, until } from "./stateful_set.mjs";
 
 /// The release over which the manifest must apply.
@@ -20,7 +30,8 @@ const RESTART = "kubectl rollout restart statefulset/moim";
 /// So many readiness probes outlast the minute over which a node counts refusals, and minReadySeconds after it.
 const LASTING_FAILURES = 50;
 
-const clusterIsHealthy = () => until("moim status --check-all passes", async () => (await moim("status --check-all")) === "");
+const clusterIsHealthy = () =>
+  until("moim status --check-all passes", async () => (await moim("status --check-all")) === "");
 
 async function install() {
   await shell(INSTALL);
@@ -48,7 +59,10 @@ async function keepingQuorum(kubelet, action) {
 async function rollOut(kubelet, commands) {
   const old = kubelet.pods;
   await keepingQuorum(kubelet, () => shell(commands).then(allReady));
-  assert.ok(old.every((pod) => pod.isTerminating), "every pod is replaced");
+  assert.ok(
+    old.every((pod) => pod.isTerminating),
+    "every pod is replaced",
+  );
 }
 
 /// Kills the container of moim-0, and keeps it from starting again in that pod.
@@ -143,7 +157,8 @@ async function restartWithStaleDns(kubelet) {
   await until("the leader has stopped", () => leader.exits > 0);
   kubelet.dnsCaches[1].isFrozen = true;
   const [room] = chat.ledger.rooms();
-  for (const name of ["moim-0", "moim-2"]) await post(kubelet.pod(name), `/v1/rooms/${room}/messages`, { text: "hello" });
+  for (const name of ["moim-0", "moim-2"])
+    await post(kubelet.pod(name), `/v1/rooms/${room}/messages`, { text: "hello" });
   await everyoneIsServed(chat);
   kubelet.mayStart = () => true;
   await allReady();
@@ -157,7 +172,10 @@ async function applyBadChange(kubelet, limit) {
   const hasFailedForGood = (pod) => pod.failedProbes >= LASTING_FAILURES || pod.exits >= 4;
   const hasReturned = (pod) => !old.includes(pod) && pod.timesReady > 1;
   await shell(APPLY);
-  await until("the rollout stops or goes too far", () => replaced() > limit || kubelet.pods.some((pod) => hasFailedForGood(pod) || hasReturned(pod)));
+  await until(
+    "the rollout stops or goes too far",
+    () => replaced() > limit || kubelet.pods.some((pod) => hasFailedForGood(pod) || hasReturned(pod)),
+  );
   assert.ok(!kubelet.pods.some(hasReturned), "a withdrawn pod has turned ready again");
   assert.ok(replaced() <= limit, `the change has reached ${replaced()} pods`);
   await assert.rejects(evict("moim-0"), /disruption budget/);
@@ -266,10 +284,15 @@ async function restore() {
   await shell(copy);
 
   for (const step of printedCommands("backup.md", "Restore in Kubernetes")) await shell(step);
-  await until("three nodes vote", async () => (await moim("node list")).includes("3 voters; can tolerate losing 1 of them"));
+  await until("three nodes vote", async () =>
+    (await moim("node list")).includes("3 voters; can tolerate losing 1 of them"),
+  );
   await clusterIsHealthy();
   await client.ok("message", { room, text: "after it" });
-  assert.deepEqual((await client.ok("history", { room })).messages.map(({ text }) => text), ["kept", "after it"]);
+  assert.deepEqual(
+    (await client.ok("history", { room })).messages.map(({ text }) => text),
+    ["kept", "after it"],
+  );
   // An export needs a temporary file, although the root is read-only.
   assert.match(await moim("export -", "moim-2"), /"kept"/);
 }
@@ -292,9 +315,15 @@ export const SCENARIOS = {
   "a limit that refuses messages stops at one pod": { run: badDeploy(lowLimit, { hasVisitors: true }) },
   "deleting the old pods finishes an intended lockout": { run: lockOutOnPurpose },
   "a pod that cannot start stops the rollout": { run: badDeploy(unknownFlag, { hasVisitors: true }) },
-  "the upgrade from the released manifest waits while a pod is down": { run: upgradeWhilePodIsDown, needsRelease: true },
+  "the upgrade from the released manifest waits while a pod is down": {
+    run: upgradeWhilePodIsDown,
+    needsRelease: true,
+  },
   "deleting the broken pod frees a stuck rollout": { run: repairStuckRollout },
-  "deleting the bad pod frees a correction under MaxUnavailableStatefulSet": { run: correctWithFeatureGate, featureGates: "MaxUnavailableStatefulSet=true" },
+  "deleting the bad pod frees a correction under MaxUnavailableStatefulSet": {
+    run: correctWithFeatureGate,
+    featureGates: "MaxUnavailableStatefulSet=true",
+  },
   "a partition holds the last pod back": { run: holdLastPodBack },
   "a rollout works after scaling to five pods and back": { run: scale },
   "a restart loses nothing": { run: restart },

@@ -49,7 +49,9 @@ export class DnsCache {
 
   update(endpoints) {
     if (this.isFrozen) return;
-    const records = endpoints.filter(({ hostname }) => hostname).map(({ address, hostname, service }) => `${address} ${hostname}.${service}\n`);
+    const records = endpoints
+      .filter(({ hostname }) => hostname)
+      .map(({ address, hostname, service }) => `${address} ${hostname}.${service}\n`);
     writeFileSync(`${this.directory}/next`, records.join(""));
     renameSync(`${this.directory}/next`, `${this.directory}/hosts`);
   }

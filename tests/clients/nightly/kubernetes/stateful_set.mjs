@@ -11,7 +11,8 @@ function allPodsAre(field) {
   return until(`all pods are updated, and among the ${field}`, async () => {
     const { metadata, spec, status } = await api("GET", `/apis/apps/v1/namespaces/${NAMESPACE}/statefulsets/moim`);
     assert.equal(status.observedGeneration, metadata.generation);
-    for (const count of ["replicas", "updatedReplicas", field]) assert.equal(status[count], spec.replicas, JSON.stringify(status));
+    for (const count of ["replicas", "updatedReplicas", field])
+      assert.equal(status[count], spec.replicas, JSON.stringify(status));
     return true;
   });
 }
@@ -30,9 +31,12 @@ export function oneIsUnavailable() {
 /// Waits for the controller's attempt to delete a pod, and checks that the policy has refused it.
 export async function assertPolicyHoldsRollout() {
   const isAttempt = ({ reason }) => ["SuccessfulDelete", "FailedDelete"].includes(reason);
-  const { message } = await until("the controller tries to delete a pod", async () => (await list(`${CORE}/events`)).find(isAttempt));
+  const { message } = await until("the controller tries to delete a pod", async () =>
+    (await list(`${CORE}/events`)).find(isAttempt),
+  );
   assert.match(message, /the rollout waits until all pods of moim are available/);
 }
 
 /// Evicts a pod, as `kubectl drain` does.
-export const evict = (name) => api("POST", `${CORE}/pods/${name}/eviction`, { apiVersion: "policy/v1", kind: "Eviction", metadata: { name } });
+export const evict = (name) =>
+  api("POST", `${CORE}/pods/${name}/eviction`, { apiVersion: "policy/v1", kind: "Eviction", metadata: { name } });

@@ -24,7 +24,12 @@ export async function buildImage(folder, buildArguments) {
     await buildah("commit", "--rm", container, `localhost/${name}`);
     return `localhost/${name}`;
   };
-  const rustVariables = [`PATH=${IMAGE_TOOLCHAIN}/bin:${PATH}`, `CARGO_HOME=${IMAGE_CARGO_HOME}`, "CARGO_NET_OFFLINE=true", "CARGO_INCREMENTAL=0"];
+  const rustVariables = [
+    `PATH=${IMAGE_TOOLCHAIN}/bin:${PATH}`,
+    `CARGO_HOME=${IMAGE_CARGO_HOME}`,
+    "CARGO_NET_OFFLINE=true",
+    "CARGO_INCREMENTAL=0",
+  ];
   const baseImages = {
     BUILD_IMAGE: await baseImage("rust", debianSystem("ca-certificates", "gcc", "libc6-dev"), ...rustVariables),
     RUNTIME_IMAGE: await baseImage("debian", debianSystem(), `PATH=${PATH}`),
@@ -37,10 +42,17 @@ export async function buildImage(folder, buildArguments) {
     if (existsSync(source)) cpSync(source, join(folder, "cargo", part), { recursive: true });
   }
   await buildah(
-    "build", "--isolation=chroot", "--format=docker", "--pull-never", "--ulimit=nofile=1024:1024",
-    `--volume=${folder}/cargo:${IMAGE_CARGO_HOME}`, `--volume=${toolchain}:${IMAGE_TOOLCHAIN}:ro`,
+    "build",
+    "--isolation=chroot",
+    "--format=docker",
+    "--pull-never",
+    "--ulimit=nofile=1024:1024",
+    `--volume=${folder}/cargo:${IMAGE_CARGO_HOME}`,
+    `--volume=${toolchain}:${IMAGE_TOOLCHAIN}:ro`,
     ...Object.entries({ ...baseImages, ...buildArguments }).map(([name, value]) => `--build-arg=${name}=${value}`),
-    "--file=scripts/deploy/Dockerfile", "--tag=moim", ".",
+    "--file=scripts/deploy/Dockerfile",
+    "--tag=moim",
+    ".",
   );
   const { config } = JSON.parse(await buildah("inspect", "--type=image", "moim")).Docker;
   return { root: await buildah("mount", await buildah("from", "--pull-never", "moim")), config };

@@ -37,7 +37,9 @@ export async function runTrial({ folder, image, compose }) {
   await Promise.all(nodes.map(up));
   await eventually("HAProxy has found a node", async () => (await http(3000, "/readyz")).status === 200);
 
-  const auth = (user) => ({ token: token(secret("nodes/jwt.secret"), { sub: user, exp: Math.floor(Date.now() / 1000) + 3600 }) });
+  const auth = (user) => ({
+    token: token(secret("nodes/jwt.secret"), { sub: user, exp: Math.floor(Date.now() / 1000) + 3600 }),
+  });
   const load = await Load.start({ urls: ["http://127.0.0.1:3000"], clients: 12, rooms: 4, rate: 10, auth });
   const ids = load.members.map(({ client }) => client.socket.id).sort();
   for (const node of nodes) {
@@ -48,12 +50,18 @@ export async function runTrial({ folder, image, compose }) {
   }
   const failures = await load.finish({ demand: { reconnects: ids.length } });
 
-  const stateOf = ({ address }) => http(3100, "/v1/state", { host: address, headers: { authorization: `Bearer ${secret("admin.token")}` } });
+  const stateOf = ({ address }) =>
+    http(3100, "/v1/state", { host: address, headers: { authorization: `Bearer ${secret("admin.token")}` } });
   for (const node of nodes) assert.deepEqual(Object.keys((await stateOf(node)).json.sids).sort(), ids);
 
   // sed replaces the file, which a mount of the single file would not show.
-  const [, nextOperator] = (await run("chroot", [image.root, "moim", "token", "admin", "--role=operate", "--name=next"])).split("\n");
+  const [, nextOperator] = (
+    await run("chroot", [image.root, "moim", "token", "admin", "--role=operate", "--name=next"])
+  ).split("\n");
   await run("sed", ["-i", `1c ${nextOperator}`, join(folder, "secrets/nodes/operators")]);
-  for (const node of nodes) await eventually(`${node.name} refuses the old token`, async () => (await stateOf(node)).status === 401, { every: 500 });
+  for (const node of nodes)
+    await eventually(`${node.name} refuses the old token`, async () => (await stateOf(node)).status === 401, {
+      every: 500,
+    });
   return { failures, summary: load.ledger.report() };
 }

@@ -22,7 +22,14 @@ export async function makeBridge() {
 export class Container {
   /// `folder` has the secrets, and gets the log.
   constructor(name, { image, compose, folder }) {
-    Object.assign(this, { name, image, folder, service: compose.services[name], root: `/run/${name}`, logFile: join(folder, `${name}.log`) });
+    Object.assign(this, {
+      name,
+      image,
+      folder,
+      service: compose.services[name],
+      root: `/run/${name}`,
+      logFile: join(folder, `${name}.log`),
+    });
   }
 
   /// Mounts the container's file system, with its volume and its secrets.
@@ -30,22 +37,41 @@ export class Container {
     const [data, secrets] = this.service.volumes;
     const [volume, mountPoint] = data.split(":");
     // A new volume gets the owner and the mode of the image's folder.
-    await shell(`
+    await shell(
+      `
       mkdir ${this.root}
       mount --bind -o ro "$1" ${this.root}
       cp --archive "$1${mountPoint}" /run/volume-${volume}
       mount --bind /run/volume-${volume} ${this.root}${mountPoint}
       mount --bind /run/resolv.conf ${this.root}/etc/resolv.conf
       mount -t tmpfs tmpfs ${this.root}/run
-      mount --mkdir --bind -o ro "$2" ${this.root}${secrets.target}`, this.image.root, join(this.folder, secrets.source));
+      mount --mkdir --bind -o ro "$2" ${this.root}${secrets.target}`,
+      this.image.root,
+      join(this.folder, secrets.source),
+    );
   }
 
   /// The arguments of `nsenter` that run a command in the container.
   #inside(command) {
-    const variables = [...this.image.config.Env, ...Object.entries(this.service.environment).map((pair) => pair.join("="))];
+    const variables = [
+      ...this.image.config.Env,
+      ...Object.entries(this.service.environment).map((pair) => pair.join("=")),
+    ];
     return [
-      `--net=/run/netns/${this.network}`, "unshare", "--pid", "--kill-child", `--mount-proc=${this.root}/proc`, "prlimit", "--nofile=1024",
-      "chroot", `--userspec=${this.image.config.User}`, this.root, "env", "--ignore-environment", ...variables, ...command,
+      `--net=/run/netns/${this.network}`,
+      "unshare",
+      "--pid",
+      "--kill-child",
+      `--mount-proc=${this.root}/proc`,
+      "prlimit",
+      "--nofile=1024",
+      "chroot",
+      `--userspec=${this.image.config.User}`,
+      this.root,
+      "env",
+      "--ignore-environment",
+      ...variables,
+      ...command,
     ];
   }
 
@@ -53,13 +79,18 @@ export class Container {
   async start() {
     lastHost += 1;
     [this.network, this.address] = [`net${lastHost}`, `172.18.0.${lastHost}`];
-    await shell(`
+    await shell(
+      `
       ip netns add $1
       ip link add $1 up master bridge0 type veth peer name eth0 netns $1
       ip -n $1 address add ${this.address}/16 dev eth0
       ip -n $1 link set eth0 up
-      ip -n $1 link set lo up`, this.network);
-    this.process = spawnGuarded("nsenter", this.#inside([...this.image.config.Entrypoint, ...this.image.config.Cmd]), { logFile: this.logFile });
+      ip -n $1 link set lo up`,
+      this.network,
+    );
+    this.process = spawnGuarded("nsenter", this.#inside([...this.image.config.Entrypoint, ...this.image.config.Cmd]), {
+      logFile: this.logFile,
+    });
   }
 
   /// Sends SIGTERM to process 1, and removes the container's address after its exit. Returns the exit code.

@@ -15,7 +15,11 @@ const SCRIPT = fileURLToPath(new URL("../../../../scripts/train.sh", import.meta
 test("the training passes under a hard limit of 1,024 open files", async (t) => {
   const folder = mkdtempSync(join(tmpdir(), "moim-test-training-"));
   t.after(() => rmSync(folder, { recursive: true }));
-  const options = { env: { ...process.env, TMPDIR: folder, MOIM_TRAINING_PORT: await freeDevPort() }, encoding: "utf8", timeout: 600_000 };
+  const options = {
+    env: { ...process.env, TMPDIR: folder, MOIM_TRAINING_PORT: await freeDevPort() },
+    encoding: "utf8",
+    timeout: 600_000,
+  };
   const { status, stderr } = spawnSync("sh", ["-c", 'ulimit -n 1024 && exec "$0" "$@"', SCRIPT, BIN, folder], options);
   assert.equal(status, 0, stderr);
   assert.doesNotMatch(readFileSync(join(folder, "dev.log"), "utf8"), /starting it again/);

@@ -8,7 +8,15 @@ import { spawnSync } from "node:child_process";
 import { readdirSync } from "node:fs";
 import { metric, percentile, processorTime, sum } from "../../bench/common.mjs";
 import {
-  NO_USER_LIMITS, Writers, byId, importHistory, proseGenerator, request, roomNames, rotateNodes, underLoad,
+  NO_USER_LIMITS,
+  Writers,
+  byId,
+  importHistory,
+  proseGenerator,
+  request,
+  roomNames,
+  rotateNodes,
+  underLoad,
 } from "../../harness/aged.mjs";
 import { Client } from "../../harness/client.mjs";
 import { withCluster } from "../../harness/cluster.mjs";
@@ -29,7 +37,11 @@ const PEAK = 0.95;
 /// The resources of a node. `limit` gives the highest allowed peak from the peak of the quarter before.
 const RESOURCES = [
   { name: "memory, MiB", read: (node) => Math.round(node.residentKib / 1024), limit: (peak) => peak * 1.15 },
-  { name: "disk, MiB", read: (node) => parseInt(spawnSync("du", ["-sm", node.data]).stdout), limit: (peak) => peak * 1.15 },
+  {
+    name: "disk, MiB",
+    read: (node) => parseInt(spawnSync("du", ["-sm", node.data]).stdout),
+    limit: (peak) => peak * 1.15,
+  },
   { name: "open files", read: (node) => readdirSync(`/proc/${node.pid}/fd`).length, limit: (peak) => peak + 16 },
 ];
 
@@ -72,8 +84,18 @@ class Traffic {
       client.dropTransport();
       const last = await this.send(room);
       await client.next("message", ({ id }) => id === last, { every: 25 });
-      const due = this.histories.get(room).map(({ id }) => id).filter((id) => id >= first && id <= last);
-      assert.deepEqual(client.messages(room).map(({ id }) => id).filter((id) => due.includes(id)), due, `${client.user} in ${room}`);
+      const due = this.histories
+        .get(room)
+        .map(({ id }) => id)
+        .filter((id) => id >= first && id <= last);
+      assert.deepEqual(
+        client
+          .messages(room)
+          .map(({ id }) => id)
+          .filter((id) => due.includes(id)),
+        due,
+        `${client.user} in ${room}`,
+      );
       await request(client.socket, "leave", room);
       // Half of the visitors vanish without a disconnect, so their sessions have to expire.
       if (random.chance(0.5)) client.dropTransport();
@@ -94,47 +116,55 @@ async function watch(nodes, traffic, samples) {
     const snapshots = await Promise.all(nodes.map((node) => metric(node, "moim_raft_snapshots_total")));
     const figures = Object.entries({ ...values, snapshots }).map(([name, each]) => `${name} ${each.join("/")}`);
     const cpu = Math.round(sum([process, ...nodes].map(processorTime)) / 1000);
-    console.log(`${second} s: ${traffic.messages} messages; ${traffic.visits} visits; ${figures.join("; ")}; CPU ${cpu} s`);
+    console.log(
+      `${second} s: ${traffic.messages} messages; ${traffic.visits} visits; ${figures.join("; ")}; CPU ${cpu} s`,
+    );
   }
 }
 
 /// Prints the peaks of all quarters, and returns the lines of the resources that have grown in the last quarter.
 function reportGrowth(nodes, samples) {
-  return RESOURCES.flatMap(({ name, limit }) => nodes.flatMap((node, nth) => {
-    const valuesOf = (wanted) => samples.filter(({ quarter }) => quarter === wanted).map(({ values }) => values[name][nth]);
-    const peaks = [1, 2, 3, 4].map((quarter) => percentile(valuesOf(quarter), PEAK));
-    const line = `${node.name}, ${name}: the peaks of the quarters are ${peaks.join(", ")}`;
-    console.log(line);
-    return peaks[3] <= limit(peaks[2]) ? [] : [line];
-  }));
+  return RESOURCES.flatMap(({ name, limit }) =>
+    nodes.flatMap((node, nth) => {
+      const valuesOf = (wanted) =>
+        samples.filter(({ quarter }) => quarter === wanted).map(({ values }) => values[name][nth]);
+      const peaks = [1, 2, 3, 4].map((quarter) => percentile(valuesOf(quarter), PEAK));
+      const line = `${node.name}, ${name}: the peaks of the quarters are ${peaks.join(", ")}`;
+      console.log(line);
+      return peaks[3] <= limit(peaks[2]) ? [] : [line];
+    }),
+  );
 }
 
 const settings = { ...NO_USER_LIMITS, "history.size": HISTORY_SIZE, "mid.window": "5m" };
 
-test("steady load loses nothing, and memory, disk and open files stay level", withCluster({ settings }, async ({ cluster, t, cleanup }) => {
-  const { nodes } = cluster;
-  const [traffic, samples, failures] = [new Traffic(), [], []];
-  cleanup(() => traffic.writers.close());
-  await traffic.start(nodes);
+test(
+  "steady load loses nothing, and memory, disk and open files stay level",
+  withCluster({ settings }, async ({ cluster, t, cleanup }) => {
+    const { nodes } = cluster;
+    const [traffic, samples, failures] = [new Traffic(), [], []];
+    cleanup(() => traffic.writers.close());
+    await traffic.start(nodes);
 
-  // A failed message or visit fails the test at its end, so that the run still gives its figures.
-  const record = ({ message }) => {
-    console.log(`failed: ${message}`);
-    failures.push(message);
-  };
-  const messages = { rate: MESSAGES_PER_SECOND, action: () => traffic.send(random.pick(ROOMS)).catch(record) };
-  const visits = { rate: VISITS_PER_SECOND, concurrency: 4, action: () => traffic.visit(nodes).catch(record) };
-  await underLoad(messages, () => underLoad(visits, () => watch(nodes, traffic, samples)));
-  const grown = reportGrowth(nodes, samples);
+    // A failed message or visit fails the test at its end, so that the run still gives its figures.
+    const record = ({ message }) => {
+      console.log(`failed: ${message}`);
+      failures.push(message);
+    };
+    const messages = { rate: MESSAGES_PER_SECOND, action: () => traffic.send(random.pick(ROOMS)).catch(record) };
+    const visits = { rate: VISITS_PER_SECOND, concurrency: 4, action: () => traffic.visit(nodes).catch(record) };
+    await underLoad(messages, () => underLoad(visits, () => watch(nodes, traffic, samples)));
+    const grown = reportGrowth(nodes, samples);
 
-  await cluster.stateHashes();
-  for (const node of nodes) {
-    for await (const [room, history] of traffic.writers.readHistories(node)) {
-      assert.equal(history.length, HISTORY_SIZE, `${room} on ${node.name} has ${history.length} messages`);
-      assert.deepEqual(history, traffic.histories.get(room), `${room} on ${node.name} has its newest messages`);
+    await cluster.stateHashes();
+    for (const node of nodes) {
+      for await (const [room, history] of traffic.writers.readHistories(node)) {
+        assert.equal(history.length, HISTORY_SIZE, `${room} on ${node.name} has ${history.length} messages`);
+        assert.deepEqual(history, traffic.histories.get(room), `${room} on ${node.name} has its newest messages`);
+      }
     }
-  }
-  assert.deepEqual(failures, []);
-  if (SECONDS >= HOUR) assert.deepEqual(grown, []);
-  else t.diagnostic("the peaks are not checked, because a run of less than an hour has too few cycles");
-}));
+    assert.deepEqual(failures, []);
+    if (SECONDS >= HOUR) assert.deepEqual(grown, []);
+    else t.diagnostic("the peaks are not checked, because a run of less than an hour has too few cycles");
+  }),
+);

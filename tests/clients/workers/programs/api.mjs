@@ -4,12 +4,15 @@ import { config, createIo, serve } from "../runtime.mjs";
 
 const io = createIo();
 addProbes(io.sockets);
-io.use((socket, next) => next(socket.handshake.auth.banned && Object.assign(new Error("banned"), { data: { days: 3 } })));
+io.use((socket, next) =>
+  next(socket.handshake.auth.banned && Object.assign(new Error("banned"), { data: { days: 3 } })),
+);
 io.on("census", (value, ack) => ack([config.name, value]));
 io.on("notice", (text) => console.log("notice", text));
 
 /// Follows a path such as `["io", ["to", "room"], "local", ["emit", "event"]]`.
-const follow = (roots, path) => path.reduce((object, part) => (Array.isArray(part) ? object[part[0]](...part.slice(1)) : object[part]), roots);
+const follow = (roots, path) =>
+  path.reduce((object, part) => (Array.isArray(part) ? object[part[0]](...part.slice(1)) : object[part]), roots);
 
 let rounds = 0;
 
@@ -47,19 +50,30 @@ io.on("connection", (socket) => {
     }
   });
   socket.on("fetch", async (room, ack) => {
-    ack((await io.in(room).fetchSockets()).map(({ id, rooms, data, handshake }) => ({ id, rooms: [...rooms], data, auth: handshake.auth })));
+    ack(
+      (await io.in(room).fetchSockets()).map(({ id, rooms, data, handshake }) => ({
+        id,
+        rooms: [...rooms],
+        data,
+        auth: handshake.auth,
+      })),
+    );
   });
   socket.on("call fetched", async (id, path, ack) => ack(await follow((await io.in(id).fetchSockets())[0], path)));
   socket.on("set by reference", (profile, ack) => ack((data.profile = profile)));
   socket.on("set in a timer", (mood) => setTimeout(() => socket.emit("set", (socket.data.profile.mood = mood))));
   socket.on("round", emitRound);
-  socket.on("disconnecting", (reason) => console.log("disconnecting", socket.id, reason, [...socket.rooms].slice(1).join()));
+  socket.on("disconnecting", (reason) =>
+    console.log("disconnecting", socket.id, reason, [...socket.rooms].slice(1).join()),
+  );
 });
 
 const greet = (socket) => {
   socket.on("shout", (text) => socket.nsp.emit("shouted", `${text} in ${socket.nsp.name}`));
 };
-io.of(/^\/tenant-\d+$/).use((socket, next) => next(socket.nsp.name === "/tenant-0" ? new Error("closed") : undefined)).on("connection", greet);
+io.of(/^\/tenant-\d+$/)
+  .use((socket, next) => next(socket.nsp.name === "/tenant-0" ? new Error("closed") : undefined))
+  .on("connection", greet);
 io.of((name, auth, next) => next(null, auth.invitation === name)).on("connection", greet);
 
 await serve(io);

@@ -36,6 +36,7 @@ io.on("connection", (socket) => {
     io.local.to(room).emit("heard", "local");
     ack(io.emit("heard", "all"));
   });
-  if (config.callsAtDisconnect) socket.on("disconnect", async () => console.log("result", JSON.stringify(await callCluster())));
+  if (config.callsAtDisconnect)
+    socket.on("disconnect", async () => console.log("result", JSON.stringify(await callCluster())));
 });
 await serve(io);

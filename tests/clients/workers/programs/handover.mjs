@@ -41,7 +41,11 @@ async function middleware(socket, next) {
 
 async function onConnection(socket) {
   const { id, moved, recovered, replaying } = socket;
-  console.log("connection", id, JSON.stringify({ moved, recovered, replaying, rooms: [...socket.rooms], count: socket.data.count }));
+  console.log(
+    "connection",
+    id,
+    JSON.stringify({ moved, recovered, replaying, rooms: [...socket.rooms], count: socket.data.count }),
+  );
   logEndings(socket, { hasOnRelease: kindOf(socket) !== "without onRelease" });
   socket.data.pool = { size: 1, database: new Database() };
   if (!moved) {
@@ -65,7 +69,15 @@ async function onConnection(socket) {
   });
   socket.on("describe", (ack) => {
     const { pool, count, ...data } = socket.data;
-    const state = { id, connection: socket.conn.id, transport: socket.conn.transport.name, handshake: socket.handshake, rooms: [...socket.rooms], data: show(data), cart: show(carts.get(id)) };
+    const state = {
+      id,
+      connection: socket.conn.id,
+      transport: socket.conn.transport.name,
+      handshake: socket.handshake,
+      rooms: [...socket.rooms],
+      data: show(data),
+      cart: show(carts.get(id)),
+    };
     socket.data.count++;
     ack({ state, count, pool: pool.database.worker, flags: [socket.moved, socket.recovered, socket.replaying] });
   });

@@ -28,17 +28,34 @@ const KINDS = {
   "state of 3 MiB": { save: () => "x".repeat(3 << 20), restore: (_socket, saved) => saved.length === 3 << 20 },
   "state changes": { save: () => ++saves },
   "middleware refuses": { middleware: () => new Error("token expired") },
-  "middleware ends other sessions": { first: enterOwnRoom, middleware: () => void io.in("one session").disconnectSockets(true) },
+  "middleware ends other sessions": {
+    first: enterOwnRoom,
+    middleware: () => void io.in("one session").disconnectSockets(true),
+  },
   "engine ends other sessions": { first: (socket) => socket.join("one connection") },
   "middleware hangs": { middleware: never },
-  "middleware changes data": { login: (socket) => (socket.data.role = "guest"), middleware: (socket) => void (socket.data.role = "admin") },
+  "middleware changes data": {
+    login: (socket) => (socket.data.role = "guest"),
+    middleware: (socket) => void (socket.data.role = "admin"),
+  },
   "middleware joins": { middleware: (socket) => void socket.join("lobby") },
   "middleware joins with socketsJoin": { middleware: (socket) => void io.in(socket.id).socketsJoin("lobby") },
   "handler disconnects": { connection: (socket) => socket.disconnect() },
   "handler hangs": { connection: never },
-  "handler changes data": { login: (socket) => (socket.data.score = 7), connection: (socket) => (socket.data.score = 0) },
-  "handler sets a deleted key": { first: (socket) => (socket.data.trial = true), login: (socket) => delete socket.data.trial, connection: (socket) => (socket.data.trial = true) },
-  "handler joins": { first: (socket) => socket.join("lobby"), login: (socket) => socket.leave("lobby"), connection: (socket) => socket.join("lobby") },
+  "handler changes data": {
+    login: (socket) => (socket.data.score = 7),
+    connection: (socket) => (socket.data.score = 0),
+  },
+  "handler sets a deleted key": {
+    first: (socket) => (socket.data.trial = true),
+    login: (socket) => delete socket.data.trial,
+    connection: (socket) => (socket.data.trial = true),
+  },
+  "handler joins": {
+    first: (socket) => socket.join("lobby"),
+    login: (socket) => socket.leave("lobby"),
+    connection: (socket) => socket.join("lobby"),
+  },
   "handler repeats itself": { first: enter, connection: enter },
   "restore declines": { restore: () => false },
   "restore declines without onRelease": { restore: () => false, hasOnRelease: false },
@@ -58,14 +75,28 @@ const KINDS = {
   "request is lost": { login: (socket) => (socket.request.user = "ada") },
   "handshake is lost": { login: (socket) => (socket.handshake.user = "ada") },
   "instance is lost": { login: (socket) => (socket.data.user = new User()) },
-  "value is outdated": { first: (socket) => (socket.role = "admin"), login: (socket) => (socket.role = "guest"), connection: (socket) => (socket.role = "admin") },
-  "field is outdated": { first: (socket) => (socket.user = { role: "admin" }), login: (socket) => (socket.user.role = "guest"), connection: (socket) => (socket.user = { role: "admin" }) },
-  "field of an instance is outdated": { first: addUser, login: (socket) => socket.data.user.rights.pop(), connection: addUser },
+  "value is outdated": {
+    first: (socket) => (socket.role = "admin"),
+    login: (socket) => (socket.role = "guest"),
+    connection: (socket) => (socket.role = "admin"),
+  },
+  "field is outdated": {
+    first: (socket) => (socket.user = { role: "admin" }),
+    login: (socket) => (socket.user.role = "guest"),
+    connection: (socket) => (socket.user = { role: "admin" }),
+  },
+  "field of an instance is outdated": {
+    first: addUser,
+    login: (socket) => socket.data.user.rights.pop(),
+    connection: addUser,
+  },
   "date is outdated": { first: addDate, login: (socket) => socket.user.until.setTime(1), connection: addDate },
   "index 0 is lost": { login: (socket) => (socket.player = 0) },
   "shared object has changed": { first: share, login: () => table.round++, connection: share },
   "shared object has changed too": { first: share, connection: share },
-  "empty properties are lost": { login: (socket) => Object.assign(socket, { isMuted: false, tabs: [], seen: new Set() }) },
+  "empty properties are lost": {
+    login: (socket) => Object.assign(socket, { isMuted: false, tabs: [], seen: new Set() }),
+  },
 };
 
 function enter(socket) {
@@ -85,12 +116,19 @@ function logIn(socket) {
 
 /// The engine cannot tell a moved client, so the next worker treats only the first request of each kind as one.
 const seen = new Set();
-const isMoved = ({ headers }, kind) => config.isNext && headers.kind === kind && !seen.has(kind) && Boolean(seen.add(kind));
+const isMoved = ({ headers }, kind) =>
+  config.isNext && headers.kind === kind && !seen.has(kind) && Boolean(seen.add(kind));
 const kindOf = (socket) => KINDS[socket.handshake.auth.kind] ?? {};
 
 const io = createIo({ allowRequest: (request, done) => done(null, !isMoved(request, "allowRequest refuses")) });
-io.engine.use((request, _response, next) => next(void (isMoved(request, "engine ends other sessions") && io.in("one connection").disconnectSockets(true))));
-io.engine.use((request, _response, next) => isMoved(request, "engine hangs") || next(isMoved(request, "engine refuses") ? new Error("session expired") : undefined));
+io.engine.use((request, _response, next) =>
+  next(void (isMoved(request, "engine ends other sessions") && io.in("one connection").disconnectSockets(true))),
+);
+io.engine.use(
+  (request, _response, next) =>
+    isMoved(request, "engine hangs") ||
+    next(isMoved(request, "engine refuses") ? new Error("session expired") : undefined),
+);
 
 for (const name of config.isNext ? ["/", "/second"] : ["/", "/second", "/removed"]) {
   io.of(name).use(async (socket, next) => next(socket.moved ? await kindOf(socket).middleware?.(socket) : undefined));
@@ -109,4 +147,10 @@ for (const name of config.isNext ? ["/", "/second"] : ["/", "/second", "/removed
     return (socket.moved ? kind.connection : kind.first)?.(socket);
   });
 }
-await serve(io, { handover: { save: (socket) => kindOf(socket).save?.(), restore: (socket, saved) => kindOf(socket).restore?.(socket, saved), version: config.version } });
+await serve(io, {
+  handover: {
+    save: (socket) => kindOf(socket).save?.(),
+    restore: (socket, saved) => kindOf(socket).restore?.(socket, saved),
+    version: config.version,
+  },
+});

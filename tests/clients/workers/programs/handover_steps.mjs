@@ -20,7 +20,8 @@ async function pause(step) {
 function block(step) {
   if (config.pauseAt !== step) return;
   console.log("paused");
-  while (!existsSync(join(config.folder, `${config.name}.flag`))) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10);
+  while (!existsSync(join(config.folder, `${config.name}.flag`)))
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10);
 }
 
 io.use(async (socket, next) => {

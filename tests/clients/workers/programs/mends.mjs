@@ -23,7 +23,9 @@ async function pauseMove(socket, next) {
 
 addFeed(namespace("/feed").use(pauseMove));
 
-const drafts = namespace("/drafts").on("connection", (socket) => socket.on("open", (room, ack) => ack(socket.join(room))));
+const drafts = namespace("/drafts").on("connection", (socket) =>
+  socket.on("open", (room, ack) => ack(socket.join(room))),
+);
 
 class Api {
   worker = config.name;
@@ -38,7 +40,10 @@ roles.on("demote", (ack) => {
   for (const socket of roles.sockets.values()) socket.data.role = "guest";
   ack(roles.sockets.size);
 });
-io.httpServer.on("request", async ({ url }, response) => url === "/demote" && response.end(String(await roles.serverSideEmitWithAck("demote"))));
+io.httpServer.on(
+  "request",
+  async ({ url }, response) => url === "/demote" && response.end(String(await roles.serverSideEmitWithAck("demote"))),
+);
 
 const roomOfProcess = randomUUID();
 namespace("/random").on("connection", (socket) => socket.on("login", (ack) => ack(socket.join(roomOfProcess))));
@@ -46,7 +51,10 @@ namespace("/random").on("connection", (socket) => socket.on("login", (ack) => ac
 namespace("/client").on("connection", (socket) => socket.on("sign in", (ack) => ack((socket.client.user = "ada"))));
 
 const waiting = [];
-const news = namespace("/news").on("connection", (socket) => waiting.push(socket.id) === 1 && setTimeout(() => news.emit("came", waiting.splice(0)), 50));
+const news = namespace("/news").on(
+  "connection",
+  (socket) => waiting.push(socket.id) === 1 && setTimeout(() => news.emit("came", waiting.splice(0)), 50),
+);
 
 await serve(io, { move: { replay: ["open", "login"], skip: ["sign in"] } });
 // `moim()` replaces the adapter.

@@ -49,7 +49,8 @@ class Gateway {
 
 class Root {}
 
-for (const name of ["login", "say", "report"]) SubscribeMessage(name)(Gateway.prototype, name, Object.getOwnPropertyDescriptor(Gateway.prototype, name));
+for (const name of ["login", "say", "report"])
+  SubscribeMessage(name)(Gateway.prototype, name, Object.getOwnPropertyDescriptor(Gateway.prototype, name));
 WebSocketGateway({ namespace: "nest", connectionStateRecovery: config.recovery })(Gateway);
 Module({ providers: [Gateway] })(Root);
 

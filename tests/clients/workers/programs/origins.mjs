@@ -11,10 +11,13 @@ const OPTIONS = {
 };
 const io = new Server(createServer(), { cors: OPTIONS[config.cors], ...(transports && { transports }) });
 if (config.cors === "headers") io.engine.on("headers", (headers) => (headers["Access-Control-Allow-Origin"] = allowed));
-if (config.narrows) io.engine.use((_request, response, next) => next(response.removeHeader("access-control-allow-origin")));
+if (config.narrows)
+  io.engine.use((_request, response, next) => next(response.removeHeader("access-control-allow-origin")));
 if (config.tickets) {
   const used = new Set();
-  io.engine.use(({ _query: { ticket } }, _response, next) => next(used.has(ticket) ? new Error("used") : void used.add(ticket)));
+  io.engine.use(({ _query: { ticket } }, _response, next) =>
+    next(used.has(ticket) ? new Error("used") : void used.add(ticket)),
+  );
   io.engine.opts.allowRequest = (request, done) => done(null, (request.user = { name: "ada" }));
   io.engine.on("initial_headers", (headers, { user }) => (headers["x-user"] = user.name));
 }

@@ -8,14 +8,15 @@ const io = createIo();
 /// Blocks the event loop until the test has set this flag.
 function block(name) {
   console.log(`blocked ${name}`);
-  while (!existsSync(join(config.folder, `${name}.flag`))) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5);
+  while (!existsSync(join(config.folder, `${name}.flag`)))
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 5);
 }
 
 const KICKS = {
-  "socketsLeave": () => io.in("staff").socketsLeave("staff"),
+  socketsLeave: () => io.in("staff").socketsLeave("staff"),
   "local socketsLeave": () => io.local.in("staff").socketsLeave("staff"),
-  "disconnectSockets": () => io.in("staff").disconnectSockets(),
-  "leave": () => {
+  disconnectSockets: () => io.in("staff").disconnectSockets(),
+  leave: () => {
     for (const socket of io.sockets.sockets.values()) socket.leave("staff");
     io.socketsJoin("guests");
   },
@@ -76,14 +77,22 @@ io.on("connection", (socket) => {
     await io.fetchSockets();
     ack();
   });
-  socket.on("ask", (ns, args, ack) => io.of(ns).serverSideEmitWithAck(...args).then(ack, ({ message }) => ack(message)));
+  socket.on("ask", (ns, args, ack) =>
+    io
+      .of(ns)
+      .serverSideEmitWithAck(...args)
+      .then(ack, ({ message }) => ack(message)),
+  );
   socket.on("disconnect", () => console.log(`left ${socket.id}`));
 });
 console.log("loaded");
 if (config.startsAt) await flag(config.startsAt);
 await serve(io);
 // A member of the team is in the room of its files too.
-for (const [event, method] of [["join-room", "join"], ["leave-room", "leave"]]) {
+for (const [event, method] of [
+  ["join-room", "join"],
+  ["leave-room", "leave"],
+]) {
   io.of("/").adapter.on(event, (room, id) => room === "team" && io.sockets.sockets.get(id)?.[method]("guests"));
 }
 io.of("/").adapter.on("join-room", (room, id) => room === "forbidden" && io.sockets.sockets.get(id).leave(room));

@@ -8,7 +8,8 @@ import { config, createIo, serve } from "../runtime.mjs";
 
 class User {}
 
-const refuses = ({ _query }, check) => config.isExpired && _query.by === check && !existsSync(join(config.folder, `${config.name}.flag`));
+const refuses = ({ _query }, check) =>
+  config.isExpired && _query.by === check && !existsSync(join(config.folder, `${config.name}.flag`));
 const io = createIo({
   allowRequest(request, done) {
     if (refuses(request, "allowRequest error")) done("no database", false);
@@ -25,10 +26,11 @@ io.engine.use((request, response, next) => {
     response.setHeader("set-cookie", "session=1");
     return writeHead.apply(response, args);
   };
-  response.end = (...args) => setImmediate(() => {
-    request.isStored = true;
-    end.apply(response, args);
-  });
+  response.end = (...args) =>
+    setImmediate(() => {
+      request.isStored = true;
+      end.apply(response, args);
+    });
   next();
 });
 io.engine.use((request, response, next) => {

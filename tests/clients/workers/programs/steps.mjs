@@ -13,7 +13,8 @@ const io = createIo({ connectionStateRecovery: {} });
 let sockets = 0;
 
 function blockWhileAsked() {
-  while (existsSync(join(config.folder, `${config.name}.blocked`))) Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10);
+  while (existsSync(join(config.folder, `${config.name}.blocked`)))
+    Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 10);
 }
 
 const stateOf = ({ id, data, rooms }) => ({ data: data.step, rooms: [...rooms].filter((room) => room !== id) });
@@ -50,7 +51,11 @@ for (const namespace of config.namespaces.map((name) => io.of(name))) {
 // `GET /NAMESPACE/SID` has the result of `fetchSockets`. For a socket of another worker, that is what its node knows.
 io.httpServer.on("request", (request, response) => {
   const [, namespace, sid] = request.url.split("/");
-  void io.of(namespace).in(sid).fetchSockets().then((sockets) => response.end(JSON.stringify(sockets.map(stateOf))));
+  void io
+    .of(namespace)
+    .in(sid)
+    .fetchSockets()
+    .then((sockets) => response.end(JSON.stringify(sockets.map(stateOf))));
 });
 if (config.startFlag) {
   console.log("waiting");

@@ -14,7 +14,13 @@ import { Server } from "socket.io";
 
 const { lacks } = JSON.parse(process.argv[2]);
 if (lacks === "promiseHooks") v8.promiseHooks = undefined;
-if (lacks === "asyncHooks") asyncHooks.createHook = () => ({ enable() { return this; }, disable() {} });
+if (lacks === "asyncHooks")
+  asyncHooks.createHook = () => ({
+    enable() {
+      return this;
+    },
+    disable() {},
+  });
 if (lacks === "emit") {
   const { emit } = process;
   Object.defineProperty(process, "emit", { get: () => emit, set() {} });
@@ -29,9 +35,14 @@ const parent = process.ppid;
 if (!cluster.isWorker) setInterval(() => process.ppid !== parent && process.exit(), 100).unref();
 
 const fastify = config.framework === "fastify" && (await import("fastify")).default();
-const server = fastify ? fastify.server : createServer((request, response) => (request.url === "/stream" ? response.write("open") : response.end()));
+const server = fastify
+  ? fastify.server
+  : createServer((request, response) => (request.url === "/stream" ? response.write("open") : response.end()));
 const io = new Server(config.framework === "late" ? undefined : server, { connectionStateRecovery: config.recovery });
-const listen = () => (fastify ? fastify.listen({ port: config.port, host: "127.0.0.1" }) : once(server.listen(config.port, "127.0.0.1"), "listening"));
+const listen = () =>
+  fastify
+    ? fastify.listen({ port: config.port, host: "127.0.0.1" })
+    : once(server.listen(config.port, "127.0.0.1"), "listening");
 
 function end() {
   console.log("order ended");
@@ -41,10 +52,11 @@ function end() {
 
 const ACTIONS = {
   close: () => (fastify ? fastify.close().then(end) : server.close(end)),
-  reopen: () => server.close(async () => {
-    await listen();
-    io.emit("reopened");
-  }),
+  reopen: () =>
+    server.close(async () => {
+      await listen();
+      io.emit("reopened");
+    }),
   stop: async () => {
     await Promise.all([stop(io), stop(io)]);
     console.log("order stopped", server.listening);

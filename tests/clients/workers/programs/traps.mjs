@@ -15,7 +15,9 @@ io.engine.use(({ headers }, response, next) => {
 io.on("connection", (socket) => console.log("admitted", socket.handshake.headers.visitor));
 
 io.of("/acks").on("connection", (socket) => {
-  socket.on("ask", (text, timeout, ack) => socket.timeout(timeout).emit("confirm", text, (error, response) => ack(error ? "timeout" : response)));
+  socket.on("ask", (text, timeout, ack) =>
+    socket.timeout(timeout).emit("confirm", text, (error, response) => ack(error ? "timeout" : response)),
+  );
 });
 
 io.of("/rooms").on("connection", (socket) => {
@@ -73,7 +75,9 @@ io.of("/state").on("connection", (socket) => {
     socket.data.avatar = Buffer.from("png");
     ack();
   });
-  socket.on("load", (ack) => ack([[...socket.cart.get("tea")][0].getTime(), socket.data.avatar.toString(), socket.moved, socket.replaying]));
+  socket.on("load", (ack) =>
+    ack([[...socket.cart.get("tea")][0].getTime(), socket.data.avatar.toString(), socket.moved, socket.replaying]),
+  );
 });
 
 io.of("/busy").on("connection", (socket) => {
@@ -85,10 +89,11 @@ io.of("/busy").on("connection", (socket) => {
   });
 });
 
-const listen = (name) => process.on("SIGTERM", () => {
-  console.log("order", name, "listener");
-  if (name === "later") process.exit(7);
-});
+const listen = (name) =>
+  process.on("SIGTERM", () => {
+    console.log("order", name, "listener");
+    if (name === "later") process.exit(7);
+  });
 if (config.hasListeners) listen("earlier");
 if (config.closes) process.on("SIGTERM", () => io.close(() => process.exit(8)));
 await serve(io, { move: { replay: ["enter", "claim"], skip: ["store"] } });

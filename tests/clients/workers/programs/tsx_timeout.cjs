@@ -5,8 +5,10 @@ let waits = 0;
 
 globalThis.setTimeout = (callback, ms, ...args) => {
   if (ms !== 30 || ++waits !== 2) return setTimeout(callback, ms, ...args);
-  process.once("SIGUSR2", () => setImmediate(() => {
-    callback();
-    setImmediate(() => console.log("the timeout of tsx is over"));
-  }));
+  process.once("SIGUSR2", () =>
+    setImmediate(() => {
+      callback();
+      setImmediate(() => console.log("the timeout of tsx is over"));
+    }),
+  );
 };

@@ -9,7 +9,9 @@ io.engine.use(({ headers }, _response, next) => {
   hasRefused ||= isExpired;
   next(isExpired ? new Error("session expired") : undefined);
 });
-io.use((socket, next) => next(socket.moved && socket.handshake.auth.kind === "refused" ? new Error("token expired") : undefined));
+io.use((socket, next) =>
+  next(socket.moved && socket.handshake.auth.kind === "refused" ? new Error("token expired") : undefined),
+);
 io.on("connection", (socket) => {
   const { kind } = socket.handshake.auth;
   if (kind === "disconnected" && socket.moved) socket.disconnect();
@@ -21,21 +23,21 @@ io.on("connection", (socket) => {
   if (kind === "proxy") socket.data = new Proxy({ since: new Date() }, {});
 
   const handlers = {
-    "mute": () => (socket.data.user.isMuted = true),
-    "renew": () => (socket.handshake.auth.token = "new"),
+    mute: () => (socket.data.user.isMuted = true),
+    renew: () => (socket.handshake.auth.token = "new"),
     "sign in": () => (socket.client.user = "ada"),
-    "filter": () => socket.use((_event, next) => next()),
-    "create": () => (socket.channels.news = true),
-    "worker": () => {},
-    "join": () => socket.join("room"),
-    "rename": () => (socket.username = "ada"),
-    "subscribe": () => socket.on("news", () => {}),
-    "harmless": () => {
+    filter: () => socket.use((_event, next) => next()),
+    create: () => (socket.channels.news = true),
+    worker: () => {},
+    join: () => socket.join("room"),
+    rename: () => (socket.username = "ada"),
+    subscribe: () => socket.on("news", () => {}),
+    harmless: () => {
       socket.data.score = 1;
       socket.leave("room");
     },
-    "often": () => {},
-    "large": () => {},
+    often: () => {},
+    large: () => {},
     "add listener once": () => socket.moved || socket.on("lost listener", () => {}),
     "join once": () => socket.moved || socket.join("room"),
     "open stream": () => (socket.stream = new AbortController()),
@@ -58,4 +60,9 @@ io.on("connection", (socket) => {
   // The signal comes from here, because a worker forgets an ack that has been missing for a long time.
   socket.on("stop without ack", () => process.kill(process.pid, "SIGTERM"));
 });
-await serve(io, { move: { replay: ["often", "large", "add listener once", "join once", "redeem", ["create", "login"]], skip: ["skipped challenge", "open stream"] } });
+await serve(io, {
+  move: {
+    replay: ["often", "large", "add listener once", "join once", "redeem", ["create", "login"]],
+    skip: ["skipped challenge", "open stream"],
+  },
+});

@@ -20,5 +20,8 @@ export function serve(nsp, memory) {
   });
 }
 
-export const setUp = (user) => [["add user", user], ["add user", "another name"]];
+export const setUp = (user) => [
+  ["add user", user],
+  ["add user", "another name"],
+];
 export const round = (_user, other) => [["message", `hello, ${other}`]];

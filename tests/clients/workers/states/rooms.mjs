@@ -15,5 +15,11 @@ export function serve(nsp) {
   });
 }
 
-export const setUp = (user) => [["open scene", "shared"], ["open scene", user]];
-export const round = (_user, other) => [["update", "shared"], ["update", other]];
+export const setUp = (user) => [
+  ["open scene", "shared"],
+  ["open scene", user],
+];
+export const round = (_user, other) => [
+  ["update", "shared"],
+  ["update", other],
+];
