@@ -69,7 +69,7 @@ mod tests {
         let mut queue = ExpiryQueue::default();
         assert_eq!([1, 1000].map(|seats| queue.pause_after(seats).as_millis()), [500, 5000]);
         for number in 1..50 {
-            queue.push((Namespace::new("/").unwrap(), Room::new(&number.to_string()).unwrap()), Position(1));
+            queue.push((Namespace::new("/").unwrap(), Room::new(number.to_string()).unwrap()), Position(1));
         }
         assert_eq!([1, 20].map(|seats| queue.pause_after(seats).as_millis()), [10, 100]);
     }
