@@ -277,6 +277,16 @@ impl InProcessCluster {
         }
     }
 
+    /// Writes until the running followers have purged all entries that exist now. A log is kept back to the older of two
+    /// snapshots, so it is purged by the time that a third is written.
+    pub async fn write_until_log_is_purged(&self, leader: usize, by: &SessionEpoch) {
+        for _ in 0..3 {
+            let applied = self.store(leader).status().applied;
+            self.node(leader).write_filler_entries(by, ENTRIES_PER_SNAPSHOT * 3 / 2).await;
+            wait_until(|| self.running_nodes().all(|node| node.store.status().snapshot > applied)).await;
+        }
+    }
+
     /// Makes another node lead. One leadership transfer does not guarantee that: a target whose disk is slow declines,
     /// and any node may win the election that follows.
     pub async fn replace_leader(&self, old: usize) {

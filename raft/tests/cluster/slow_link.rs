@@ -1,7 +1,5 @@
 //! A follower behind a link with little bandwidth.
 
-use moim_raft::Ticket;
-
 use crate::fault_link_setup::cluster_with_fault_links;
 use crate::fault_proxy::LinkMode;
 use crate::harness::{publish_command, wait_until};
@@ -21,6 +19,7 @@ async fn a_follower_catches_up_although_its_backlog_takes_longer_than_the_timeou
     links.heal();
     // The next commit needs the ack of the slow follower.
     links.set_all_of(other, LinkMode::Reset);
-    c.store(leader).propose(publish_command(&by, "last"), Ticket::fire_and_forget());
+    // A proposal that is queued behind one of the leader's own times out before the follower has caught up.
+    c.node(leader).execute_with_retry(publish_command(&by, "last")).await;
     wait_until(|| c.node(slow).lobby_texts().last().is_some_and(|text| text == "last")).await;
 }

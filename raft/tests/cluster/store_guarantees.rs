@@ -21,8 +21,8 @@ use tokio::time::timeout;
 
 use crate::{
     harness::{
-        ENTRIES_PER_SNAPSHOT, InProcessCluster, InProcessNode, PRESENCE_GRACE, TEST_WAIT_TIMEOUT, lobby_room,
-        lobby_texts, ports, publish_command, test_ns, test_sid, wait_until,
+        InProcessCluster, InProcessNode, PRESENCE_GRACE, TEST_WAIT_TIMEOUT, lobby_room, lobby_texts, ports,
+        publish_command, test_ns, test_sid, wait_until,
     },
     test_size::test_size,
 };
@@ -487,10 +487,7 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
     let away = (leader + 1) % 3;
     let by = c.node(leader).open_lobby_session("client").await;
     c.stop_node(away).await;
-    for n in 0..ENTRIES_PER_SNAPSHOT * 4 {
-        // One at a time, so that each is an entry of its own.
-        c.node(leader).execute_with_retry(publish_command(&by, n.to_string())).await;
-    }
+    c.write_until_log_is_purged(leader, &by).await;
     // A leader keeps the entries that a node still needs, if it had contact with that node a moment ago. A follower has
     // purged them already.
     c.replace_leader(leader).await;

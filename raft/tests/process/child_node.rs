@@ -9,7 +9,7 @@
 //! | request | arguments | response |
 //! | --- | --- | --- |
 //! | `open` | `data= name= at= join=A,B expect= heartbeat= election= replace= snapshot=` (milliseconds, entries) | `node=` |
-//! | `status` | | `node= leader= term= committed= applied= incarnation= started= voters= silent=` (milliseconds since the last contact with a leader that has a quorum) |
+//! | `status` | | `node= leader= term= committed= applied= snapshot= incarnation= started= voters= silent=` (milliseconds since the last contact with a leader that has a quorum) |
 //! | `hash` | an index | `index= hash=`, once that much is applied |
 //! | `load` | see [`WriteLoadOptions`] | |
 //! | `acked` | | `acked=` of that load, so far |
@@ -313,12 +313,13 @@ impl ChildNode {
     fn status_line(&self) -> String {
         let s = self.store.status();
         format!(
-            "node={} leader={} term={} committed={} applied={} incarnation={} started={} voters={} silent={}",
+            "node={} leader={} term={} committed={} applied={} snapshot={} incarnation={} started={} voters={} silent={}",
             s.node,
             s.leader.unwrap_or(0),
             s.term,
             s.committed,
             s.applied,
+            s.snapshot,
             self.store.incarnation(),
             s.started,
             s.voters.iter().map(u64::to_string).collect::<Vec<_>>().join(","),

@@ -39,10 +39,17 @@ impl FleetWithLaggingNode {
         let mut fleet = ProcessFleet::new(FleetOptions { load, snapshot_every, ..FleetOptions::default() }).await;
         let old = fleet.leader().await;
         let (lagging, leader) = ((old + 1) % 3, (old + 2) % 3);
-        let applied = parse_key_value(&fleet.node(lagging).request("status").await.unwrap(), "applied");
+        let applied: u64 = parse_key_value(&fleet.node(lagging).request("status").await.unwrap(), "applied");
         fleet.kill(lagging).await;
+        // A log is purged only behind its second snapshot, so the writes must not outrun the first few.
+        let has_kept_up = |status: &str| {
+            let snapshot: u64 = parse_key_value(status, "snapshot");
+            let is_due = parse_key_value::<u64>(status, "applied") >= snapshot + snapshot_every * 3 / 2;
+            !is_due || snapshot > applied + 4 * snapshot_every
+        };
         for _ in 0..state_bytes / (2 * MIB) {
             fleet.node(old).request(&format!("fill {} {FILLER_MESSAGE_BYTES}", 2 * MIB)).await.expect("it is taken");
+            fleet.poll_until(leader, "status", has_kept_up, Instant::now()).await;
         }
         // The log of a former follower is purged already. A leader would have kept the entries that a node still needs,
         // if it had contact with that node a moment ago.
