@@ -161,6 +161,7 @@ fn a_table_counts_as_empty_only_while_no_layer_has_a_row_of_it() {
     state.put(b"overlay".to_vec(), 1);
     assert_eq!(keys.map(|key| state.kv.scan(&key[..1]).count()), [1; 3]);
     keys.into_iter().for_each(|key| state.delete(key));
+    state.checkpoint(NEVER_MERGE);
     state.check();
 }
 
