@@ -283,7 +283,10 @@ impl InProcessCluster {
         for _ in 0..3 {
             let applied = self.store(leader).status().applied;
             self.node(leader).write_filler_entries(by, ENTRIES_PER_SNAPSHOT * 3 / 2).await;
-            wait_until(|| self.running_nodes().all(|node| node.store.status().snapshot > applied)).await;
+            // The leader postpones its own snapshots while it tries to send one.
+            for follower in self.running_nodes().filter(|node| node.store.node() != self.store(leader).node()) {
+                wait_until(|| follower.store.status().snapshot > applied).await;
+            }
         }
     }
 

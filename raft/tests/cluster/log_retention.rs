@@ -25,7 +25,7 @@ async fn a_briefly_absent_node_catches_up_from_the_log() {
     let away = (leader + 1) % 3;
     let by = c.node(leader).open_lobby_session("client").await;
     // There are snapshots, and the beginning of the log is purged.
-    c.write_until_log_is_purged(leader, &by).await;
+    c.node(leader).write_filler_entries(&by, ENTRIES_PER_SNAPSHOT * 3).await;
     for _ in 0..3 {
         c.stop_node(away).await;
         c.node(leader).write_filler_entries(&by, ENTRIES_PER_SNAPSHOT / 2).await;
@@ -112,7 +112,7 @@ async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_l
     let away = (leader + 1) % 3;
     let by = c.node(leader).open_lobby_session("client").await;
     c.stop_node(away).await;
-    c.write_until_log_is_purged(leader, &by).await;
+    c.node(leader).write_filler_entries(&by, ENTRIES_PER_SNAPSHOT * 4).await;
     c.replace_leader(leader).await;
     let leader = c.leader_index().await;
     let term = c.store(leader).status().term;
