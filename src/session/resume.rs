@@ -138,9 +138,14 @@ impl Sessions {
     }
 
     /// Finds the session of a seat that this process has inherited in an upgrade in place.
-    pub fn inherited_session(&self, epoch: &SessionEpoch) -> Result<Session, TransientFailure> {
+    pub fn inherited_session(&self, epoch: &SessionEpoch, transport: &Transport) -> Result<Session, TransientFailure> {
         let session = self.store.read(|state| state.session(&epoch.sid)).filter(|session| session.epoch() == *epoch);
-        session.ok_or(TransientFailure("another node has its session, or it has ended"))
+        let session = session.ok_or(TransientFailure("another node has its session, or it has ended"))?;
+        // A polling session may also be reported as lost by the predecessor, which cuts its last request.
+        if session.lost_at.is_some() && transport.is_websocket() {
+            return Err(TransientFailure("it was disconnected during the pause"));
+        }
+        Ok(session)
     }
 
     /// Attaches an inherited session, whose client has everything up to `played`. The client is connected, so it cannot be given a

@@ -132,7 +132,7 @@ impl Workers {
     ) -> Result<(), TransientFailure> {
         let seat = self.router().bind_inherited_socket(id, &connect.transport).ok_or(SEAT_GONE)?;
         let attached = match seat.wants_offsets() {
-            true => self.keep_session(id, &seat.holder, played).await?,
+            true => self.keep_session(id, &connect.transport, &seat.holder, played).await?,
             false => AttachedSeat::without_replay(seat),
         };
         self.prepare_socket(connect, id, attached, &ConnectReply::Suppressed)

@@ -75,10 +75,11 @@ impl Workers {
     pub(super) async fn keep_session(
         &self,
         id: SocketId,
+        transport: &Transport,
         epoch: &SessionEpoch,
         played: Position,
     ) -> Result<AttachedSeat, TransientFailure> {
-        let session = self.sessions.inherited_session(epoch)?;
+        let session = self.sessions.inherited_session(epoch, transport)?;
         let recovery = WorkerRecovery { workers: self, socket: id, origin: SocketOrigin::Inherited };
         self.sessions.keep_session(&session, played, recovery).await
     }

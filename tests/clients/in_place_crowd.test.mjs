@@ -12,6 +12,8 @@ import { http } from "./harness/http.mjs";
 import { LEFT, logOf, stayed, upgrade } from "./harness/in_place.mjs";
 import { Raw } from "./harness/raw.mjs";
 import { eventually } from "./harness/wait.mjs";
+import { withWorkers } from "./workers/harness.mjs";
+import { RECOVERED } from "./workers/moves.mjs";
 
 const CLIENTS = 800;
 const range = (length) => Array.from({ length }, (_, nth) => nth);
@@ -120,6 +122,24 @@ test(
     assert.deepEqual([outcome, sockets], [[1, 1], 1]);
     assert.equal((await ada.waitReady(2)).recovered, true);
     stayed(bob);
+  }),
+);
+
+test(
+  "an operator's disconnect during the pause also reaches a worker's client",
+  withWorkers({ start: false }, async ({ app, cluster }) => {
+    const [node, other] = cluster.nodes;
+    const duringPause = holdSuccessor(node, cluster.folder);
+    for (const each of cluster.nodes) each.start();
+    await cluster.allReady();
+    await app.start("chat", { recovery: {} });
+    const client = await app.connect("/", { transports: ["websocket"] });
+    await client.request("login", { user: "ada" });
+    const { user } = await cluster.admin(node, `/v1/sids/${client.socket.id}`);
+    const path = `/v1/users/${encodeURIComponent(user)}/disconnect`;
+    const disconnect = () => http(other.admin, path, { method: "POST", body: { reconnect: true } });
+    assert.deepEqual((await Promise.all([upgrade(node), duringPause(disconnect)]))[0], [0, 1]);
+    await client.hasHistory(...RECOVERED);
   }),
 );
 

@@ -30,11 +30,7 @@ impl Chat {
         played: Position,
     ) -> Result<(), TransientFailure> {
         let InheritedSeat { holder: epoch, ns, recovery, rights, expires, key, auth, info } = seat;
-        let before = self.sessions.inherited_session(&epoch)?;
-        // A polling session may also be reported as lost by the predecessor, which cuts its last request.
-        if before.lost_at.is_some() && connect.transport.is_websocket() {
-            return Err(TransientFailure("it was disconnected during the pause"));
-        }
+        let before = self.sessions.inherited_session(&epoch, &connect.transport)?;
         let client = IdentifiedClient {
             ns,
             user: before.user.clone(),
