@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use moim_raft::{
     command::{Namespace, Position, User},
-    level,
+    level::Level,
     state::State,
 };
 
@@ -16,9 +16,12 @@ use crate::{chat::wire::server_events, node::Node};
 /// Users that were online when the predecessor's player stopped.
 pub type OnlineUsers = BTreeSet<(Namespace, User)>;
 
-/// The users that are online, or none if the successor does not need them. Each version up to level 18 relies on the list.
+/// From this level on, every version accepts an empty list of online users.
+const OPTIONAL_ONLINE_LIST: Level = 19;
+
+/// The users that are online, or none if the successor does not need them.
 pub fn users_to_compare(state: &State) -> OnlineUsers {
-    if state.cluster_supports(level::HISTORY_GRACE) { OnlineUsers::new() } else { state.online_users() }
+    if state.cluster_supports(OPTIONAL_ONLINE_LIST) { OnlineUsers::new() } else { state.online_users() }
 }
 
 /// Notifies this node's clients of the users that have come online or gone offline since `before`, unless their

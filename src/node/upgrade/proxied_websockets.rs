@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::{leaving_clients::ResumedClient, successor_record::adopt_inherited_socket};
 use crate::{
     client::{
-        accept::inherited_connections::{InheritedConnections, log_dropped_connection},
+        accept::inherited_connections::{ConnectionSlots, InheritedConnections, log_dropped_connection},
         proxy::DetachedProxiedWebSocket,
         transport::connection::DetachedConnection,
     },
@@ -132,13 +132,29 @@ impl InheritedProxyState {
         websockets.chain(self.tunnels.iter().map(|each| each.end.as_fd()))
     }
 
+    /// Reserves the slots of all WebSockets, so that new clients cannot displace them.
+    pub fn reserve(self, serving: &InheritedConnections) -> ReservedProxyState {
+        let websockets = self.websockets.into_iter().filter_map(|(record, fds)| {
+            let slots = serving.reserve(record.peer.ip())?;
+            Some((record, fds, slots))
+        });
+        ReservedProxyState { websockets: websockets.collect(), tunnels: self.tunnels }
+    }
+}
+
+/// An [`InheritedProxyState`] whose WebSockets have their slots.
+pub(super) struct ReservedProxyState {
+    websockets: Vec<(ProxiedSocketUpgradeRecord, [OwnedFd; 2], ConnectionSlots)>,
+    tunnels: Vec<ParkedTunnel>,
+}
+
+impl ReservedProxyState {
     /// Resumes proxying the WebSockets, and resumes all tunnels. Returns the WebSockets that are served again, and the number of
     /// tunnels that were lost.
     pub async fn resume(self, node: &Node, serving: &InheritedConnections) -> (Vec<ResumedClient>, usize) {
         let (resumed_tx, mut resumed_rx) = mpsc::unbounded_channel();
-        for (ProxiedSocketUpgradeRecord { peer, to, id, .. }, fds) in self.websockets {
+        for (ProxiedSocketUpgradeRecord { peer, to, id, .. }, fds, slots) in self.websockets {
             let (proxy, resumed_tx) = (node.proxy.clone(), resumed_tx.clone());
-            let Some(slots) = serving.reserve(peer.ip()) else { continue };
             let serve = async move {
                 let _address_slot = slots.address;
                 let [client, tunnel] = fds.map(|fd| TcpStream::from_std(fd.into()));

@@ -102,6 +102,7 @@ async fn resume_clients(
     service: ClientPortService,
     serving: &InheritedConnections,
 ) -> ResumedClients {
+    let proxied = proxied.reserve(serving);
     let own_clients = async {
         let mut resumer = InheritedClientResumer::new(node, changes, record.played, service, serving);
         // The requests of polling clients wait at the port, and must find their sessions.
