@@ -88,6 +88,5 @@ pub fn presence_word(is_online: bool) -> String {
 
 /// Formats milliseconds since the Unix epoch.
 pub fn format_utc(ms: i64) -> String {
-    jiff::Timestamp::from_second(ms / 1000)
-        .map_or_else(|_| ms.to_string(), |time| time.strftime("%F %T UTC").to_string())
+    chrono::DateTime::from_timestamp(ms / 1000, 0).map_or_else(|| ms.to_string(), |time| time.to_string())
 }

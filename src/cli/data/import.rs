@@ -32,7 +32,7 @@ mod room_totals;
 mod sender;
 mod shared_ids;
 mod time;
-mod time_format;
+mod time_zone;
 mod warnings;
 
 use std::{io, path::PathBuf};

@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use jiff::{Timestamp, civil::DateTime};
+use chrono::{DateTime, NaiveDateTime};
 use moim_raft::backup::BackupHeader;
 
 use crate::cli::{
@@ -131,14 +131,14 @@ struct BackupName {
 impl BackupName {
     /// `None` if a later run would not recognise the name.
     fn new(number: u64, made_at_ms: u64, cluster: &str) -> Option<Self> {
-        let time = Timestamp::from_millisecond(made_at_ms.try_into().ok()?).ok()?.strftime(NAME_TIME_FORMAT);
+        let time = DateTime::from_timestamp_millis(made_at_ms.try_into().ok()?)?.format(NAME_TIME_FORMAT);
         Self::parse(&format!("moim-{number:06}-{time}-{cluster}.backup"))
     }
 
     fn parse(file: &str) -> Option<Self> {
         let (number, rest) = file.strip_prefix("moim-")?.strip_suffix(".backup")?.split_once('-')?;
         let (time, cluster) = rest.split_once('-')?;
-        DateTime::strptime(NAME_TIME_FORMAT, time).ok()?;
+        NaiveDateTime::parse_from_str(time, NAME_TIME_FORMAT).ok()?;
         let name = Self { number: number.parse().ok()?, cluster: cluster.to_owned(), file: file.to_owned() };
         cluster.bytes().all(|byte| byte.is_ascii_alphanumeric()).then_some(name)
     }

@@ -1,30 +1,24 @@
 //! Reads the times of exported messages. A time zone and the order of day and month are never guessed.
 
-use std::sync::LazyLock;
-
+use chrono::{DateTime, Datelike, FixedOffset, NaiveDateTime};
 use clap::Args;
-use jiff::{fmt::temporal::DateTimeParser, tz::TimeZone};
 
 use super::{
     extended_json::{unwrap_date, unwrap_scalar},
-    time_format::{ParsedTime, TimeFormat},
+    time_zone::TimeZone,
 };
 
-/// Formats that have only one meaning, and so need no `--time-format`.
-static STANDARD_FORMATS: LazyLock<Vec<TimeFormat>> = LazyLock::new(|| {
-    let with_offset = ["%FT%T%.f%z", "%F %T%.f%z", "%Ft%T%.f%z"];
-    let local = ["%F %T%.f", "%FT%T%.f", "%F %R", "%FT%R", "%Y/%m/%d %T%.f", "%Y/%m/%d %R"];
-    with_offset.into_iter().chain(local).map(TimeFormat::new).collect()
-});
+/// Formats without a time zone that have only one meaning.
+const LOCAL_FORMATS: [&str; 6] = ["%F %T%.f", "%FT%T%.f", "%F %R", "%FT%R", "%Y/%m/%d %T%.f", "%Y/%m/%d %R"];
 
 #[derive(Args, Default, PartialEq)]
 pub struct TimeOptions {
     /// Time zone for times without an offset, such as UTC, Europe/Berlin or +09:00
-    #[arg(long, value_name = "ZONE", value_parser = parse_zone, allow_hyphen_values = true)]
+    #[arg(long, value_name = "ZONE", allow_hyphen_values = true)]
     time_zone: Option<TimeZone>,
     /// Format (strftime) for times that do not begin with the year, such as "%d/%m/%Y %H:%M"
     #[arg(long, value_name = "FORMAT", value_parser = parse_format)]
-    time_format: Option<TimeFormat>,
+    time_format: Option<String>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -49,19 +43,20 @@ impl TimeOptions {
 
     fn parse_text(&self, text: &str) -> Result<Time, &'static str> {
         if let Some(format) = &self.time_format
-            && let Some(time) = format.parse(text)
+            && let Ok(local) = NaiveDateTime::parse_from_str(text, format)
         {
-            if (0..100).contains(&time.local.year()) {
-                return Err("has a two-digit year; write %y for it in --time-format");
-            }
-            return self.resolve(time);
+            return match DateTime::parse_from_str(text, format) {
+                _ if (0..100).contains(&local.year()) => Err("has a two-digit year; write %y for it in --time-format"),
+                Ok(date) => from_micros(date.timestamp_micros()),
+                Err(_) => self.resolve(local),
+            };
         }
-        if let Some(micros) = epoch_micros(text) {
+        if let Some(micros) = epoch_micros(text).or_else(|| date_micros(text)) {
             return from_micros(micros);
         }
         let leading_digits = text.bytes().take_while(u8::is_ascii_digit).count();
-        match STANDARD_FORMATS.iter().find_map(|format| format.parse(text)) {
-            Some(time) if leading_digits == 4 || time.offset.is_some() => self.resolve(time),
+        match LOCAL_FORMATS.iter().find_map(|format| NaiveDateTime::parse_from_str(text, format).ok()) {
+            Some(local) if leading_digits == 4 => self.resolve(local),
             _ if self.time_format.is_some() => {
                 Err("does not match --time-format, which needs a date and a time of day")
             }
@@ -79,25 +74,19 @@ impl TimeOptions {
         }
     }
 
-    /// Applies the time's own offset, or else `--time-zone`.
-    fn resolve(&self, ParsedTime { local, offset }: ParsedTime) -> Result<Time, &'static str> {
-        let out_of_range = |_| "is too far from today";
-        if let Some(offset) = offset {
-            return from_micros(offset.to_timestamp(local).map_err(out_of_range)?.as_microsecond());
-        }
+    /// Applies `--time-zone`.
+    fn resolve(&self, local: NaiveDateTime) -> Result<Time, &'static str> {
         let zone = self.time_zone.as_ref().ok_or("has no time zone; specify one, as in --time-zone UTC")?;
-        let candidates = zone.to_ambiguous_timestamp(local);
-        let is_ambiguous = candidates.is_ambiguous();
-        let earlier = candidates.earlier().map_err(out_of_range)?;
-        if is_ambiguous && zone.to_datetime(earlier) != local {
-            return Err("does not exist in this time zone, because the clocks were set forward; check --time-zone");
-        }
-        Ok(Time { is_ambiguous, ..from_micros(earlier.as_microsecond())? })
+        let instants = zone.instants(local);
+        let earliest = instants
+            .first()
+            .ok_or("does not exist in this time zone, because the clocks were set forward; check --time-zone")?;
+        Ok(Time { is_ambiguous: instants.len() > 1, ..from_micros(*earliest)? })
     }
 }
 
 /// Refuses a format whose only time zone is `%Z`, because the parser skips that name.
-fn parse_format(format: &str) -> Result<TimeFormat, &'static str> {
+fn parse_format(format: &str) -> Result<String, &'static str> {
     let has = |specifier| format.split("%%").any(|part| part.contains(specifier));
     if has("%Z") && !["%z", "%:z", "%#z"].into_iter().any(has) {
         return Err(
@@ -105,16 +94,7 @@ fn parse_format(format: &str) -> Result<TimeFormat, &'static str> {
              or write the name itself in the format and give its offset in --time-zone",
         );
     }
-    Ok(TimeFormat::new(format))
-}
-
-fn parse_zone(text: &str) -> Result<TimeZone, &'static str> {
-    // POSIX rules are not accepted, because `UTC+9` is nine hours behind UTC there.
-    let zone = match text.starts_with(['+', '-']) {
-        true => DateTimeParser::new().parse_time_zone(text),
-        false => TimeZone::get(text),
-    };
-    zone.map_err(|_| "expected UTC, an IANA name such as Europe/Berlin, or an offset such as +09:00")
+    Ok(format.to_owned())
 }
 
 fn from_micros(micros: i64) -> Result<Time, &'static str> {
@@ -134,6 +114,12 @@ fn epoch_micros(text: &str) -> Option<i64> {
     Some(micros.round() as i64)
 }
 
+fn date_micros(text: &str) -> Option<i64> {
+    // PostgreSQL writes an offset without its minutes.
+    let date = text.parse::<DateTime<FixedOffset>>().or_else(|_| DateTime::parse_from_str(text, "%F %T%.f%#z"));
+    Some(date.ok()?.timestamp_micros())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -143,7 +129,7 @@ mod tests {
     }
 
     fn parse_in(zone: &str, format: Option<&str>, text: &str) -> Result<Time, String> {
-        TimeOptions { time_zone: Some(parse_zone(zone)?), time_format: format.map(TimeFormat::new) }.parse(text)
+        TimeOptions { time_zone: Some(zone.parse()?), time_format: format.map(str::to_owned) }.parse(text)
     }
 
     #[test]
@@ -152,6 +138,8 @@ mod tests {
             ("utc", None, "2024-05-01 09:30:00"),
             ("Europe/Berlin", None, "2024-05-01T11:30:00.000"),
             ("-05:00", None, "2024/5/1 4:30"),
+            ("+09", None, "2024-05-01 18:30"),
+            ("america/new_york", None, "2024-05-01 05:30"),
             ("+0530", None, "2024-05-01 15:00"),
             ("Asia/Seoul", None, "2024-05-01T09:30:00Z"),
             ("Asia/Seoul", None, "1714555800"),
@@ -161,7 +149,9 @@ mod tests {
         ] {
             assert_eq!(parse_in(zone, format, text).unwrap(), from_micros(1_714_555_800_000_000).unwrap(), "{text}");
         }
-        assert!(parse_zone("UTC+9").is_err() && parse_zone("Berlin").is_err());
+        for zone in ["UTC+9", "Berlin", "+", "+130", "+1:5", "+09:60", ""] {
+            assert!(zone.parse::<TimeZone>().is_err(), "{zone}");
+        }
         assert!(parse_in("UTC", None, "01/02/24 09:30").unwrap_err().contains("order of day and month"));
     }
 
@@ -189,6 +179,20 @@ mod tests {
         for (format, text) in [("%D", "5/1/24"), ("%D %H", "5/1/24 6"), ("%D %-I:%M", "5/1/24 6:30")] {
             assert!(parse_in("UTC", Some(format), text).is_err(), "{format}");
         }
+    }
+
+    #[test]
+    fn conflicting_fields_are_refused() {
+        for (format, time) in [("%R:%s", "09:30:15"), ("%R:%M", "09:30:15"), ("%R %p", "18:30 AM")] {
+            assert!(parse_in("UTC", Some(&format!("%D {format}")), &format!("5/1/24 {time}")).is_err(), "{format}");
+        }
+    }
+
+    /// The time identifies a message without an id, so another reading would make a repeated import store it twice.
+    #[test]
+    fn percent_f_counts_nanoseconds() {
+        let time = parse_in("UTC", Some("%D %T.%f"), "5/1/24 09:30:00.123000").unwrap();
+        assert_eq!(time.micros, 1_714_555_800_000_123);
     }
 
     #[test]
