@@ -240,10 +240,7 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     }
     users.sort_unstable();
     assert_eq!(users, ["ada", "ada", "bob"]);
-    for n in 0..3 {
-        app.wait_ready(n).await;
-        app.request_node_stop(n);
-    }
+    (0..3).for_each(|n| app.request_node_stop(n));
     for n in 0..3 {
         app.wait_stopped(n).await;
     }

@@ -103,6 +103,9 @@ async fn stop_leader_in_joint_config() {
         }
     }
     c.node(learner).execute_with_retry(Command::EndDrain { node: 0 }).await;
+    for i in (0..4).filter(|i| *i != leader) {
+        c.stop_node(i).await;
+    }
 }
 
 /// The removal was decided, and the leader stopped before it changed the configuration.
