@@ -10,7 +10,7 @@
 # uses sudo. Tests whose program is still missing are skipped, and listed at the end.
 #
 #   MOIM_TEST_INSTALL=0     installs no program
-#   MOIM_TEST_NO_SKIPS=1    makes a missing program or a skipped test a failure
+#   MOIM_TEST_NO_SKIPS=1    makes a missing program or a skipped test a failure, unless it needs a release that was not built
 #   MOIM_BIN=FILE           gives the client tests of an area this program, and its Rust tests a debug build
 set -uo pipefail
 [[ ${MOIM_BIN:-/} = /* ]] || MOIM_BIN=$PWD/$MOIM_BIN
@@ -42,6 +42,8 @@ check_style() {
   if has git && has shellcheck; then step scripts/lint.sh shell; fi
   if has node && has npm; then step scripts/lint.sh javascript; fi
   step cargo clippy --all-targets --locked --profile "$profile" -- -D warnings
+  # Applications use the library without the commands.
+  step cargo check --lib --no-default-features --locked --profile "$profile"
   if has cargo-deny; then
     local deny=(cargo deny --locked --config .ci/deny.toml)
     step "${deny[@]}" check licenses bans sources

@@ -26,7 +26,8 @@ jobs:
       # The checkout belongs to another user than the container's.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: rustup toolchain install
-      - uses: actions/cache@v5
+      - uses: actions/cache/restore@v5
+        id: release
         with:
           path: target/releases
           key: newest-release-${{ hashFiles('tests/releases.txt') }}
@@ -39,6 +40,12 @@ jobs:
             target/*/deps
           key: test-${{ hashFiles('Cargo.lock', 'Cargo.toml', 'rust-toolchain.toml') }}
       - run: scripts/build-releases.sh newest
+      # The release is saved now, because a job whose tests fail saves no cache at its end.
+      - uses: actions/cache/save@v5
+        if: steps.release.outputs.cache-hit != 'true'
+        with:
+          path: target/releases
+          key: ${{ steps.release.outputs.cache-primary-key }}
       - run: .ci/run
 
   quick:
