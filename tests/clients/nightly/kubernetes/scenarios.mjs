@@ -149,7 +149,9 @@ async function holdLastPodBack(kubelet) {
 async function restartWithStaleDns(kubelet) {
   const chat = await installAndChat();
   const leader = kubelet.pod("moim-1");
-  await post(leader, "/v1/cluster/leader", { node: leader.name });
+  await post(leader, "/v1/cluster/leader", { node: leader.name }).catch(({ message }) =>
+    assert.match(message, /that node is the leader/),
+  );
   kubelet.dnsCaches[0].isFrozen = true;
   kubelet.dnsCaches[2].isFrozen = true;
   kubelet.mayStart = ({ name }) => name !== "moim-1";
