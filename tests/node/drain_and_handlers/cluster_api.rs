@@ -2,6 +2,7 @@
 //! end, also while a node restarts.
 
 use moim::handlers::{Cluster, EndReason, Namespace, SessionEnd};
+use rustix::process::{Resource, getrlimit};
 use serde_json::json;
 use socketioxide::extract::Data;
 use tokio::sync::mpsc;
@@ -240,7 +241,14 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     }
     users.sort_unstable();
     assert_eq!(users, ["ada", "ada", "bob"]);
-    (0..3).for_each(|n| app.request_node_stop(n));
+    // The four stopped nodes still have their files open, so the running ones report "full" under a low limit.
+    let has_spare_files = getrlimit(Resource::Nofile).current.is_none_or(|limit| limit >= 2048);
+    for n in 0..3 {
+        if has_spare_files {
+            app.wait_ready(n).await;
+        }
+        app.request_node_stop(n);
+    }
     for n in 0..3 {
         app.wait_stopped(n).await;
     }
