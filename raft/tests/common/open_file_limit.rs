@@ -11,7 +11,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The highest soft limit that macOS always accepts.
 const MACOS_OPEN_MAX: u64 = 10_240;
-/// The limit under which all tests of a program can share one process.
+/// The lowest open file limit at which all tests of a program can share one process.
 const SHARED_PROCESS_FILES_MIN: u64 = 20_000;
 
 /// The loader calls the functions in this section before `main`. libtest has no setup hook.

@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-/// Set in the processes that this module starts, which run libtest as usual.
+/// The environment variable that marks this module's child processes, which run libtest as usual.
 const CHILD_VARIABLE: &str = "MOIM_TEST_OWN_PROCESS";
 
 #[derive(Clone, Copy, PartialEq)]

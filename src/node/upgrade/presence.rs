@@ -16,7 +16,7 @@ use crate::{chat::wire::server_events, node::Node};
 /// Users that were online when the predecessor's player stopped.
 pub type OnlineUsers = BTreeSet<(Namespace, User)>;
 
-/// From this level on, every version accepts an empty list of online users.
+/// The level from which every version accepts an empty list of online users.
 const OPTIONAL_ONLINE_LIST: Level = 19;
 
 /// The users that are online, or none if the successor does not need them.
