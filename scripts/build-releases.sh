@@ -12,7 +12,7 @@ cd "$(dirname "$0")/.."
 refuse() { echo "build-releases.sh: $*" >&2; exit 2; }
 
 [ $# -le 1 ] || refuse "name one release, or none to build all"
-commits=$(grep '^[0-9a-f]' tests/releases.txt)
+commits=$(grep -oE '^[0-9a-f]+' tests/releases.txt)
 if [ "${1-}" = newest ]; then
   commits=$(tail -n 1 <<<"$commits")
 else

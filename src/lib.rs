@@ -103,7 +103,7 @@ pub use bytes::Bytes;
 pub use futures_util::StreamExt;
 pub use moim_raft::TRACE_FILTER;
 
-/// Version of this build. An optimised one also names its commit, as `0.3.0+1c2992b`.
+/// Version of this build. An optimised one also names its commit, as `0.4.0+1c2992b`.
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), env!("BUILD_METADATA"));
 pub use serde;
 pub use serde_json;

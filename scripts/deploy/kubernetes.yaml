@@ -89,7 +89,7 @@ spec:
             matchLabels: { app.kubernetes.io/name: moim }
       containers:
         - name: moim
-          image: registry.example/moim:0.3.0
+          image: registry.example/moim:0.4.0
           args:
             - serve
             - --name=$(POD_NAME)

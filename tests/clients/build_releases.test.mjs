@@ -33,7 +33,7 @@ test("released binaries are built from git", { skip: skipWithout("cargo", "git",
     write("src/main.rs", `fn main() { print!("${name} {}", env!("MOIM_COMMIT")) }`);
     return commit();
   });
-  write("tests/releases.txt", `# Releases\n${commits.join("\n")}\n`);
+  write("tests/releases.txt", `# Releases\n${commits.map((commit) => `${commit} 1.0.0\n`).join("")}`);
   commit();
   const [oldest, newest] = commits.map((id) => id.slice(0, 7));
 

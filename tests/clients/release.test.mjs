@@ -79,3 +79,14 @@ test("a program that needs a newer glibc than the manual names is refused", { sk
   const { program, assertRefused } = taggedRepository(t, SCRIPT.replace(setting, "OLDEST_GLIBC=2.1"));
   assertRefused(["v1.2.3", program()], /needs glibc 2\.\d+.* runs on 2\.1\./);
 });
+
+// npm and image caches would keep the old code of a version that two releases share.
+test("the binary and the npm package have a version that no release has", () => {
+  const [, version] = read("Cargo.toml").match(/^version = "(.*)"/m);
+  assert.equal(JSON.parse(read("src/workers/npm/package.json")).version, version);
+  for (const line of read("tests/releases.txt").match(/^\w.*/gm)) {
+    const [commit, released] = line.split(" ");
+    assert.ok(released, `add the version of ${commit} to tests/releases.txt`);
+    assert.notEqual(version, released, `${commit} was released as ${version}: raise the version`);
+  }
+});

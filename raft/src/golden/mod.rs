@@ -31,7 +31,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{codec, error::Result, level};
 
 /// The highest level that a release has. Raise it with each release.
-const RELEASED_LEVEL: level::Level = 18;
+const RELEASED_LEVEL: level::Level = 19;
 /// Number of bytes in one line of hex digits.
 const HEX_BYTES_PER_LINE: usize = 48;
 /// Types that golden files print under the name that they were released with.
