@@ -6,12 +6,12 @@
 //! - A waiter in [`AddressQuota::acquire`] is served before all waiters whose address holds more permits.
 
 use std::{
-    collections::{BTreeSet, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap},
     net::{IpAddr, Ipv6Addr},
     sync::Arc,
 };
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
 /// A pool of permits that addresses share fairly. Cheap to clone.
@@ -20,25 +20,26 @@ pub struct AddressQuota(Arc<PermitPool>);
 
 #[derive(Debug)]
 struct PermitPool {
-    size: usize,
+    is_newest_first: bool,
     state: Mutex<PermitPoolState>,
 }
 
 #[derive(Debug, Default)]
 struct PermitPoolState {
+    size: usize,
     in_use: usize,
     by_address: HashMap<IpAddr, AddressPermits>,
     /// Addresses with waiters, in the order in which they get the next permits: by the number of permits that each
-    /// holds, then by the arrival of its first waiter.
+    /// holds, then by the rank of its first waiter.
     next_waiting: BTreeSet<(usize, u64, IpAddr)>,
     arrivals: u64,
 }
 
-/// Number of permits that one address holds, and its queue of waiters.
+/// Number of permits that one address holds, and its waiters by rank.
 #[derive(Debug, Default)]
 struct AddressPermits {
     held: usize,
-    waiting: VecDeque<(u64, oneshot::Sender<QuotaPermit>)>,
+    waiting: BTreeMap<u64, oneshot::Sender<QuotaPermit>>,
 }
 
 /// A permit of an [`AddressQuota`]. Dropping it releases the permit.
@@ -50,7 +51,18 @@ pub struct QuotaPermit {
 
 impl AddressQuota {
     pub fn new(size: usize) -> Self {
-        Self(Arc::new(PermitPool { size, state: Mutex::default() }))
+        Self(Arc::new(PermitPool::new(size)))
+    }
+
+    /// A pool that serves the latest waiter first (LIFO), among those whose addresses hold equally many permits.
+    pub(crate) fn newest_first(size: usize) -> Self {
+        Self(Arc::new(PermitPool { is_newest_first: true, ..PermitPool::new(size) }))
+    }
+
+    /// Changes the number of permits. Those in use stay valid.
+    pub(crate) fn resize(&self, size: usize) {
+        self.0.state.lock().size = size;
+        while self.0.serve_waiter(self.0.state.lock()) {}
     }
 
     /// Acquires a permit for a client at `address`. Returns `None` if none is free, or the address has reached its
@@ -58,39 +70,65 @@ impl AddressQuota {
     pub fn try_acquire(&self, address: IpAddr) -> Option<QuotaPermit> {
         let address = ip_to_quota_network(address);
         let mut state = self.0.state.lock();
-        let (held, free) = (state.permits_held_by(address), self.0.size.saturating_sub(state.in_use));
+        let (held, free) = (state.permits_held_by(address), state.size.saturating_sub(state.in_use));
         (held < free).then(|| self.0.grant(&mut state, address))
     }
 
     /// Waits for a permit for a client at `address`.
     pub async fn acquire(&self, address: IpAddr) -> QuotaPermit {
         let address = ip_to_quota_network(address);
-        let receiver = {
+        let (receiver, rank) = {
             let mut state = self.0.state.lock();
-            if state.in_use < self.0.size {
+            if state.in_use < state.size {
                 return self.0.grant(&mut state, address);
             }
             let (sender, receiver) = oneshot::channel();
             state.arrivals += 1;
-            let arrival = state.arrivals;
-            state.update_address(address, |entry| entry.waiting.push_back((arrival, sender)));
-            receiver
+            let rank = if self.0.is_newest_first { u64::MAX - state.arrivals } else { state.arrivals };
+            state.update_address(address, |entry| entry.waiting.insert(rank, sender));
+            (receiver, rank)
         };
+        let _waiter = WaiterGuard { pool: &self.0, address, rank };
         receiver.await.expect("a pool keeps each waiter until a permit is free")
+    }
+
+    /// Waits for a permit, and holds it while the runtime runs each of its waiting tasks once. This interleaves a burst of work with the
+    /// other tasks, and a slow client or backend delays nobody.
+    pub(crate) async fn hold_for_one_round(&self, address: IpAddr) {
+        let _permit = self.acquire(address).await;
+        tokio::task::yield_now().await;
     }
 
     /// True if all permits are in use.
     #[cfg(test)]
     fn is_exhausted(&self) -> bool {
-        self.0.state.lock().in_use >= self.0.size
+        let state = self.0.state.lock();
+        state.in_use >= state.size
     }
 }
 
 impl PermitPool {
+    fn new(size: usize) -> Self {
+        Self { is_newest_first: false, state: Mutex::new(PermitPoolState { size, ..Default::default() }) }
+    }
+
     fn grant(self: &Arc<Self>, state: &mut PermitPoolState, address: IpAddr) -> QuotaPermit {
         state.in_use += 1;
         state.update_address(address, |entry| entry.held += 1);
         QuotaPermit { pool: self.clone(), address }
+    }
+
+    /// Gives a free permit to the next waiter. Returns false if either is missing.
+    fn serve_waiter(self: &Arc<Self>, mut state: MutexGuard<PermitPoolState>) -> bool {
+        if state.in_use >= state.size {
+            return false;
+        }
+        let Some((address, sender)) = state.pop_fairest_waiter() else { return false };
+        let permit = self.grant(&mut state, address);
+        // Unlock first: if the waiter has gone, its permit is dropped, which takes the lock.
+        drop(state);
+        drop(sender.send(permit));
+        true
     }
 }
 
@@ -102,8 +140,7 @@ impl PermitPoolState {
     /// Updates the state of an address, and its position in `next_waiting`.
     fn update_address<T>(&mut self, address: IpAddr, change: impl FnOnce(&mut AddressPermits) -> T) -> T {
         let mut entry = self.by_address.remove(&address).unwrap_or_default();
-        let queue_key =
-            |entry: &AddressPermits| entry.waiting.front().map(|(arrival, _)| (entry.held, *arrival, address));
+        let queue_key = |entry: &AddressPermits| entry.waiting.keys().next().map(|rank| (entry.held, *rank, address));
         if let Some(before) = queue_key(&entry) {
             self.next_waiting.remove(&before);
         }
@@ -115,15 +152,24 @@ impl PermitPoolState {
         changed
     }
 
-    /// Pops the earliest waiter among those whose address holds the fewest permits.
+    /// Pops the first waiter among those whose address holds the fewest permits.
     fn pop_fairest_waiter(&mut self) -> Option<(IpAddr, oneshot::Sender<QuotaPermit>)> {
-        while let Some((_, _, address)) = self.next_waiting.first().copied() {
-            match self.update_address(address, |entry| entry.waiting.pop_front()) {
-                Some((_, sender)) if !sender.is_closed() => return Some((address, sender)),
-                _ => {}
-            }
-        }
-        None
+        let &(_, _, address) = self.next_waiting.first()?;
+        let (_, sender) = self.update_address(address, |entry| entry.waiting.pop_first())?;
+        Some((address, sender))
+    }
+}
+
+/// Removes a waiter that gives up from its queue.
+struct WaiterGuard<'a> {
+    pool: &'a PermitPool,
+    address: IpAddr,
+    rank: u64,
+}
+
+impl Drop for WaiterGuard<'_> {
+    fn drop(&mut self) {
+        self.pool.state.lock().update_address(self.address, |entry| entry.waiting.remove(&self.rank));
     }
 }
 
@@ -132,11 +178,7 @@ impl Drop for QuotaPermit {
         let mut state = self.pool.state.lock();
         state.in_use -= 1;
         state.update_address(self.address, |entry| entry.held -= 1);
-        let Some((address, sender)) = state.pop_fairest_waiter() else { return };
-        let permit = self.pool.grant(&mut state, address);
-        // Unlock first: if the waiter has gone, its permit is dropped, which takes the lock.
-        drop(state);
-        drop(sender.send(permit));
+        self.pool.serve_waiter(state);
     }
 }
 
@@ -189,6 +231,28 @@ mod tests {
         let third = third.now_or_never().expect("a permit is free");
         drop((late, third));
         assert!(!pool.is_exhausted() && pool.0.state.lock().by_address.is_empty());
+    }
+
+    #[test]
+    fn waiter_that_gives_up_leaves_nothing_behind() {
+        let pool = AddressQuota::newest_first(0);
+        assert!(pool.acquire(parse_ip("203.0.113.9")).now_or_never().is_none());
+        assert!(pool.0.state.lock().by_address.is_empty());
+    }
+
+    #[test]
+    fn resized_pool_serves_waiters_up_to_its_new_size() {
+        let pool = AddressQuota::new(0);
+        let mut waiting = [(); 3].map(|()| Box::pin(pool.acquire(parse_ip("203.0.113.9"))));
+        assert!(waiting.iter_mut().all(|each| each.now_or_never().is_none()));
+        pool.resize(2);
+        let [first, second, mut third] = waiting;
+        let [first, second] = [first, second].map(|each| each.now_or_never().expect("the pool has grown"));
+        pool.resize(1);
+        drop(first);
+        assert!((&mut third).now_or_never().is_none());
+        drop(second);
+        assert!(third.now_or_never().is_some());
     }
 
     /// This test runs without a runtime, because tokio's cooperative budget makes a task yield after a number of polls.
