@@ -5,11 +5,13 @@
 //! | `listener` | accepts, limits and tracks connections |
 //! | `inherited_connections` | the connections that an upgrade in place passes to the listener |
 //! | `connection_setup` | the start of a connection: PROXY header and TLS |
+//! | `tls_queue` | paces the TLS handshakes of a crowd |
 //! | `http_connection` | serves the requests of one connection, and checks each before its response |
 //! | `client_path` | maps the path at which clients connect to the internal one |
 //! | `origins` | the origin check (CORS) of web pages that want to connect |
 //! | `idle_connections` | connections that wait for a request; some are evicted when a node fills up |
 //! | `health_and_admission` | responses to health probes, and to clients that cannot be admitted now |
+//! | `load_shedding` | makes handshakes wait for admission, and rejects those that are shed |
 //! | `balancer_probes` | the interval at which balancers probe, and those that ignore a drain |
 
 pub mod balancer_probes;
@@ -20,7 +22,9 @@ mod http_connection;
 mod idle_connections;
 pub(crate) mod inherited_connections;
 pub mod listener;
+pub(crate) mod load_shedding;
 pub mod origins;
+mod tls_queue;
 
 #[doc(hidden)]
 pub use crate::aliases::client_accept::*;

@@ -154,7 +154,6 @@ where
                 return self.reject_websocket(parts, &connection);
             }
             Ok(EngineIoRequest::Open { websocket }) => {
-                self.transports.wait_for_handshake_slot(client.ip()).await;
                 // The session keeps this request. Handlers, workers and a successor see it as the client has sent it.
                 if let Some(OriginalUri(uri)) = parts.extensions.remove() {
                     parts.uri = uri;
@@ -296,6 +295,7 @@ where
         let transport =
             self.transports.open(InitialTransport::Polling, client, self.max_payload, self.close_session.clone());
         transport.set_pending_session_permit(permit);
+        transport.set_handshake_permit(parts.extensions.remove());
         transport.set_address_slot(parts.extensions.remove());
         parts.extensions.insert(TransportGuard::new(transport.clone()));
         let Ok(response) = self.inner.call(Request::from_parts(parts, Full::default())).await;

@@ -11,6 +11,7 @@
 //! | [`engineio`] | the request layer before socketioxide: long-polling, handshakes and upgrades |
 //! | [`proxy`] | forwards the requests for sessions of other nodes |
 //! | [`transport`] | one record for each Engine.IO session, and the connections that carry it |
+//! | `admission` | admission control: how many handshakes may be in progress |
 //! | `gzip` | compression of the responses to polls |
 //! | `library_quirks` | the way in which each client library has to be disconnected or rejected, so that it reconnects |
 //! | `request`, [`polling_id`] | the operation of an Engine.IO request; the id of a polling session, which names its node |
@@ -21,6 +22,7 @@
 pub mod accept;
 pub mod address;
 pub(crate) mod address_limit;
+pub(crate) mod admission;
 pub mod engineio;
 pub(crate) mod gzip;
 mod library_quirks;

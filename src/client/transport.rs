@@ -49,6 +49,7 @@ use self::{
 };
 use super::{
     address_limit::AddressSlot,
+    admission::HandshakePermit,
     pending_work_tracker::ClientAppWork,
     rate_limit::{ClientRateLimiter, ClientRateLimits},
 };
@@ -146,6 +147,8 @@ struct TransportState {
     pending_permit: Option<QuotaPermit>,
     /// Slot in the limit of the client's address, held until the transport has ended.
     address_slot: Option<AddressSlot>,
+    /// Counts the handshake as in progress, until the client has its WebSocket.
+    handshake_permit: Option<HandshakePermit>,
     /// Packet for a waiting poll when the transport ends. `None` stands for "session unknown".
     final_packet: Option<&'static [u8]>,
 }
@@ -186,6 +189,7 @@ impl Transport {
                 backlog: Bytes::new(),
                 pending_permit: None,
                 address_slot: None,
+                handshake_permit: None,
                 final_packet: None,
             }),
             proxied: AtomicBool::new(false),
@@ -215,6 +219,10 @@ impl Transport {
     /// Stores the transport's slot in the limit of the client's address.
     pub(super) fn set_address_slot(&self, slot: Option<AddressSlot>) {
         self.lock().address_slot = slot;
+    }
+
+    pub(super) fn set_handshake_permit(&self, permit: Option<HandshakePermit>) {
+        self.lock().handshake_permit = permit;
     }
 
     /// Sets the client's user, for log lines.
@@ -368,6 +376,7 @@ impl Transport {
             }
             state.websocket = Some(websocket.downgrade());
             state.peer = peer;
+            state.handshake_permit = None;
         }
         self.0.proxied.store(proxied, Relaxed);
         websocket.set_transport(self);
@@ -417,6 +426,7 @@ impl Transport {
             }
             state.address_slot = None;
             state.pending_permit = None;
+            state.handshake_permit = None;
             state.ids
         };
         if let Some(bytes) = self.oversized_packet_bytes() {

@@ -23,7 +23,10 @@ use crate::{
         budget::UserBudgets,
         delivery::{player::PlayObservers, seats::Seats},
     },
-    client::{AddressConnectionLimit, AdmissionGate, BalancerProbes, Proxy, proxy},
+    client::{
+        AddressConnectionLimit, AdmissionGate, BalancerProbes, Proxy, accept::load_shedding::LoadShedding,
+        admission::AdmissionControl, proxy,
+    },
     config::{Ability, Config, ExplicitDefaults, FullConfig},
     handlers::Handlers,
     limits::{capacity::ConnectionCapacity, outcomes::ClientCause},
@@ -83,6 +86,7 @@ impl Node {
         };
         let started_at = health.started_at();
         Self {
+            admission: Arc::new(AdmissionControl::new(sessions.metrics.handshakes_shed.clone())),
             last_backup: LastBackup::load(&config.data),
             config,
             operators,
@@ -120,6 +124,14 @@ impl Node {
             self.config.limits.connections_per_address,
             self.sessions.metrics.limit_hits.clone(),
         )
+    }
+
+    pub(crate) fn load_shedding(&self) -> LoadShedding {
+        LoadShedding {
+            admission: self.admission.clone(),
+            transports: self.sessions.transports.clone(),
+            check_health: self.admission_gate().admit,
+        }
     }
 
     pub(crate) fn admission_gate(&self) -> AdmissionGate {

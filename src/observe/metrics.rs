@@ -93,6 +93,7 @@ pub struct Metrics {
     pub outcomes: OutcomeCounters,
     pub backend: BackendMetrics,
     pub(crate) failing_names: IntGauge,
+    pub(crate) handshakes_shed: IntCounter,
     reconnect_gap: HistogramVec,
     connections_refused: IntCounterVec,
     admin_refused: IntCounterVec,
@@ -238,6 +239,10 @@ impl Default for Metrics {
             elections: factory.delta_counter("moim_raft_elections_total", "Terms begun since the node started."),
             snapshots: factory
                 .delta_counter("moim_raft_snapshots_total", "Snapshots written or received since the node started."),
+            handshakes_shed: factory.counter(
+                "moim_handshakes_shed_total",
+                "Handshakes refused temporarily, because clients arrived faster than the node could admit them.",
+            ),
             session_resumed: factory.counter("moim_sessions_resumed_total", "Sessions resumed on this node."),
             replayed: factory
                 .counter("moim_messages_replayed_total", "Room entries replayed to clients that missed them."),

@@ -10,7 +10,7 @@ use moim_raft::{
     Error, Feeds, Result, Store, StoreConfig,
     internal::{self, LimitSettings},
 };
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::node::ports;
@@ -20,7 +20,10 @@ use crate::node::ports;
 const STORE_WORKER_THREADS: usize = 2;
 
 /// The runtime of a store. Keep it until the store is closed: dropping it ends the store's tasks.
-pub(super) struct StoreRuntime(Option<Runtime>);
+pub(super) struct StoreRuntime {
+    runtime: Option<Runtime>,
+    pub handle: Handle,
+}
 
 impl StoreRuntime {
     /// Opens a store on its own threads. The store serves its peers on `listener`.
@@ -36,7 +39,8 @@ impl StoreRuntime {
             Builder::new_multi_thread().worker_threads(STORE_WORKER_THREADS).thread_name("store").enable_all().build();
         let runtime =
             built.map_err(|error| Error::unavailable(format!("cannot start the store's threads: {error}")))?;
-        let (handle, runtime) = (runtime.handle().clone(), Self(Some(runtime)));
+        let runtime = Self { handle: runtime.handle().clone(), runtime: Some(runtime) };
+        let handle = &runtime.handle;
         let listener = {
             let _entered = handle.enter();
             ports::into_tokio_listener(listener)?
@@ -51,7 +55,7 @@ impl StoreRuntime {
 impl Drop for StoreRuntime {
     fn drop(&mut self) {
         // An ordinary drop waits for the threads, which is not allowed within another runtime.
-        if let Some(runtime) = self.0.take() {
+        if let Some(runtime) = self.runtime.take() {
             runtime.shutdown_background();
         }
     }

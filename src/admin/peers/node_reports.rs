@@ -186,6 +186,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     of_store
         .chain(resolver::problems().iter().map(ToString::to_string))
         .chain(node.capacity.full_reason())
+        .chain(node.admission.warning())
         .chain(node.drain.balancers.warning())
         .chain(certificates)
         .chain(compaction)

@@ -59,6 +59,10 @@ impl BalancerProbes {
         !self.probes.lock().is_empty()
     }
 
+    pub(super) fn was_probed_by(&self, address: IpAddr) -> bool {
+        self.probes.lock().contains_key(&address)
+    }
+
     /// Records that a drain has rejected a client whose balancer does not retry. Warns once if no balancer probes this node either.
     pub(super) fn record_rejection(&self) {
         if self.time_to_detect_unready().is_zero()

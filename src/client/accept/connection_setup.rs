@@ -12,10 +12,17 @@ use std::{
 
 use bytes::{Bytes, BytesMut};
 use proxy_header::{Error::BufferTooShort, ParseConfig, ProxyHeader};
-use tokio::{io::AsyncReadExt, net::TcpStream, sync::OwnedSemaphorePermit};
+use tokio::{
+    io::{AsyncReadExt, Interest},
+    net::TcpStream,
+    sync::OwnedSemaphorePermit,
+};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
-use super::listener::{ClientPortLimits, reject_as_full};
+use super::{
+    listener::{ClientPortLimits, reject_as_full},
+    tls_queue::TlsQueue,
+};
 use crate::{
     client::{
         address_limit::{AddressLimitReached, AddressSlot},
@@ -58,6 +65,7 @@ pub(super) async fn accept_proxy_header_and_tls(
     slot: Option<OwnedSemaphorePermit>,
     setup_token: TaskTrackerToken,
     is_tunnel: bool,
+    tls_queue: &TlsQueue,
     ClientPortLimits { proxies, address_limit, tls, outcomes, .. }: &ClientPortLimits,
 ) -> io::Result<ReadyConnection> {
     let peer = tcp.peer_addr()?;
@@ -90,6 +98,11 @@ pub(super) async fn accept_proxy_header_and_tls(
                 }
             };
             reject_plain_http(&tcp, &read).await.inspect_err(count)?;
+            tls_queue.wait(peer.ip()).await;
+            // The client may have given up meanwhile. A new connection is writable, so this does not wait.
+            if tcp.ready(Interest::READABLE | Interest::WRITABLE).await?.is_read_closed() {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
             (MaybeTlsSocket::accept_tls(tcp, &read, tls.config.clone()).await.inspect_err(count)?, Bytes::new())
         }
         None => (MaybeTlsSocket::plain(tcp), read),

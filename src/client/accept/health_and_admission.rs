@@ -1,5 +1,4 @@
-//! Admission control: responses that the client port gives by itself, to health probes and to clients that the node
-//! cannot admit now.
+//! Responses that the client port gives by itself, to health probes and to clients that the node cannot admit now.
 
 use std::{net::IpAddr, sync::Arc};
 

@@ -32,6 +32,7 @@ use super::{
     http_connection,
     idle_connections::{ConnectionIdleState, IdleConnections},
     origins::AllowedOrigins,
+    tls_queue::TlsQueue,
 };
 use crate::{
     client::{address::TrustedProxies, address_limit::AddressConnectionLimit, pending_work_tracker::JobTracker},
@@ -166,6 +167,7 @@ pub async fn serve_client_port<S>(
     let tasks = TaskTracker::new();
     let overflow = AddressQuota::new(EXCESS_CONNECTIONS_MAX);
     let idle = IdleConnections::default();
+    let tls_queue = TlsQueue::new(gate.balancers.clone());
     let client_limits = limits.clone();
     let overflow_limits = ClientPortLimits { header_timeout: EXCESS_CONNECTION_TIMEOUT, ..limits.clone() };
     let tunnel_limits = ClientPortLimits {
@@ -212,14 +214,13 @@ pub async fn serve_client_port<S>(
         let (service, limits, token) = (service.clone(), limits.clone(), token.clone());
         let idle_state = ConnectionIdleState::new(idle.clone());
         let app_requests = routes.in_flight.clone();
+        let tls_queue = tls_queue.clone();
         let setup_token = accept_control.new_connections.token();
         // Boxed, so that its memory is freed after the last request. A WebSocket has only one, and lives on.
         let requests = Box::pin(async move {
             let deadline = Instant::now() + limits.header_timeout;
-            match timeout_at(deadline, accept_proxy_header_and_tls(tcp, slot, setup_token, is_tunnel, &limits))
-                .await
-                .ok()?
-            {
+            let setup = accept_proxy_header_and_tls(tcp, slot, setup_token, is_tunnel, &tls_queue, &limits);
+            match timeout_at(deadline, setup).await.ok()? {
                 Ok(ready) => Some(
                     http_connection::serve_http_connection(
                         ready,

@@ -20,6 +20,9 @@ impl Transport {
 
     /// Records that the client was admitted, or refused with a cause.
     pub(crate) fn settle_arrival(&self) {
+        if let Some(permit) = &self.lock().handshake_permit {
+            permit.set_connected();
+        }
         // An inherited client is admitted before it sends a packet.
         self.0.has_arrived.store(true, Relaxed);
         if let Some(tables) = self.0.registry.upgrade() {

@@ -26,8 +26,6 @@ use crate::{
 /// Largest number of pending sessions, which poll and have not connected to a namespace yet. Enough for half of a
 /// node's clients to arrive at once.
 const PENDING_POLLING_SESSIONS_MAX: usize = 10_000;
-/// Largest number of handshakes that begin while the runtime runs each of its waiting tasks once.
-const HANDSHAKES_PER_ROUND_MAX: usize = 8;
 /// Longest time for which a connect counts as in progress. Bots that a middleware never responds to would otherwise pile up, and
 /// look like a growing backlog.
 const CONNECT_COUNT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -65,18 +63,8 @@ pub struct Transports {
     /// Quota for sessions that poll and have no namespace yet. Such sessions have no connection that would count
     /// against a limit.
     pending_quota: PendingSessionQuota,
-    handshake_quota: HandshakeQuota,
-    /// One token for each handshake that waits for its slot, and for each CONNECT that waits for its reply.
+    /// One token for each handshake that waits for admission, and for each CONNECT that waits for its reply.
     connects: TaskTracker,
-}
-
-#[derive(Clone)]
-struct HandshakeQuota(AddressQuota);
-
-impl Default for HandshakeQuota {
-    fn default() -> Self {
-        Self(AddressQuota::new(HANDSHAKES_PER_ROUND_MAX))
-    }
 }
 
 #[derive(Clone)]
@@ -122,15 +110,6 @@ impl Transports {
             Transport::new(tables.last_id, peer, packet_max, self.rates.clone(), hangup, Arc::downgrade(&self.tables));
         tables.all.insert(transport.id(), transport.clone());
         transport
-    }
-
-    /// Waits until a handshake may begin. The runtime runs tasks in the order in which they became ready. So if the thousands of
-    /// clients of a crashed node all began at once, each ack and each probe would wait for seconds behind them. A permit is held
-    /// only for one round of the runtime, so a slow client or backend delays nobody here.
-    pub(in crate::client) async fn wait_for_handshake_slot(&self, client: IpAddr) {
-        let _waiting = self.connects.token();
-        let _permit = self.handshake_quota.0.acquire(client).await;
-        tokio::task::yield_now().await;
     }
 
     /// Runs a connect, and counts it as in progress meanwhile.

@@ -75,21 +75,6 @@ async fn a_transport_ends_if_its_new_websocket_has_ended_already() {
 }
 
 #[tokio::test]
-async fn a_crowd_of_handshakes_lets_other_tasks_run_and_counts_as_connects() {
-    const CROWD: usize = 1000;
-    let (transports, mut handshakes) = (table::Transports::default(), tokio::task::JoinSet::new());
-    for _ in 0..CROWD {
-        let transports = transports.clone();
-        handshakes.spawn(async move { transports.wait_for_handshake_slot([127, 0, 0, 1].into()).await });
-    }
-    let observed = transports.clone();
-    let waiting = tokio::spawn(async move { observed.connects_in_progress() }).await.unwrap();
-    assert!(waiting > CROWD * 3 / 4, "only {waiting} still wait");
-    handshakes.join_all().await;
-    assert_eq!(transports.connects_in_progress(), 0);
-}
-
-#[tokio::test]
 async fn a_connect_that_hangs_stops_counting_and_can_still_finish() {
     let transports = table::Transports::default();
     let (admit, admitted) = tokio::sync::oneshot::channel();

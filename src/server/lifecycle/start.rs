@@ -71,6 +71,7 @@ impl NodeLauncher {
         let tasks = NodeTasks::default();
         tasks.serve_operators_and_peers(&node, admin_port, tls.admin.clone());
         tasks.run_maintenance(&node, known_addresses);
+        tasks.spawn(node.admission.clone().adapt_limit(store_runtime.handle.clone()));
         let limits = client_port_limits(&node, origins, proxies, tls.client.clone());
         tasks.watch_certificates(tls);
 
@@ -89,7 +90,8 @@ impl NodeLauncher {
         };
         let listener = Arc::downgrade(&sources.listener);
         tasks.spawn_graceful(|stop| {
-            client::serve_client_port(sources, service.clone(), node.admission_gate(), limits, stop)
+            let service = node.load_shedding().wrap(service.clone());
+            client::serve_client_port(sources, service, node.admission_gate(), limits, stop)
         });
 
         // The player runs as a task and not as part of this future, because the caller may run the node with `block_on`. The

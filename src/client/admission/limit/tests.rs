@@ -1,0 +1,49 @@
+//! Runs the golden scripts in `tests/admission`. Delays are milliseconds.
+//!
+//! | command | effect |
+//! | --- | --- |
+//! | `threads N` | starts a node |
+//! | `run N [clients=inf] [delay=1] [cost=0]` | prints the limit after each of N measurements, of which there are about ten per second. `clients` want to be in their handshake, and each one that is adds `cost` to the `delay` |
+
+use std::error::Error;
+
+use goldenscript::Command;
+
+use super::*;
+use crate::script_folder;
+
+#[derive(Default)]
+struct LimitRunner {
+    threads: usize,
+    limit: f64,
+}
+
+impl goldenscript::Runner for LimitRunner {
+    fn run(&mut self, command: &Command) -> Result<String, Box<dyn Error>> {
+        let mut args = command.consume_args();
+        let count = args.next_pos().ok_or("a number is missing")?.parse()?;
+        let mut limits = Vec::new();
+        match command.name.as_str() {
+            "threads" => *self = Self { threads: count, limit: initial_limit(count) },
+            "run" => {
+                let clients = args.lookup_parse("clients")?.unwrap_or(usize::MAX);
+                let base_delay = args.lookup_parse("delay")?.unwrap_or(1.0);
+                let cost = args.lookup_parse("cost")?.unwrap_or(0.0);
+                for _ in 0..count {
+                    let handshakes = clients.min(self.limit as usize);
+                    let delay = Duration::from_millis(1).mul_f64(base_delay + cost * handshakes as f64);
+                    self.limit = next_limit(self.limit, Load { delay, handshakes, threads: self.threads });
+                    limits.push(self.limit.floor().to_string());
+                }
+            }
+            _ => return Err(format!("unknown command {command:?}").into()),
+        }
+        args.reject_rest()?;
+        Ok(limits.join(" "))
+    }
+}
+
+#[test]
+fn limit_matches_the_golden_scripts() {
+    script_folder::run_golden_scripts("admission", LimitRunner::default);
+}

@@ -1,0 +1,110 @@
+//! Measures the queueing delay: how long a task that is ready waits until it runs.
+//!
+//! A polling handshake loads three runtimes: that of the clients, that of the store, which accepts tunnels, and that of each node that
+//! proxies one of its requests. Such a node reports its own delay in a header, so that a fast node cannot overload a slow one. A node
+//! that proxies nothing for this one never slows it down.
+
+use std::time::Duration;
+
+use http::{HeaderMap, HeaderName};
+use parking_lot::Mutex;
+use tokio::{
+    runtime::Handle,
+    task::yield_now,
+    time::{Instant, sleep},
+};
+
+/// Time over which the delay is averaged.
+const MEASUREMENT_INTERVAL: Duration = Duration::from_millis(100);
+const PROBE_INTERVAL: Duration = Duration::from_millis(10);
+/// Time for which a measurement counts. It bridges the gaps between the requests of an overloaded node.
+const MEASUREMENT_TTL: Duration = Duration::from_millis(500);
+/// The delay of the proxying node, in milliseconds.
+const DELAY_HEADER: HeaderName = HeaderName::from_static("moim-queueing-delay");
+
+#[derive(Default)]
+pub struct QueueingDelay {
+    own: LatestMeasurement,
+    of_proxy: LatestMeasurement,
+}
+
+impl QueueingDelay {
+    /// Measures this node's mean delay. Returns that, or a proxying node's if it is longer.
+    pub(super) async fn measure(&self, store: &Handle) -> Duration {
+        let began = Instant::now();
+        let mut probes = 0;
+        while probes == 0 || began.elapsed() < MEASUREMENT_INTERVAL {
+            sleep(PROBE_INTERVAL).await;
+            // An error means that the store has closed.
+            _ = store.spawn(yield_now()).await;
+            probes += 1;
+        }
+        let delay = (began.elapsed() / probes).saturating_sub(PROBE_INTERVAL);
+        self.own.set(delay);
+        delay.max(self.of_proxy.get().unwrap_or_default())
+    }
+
+    /// Reports this node's delay in a client's request, in case that is proxied.
+    pub fn write_report(&self, headers: &mut HeaderMap) {
+        match self.own.get() {
+            Some(delay) => headers.insert(DELAY_HEADER, (delay.as_millis() as u64).into()),
+            None => headers.remove(DELAY_HEADER),
+        };
+    }
+
+    /// Records the report in a request that another node has proxied.
+    pub fn read_report(&self, headers: &HeaderMap) {
+        if let Some(millis) = headers.get(DELAY_HEADER).and_then(|value| value.to_str().ok()?.parse().ok()) {
+            self.of_proxy.set(Duration::from_millis(millis));
+        }
+    }
+}
+
+#[derive(Default)]
+struct LatestMeasurement(Mutex<Option<(Duration, Instant)>>);
+
+impl LatestMeasurement {
+    fn set(&self, delay: Duration) {
+        *self.0.lock() = Some((delay, Instant::now()));
+    }
+
+    fn get(&self) -> Option<Duration> {
+        let (delay, at) = (*self.0.lock())?;
+        (at.elapsed() < MEASUREMENT_TTL).then_some(delay)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LONG_DELAY: Duration = Duration::from_secs(3600);
+
+    #[tokio::test]
+    async fn delay_of_a_proxying_node_counts_but_is_not_passed_on() {
+        let [proxy, node] = [(); 2].map(|()| QueueingDelay::default());
+        let mut headers = HeaderMap::new();
+        proxy.own.set(LONG_DELAY);
+        proxy.write_report(&mut headers);
+        let reports = async {
+            loop {
+                node.read_report(&headers);
+                yield_now().await;
+            }
+        };
+        let store = Handle::current();
+        tokio::select! {
+            biased;
+            _ = reports => {}
+            delay = node.measure(&store) => assert_eq!(delay, LONG_DELAY),
+        }
+        assert_ne!(node.own.get(), Some(LONG_DELAY));
+    }
+
+    #[test]
+    fn client_cannot_forge_a_report() {
+        let mut headers = HeaderMap::from_iter([(DELAY_HEADER, 1000.into())]);
+        QueueingDelay::default().write_report(&mut headers);
+        assert!(headers.is_empty());
+    }
+}

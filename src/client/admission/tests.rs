@@ -1,0 +1,73 @@
+use std::{net::Ipv4Addr, pin::pin};
+
+use futures_util::{FutureExt, future::join_all};
+use tokio::task::JoinSet;
+
+use super::*;
+
+const USER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 8));
+const STRANGER: IpAddr = IpAddr::V4(Ipv4Addr::new(203, 0, 113, 9));
+
+fn admission_control() -> Arc<AdmissionControl> {
+    Arc::new(AdmissionControl::new(IntCounter::new("shed", "shed").unwrap()))
+}
+
+/// Takes every permit that is available without waiting.
+fn take_all_permits(admission: &AdmissionControl) -> Vec<HandshakePermit> {
+    std::iter::from_fn(|| admission.admit_polling(STRANGER).now_or_never()?.ok()).collect()
+}
+
+#[tokio::test]
+async fn crowd_of_websockets_lets_other_tasks_run() {
+    const CROWD: usize = 1000;
+    let admission = admission_control();
+    let waiting = TaskTracker::new();
+    let mut handshakes = JoinSet::new();
+    for _ in 0..CROWD {
+        let admission = admission.clone();
+        handshakes.spawn(waiting.track_future(async move { admission.admit_websocket(USER).await }));
+    }
+    let waiting = tokio::spawn(async move { waiting.len() }).await.unwrap();
+    assert!(waiting > CROWD * 3 / 4, "only {waiting} still wait");
+    assert!(handshakes.join_all().await.iter().all(Result::is_ok));
+}
+
+#[tokio::test]
+async fn idle_handshakes_lose_their_permits_to_another_address() {
+    let admission = admission_control();
+    let idle = take_all_permits(&admission);
+    assert_eq!(idle.len(), initial_limit(1) as usize);
+    // These alone would use every permit until the user's timeout.
+    let mut queued = pin!(join_all((0..25).map(|_| admission.admit_polling(STRANGER))));
+    assert!(queued.as_mut().now_or_never().is_none());
+    assert!(admission.admit_websocket(USER).await.is_ok());
+    assert!(admission.admit_polling(USER).await.is_ok());
+    assert_eq!(admission.warning(), None);
+}
+
+#[tokio::test]
+async fn handshake_ends_with_its_permit_or_soon_after_its_connect() {
+    for keeps_polling in [false, true] {
+        let (is_connected, progress) = watch::channel(false);
+        let permit = HandshakePermit { is_connected };
+        let mut handshake = pin!(wait_for_handshake(progress));
+        assert!(handshake.as_mut().now_or_never().is_none());
+        if keeps_polling {
+            permit.set_connected();
+        } else {
+            drop(permit);
+        }
+        timeout(Duration::from_secs(60), handshake).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn clients_of_both_transports_are_shed_without_a_permit() {
+    let admission = admission_control();
+    admission.polling_permits.resize(0);
+    admission.websocket_permits.resize(0);
+    let (polling, websocket) = tokio::join!(admission.admit_polling(USER), admission.admit_websocket(USER));
+    assert!(polling.is_err() && websocket.is_err());
+    assert_eq!(admission.shed_count.get(), 2);
+    assert!(admission.warning().is_some());
+}
