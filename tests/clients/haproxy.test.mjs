@@ -3,6 +3,7 @@ import test from "node:test";
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { createServer } from "node:http";
+import { connect } from "node:net";
 import { withCluster } from "./harness/cluster.mjs";
 import { Haproxy } from "./harness/haproxy.mjs";
 import { http } from "./harness/http.mjs";
@@ -65,6 +66,14 @@ test(
         (await received()).respond(503);
         assert.equal(await status, 503);
       }
+    });
+
+    await step("a node learns that a waiting client has given up", async () => {
+      const client = connect(haproxy.port, "127.0.0.1");
+      client.write(`GET ${HANDSHAKE} HTTP/1.1\r\nHost: chat\r\n\r\n`);
+      const { request } = await received();
+      client.destroy();
+      await eventually("the node's connection is closed", () => request.socket.destroyed);
     });
 
     await step("a node that is not ready keeps its connections, and gets no new ones", async () => {
