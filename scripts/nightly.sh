@@ -17,6 +17,7 @@
 #   soak      62   an hour of steady load, in whose second half memory, disk and open files must be level
 #   aged      20   upgrades from each release in MOIM_TEST_RELEASES and rollbacks, with a million messages
 #   crowd     16   rolling restarts and upgrades in place under 3,000 to 30,000 clients, beside a release; a crash under 10,000
+#   overload  45   6,000 stock clients behind HAProxy reconnect at once: after crashes and restarts, with TLS, a hook and workers
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
 #   release   20   all stock clients against the optimised program, and its speed beside that of the last release
@@ -82,6 +83,14 @@ crowd() {
   return "$status"
 }
 
+overload() {
+  cargo build --release --locked && install_npm_packages || return
+  local status=0
+  MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/overload.mjs || status=1
+  MOIM_BIN=$PWD/target/release/moim taskset -c 0 node tests/clients/bench/overload.mjs --clients 3000 follower || status=1
+  return "$status"
+}
+
 peer() { cargo clippy --locked -p moim-peer --all-targets -- -D warnings && cargo test --locked -p moim-peer; }
 
 fuzz() { scripts/fuzz.sh 20; }
@@ -104,7 +113,7 @@ systems() {
     RUSTC=$TOOLS/rust/bin/rustc scripts/check-systems.sh
 }
 
-ALL_PARTS=(store clients kubernetes hosts soak aged crowd peer fuzz release packaging systems)
+ALL_PARTS=(store clients kubernetes hosts soak aged crowd overload peer fuzz release packaging systems)
 parts=("$@")
 [ $# -gt 0 ] || parts=("${ALL_PARTS[@]}")
 for part in "${parts[@]}"; do

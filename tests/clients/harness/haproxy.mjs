@@ -57,16 +57,27 @@ export class Haproxy {
     const written = mode === "offered" ? offered : config;
     writeFileSync(file, written({ mode, check, send, alive, workerPorts }, port, cluster.nodes, haproxy.control));
     Object.assign(haproxy, { port, url: `http://127.0.0.1:${port}` });
-    haproxy.child = spawnGuarded(program, ["-db", "-f", file], { logFile: join(cluster.folder, "haproxy.log") });
+    haproxy.spawn = () => (haproxy.child = spawnGuarded(program, ["-db", "-f", file], { logFile: join(cluster.folder, "haproxy.log") }));
+    haproxy.spawn();
     await eventually("HAProxy sees every node", async () => (await haproxy.up()).length === cluster.nodes.length);
     return haproxy;
   }
 
+  /// `[name, value]` of one column of the statistics, for each node.
+  async #statistic(column) {
+    const rows = (await this.ask("show stat")).split("\n").map((line) => line.split(","));
+    return rows.filter((row) => row[0] === "nodes" && row[1] !== "BACKEND").map((row) => [row[1], row[rows[0].indexOf(column)]]);
+  }
+
   /// Names of the nodes to which it sends clients now.
   async up() {
-    const rows = (await this.ask("show stat")).split("\n").map((line) => line.split(","));
-    const status = rows[0].indexOf("status");
-    return rows.filter((row) => row[0] === "nodes" && row[1] !== "BACKEND" && row[status]?.startsWith("UP")).map((row) => row[1]);
+    return (await this.#statistic("status")).filter(([, status]) => status?.startsWith("UP")).map(([name]) => name);
+  }
+
+  /// Number of health checks that these nodes have failed.
+  async failedChecks(nodes) {
+    const failures = new Map(await this.#statistic("chkfail"));
+    return nodes.reduce((sum, { name }) => sum + Number(failures.get(name)), 0);
   }
 
   async sees(node) {
