@@ -44,6 +44,8 @@ const PERMIT_TTL: Duration = Duration::from_secs(1);
 /// Time that a connected client has left for its upgrade, as a multiple of the time that it took to connect. Nothing else shows that a
 /// client will keep polling.
 const UPGRADE_TIME_FACTOR: u32 = 3;
+/// Each handshake has a weight of 1/8 in the moving average of their duration.
+const AVERAGED_HANDSHAKES: u32 = 8;
 /// Largest number of WebSockets that open while the runtime runs each of its waiting tasks once.
 const WEBSOCKETS_PER_ROUND_MAX: usize = 8;
 /// Time for which the status mentions shedding, and the interval between two log lines about it.
@@ -59,6 +61,8 @@ pub struct AdmissionControl {
     polling_permits: AddressQuota,
     /// One task for each polling handshake in progress. It holds the permit.
     handshakes: TaskTracker,
+    /// Moving average of how long a polling handshake holds its permit.
+    handshake_time: Arc<Mutex<Duration>>,
     /// Notified when so many handshakes are in progress that the limit has to adapt.
     crowded: Notify,
     pub(super) delay: QueueingDelay,
@@ -93,6 +97,7 @@ impl AdmissionControl {
             websocket_permits: AddressQuota::new(WEBSOCKETS_PER_ROUND_MAX),
             polling_permits: AddressQuota::new(initial_limit(threads) as usize),
             handshakes: TaskTracker::new(),
+            handshake_time: Arc::default(),
             crowded: Notify::new(),
             delay: QueueingDelay::default(),
             shed_count,
@@ -110,9 +115,13 @@ impl AdmissionControl {
     pub(super) async fn admit_polling(&self, client: IpAddr) -> Result<HandshakePermit, Overloaded> {
         let permit = timeout(QUEUE_TIMEOUT, self.polling_permits.acquire(client)).await.map_err(|_| self.shed())?;
         let (is_connected, progress) = watch::channel(false);
+        let handshake_time = self.handshake_time.clone();
+        let began = Instant::now();
         self.handshakes.spawn(async move {
             _ = timeout(PERMIT_TTL, wait_for_handshake(progress)).await;
             drop(permit);
+            let mut average = handshake_time.lock();
+            *average = (*average * (AVERAGED_HANDSHAKES - 1) + began.elapsed().min(PERMIT_TTL)) / AVERAGED_HANDSHAKES;
         });
         if self.is_crowded() {
             self.crowded.notify_one();
@@ -129,9 +138,11 @@ impl AdmissionControl {
                 self.crowded.notified().await;
             }
             let delay = self.delay.measure(&store).await;
-            limit = next_limit(limit, Load { delay, handshakes: self.handshakes.len(), threads: self.threads });
+            let handshake_time = *self.handshake_time.lock();
+            let load = Load { delay, handshakes: self.handshakes.len(), handshake_time, threads: self.threads };
+            limit = next_limit(limit, load);
             self.polling_permits.resize(limit as usize);
-            tracing::debug!(?delay, limit = limit as usize, "adapted the limit on handshakes");
+            tracing::debug!(?delay, ?handshake_time, limit = limit as usize, "adapted the limit on handshakes");
         }
     }
 

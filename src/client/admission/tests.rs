@@ -43,6 +43,7 @@ async fn idle_handshakes_lose_their_permits_to_another_address() {
     assert!(admission.admit_websocket(USER).await.is_ok());
     assert!(admission.admit_polling(USER).await.is_ok());
     assert_eq!(admission.warning(), None);
+    assert!(*admission.handshake_time.lock() >= PERMIT_TTL / AVERAGED_HANDSHAKES);
 }
 
 #[tokio::test]

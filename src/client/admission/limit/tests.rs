@@ -3,7 +3,7 @@
 //! | command | effect |
 //! | --- | --- |
 //! | `threads N` | starts a node |
-//! | `run N [clients=inf] [delay=1] [cost=0]` | prints the limit after each of N measurements, of which there are about ten per second. `clients` want to be in their handshake, and each one that is adds `cost` to the `delay` |
+//! | `run N [clients=inf] [delay=1] [cost=0] [wait=0]` | prints the limit after each of N measurements, of which there are about ten per second. `clients` want to be in their handshake, and each one that is adds `cost` to the `delay`. A handshake takes five delays, plus the `wait` for its client or a backend |
 
 use std::error::Error;
 
@@ -29,10 +29,12 @@ impl goldenscript::Runner for LimitRunner {
                 let clients = args.lookup_parse("clients")?.unwrap_or(usize::MAX);
                 let base_delay = args.lookup_parse("delay")?.unwrap_or(1.0);
                 let cost = args.lookup_parse("cost")?.unwrap_or(0.0);
+                let wait = Duration::from_millis(args.lookup_parse("wait")?.unwrap_or(0));
                 for _ in 0..count {
                     let handshakes = clients.min(self.limit as usize);
                     let delay = Duration::from_millis(1).mul_f64(base_delay + cost * handshakes as f64);
-                    self.limit = next_limit(self.limit, Load { delay, handshakes, threads: self.threads });
+                    let load = Load { delay, handshakes, handshake_time: delay * 5 + wait, threads: self.threads };
+                    self.limit = next_limit(self.limit, load);
                     limits.push(self.limit.floor().to_string());
                 }
             }
