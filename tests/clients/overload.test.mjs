@@ -3,6 +3,7 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { get } from "node:http";
+import { connect } from "node:net";
 import { metric } from "./bench/common.mjs";
 import { Backend } from "./harness/backend.mjs";
 import { adminOf, moim } from "./harness/cli.mjs";
@@ -31,8 +32,18 @@ async function startSmallNode(cluster) {
   return node;
 }
 
-/** Runs `work` while the node gets only a fraction of a core, as under a container's CPU limit. */
+/** Pipelines requests as fast as the node takes them, until the returned socket is destroyed. */
+function keepBusy(node) {
+  const requests = "GET /livez HTTP/1.1\r\nHost: moim\r\n\r\n".repeat(2000);
+  const socket = connect(node.client, "127.0.0.1").resume();
+  const send = (error) => error || socket.write(requests, send);
+  send();
+  return socket;
+}
+
+/** Runs `work` while the node is busy and gets only a fraction of a core, as under a container's CPU limit. */
 async function whileThrottled(node, work) {
+  const load = keepBusy(node);
   let isOver = false;
   const throttle = async () => {
     while (!isOver) {
@@ -42,7 +53,7 @@ async function whileThrottled(node, work) {
       await sleep(10);
     }
   };
-  await Promise.all([throttle(), work().finally(() => (isOver = true))]);
+  await Promise.all([throttle(), work().finally(() => (isOver = true))]).finally(() => load.destroy());
 }
 
 test(

@@ -3,6 +3,9 @@
 //! A polling handshake loads three runtimes: that of the clients, that of the store, which accepts tunnels, and that of each node that
 //! proxies one of its requests. Such a node reports its own delay in a header, so that a fast node cannot overload a slow one. A node
 //! that proxies nothing for this one never slows it down.
+//!
+//! A starved machine delays tasks even while the node is idle, and admitting fewer clients would not help. So the delay counts only up
+//! to the time that the node's own threads were busy.
 
 use std::time::Duration;
 
@@ -31,6 +34,8 @@ pub struct QueueingDelay {
 impl QueueingDelay {
     /// Measures this node's mean delay. Returns that, or a proxying node's if it is longer.
     pub(super) async fn measure(&self, store: &Handle) -> Duration {
+        let busy_time = || total_busy_time(&Handle::current()) + total_busy_time(store);
+        let busy_before = busy_time();
         let began = Instant::now();
         let mut probes = 0;
         while probes == 0 || began.elapsed() < MEASUREMENT_INTERVAL {
@@ -39,7 +44,8 @@ impl QueueingDelay {
             _ = store.spawn(yield_now()).await;
             probes += 1;
         }
-        let delay = (began.elapsed() / probes).saturating_sub(PROBE_INTERVAL);
+        let waited = began.elapsed().saturating_sub(PROBE_INTERVAL * probes);
+        let delay = waited.min(busy_time().saturating_sub(busy_before)) / probes;
         self.own.set(delay);
         delay.max(self.of_proxy.get().unwrap_or_default())
     }
@@ -58,6 +64,12 @@ impl QueueingDelay {
             self.of_proxy.set(Duration::from_millis(millis));
         }
     }
+}
+
+/// Sum of the time that a runtime's threads have spent running tasks, including any time that they were preempted meanwhile.
+fn total_busy_time(runtime: &Handle) -> Duration {
+    let metrics = runtime.metrics();
+    (0..metrics.num_workers()).map(|worker| metrics.worker_total_busy_duration(worker)).sum()
 }
 
 #[derive(Default)]
@@ -99,6 +111,20 @@ mod tests {
             delay = node.measure(&store) => assert_eq!(delay, LONG_DELAY),
         }
         assert_ne!(node.own.get(), Some(LONG_DELAY));
+    }
+
+    #[tokio::test]
+    async fn stall_of_an_idle_node_is_no_delay() {
+        // Nothing runs this runtime's tasks, so a probe waits until it is shut down.
+        let stalled = tokio::runtime::Builder::new_current_thread().build().unwrap();
+        let store = stalled.handle().clone();
+        let stall = async {
+            sleep(MEASUREMENT_INTERVAL * 2).await;
+            stalled.shutdown_background();
+        };
+        let node = QueueingDelay::default();
+        let (delay, ()) = tokio::join!(node.measure(&store), stall);
+        assert!(delay <= total_busy_time(&Handle::current()) + total_busy_time(&store), "{delay:?}");
     }
 
     #[test]
