@@ -31,7 +31,7 @@ use tokio::{
 use tokio_util::task::TaskTracker;
 
 use self::{
-    limit::{Load, initial_limit, next_limit},
+    limit::{Limit, Load},
     queueing_delay::QueueingDelay,
 };
 use crate::limits::{address_quota::AddressQuota, log_throttle::LogThrottle};
@@ -95,7 +95,7 @@ impl AdmissionControl {
         Self {
             threads,
             websocket_permits: AddressQuota::new(WEBSOCKETS_PER_ROUND_MAX),
-            polling_permits: AddressQuota::new(initial_limit(threads) as usize),
+            polling_permits: AddressQuota::new(Limit::initial(threads).permits as usize),
             handshakes: TaskTracker::new(),
             handshake_time: Arc::default(),
             crowded: Notify::new(),
@@ -131,7 +131,7 @@ impl AdmissionControl {
 
     /// Adapts the number of permits to the load. `store` is the store's runtime. Never ends, but measures nothing on a quiet node.
     pub async fn adapt_limit(self: Arc<Self>, store: Handle) {
-        let initial = initial_limit(self.threads);
+        let initial = Limit::initial(self.threads);
         let mut limit = initial;
         loop {
             if limit == initial && !self.is_crowded() {
@@ -140,9 +140,9 @@ impl AdmissionControl {
             let delay = self.delay.measure(&store).await;
             let handshake_time = *self.handshake_time.lock();
             let load = Load { delay, handshakes: self.handshakes.len(), handshake_time, threads: self.threads };
-            limit = next_limit(limit, load);
-            self.polling_permits.resize(limit as usize);
-            tracing::debug!(?delay, ?handshake_time, limit = limit as usize, "adapted the limit on handshakes");
+            limit = limit.next(load);
+            self.polling_permits.resize(limit.permits as usize);
+            tracing::debug!(?delay, ?handshake_time, limit = limit.permits as usize, "adapted the limit on handshakes");
         }
     }
 
@@ -153,7 +153,7 @@ impl AdmissionControl {
     }
 
     fn is_crowded(&self) -> bool {
-        self.handshakes.len() as f64 > initial_limit(self.threads) / 2.0
+        self.handshakes.len() as f64 > Limit::initial(self.threads).permits / 2.0
     }
 
     fn shed(&self) -> Overloaded {

@@ -15,7 +15,7 @@ use crate::script_folder;
 #[derive(Default)]
 struct LimitRunner {
     threads: usize,
-    limit: f64,
+    limit: Limit,
 }
 
 impl goldenscript::Runner for LimitRunner {
@@ -24,18 +24,18 @@ impl goldenscript::Runner for LimitRunner {
         let count = args.next_pos().ok_or("a number is missing")?.parse()?;
         let mut limits = Vec::new();
         match command.name.as_str() {
-            "threads" => *self = Self { threads: count, limit: initial_limit(count) },
+            "threads" => *self = Self { threads: count, limit: Limit::initial(count) },
             "run" => {
                 let clients = args.lookup_parse("clients")?.unwrap_or(usize::MAX);
                 let base_delay = args.lookup_parse("delay")?.unwrap_or(1.0);
                 let cost = args.lookup_parse("cost")?.unwrap_or(0.0);
                 let wait = Duration::from_millis(args.lookup_parse("wait")?.unwrap_or(0));
                 for _ in 0..count {
-                    let handshakes = clients.min(self.limit as usize);
+                    let handshakes = clients.min(self.limit.permits as usize);
                     let delay = Duration::from_millis(1).mul_f64(base_delay + cost * handshakes as f64);
                     let load = Load { delay, handshakes, handshake_time: delay * 5 + wait, threads: self.threads };
-                    self.limit = next_limit(self.limit, load);
-                    limits.push(self.limit.floor().to_string());
+                    self.limit = self.limit.next(load);
+                    limits.push(self.limit.permits.floor().to_string());
                 }
             }
             _ => return Err(format!("unknown command {command:?}").into()),
