@@ -11,7 +11,7 @@
 // MOIM_BIN names the moim to measure.
 import { fork } from "node:child_process";
 import { once } from "node:events";
-import { readFileSync, writeFileSync } from "node:fs";
+import { writeFileSync } from "node:fs";
 import { availableParallelism } from "node:os";
 import { join } from "node:path";
 import { parseArgs } from "node:util";
@@ -24,6 +24,7 @@ import { newSecret } from "../harness/tokens.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
 import { Application } from "../workers/harness.mjs";
 import { checkRatios, metric, percentile, processorTime, sum } from "./common.mjs";
+import { startTlsClient } from "./tls_client.mjs";
 
 const ROOM_MEMBERS = 20;
 const MESSAGE_INTERVAL_MS = 10;
@@ -38,15 +39,14 @@ const SCENARIOS = {
   leader: { fault: async ({ cluster }) => kill(cluster, await cluster.leader()) },
   balancer: { fault: restartBalancer },
   "all-nodes": { fault: restartAllNodes },
-  tls: { setUp: useTls, balancer: { mode: "tcp", check: `${SLOW_CHECKS} check-ssl verify none` } },
+  // With twice as many, the clients' own side of TLS needs more than two cores can spare.
+  tls: { setUp: useTls, share: 0.5, balancer: { mode: "tcp", check: `${SLOW_CHECKS} check-ssl verify none` } },
   hook: { setUp: useHook },
   workers: { setUp: useWorkers, workers: 2 },
 };
 
 const options = { clients: { type: "string", default: "6000" } };
 const { values, positionals } = parseArgs({ options, allowPositionals: true });
-const clients = Number(values.clients);
-const rooms = Math.ceil(clients / ROOM_MEMBERS);
 
 // Each set-up configures the cluster, and returns what its clients need.
 
@@ -61,7 +61,7 @@ function useTokens(cluster) {
 function useTls(cluster) {
   const authority = new Authority(cluster.folder, "authority");
   Object.assign(cluster.settings, authority.issue({ name: "nodes" }, "tls"));
-  return { ...useTokens(cluster), ca: readFileSync(authority.cert, "utf8") };
+  return { ...useTokens(cluster), isTls: true };
 }
 
 async function useHook(cluster, cleanups) {
@@ -93,13 +93,13 @@ async function killFollower({ cluster }) {
   return kill(cluster, await cluster.follower());
 }
 
-async function restartBalancer({ cluster, haproxy }) {
+async function restartBalancer({ cluster, haproxy, clients }) {
   await haproxy.close();
   haproxy.spawn();
   return { affected: clients, survivors: cluster.nodes };
 }
 
-async function restartAllNodes({ cluster }) {
+async function restartAllNodes({ cluster, clients }) {
   await Promise.all(cluster.nodes.map((node) => node.kill9()));
   await startNodes(cluster);
   return { affected: clients, survivors: [] };
@@ -111,24 +111,29 @@ function startNodes(cluster) {
   return eventually("all nodes are ready", async () => (await readiness()).every(Boolean));
 }
 
-async function startSystem({ setUp = useTokens, balancer = { mode: "offered" }, workers = 0 }, transports, cleanups) {
+async function startSystem(scenario, transports, cleanups) {
+  const { setUp = useTokens, balancer = { mode: "offered" }, workers = 0, share = 1 } = scenario;
+  const clients = Math.ceil(Number(values.clients) * share);
+  const rooms = Math.ceil(clients / ROOM_MEMBERS);
   const cluster = await Cluster.start({ encrypted: true, start: false });
   const app = new Application(cluster);
   cleanups.push(() => app.close().then(() => cluster.destroy()));
-  const { key, ca } = await setUp(cluster, cleanups);
+  const { key, isTls } = await setUp(cluster, cleanups);
   await startNodes(cluster);
   const programs = await Promise.all(Array.from({ length: workers }, () => app.start("crowd")));
   const haproxy = await Haproxy.start(cluster, balancer);
   cleanups.push(() => haproxy.close());
+  const tlsClient = isTls ? await startTlsClient(cluster.folder, haproxy.port) : undefined;
+  cleanups.push(() => tlsClient?.child.kill());
 
-  const crowd = { url: ca ? haproxy.url.replace("http", "https") : haproxy.url, rooms, key, ca, transports };
+  const crowd = { url: (tlsClient ?? haproxy).url, rooms, key, transports };
   const senders = new StockCrowd({ ...crowd, name: "sender", count: rooms });
   const order = JSON.stringify({ ...crowd, name: "listener", count: clients - rooms });
   const listeners = fork(new URL("overload_listeners.mjs", import.meta.url), [order]);
   cleanups.push(() => senders.close());
   cleanups.push(() => listeners.kill());
-  const children = [...cluster.nodes, ...programs, haproxy].map(({ child }) => child);
-  return { cluster, haproxy, senders, listeners, processes: [process, listeners, ...children] };
+  const children = [...cluster.nodes, ...programs, haproxy, tlsClient].filter(Boolean).map(({ child }) => child);
+  return { cluster, haproxy, clients, rooms, senders, listeners, processes: [process, listeners, ...children] };
 }
 
 /** Calls a method of both crowds, and returns their results. */
@@ -138,7 +143,7 @@ function callCrowds({ senders, listeners }, method, ...args) {
 }
 
 async function measure(system, fault = killFollower) {
-  const { cluster, haproxy, senders, processes } = system;
+  const { cluster, haproxy, clients, rooms, senders, processes } = system;
   const count = async (name) => sum((await callCrowds(system, "counts", senders.sent)).map((counts) => counts[name]));
   const cpuBefore = sum(processes.map(processorTime));
   await callCrowds(system, "connect");

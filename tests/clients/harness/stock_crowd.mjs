@@ -1,7 +1,5 @@
 // Many stock clients, spread evenly over rooms. Each room has one sender, whose messages are numbered.
 import assert from "node:assert/strict";
-import { Agent } from "node:https";
-import { createSecureContext } from "node:tls";
 import { io } from "socket.io-client";
 import { token } from "./tokens.mjs";
 import { eventually } from "./wait.mjs";
@@ -11,6 +9,7 @@ const TOKEN_SECONDS = 3600;
 
 class Member {
   disconnects = 0;
+  unacknowledged = 0;
   hasLostSession = false;
   received = new Set();
 
@@ -34,15 +33,13 @@ export class StockCrowd {
   /** Number of messages that this crowd has sent, by room. */
   sent = {};
 
-  /** The clients have tokens if there is a `key`. `ca` is the certificate authority for HTTPS. */
-  constructor({ url, name, count, rooms, key, ca, transports = ["polling", "websocket"] }) {
-    // Node.js would otherwise build a context for each request, which costs more than its handshake.
-    const agent = ca ? new Agent({ secureContext: createSecureContext({ ca }), maxCachedSessions: 0 }) : false;
+  /** The clients have tokens if there is a `key`. */
+  constructor({ url, name, count, rooms, key, transports = ["polling", "websocket"] }) {
     this.#members = Array.from({ length: count }, (_, nth) => {
       const user = `${name}-${nth}`;
       const claims = { sub: user, rooms: ["*"], exp: Date.now() / 1000 + TOKEN_SECONDS };
       const auth = key ? { token: token(key, claims) } : { user };
-      return new Member(url, `room-${nth % rooms}`, { transports, agent, auth });
+      return new Member(url, `room-${nth % rooms}`, { transports, auth });
     });
   }
 
@@ -58,16 +55,21 @@ export class StockCrowd {
     return this.#forEach((member) => member.request("join", member.room));
   }
 
-  /** Lets the nth client send a message. Returns the time until the ack, unless the client was disconnected meanwhile. */
+  /**
+   * Lets the nth client send a message. Returns the time until the ack, unless the client was disconnected meanwhile, or first had to
+   * send earlier messages.
+   */
   async send(nth) {
     const member = this.#members[nth];
     const { room, socket, disconnects } = member;
-    const wasConnected = socket.connected;
+    const isSentAtOnce = socket.connected && member.unacknowledged === 0;
     const began = performance.now();
     this.sent[room] = (this.sent[room] ?? 0) + 1;
     const text = String(this.sent[room]);
+    member.unacknowledged += 1;
     await member.request("message", { room, text, mid: text });
-    return wasConnected && member.disconnects === disconnects ? performance.now() - began : undefined;
+    member.unacknowledged -= 1;
+    return isSentAtOnce && member.disconnects === disconnects ? performance.now() - began : undefined;
   }
 
   /** Counts clients. `incomplete` ones lack a message of `sent`. */
