@@ -16,7 +16,10 @@
 #   hosts     25   each fault of a disk, link or machine on hosts in network namespaces, and random pairs of them (as root)
 #   soak      62   an hour of steady load, in whose second half memory, disk and open files must be level
 #   aged      20   upgrades from each release in MOIM_TEST_RELEASES and rollbacks, with a million messages
-#   crowd     16   rolling restarts and upgrades in place under 3,000 to 30,000 clients, beside a release; a crash under 10,000
+#   crowd     20   rolling restarts and upgrades in place under 3,000 to 30,000 clients, beside a release; a rolling restart under
+#                  9,000 with the recommended options behind HAProxy; a crash under 10,000
+#   balancer  10   6,000 default clients beside WebSocket-only ones, behind the shipped HAProxy file and round robin: their cost, an
+#                  upgrade in place, a crash and a rolling restart
 #   overload  45   6,000 stock clients behind HAProxy reconnect at once: after crashes and restarts, with TLS, a hook and workers
 #   peer      13   our log beside an independent one, on the same random operations
 #   fuzz       9   damaged input for our parsers, 20 seconds for each kind
@@ -83,6 +86,11 @@ crowd() {
   return "$status"
 }
 
+balancer() {
+  cargo build --release --locked && install_npm_packages &&
+    MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/default_clients.mjs
+}
+
 overload() {
   cargo build --release --locked && install_npm_packages || return
   local status=0
@@ -113,7 +121,7 @@ systems() {
     RUSTC=$TOOLS/rust/bin/rustc scripts/check-systems.sh
 }
 
-ALL_PARTS=(store clients kubernetes hosts soak aged crowd overload peer fuzz release packaging systems)
+ALL_PARTS=(store clients kubernetes hosts soak aged crowd balancer overload peer fuzz release packaging systems)
 parts=("$@")
 [ $# -gt 0 ] || parts=("${ALL_PARTS[@]}")
 for part in "${parts[@]}"; do

@@ -1,8 +1,13 @@
 // Parts that several benchmarks share.
-import { readFileSync } from "node:fs";
+import { readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
 import { importHistory, proseGenerator, roomNames } from "../harness/aged.mjs";
 import { http } from "../harness/http.mjs";
+import { newSecret } from "../harness/tokens.mjs";
 import { PATIENCE, eventually, sleep } from "../harness/wait.mjs";
+
+/** Settings that undo the harness's short drain. */
+export const DEFAULT_DRAIN = { "drain.delay": "1s", "drain.window": "10s" };
 
 /// Processor time that a node has used, in milliseconds. Linux counts it in hundredths of a second.
 export function processorTime({ pid }) {
@@ -40,6 +45,15 @@ export function writesSettled(nodes) {
     await sleep(5000);
     return sum(nodes.map(writtenBytes)) - before < 1 << 20;
   });
+}
+
+/** Makes a cluster that has not started yet require tokens. Returns the key that signs them. */
+export function useTokens(cluster) {
+  const key = newSecret();
+  cluster.auth = "jwt";
+  cluster.settings["jwt.keys"] = join(cluster.folder, "key");
+  writeFileSync(cluster.settings["jwt.keys"], key);
+  return { key };
 }
 
 /** Imports this many messages into 10,000 rooms, and waits until the nodes have stored them. */

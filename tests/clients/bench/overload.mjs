@@ -9,21 +9,17 @@
 // - exceed `allowed_s`: three times the CPU time that their first connects cost in all processes, per core, plus one backoff.
 //
 // MOIM_BIN names the moim to measure.
-import { fork } from "node:child_process";
-import { once } from "node:events";
-import { writeFileSync } from "node:fs";
 import { availableParallelism } from "node:os";
-import { join } from "node:path";
 import { parseArgs } from "node:util";
 import { Authority } from "../deploys/certificates.mjs";
 import { Backend } from "../harness/backend.mjs";
 import { Cluster } from "../harness/cluster.mjs";
 import { Haproxy } from "../harness/haproxy.mjs";
-import { StockCrowd, clientsThrough } from "../harness/stock_crowd.mjs";
-import { newSecret } from "../harness/tokens.mjs";
+import { clientsThrough } from "../harness/stock_crowd.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
 import { Application } from "../workers/harness.mjs";
-import { checkRatios, metric, percentile, processorTime, sum } from "./common.mjs";
+import { checkRatios, metric, percentile, processorTime, sum, useTokens } from "./common.mjs";
+import { SplitCrowd } from "./split_crowd.mjs";
 import { startTlsClient } from "./tls_client.mjs";
 
 const ROOM_MEMBERS = 20;
@@ -35,6 +31,7 @@ const SLOW_CHECKS = "inter 2s fall 2 rise 2";
 
 const SCENARIOS = {
   follower: {},
+  // The shipped file routes by the sid, so only this scenario and `tls` have many proxied clients.
   "round-robin": { balancer: { check: SLOW_CHECKS } },
   leader: { fault: async ({ cluster }) => kill(cluster, await cluster.leader()) },
   balancer: { fault: restartBalancer },
@@ -49,14 +46,6 @@ const options = { clients: { type: "string", default: "6000" } };
 const { values, positionals } = parseArgs({ options, allowPositionals: true });
 
 // Each set-up configures the cluster, and returns what its clients need.
-
-function useTokens(cluster) {
-  const key = newSecret();
-  cluster.auth = "jwt";
-  cluster.settings["jwt.keys"] = join(cluster.folder, "key");
-  writeFileSync(cluster.settings["jwt.keys"], key);
-  return { key };
-}
 
 function useTls(cluster) {
   const authority = new Authority(cluster.folder, "authority");
@@ -126,32 +115,23 @@ async function startSystem(scenario, transports, cleanups) {
   const tlsClient = isTls ? await startTlsClient(cluster.folder, haproxy.port) : undefined;
   cleanups.push(() => tlsClient?.child.kill());
 
-  const crowd = { url: (tlsClient ?? haproxy).url, rooms, key, transports };
-  const senders = new StockCrowd({ ...crowd, name: "sender", count: rooms });
-  const order = JSON.stringify({ ...crowd, name: "listener", count: clients - rooms });
-  const listeners = fork(new URL("overload_listeners.mjs", import.meta.url), [order]);
-  cleanups.push(() => senders.close());
-  cleanups.push(() => listeners.kill());
+  const crowd = new SplitCrowd({ url: (tlsClient ?? haproxy).url, clients, senders: rooms, rooms, key, transports });
+  cleanups.push(() => crowd.close());
   const children = [...cluster.nodes, ...programs, haproxy, tlsClient].filter(Boolean).map(({ child }) => child);
-  return { cluster, haproxy, clients, rooms, senders, listeners, processes: [process, listeners, ...children] };
-}
-
-/** Calls a method of both crowds, and returns their results. */
-function callCrowds({ senders, listeners }, method, ...args) {
-  listeners.send([method, ...args]);
-  return Promise.all([senders[method](...args), once(listeners, "message").then(([result]) => result)]);
+  return { cluster, haproxy, clients, rooms, crowd, processes: [...crowd.processes, ...children] };
 }
 
 async function measure(system, fault = killFollower) {
-  const { cluster, haproxy, clients, rooms, senders, processes } = system;
-  const count = async (name) => sum((await callCrowds(system, "counts", senders.sent)).map((counts) => counts[name]));
+  const { cluster, haproxy, clients, rooms, crowd, processes } = system;
+  const count = (name) => crowd.count(name);
   const cpuBefore = sum(processes.map(processorTime));
-  await callCrowds(system, "connect");
+  await crowd.call("connect");
   const cpuPerConnect = (sum(processes.map(processorTime)) - cpuBefore) / clients;
-  await callCrowds(system, "join");
+  await crowd.call("join");
+  const proxied = sum((await cluster.admin(cluster.nodes[0], "/v1/cluster")).nodes.map(({ relayed }) => relayed));
 
   const acks = [];
-  const chat = setInterval(() => acks.push(senders.send(acks.length % rooms)), MESSAGE_INTERVAL_MS);
+  const chat = setInterval(() => acks.push(crowd.senders.send(acks.length % rooms)), MESSAGE_INTERVAL_MS);
   const { affected, survivors } = await fault(system);
   const began = performance.now();
   const areBack = async () => (await count("disconnected")) >= affected && (await count("away")) === 0;
@@ -162,6 +142,7 @@ async function measure(system, fault = killFollower) {
 
   const running = cluster.nodes.filter((node) => node.running);
   return {
+    proxied,
     affected,
     shed: sum(await Promise.all(running.map((node) => metric(node, "moim_handshakes_shed_total")))),
     ack_p99_ms: Math.round(percentile(ackTimes, 0.99)),

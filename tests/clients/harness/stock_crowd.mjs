@@ -1,8 +1,9 @@
-// Many stock clients, spread evenly over rooms. Each room has one sender, whose messages are numbered.
+// Many stock clients, spread evenly over rooms. Each room's messages are numbered, so only one crowd may send to it.
 import assert from "node:assert/strict";
 import { io } from "socket.io-client";
+import { LIGHT_TRANSPORTS } from "./stock_crowd_transports.mjs";
 import { token } from "./tokens.mjs";
-import { eventually } from "./wait.mjs";
+import { eventually, sleep } from "./wait.mjs";
 
 const CONCURRENT_CONNECTS = 20;
 const TOKEN_SECONDS = 3600;
@@ -12,13 +13,27 @@ class Member {
   unacknowledged = 0;
   hasLostSession = false;
   received = new Set();
+  duplicates = 0;
+  /** Milliseconds from each disconnect to the next connect. */
+  gaps = [];
+  #disconnectedAt;
 
   constructor(url, room, options) {
     this.room = room;
     this.socket = io(url, { forceNew: true, autoConnect: false, retries: 10, ackTimeout: 10_000, ...options });
-    this.socket.on("message", ({ text }) => this.received.add(text));
-    this.socket.on("disconnect", () => (this.disconnects += 1));
-    this.socket.on("connect", () => (this.hasLostSession ||= this.disconnects > 0 && !this.socket.recovered));
+    this.socket.on("message", ({ text }) => {
+      if (this.received.has(text)) this.duplicates += 1;
+      this.received.add(text);
+    });
+    this.socket.on("disconnect", () => {
+      this.disconnects += 1;
+      this.#disconnectedAt = performance.now();
+    });
+    this.socket.on("connect", () => {
+      if (this.disconnects === 0) return;
+      this.gaps.push(performance.now() - this.#disconnectedAt);
+      this.hasLostSession ||= !this.socket.recovered;
+    });
   }
 
   async request(event, payload) {
@@ -33,19 +48,23 @@ export class StockCrowd {
   /** Number of messages that this crowd has sent, by room. */
   sent = {};
 
-  /** The clients have tokens if there is a `key`. */
-  constructor({ url, name, count, rooms, key, transports = ["polling", "websocket"] }) {
+  /** The clients have tokens if there is a `key`, and lightweight transports if `isLight`. Other options go to socket.io-client. */
+  constructor({ url, name, count, rooms, key, isLight, transports = ["polling", "websocket"], ...options }) {
+    options.transports = isLight ? transports.map((transport) => LIGHT_TRANSPORTS[transport]) : transports;
     this.#members = Array.from({ length: count }, (_, nth) => {
       const user = `${name}-${nth}`;
       const claims = { sub: user, rooms: ["*"], exp: Date.now() / 1000 + TOKEN_SECONDS };
       const auth = key ? { token: token(key, claims) } : { user };
-      return new Member(url, `room-${nth % rooms}`, { transports, auth });
+      return new Member(url, `room-${nth % rooms}`, { ...options, auth });
     });
   }
 
-  /** Connects a few clients at a time, until each has its WebSocket. */
-  connect() {
-    return this.#forEach(({ socket }) => {
+  /** Connects a few clients at a time, until each has its WebSocket. The connects are spread evenly over at least `durationMs`. */
+  connect(durationMs = 0) {
+    const began = performance.now();
+    return this.#forEach(async ({ socket }, nth) => {
+      const earlyMs = began + (durationMs * nth) / this.#members.length - performance.now();
+      if (earlyMs > 0) await sleep(earlyMs);
       socket.connect();
       return eventually("a WebSocket", () => socket.connected && socket.io.engine.transport.name === "websocket");
     });
@@ -83,14 +102,24 @@ export class StockCrowd {
     };
   }
 
+  /** Number of messages that clients have received again. */
+  duplicates() {
+    return this.#members.reduce((sum, { duplicates }) => sum + duplicates, 0);
+  }
+
+  /** Returns the gaps since the last call: a list for each client that has reconnected. */
+  takeGaps() {
+    return this.#members.map(({ gaps }) => gaps.splice(0)).filter((gaps) => gaps.length > 0);
+  }
+
   close() {
     for (const { socket } of this.#members) socket.disconnect();
   }
 
   async #forEach(work) {
-    const remaining = this.#members.values();
+    const remaining = this.#members.entries();
     const run = async () => {
-      for (const member of remaining) await work(member);
+      for (const [nth, member] of remaining) await work(member, nth);
     };
     await Promise.all(Array.from({ length: CONCURRENT_CONNECTS }, run));
   }

@@ -1,4 +1,4 @@
-// The listeners of `overload.mjs`. They have a process of their own, so that their reconnects do not delay the measured acks.
+// The process that holds the listeners of `split_crowd.mjs`.
 import { StockCrowd } from "../harness/stock_crowd.mjs";
 
 const crowd = new StockCrowd(JSON.parse(process.argv[2]));
