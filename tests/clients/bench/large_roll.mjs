@@ -1,19 +1,33 @@
-// Compares rolling restarts under many clients with one under few, and with one of a release. Fails if a ratio exceeds its limit.
+// Measures rolling restarts under many clients, and compares them with one under few and with one of a release. Fails if a message
+// is lost or a ratio exceeds its limit.
 //
-//   node bench/large_roll.mjs [--history 1000000] [--release 48a3ec7] [ROLL…]
+//   node bench/large_roll.mjs [--history 1000000] [--clients N] [--release 48a3ec7] [ROLL…]
 //
-// Each roll has three new nodes with the default drain, and a history in 10,000 rooms. `moim bench rolling-restart` runs the
-// chatting clients and measures them. MOIM_BIN names the moim to measure, and MOIM_TEST_RELEASES the folder of the release.
+// Each roll has three new nodes with the default drain, and a history in 10,000 rooms. `recommended` gives the README's figure: it runs
+// socket.io-client with the recommended options, behind the shipped HAProxy file. In the other rolls, `moim bench rolling-restart`
+// runs WebSocket clients that connect straight to the nodes. `--clients` replaces the number of chatting clients in every roll.
+// MOIM_BIN names the moim to measure, and MOIM_TEST_RELEASES the folder of the release.
 import { spawn } from "node:child_process";
 import { json } from "node:stream/consumers";
 import { parseArgs } from "node:util";
 import { BIN, Cluster } from "../harness/cluster.mjs";
 import { skipWithoutRelease, unpack } from "../harness/releases.mjs";
-import { superviseOnce } from "../harness/rolling_restart.mjs";
-import { addHistory, checkRatios } from "./common.mjs";
+import { rollingRestart, superviseOnce } from "../harness/rolling_restart.mjs";
+import { withBalancedChat } from "./balanced_chat.mjs";
+import { DEFAULT_DRAIN, addHistory, checkRatios, sum } from "./common.mjs";
 import { IdleCrowd } from "./idle_crowd.mjs";
 
+/** The options in `src/docs/chat/connect.md`. */
+const RECOMMENDED_OPTIONS = {
+  transports: ["websocket", "polling", "websocket"],
+  tryAllTransports: true,
+  reconnectionDelay: 50,
+  retries: 10,
+  ackTimeout: 10_000,
+};
 const ROLLS = {
+  // HAProxy needs two descriptors for each client, so these fit into a limit of 20,000.
+  recommended: { chatting: 9000, client: RECOMMENDED_OPTIONS },
   small: { chatting: 3000 },
   chatting: { chatting: 18_000 },
   idle: { chatting: 3000, idle: 27_000 },
@@ -39,14 +53,28 @@ const FIGURES = [
   "lost",
   "doubled",
 ];
-const SETTINGS = { "drain.delay": "1s", "drain.window": "10s" };
 const MESSAGES_PER_SECOND = 300;
 
-const options = { history: { type: "string", default: "1000000" }, release: { type: "string", default: "48a3ec7" } };
+const options = {
+  history: { type: "string", default: "1000000" },
+  clients: { type: "string" },
+  release: { type: "string", default: "48a3ec7" },
+};
 const { values, positionals } = parseArgs({ options, allowPositionals: true });
 
-async function measure({ chatting, idle = 0, isRelease }) {
-  const cluster = await Cluster.start({ settings: SETTINGS, encrypted: true, start: false });
+function measureBehindBalancer({ chatting, client }) {
+  const load = { clients: chatting, rate: MESSAGES_PER_SECOND, history: Number(values.history) };
+  return withBalancedChat({ ...load, client, balancer: { mode: "offered" } }, async (chat) => {
+    await chat.connect();
+    return {
+      ...(await chat.measure(() => rollingRestart(chat.cluster))),
+      faults: sum(Object.values(await chat.faults())),
+    };
+  });
+}
+
+async function measureDirect({ chatting, idle = 0, isRelease }) {
+  const cluster = await Cluster.start({ settings: DEFAULT_DRAIN, encrypted: true, start: false });
   let crowd;
   try {
     const bin = isRelease ? unpack(values.release, cluster.folder) : BIN;
@@ -69,14 +97,18 @@ async function measure({ chatting, idle = 0, isRelease }) {
   }
 }
 
-const results = {};
+const direct = {};
+const balanced = {};
 for (const name of positionals.length > 0 ? positionals : Object.keys(ROLLS)) {
-  const skipped = ROLLS[name].isRelease && skipWithoutRelease(values.release);
+  const roll = { ...ROLLS[name], chatting: Number(values.clients ?? ROLLS[name].chatting) };
+  const skipped = roll.isRelease && skipWithoutRelease(values.release);
   if (skipped) console.log(`the roll "${name}" is skipped: ${skipped}`);
-  else results[name] = await measure(ROLLS[name]);
+  else if (roll.client) balanced[name] = await measureBehindBalancer(roll);
+  else direct[name] = await measureDirect(roll);
 }
-console.table(results, FIGURES);
-const hasFaults = Object.entries(results).some(
-  ([name, { lost, doubled }]) => !ROLLS[name].isRelease && lost + doubled > 0,
-);
-process.exit(checkRatios(results, LIMITS) && !hasFaults ? 0 : 1);
+if (Object.keys(balanced).length > 0) console.table(balanced);
+if (Object.keys(direct).length > 0) console.table(direct, FIGURES);
+const hasFaults =
+  Object.values(balanced).some(({ faults }) => faults > 0) ||
+  Object.entries(direct).some(([name, { lost, doubled }]) => !ROLLS[name].isRelease && lost + doubled > 0);
+process.exit(checkRatios(direct, LIMITS) && !hasFaults ? 0 : 1);
