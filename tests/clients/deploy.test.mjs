@@ -96,6 +96,11 @@ test("the files for containers, Kubernetes, Prometheus and Grafana fit moim", { 
       assert.equal(backend("workers-haproxy.cfg"), backend("haproxy.cfg"));
     });
 
+    await step("the balancer of Compose routes and retries as haproxy.cfg does", () => {
+      const rules = (name) => read(name).match(/^ +(stick|http-request (set-var|disable-l7-retry)|retry-on).*/gm);
+      assert.deepEqual(rules("compose-haproxy.cfg"), rules("haproxy.cfg"));
+    });
+
     await step("promtool takes the configuration, the alerts and the names of the metrics", (t) => {
       if (spawnSync(PROMTOOL, ["--version"]).status !== 0) return t.skip("needs promtool");
       const promtool = (args, input) => spawnSync(PROMTOOL, args, { input, encoding: "utf8", timeout: 300_000 });

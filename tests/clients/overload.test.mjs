@@ -139,7 +139,7 @@ test(
   "a crash disconnects only the default clients that passed through the dead node",
   withCluster({ encrypted: true }, async ({ cluster, cleanup }) => {
     const rooms = 15;
-    const haproxy = await Haproxy.start(cluster, { mode: "offered" });
+    const haproxy = await Haproxy.start(cluster, { mode: "offered", bySid: false });
     cleanup(() => haproxy.close());
     const crowd = new StockCrowd({ url: haproxy.url, name: "user", count: 300, rooms });
     cleanup(() => crowd.close());

@@ -96,7 +96,7 @@ test(
     Object.assign(cluster.settings, { "jwt.keys": keyFile, "jwt.leeway": "0s" });
     for (const node of cluster.nodes) node.start();
     await cluster.allReady();
-    const haproxy = await Haproxy.start(cluster, { mode: "offered" });
+    const haproxy = await Haproxy.start(cluster, { mode: "offered", bySid: false });
     cleanup(() => haproxy.close());
     const [one, two] = cluster.nodes;
 

@@ -1,5 +1,5 @@
 // Every node is restarted once, one after another, while clients chat through each balancer for which `scripts/deploy/` has a
-// file, and over each transport.
+// file, and over each transport. None of them routes by the sid here, so the nodes proxy. route_by_sid.test.mjs covers the routing.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { mkdtempSync } from "node:fs";
@@ -12,7 +12,7 @@ import { overEachTransport } from "./harness/load.mjs";
 import * as nginx from "./harness/nginx.mjs";
 
 const BALANCERS = {
-  HAProxy: { start: (at) => Haproxy.start(at, { mode: "offered" }) },
+  HAProxy: { start: (at) => Haproxy.start(at, { mode: "offered", bySid: false }) },
   "HAProxy, passing bytes on": { start: (at) => Haproxy.start(at, { mode: "tcp" }) },
   nginx: { start: (at) => nginx.Nginx.start(at), missing: nginx.missing },
   Caddy: { start: (at) => caddy.Caddy.start(at), missing: caddy.missing },

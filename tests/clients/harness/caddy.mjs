@@ -14,17 +14,18 @@ const FILE = new URL("../../../scripts/deploy/Caddyfile", import.meta.url);
 /// The file with this cluster's addresses in the place of its own, without the certificate and without Caddy's admin port.
 function caddyfile(port, nodes) {
   const text = readFileSync(FILE, "utf8").replace(/^chat\.example/m, `{\n\tadmin off\n}\n\nhttp://127.0.0.1:${port}`);
-  return nodes.reduce((text, { client }, nth) => text.replace(`10.0.0.${nth + 1}:3000`, `127.0.0.1:${client}`), text);
+  return nodes.reduce((text, { client }, nth) => text.replaceAll(`10.0.0.${nth + 1}:3000`, `127.0.0.1:${client}`), text);
 }
 
 export const missing = skipWithout("caddy");
 
 export class Caddy {
-  static async start({ folder, nodes }) {
+  /// `edit` changes the text of the file.
+  static async start({ folder, nodes }, edit = (text) => text) {
     const caddy = new Caddy();
     const port = await freePort();
     const file = join(folder, "Caddyfile");
-    writeFileSync(file, caddyfile(port, nodes));
+    writeFileSync(file, edit(caddyfile(port, nodes)));
     caddy.url = `http://127.0.0.1:${port}`;
     const env = { ...process.env, XDG_CONFIG_HOME: folder, XDG_DATA_HOME: folder };
     caddy.child = spawnGuarded(BIN, ["run", "--adapter", "caddyfile", "--config", file], { env, logFile: join(folder, "caddy.log") });

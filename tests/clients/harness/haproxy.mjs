@@ -35,11 +35,13 @@ ${nodes.map((node) => `  server ${node.name} 127.0.0.1:${node.client} ${send}`).
 `;
 
 /// The file that `scripts/deploy/` offers to operators, with this cluster's addresses. `workerPorts` selects the one for workers.
-function offered({ workerPorts }, port, nodes, control) {
+/// `pem` is a file with a certificate and its key, for HTTPS. With `bySid: false`, the nodes have to proxy most polling clients.
+function offered({ workerPorts, pem, bySid = true }, port, nodes, control) {
   const text = readFileSync(new URL(`../../../scripts/deploy/${workerPorts ? "workers-" : ""}haproxy.cfg`, import.meta.url), "utf8")
     .replace(/10\.0\.1\.(\d):8080/g, (_, nth) => `127.0.0.1:${workerPorts[nth - 1]}`)
     .replace("global\n", `global\n  stats socket ${control} mode 600\n`)
-    .replace("bind :80", `bind 127.0.0.1:${port}`)
+    .replace("bind :80", `bind 127.0.0.1:${port}${pem ? ` ssl crt ${pem}` : ""}`)
+    .replace(/^ +stick match .*\n/m, (line) => (bySid ? line : ""))
     .replaceAll("backend moim", "backend nodes");
   return nodes.reduce((text, node, nth) => text.replace(`${"abc"[nth]} 10.0.0.${nth + 1}:3000`, `${node.name} 127.0.0.1:${node.client}`), text);
 }
@@ -47,20 +49,31 @@ function offered({ workerPorts }, port, nodes, control) {
 export class Haproxy {
   /// `check` says how soon a node counts as gone. The default suits tests that stop nodes; on a busy machine it also
   /// removes a node that is only slow. `alive` is the path that is asked and the status that is expected.
-  /// `send` is the option of HAProxy with which it says for whom it connects. The mode "offered" takes none of these.
-  static async start(cluster, { mode = "http", check = "inter 200ms fall 1 rise 1", send = "", alive = {}, workerPorts } = {}) {
+  /// `send` is the option of HAProxy with which it says for whom it connects. The mode "offered" takes none of these,
+  /// but the options of `offered`.
+  static async start(cluster, { mode = "http", check = "inter 200ms fall 1 rise 1", send = "", alive = {}, ...options } = {}) {
     const program = requireProgram("haproxy");
     const haproxy = new Haproxy();
     const port = await freePort();
     haproxy.control = join(cluster.folder, "haproxy.sock");
     const file = join(cluster.folder, "haproxy.cfg");
     const written = mode === "offered" ? offered : config;
-    writeFileSync(file, written({ mode, check, send, alive, workerPorts }, port, cluster.nodes, haproxy.control));
-    Object.assign(haproxy, { port, url: `http://127.0.0.1:${port}` });
-    haproxy.spawn = () => (haproxy.child = spawnGuarded(program, ["-db", "-f", file], { logFile: join(cluster.folder, "haproxy.log") }));
+    writeFileSync(file, written({ mode, check, send, alive, ...options }, port, cluster.nodes, haproxy.control));
+    Object.assign(haproxy, { port, url: `${options.pem ? "https" : "http"}://127.0.0.1:${port}`, predecessors: [] });
+    haproxy.logFile = join(cluster.folder, "haproxy.log");
+    haproxy.spawn = (...args) => (haproxy.child = spawnGuarded(program, ["-db", "-f", file, ...args], { logFile: haproxy.logFile }));
     haproxy.spawn();
     await eventually("HAProxy sees every node", async () => (await haproxy.up()).length === cluster.nodes.length);
     return haproxy;
+  }
+
+  /// Starts a new process, and waits until the old one has stopped listening. The old one keeps its connections.
+  async reload() {
+    const stops = () => readFileSync(this.logFile, "utf8").split("Proxy clients stopped").length;
+    const [old, before] = [this.child, stops()];
+    this.predecessors.push(old);
+    this.spawn("-sf", String(old.pid));
+    await eventually("the old HAProxy stops listening", () => stops() > before);
   }
 
   /// `[name, value]` of one column of the statistics, for each node.
@@ -102,7 +115,8 @@ export class Haproxy {
   }
 
   async close() {
-    this.child.kill("SIGKILL");
-    await this.child.exit;
+    const children = [...this.predecessors, this.child];
+    for (const child of children) child.kill("SIGKILL");
+    await Promise.all(children.map((child) => child.exit));
   }
 }

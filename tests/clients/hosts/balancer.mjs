@@ -49,7 +49,7 @@ export const BALANCERS = {
   caddy({ nodes }, write, previous) {
     const config = shipped("Caddyfile")
       .replace(/^chat\.example/m, BALANCER_URL)
-      .replace(/( 10\.0\.0\.\d:3000)+/, nodes.map(({ address }) => ` ${address}:3000`).join(""));
+      .replace(/( 10\.0\.0\.\d:3000){3}/, nodes.map(({ address }) => ` ${address}:3000`).join(""));
     return [previous ? "reload" : "run", "--adapter", "caddyfile", "--config", write("Caddyfile", config)];
   },
 };

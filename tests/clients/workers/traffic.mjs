@@ -9,7 +9,17 @@ const WINDOW = 4;
 export class Traffic {
   static async start(app) {
     const { nodes } = app.cluster;
-    const clients = await app.connectToAllNodes();
+    const traffic = await Traffic.of(await app.connectToAllNodes());
+    // As behind a balancer, a client tries the other nodes too.
+    for (const { client, user } of traffic.senders) {
+      const manager = client.socket.io;
+      manager.on("reconnect_attempt", (attempt) => (manager.uri = nodes[(user + attempt) % nodes.length].url));
+    }
+    return traffic;
+  }
+
+  /// Logs in clients that are connected already.
+  static async of(clients) {
     await Promise.all(clients.map((client, user) => client.request("login", { user })));
     const senders = clients.map((client, user) => ({
       client,
@@ -19,11 +29,6 @@ export class Traffic {
       acked: [],
       url: client.socket.io.uri,
     }));
-    // As behind a balancer, a client tries the other nodes too.
-    for (const { client, user } of senders) {
-      const manager = client.socket.io;
-      manager.on("reconnect_attempt", (attempt) => (manager.uri = nodes[(user + attempt) % nodes.length].url));
-    }
     return Object.assign(new Traffic(), { clients, senders });
   }
 
