@@ -1,7 +1,15 @@
 "use strict";
 
+// The recommended options of src/docs/chat/connect.md, except for retries, which the store handles.
 /** @type {ChatSocket} */
-const socket = io({ path: `${base}socket.io/`, transports: ["websocket", "polling"], tryAllTransports: true, auth: credentials, autoConnect: false });
+const socket = io({
+  path: `${base}socket.io/`,
+  auth: credentials,
+  autoConnect: false,
+  transports: ["websocket", "polling", "websocket"],
+  tryAllTransports: true,
+  reconnectionDelay: 50,
+});
 const store = createStore(socket, { pageSize: 100 });
 
 // Later scripts register handlers too.
@@ -58,12 +66,6 @@ socket.on("disconnect", () => {
   // A stock client does not reconnect after a ban or an operator's disconnect.
   if (socket.active) showState("reconnecting", "wait");
   else showState("disconnected; reload the page", "bad");
-});
-
-// Shortens the gap of a planned restart to some milliseconds. The page also works without this handler.
-socket.on("moim:drain", () => {
-  socket.io.reconnectionDelay(50);
-  socket.io.once("reconnect", () => socket.io.reconnectionDelay(1000));
 });
 
 socket.on("connect_error", (error) => {

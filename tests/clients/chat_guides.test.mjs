@@ -3,7 +3,7 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execSync, spawn } from "node:child_process";
-import { appendFileSync, symlinkSync, writeFileSync } from "node:fs";
+import { appendFileSync, readFileSync, symlinkSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { CAN_ALL } from "./harness/chat.mjs";
@@ -23,6 +23,24 @@ const wordsOf = (output) =>
     .replace(/'0[0-9a-z]{10}'|moim:[\w-]{16,}|(?<=sid: )'[\w-]+'|(?<=node: )'\w+'|\b\d{13}\b/g, "…")
     .trim()
     .split(/\s+/);
+
+/// The options of each `io(…)` call in this code that has one option on each line, except those that differ between apps.
+function clientOptionsIn(code) {
+  const calls = [...code.matchAll(/\bio\([^\n]*\{\n(.*?)\n *\}\);/gs)];
+  const linesOf = (options) => options.split("\n").map((line) => line.trim());
+  return calls.map(([, options]) => linesOf(options).filter((line) => !/^(auth|autoConnect|path)\b/.test(line)));
+}
+
+test("the README, the tutorial and the chat page use the options that connect.md recommends", () => {
+  const [recommended] = clientOptionsIn(codeOf("chat/connect.md", "js").join(""));
+  assert.deepEqual(clientOptionsIn(codeOf("../../README.md", "js").join("")), [recommended]);
+  assert.deepEqual(clientOptionsIn(codeOf("start/tutorial.md", "js").join("")), [recommended, recommended]);
+
+  const forStore = recommended.filter((line) => !/^(retries|ackTimeout):/.test(line));
+  const chatPage = readFileSync(new URL("../../src/web/chat.js", import.meta.url), "utf8");
+  assert.deepEqual(clientOptionsIn(chatPage), [forStore]);
+  assert.deepEqual(clientOptionsIn(codeTitled(["chat/store.md"], "login.ts")), [forStore]);
+});
 
 test(
   "the guides of the chat",

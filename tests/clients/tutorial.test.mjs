@@ -131,8 +131,7 @@ test("a missed message, a new session, a lost client or another wording differs 
 const TABS = `// tabs.mjs
 import { io } from "socket.io-client";
 for (const user of ["ada", "bob"]) {
-  const socket = io("http://127.0.0.1:3000", { auth: { user }, transports: ["websocket"] });
-  socket.on("moim:drain", () => socket.io.reconnectionDelay(50));
+  const socket = io("http://127.0.0.1:3000", { auth: { user }, transports: ["websocket"], reconnectionDelay: 50 });
   await socket.emitWithAck("join", "lobby");
 }
 console.log("both have joined");`;
