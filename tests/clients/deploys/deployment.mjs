@@ -168,7 +168,7 @@ export function withDeployment({ clients = true, ...options }, body) {
     const deployment = new Deployment(cluster, services);
     cleanup(() => deployment.close());
     await deployment.start(options);
-    const balancer = await Haproxy.start(cluster, { mode: "offered" });
+    const balancer = await Haproxy.start(cluster, { mode: "offered", bySid: false });
     cleanup(() => balancer.close());
     const traffic = new Traffic(balancer.url, services, deployment.nodes[0].settings.path);
     try {

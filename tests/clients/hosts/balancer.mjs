@@ -1,4 +1,5 @@
-// A balancer with its file of `scripts/deploy/`, in which the list of nodes is replaced.
+// A balancer with its file of `scripts/deploy/`, in which the list of nodes is replaced. It does not route by the sid, so that faults
+// also hit proxied clients.
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { spawnGuarded } from "../harness/guard.mjs";
@@ -30,7 +31,8 @@ function withServers(text, nodes, server) {
 /// For each balancer, a function that writes its files and returns its arguments.
 export const BALANCERS = {
   haproxy({ nodes }, write, previous) {
-    const config = withServers(shipped("haproxy.cfg"), nodes, ({ name, address }) => `${name} ${address}`);
+    const unrouted = shipped("haproxy.cfg").replace(/^ +stick match .*\n/m, "");
+    const config = withServers(unrouted, nodes, ({ name, address }) => `${name} ${address}`);
     return [
       "-db",
       "-n",
