@@ -89,7 +89,8 @@ pub struct ClientAppWork {
     pub handlers: JobTracker,
     /// Events of the client that wait for the application's backend.
     pub hooks: JobTracker,
-    /// Changes of the client's sockets that are not in the log yet. Packets that were emitted after one wait for it.
+    /// Changes of the client's sockets that are not in the log yet, and CONNECTs that socketioxide has not finished.
+    /// Packets that were emitted after one wait for it.
     pub commits: JobTracker,
     /// Acks that the client owes, in the order of their deadlines.
     acks: Mutex<Vec<(Instant, JobGuard)>>,

@@ -19,7 +19,7 @@ use crate::{
     client::Transport,
     socketio::{PeerAdapter, SocketRef, SocketSink, service},
     workarounds::{
-        connect_reply,
+        connect_reply, connect_task_end,
         dynamic_namespaces::{DynamicNamespaces, NamespacePinGuard},
     },
 };
@@ -152,6 +152,7 @@ pub(super) async fn run_connect_middleware(
     } else {
         connect.transport.settle_arrival();
     }
+    connect_task_end::drop_after_current_poll(connect.transport.app_work().commits.begin());
     result
 }
 

@@ -16,6 +16,7 @@
 //! | `outbound_packet_editor` | sends a close packet after a timeout or an invalid packet, and python-socketio then does not reconnect; has one `max_payload` for polls, posts and the OPEN packet | removes the close packet, rewrites the OPEN packet, and applies `connect_reply`, `recovery_offset`, `preframed_events` and `flush_marker` | a session can end without that packet; separate limits; a hook for outbound packets |
 //! | `inbound_websocket_filter` | reads with tungstenite, whose buffer grows to the longest frame and never shrinks | splits long frames, and applies `event_name_escapes` and `connect_tracker` to a WebSocket | tungstenite shrinks its buffer; a hook for inbound packets |
 //! | `connect_tracker` | ignores a second CONNECT to a namespace; closes the connection if an event arrives while the connect middleware runs | cuts the transport, unless the CONNECT repeats a pending one, so that the client reconnects; on a WebSocket, holds the event until the CONNECT reply | it closes the transport as Socket.IO's own server does, and queues early events |
+//! | `connect_task_end` | queues the CONNECT reply while it still ignores a further CONNECT to the namespace | holds the reply until socketioxide's task has ended | the socket stops counting as connecting before the reply |
 //! | `upgrade_probe_replay` | responds to every poll with a noop once a WebSocket is offered, and ends the session if the upgrade fails | handles the probe itself (`client::engineio::websocket_upgrade`), and replays it once the client has switched | a session keeps polling until the upgrade packet |
 //! | `synthetic_client` | has no function that ends a single Engine.IO session, takes its queued packets, or puts a socket into a namespace | sends close packets, polls and CONNECTs on the client's behalf | functions that close, export and import a session |
 //! | `request_copy` | keeps the first request, and with it hyper's read buffer, for the whole session | copies the headers and the URI first | it makes that copy itself |
@@ -42,6 +43,7 @@
 
 pub(crate) mod acks_as_events;
 pub mod connect_reply;
+pub(crate) mod connect_task_end;
 pub(crate) mod connect_tracker;
 pub(crate) mod dynamic_namespaces;
 pub mod event_argument_count;
