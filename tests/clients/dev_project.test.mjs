@@ -8,6 +8,8 @@ import { moim } from "./harness/cli.mjs";
 import { Client, closeAll } from "./harness/client.mjs";
 import { BIN } from "./harness/cluster.mjs";
 import { freeDevPort, startDevCluster } from "./harness/dev_cluster.mjs";
+import { http } from "./harness/http.mjs";
+import { eventually } from "./harness/wait.mjs";
 
 const project = mkdtempSync(join(tmpdir(), "moim-test-project-"));
 test.after(() => rmSync(project, { recursive: true }));
@@ -39,6 +41,17 @@ test("--data keeps rooms, members and messages, also on other ports", async (t) 
     messages.map(({ text }) => text),
     ["still here"],
   );
+});
+
+test("the balancer routes by the sid, so no node proxies a client that begins with long-polling", async (t) => {
+  const { url, adminPorts } = await startDevCluster(t);
+  const transports = ["polling", "websocket"];
+  const clients = await Promise.all([..."abcdefghijkl"].map((user) => Client.ready(url, { user, transports })));
+  await eventually("all have a WebSocket", () =>
+    clients.every(({ manager }) => manager.engine.transport.name === "websocket"),
+  );
+  for (const [nth, port] of adminPorts.entries())
+    assert.equal((await http(port, "/v1/cluster")).json.nodes.find(({ name }) => name === `node${nth + 1}`).relayed, 0);
 });
 
 test("a file overrides the defaults, and a variable the file", async (t) => {

@@ -1,7 +1,8 @@
 //! A small HTTP balancer, so that `moim dev` behaves like three nodes behind a real one.
 //!
-//! A request goes to the ready node with the fewest WebSockets; ties are broken round-robin. A node is ready if the
-//! last `GET /readyz` returned 200. A WebSocket stays on its node until one end closes it, as drains expect.
+//! A request goes to the node that its sid names, if that node is ready. Like the shipped HAProxy files, this balancer
+//! learns the ids of the nodes from their handshakes. Any other request goes to the ready node with the fewest
+//! WebSockets; ties are broken round-robin. A node is ready if the last `GET /readyz` returned 200. A WebSocket stays on its node until one end closes it, as drains expect.
 //!
 //! The program of `--worker` gets every request except those of Socket.IO, which go to the nodes.
 
@@ -16,10 +17,10 @@ use std::{
 
 use axum::{
     Router,
-    body::Body,
+    body::{Body, to_bytes},
     extract::{Request, State},
     http::{
-        HeaderValue, Method, StatusCode,
+        HeaderValue, Method, StatusCode, Uri,
         header::{REFRESH, VIA},
     },
     response::{IntoResponse, Response},
@@ -27,6 +28,7 @@ use axum::{
 };
 use hyper::{client::conn::http1::handshake, upgrade};
 use hyper_util::rt::TokioIo;
+use parking_lot::Mutex;
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
@@ -36,13 +38,17 @@ use tokio::{
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use crate::{
-    cli::http_request::fetch_http_response, client::ClientPath, node::upgrade::successor_record::check_system_support,
+    cli::http_request::fetch_http_response,
+    client::{ClientPath, polling_id::parse_polling_id, request::query_param},
+    node::upgrade::successor_record::check_system_support,
 };
 
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Timeout of a readiness check. A backend that takes longer is not ready.
 const READY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 const BACKEND_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Largest response to a handshake that is read.
+const HANDSHAKE_BYTES_MAX: usize = 1 << 20;
 /// Value of the `Via` header. It shows the chat page that `moim dev` is in front, which restarts nodes for it, and whether this
 /// system can upgrade them in place.
 static VIA_HEADER_VALUE: LazyLock<HeaderValue> = LazyLock::new(|| {
@@ -79,6 +85,8 @@ impl ProgramRoute {
 
 struct BalancerBackend {
     address: SocketAddr,
+    /// Id of the node, from its latest handshake.
+    node: Mutex<Option<u64>>,
     is_ready: AtomicBool,
     websockets: AtomicUsize,
 }
@@ -135,8 +143,8 @@ async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Re
             (StatusCode::SERVICE_UNAVAILABLE, [(REFRESH, "1")], why).into_response()
         });
     }
-    let mut response = match balancer.connect_to_backend().await {
-        Some((index, node)) => balancer.proxy_request(Some(index), node, request).await.unwrap_or_else(|error| {
+    let mut response = match balancer.connect_to_backend(requested_node(request.uri())).await {
+        Some((index, node)) => balancer.forward_to_node(index, node, request).await.unwrap_or_else(|error| {
             (StatusCode::BAD_GATEWAY, format!("the node did not respond: {error}")).into_response()
         }),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no node is ready yet").into_response(),
@@ -145,20 +153,40 @@ async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Re
     response
 }
 
+/// The node that the sid of a request names.
+fn requested_node(uri: &Uri) -> Option<u64> {
+    Some(parse_polling_id(query_param(uri, "sid")?)?.0)
+}
+
+/// The node that the sid in the response to a handshake names.
+fn responding_node(handshake: &[u8]) -> Option<u64> {
+    let open: serde_json::Value = serde_json::from_slice(handshake.strip_prefix(b"0")?).ok()?;
+    Some(parse_polling_id(open.get("sid")?.as_str()?)?.0)
+}
+
 impl DevLoadBalancer {
     fn new(backends: Vec<SocketAddr>, program: Option<ProgramRoute>, shutdown: CancellationToken) -> Self {
-        let backend =
-            |address| BalancerBackend { address, is_ready: AtomicBool::new(false), websockets: AtomicUsize::new(0) };
+        let backend = |address| BalancerBackend {
+            address,
+            node: Mutex::default(),
+            is_ready: AtomicBool::new(false),
+            websockets: AtomicUsize::new(0),
+        };
         let backends = backends.into_iter().map(backend).collect();
         Self { backends, program, round_robin: Arc::default(), tasks: TaskTracker::new(), shutdown }
     }
 
-    /// Connects to the ready backend with the fewest WebSockets that accepts. Returns its index too.
-    async fn connect_to_backend(&self) -> Option<(usize, TcpStream)> {
+    /// Connects to a ready backend that accepts: that of `node`, or else the one with the fewest WebSockets. Returns its
+    /// index too.
+    async fn connect_to_backend(&self, node: Option<u64>) -> Option<(usize, TcpStream)> {
         let count = self.backends.len();
         let first = self.round_robin.fetch_add(1, Ordering::Relaxed);
         let mut order: Vec<usize> = (0..count).map(|i| (first + i) % count).collect();
-        order.sort_by_key(|index| self.backends[*index].websockets.load(Ordering::Relaxed)); // Stable: ties stay round-robin.
+        // The sort is stable, so ties stay round-robin.
+        order.sort_by_cached_key(|index| {
+            let backend = &self.backends[*index];
+            (node.is_none() || *backend.node.lock() != node, backend.websockets.load(Ordering::Relaxed))
+        });
         for index in order {
             let backend = &self.backends[index];
             if !backend.is_ready.load(Ordering::Relaxed) {
@@ -170,6 +198,27 @@ impl DevLoadBalancer {
             }
         }
         None
+    }
+
+    /// Proxies a request to the backend `index`, and learns the id of its node if the request is a handshake.
+    async fn forward_to_node(
+        &self,
+        index: usize,
+        node: TcpStream,
+        request: Request,
+    ) -> Result<Response, axum::BoxError> {
+        let uri = request.uri();
+        let is_handshake = query_param(uri, "transport") == Some("polling") && query_param(uri, "sid").is_none();
+        let response = self.proxy_request(Some(index), node, request).await?;
+        if !is_handshake {
+            return Ok(response);
+        }
+        let (head, body) = response.into_parts();
+        let body = to_bytes(body, HANDSHAKE_BYTES_MAX).await?;
+        if let Some(node) = responding_node(&body) {
+            *self.backends[index].node.lock() = Some(node);
+        }
+        Ok(Response::from_parts(head, body.into()))
     }
 
     async fn forward_to_program(&self, address: Option<SocketAddr>, request: Request) -> Option<Response> {
@@ -326,7 +375,7 @@ mod tests {
         let gone = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("bound");
         let balancer = DevLoadBalancer::new(vec![gone], None, CancellationToken::new());
         balancer.backends[0].is_ready.store(true, Ordering::Relaxed);
-        assert!(balancer.connect_to_backend().await.is_none());
+        assert!(balancer.connect_to_backend(None).await.is_none());
         assert!(!balancer.backends[0].is_ready.load(Ordering::Relaxed), "and not retried before the next check");
 
         let fixture = BalancerFixture::new(&["a"], &[gone]).await;
