@@ -33,6 +33,9 @@ use crate::{
 
 /// Interval between two updates of `--watch`.
 const STATUS_WATCH_INTERVAL: Duration = Duration::from_secs(1);
+/// Number of proxied WebSockets, and their percentage of all sockets, from which the table has a hint.
+const PROXY_HINT_WEBSOCKETS_MIN: usize = 10;
+const PROXY_HINT_PERCENT_MIN: usize = 20;
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -164,6 +167,7 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
         }
     }
     text.extend(cluster.nodes.iter().filter_map(describe_recent_outcomes));
+    text.extend(proxy_hint(&cluster.nodes));
     // If there are no voters yet, the nodes' own reasons are more informative.
     if let Some(why) = no_quorum_reason(cluster).filter(|_| cluster.nodes.iter().any(|node| node.role == "voter")) {
         text += why;
@@ -182,6 +186,18 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
     }
     text + &format!("term {}, applied {}\n", cluster.term, cluster.applied)
         + &worker_table::render_worker_table(cluster)
+}
+
+/// A line that says how to avoid proxied WebSockets, if there are many.
+fn proxy_hint(nodes: &[NodeStatus]) -> Option<String> {
+    let proxied: usize = nodes.iter().filter_map(|node| node.relayed).sum();
+    let sockets: usize = nodes.iter().filter_map(|node| node.sockets).sum();
+    (proxied >= PROXY_HINT_WEBSOCKETS_MIN && proxied * 100 >= sockets * PROXY_HINT_PERCENT_MIN).then(|| {
+        format!(
+            "hint: {proxied} clients are proxied (RELAYED), so each depends on two nodes. To avoid that, see \"Route by \
+             the sid\" in the manual's load balancer guide\n"
+        )
+    })
 }
 
 /// A line about the clients and events of a node in the last minute, if it had any.
@@ -245,6 +261,18 @@ mod tests {
             text.contains("ALARM: the nodes have different states at index 88, wrong: n3\n  n1 0a\n  n3 0b\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn hint_appears_only_if_many_clients_are_proxied() {
+        let hint = |sockets: usize, relayed: usize| {
+            let node = serde_json::json!({ "name": "n", "role": "voter", "sockets": sockets, "relayed": relayed });
+            let cluster = serde_json::json!({ "term": 3, "applied": 90, "nodes": [node, node] });
+            let text = render_status_table(&serde_json::from_value(cluster).expect("a response"));
+            text.lines().find(|line| line.starts_with("hint: ")).map(str::to_owned)
+        };
+        assert!(hint(100, 60).is_some_and(|hint| hint.starts_with("hint: 120 clients are proxied")));
+        assert_eq!([hint(4, 4), hint(1000, 60), hint(0, 0)], [None, None, None]);
     }
 
     #[test]

@@ -26,8 +26,8 @@ const BALANCER_ADDRESSES_MAX: usize = 256;
 /// Number of clients that a balancer may send to a draining node before that causes a warning.
 const REJECTIONS_BEFORE_WARNING: usize = 3;
 const IGNORED_DRAIN_WARNING: &str = "the balancer keeps sending clients to this draining node, which rejects them. \
-    Switch off its sticky sessions (ip_hash or hash in nginx), and let it poll /readyz every 2 s, or retry on another \
-    node with the X-Moim-Passes-On header";
+    Let it poll /readyz every 2 s and avoid unready nodes, even with sticky sessions, or let it retry on another node \
+    with the X-Moim-Passes-On header";
 
 /// Time and interval of the requests for `/readyz`, by address. Cheap to clone.
 #[derive(Clone, Default)]
