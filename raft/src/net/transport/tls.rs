@@ -16,7 +16,7 @@ use rustls::{
         ResolvesClientCert, Resumption,
         danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     },
-    crypto::{CryptoProvider, verify_tls13_signature},
+    crypto::{CryptoProvider, ring::kx_group::X25519, verify_tls13_signature},
     pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, ServerName, UnixTime},
     server::{
         ClientHello, ResolvesServerCert,
@@ -50,7 +50,10 @@ pub(in crate::net) fn levels_support_tls(levels: Levels) -> bool {
 /// The TLS client and server of this process.
 pub(in crate::net) struct PeerTlsConfig {
     connector: TlsConnector,
+    /// The same, with session resumption, which saves a signature and its check for each tunnel.
+    resuming_connector: TlsConnector,
     acceptor: TlsAcceptor,
+    certificates: Certificates,
 }
 
 impl PeerTlsConfig {
@@ -66,26 +69,38 @@ impl PeerTlsConfig {
         let made = CertifiedKey::from_der(vec![certificate.into()], key, &provider).map_err(Error::fatal)?;
         let resolver =
             Arc::new(CertificateResolver { self_signed: Arc::new(made), certificates: certificates.clone() });
-        let any = Arc::new(AnyCertificateVerifier { provider: provider.clone(), certificates });
+        let any = Arc::new(AnyCertificateVerifier { provider: provider.clone(), certificates: certificates.clone() });
 
         let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(Error::fatal)?.with_client_cert_verifier(any.clone());
         let mut server = server.with_cert_resolver(resolver.clone());
-        // Every connection makes a full handshake, so session tickets would never be used.
-        server.send_tls13_tickets = 0;
+        // Each handshake replaces the ticket that it has used.
+        server.send_tls13_tickets = 1;
+        // The server would choose P-384 whenever it is offered, which takes several times as long as the rest of a handshake.
+        let provider = Arc::new(CryptoProvider { kx_groups: vec![X25519], ..Arc::unwrap_or_clone(provider) });
         let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let client = client.map_err(Error::fatal)?.dangerous().with_custom_certificate_verifier(any);
         let mut client = client.with_client_cert_resolver(resolver);
         client.enable_sni = false;
+        let resuming_connector = Arc::new(client.clone()).into();
         client.resumption = Resumption::disabled();
-        Ok(Self { connector: Arc::new(client).into(), acceptor: Arc::new(server).into() })
+        Ok(Self {
+            connector: Arc::new(client).into(),
+            resuming_connector,
+            acceptor: Arc::new(server).into(),
+            certificates,
+        })
     }
 
     /// # Errors
     /// `Unavailable` when the other side does not speak TLS 1.3, or the connection has ended.
     pub async fn connect(&self, stream: TcpStream) -> Result<PeerStream> {
-        let name = ServerName::try_from(SELF_SIGNED_CERT_NAME).map_err(Error::fatal)?;
-        let stream = self.connector.connect(name, stream).await;
+        // A resumed session presents the certificates of its first handshake, which an operator may have replaced since.
+        let has_certificates = self.certificates.node_certificate().is_some() || self.certificates.are_required();
+        let connector = if has_certificates { &self.connector } else { &self.resuming_connector };
+        // The name is not sent. It only selects the tickets of that node.
+        let name = ServerName::from(stream.peer_addr().map_err(Error::unavailable)?.ip());
+        let stream = connector.connect(name, stream).await;
         let stream =
             stream.map_err(|e| Error::unavailable(format!("TLS failed ({e}): an old version may be running there")))?;
         Ok(PeerStream::Tls(Box::new(stream.into())))
@@ -231,5 +246,46 @@ impl ClientCertVerifier for AnyCertificateVerifier {
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
         self.schemes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use rustls::{HandshakeKind, NamedGroup};
+    use tokio::{
+        io::{AsyncReadExt, AsyncWriteExt},
+        net::TcpListener,
+    };
+
+    use super::*;
+
+    /// Makes a connection on which the client receives its ticket. Returns the kind of its handshake, and its binding.
+    async fn handshake(client: &PeerTlsConfig, server: &PeerTlsConfig) -> (HandshakeKind, Vec<u8>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let dialed = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let accepted = listener.accept().await.unwrap().0;
+        let (mut dialed, mut accepted) = tokio::try_join!(client.connect(dialed), server.accept(accepted)).unwrap();
+        accepted.write_u8(1).await.and(accepted.flush().await).unwrap();
+        dialed.read_u8().await.unwrap();
+        let PeerStream::Tls(tls) = &dialed else { unreachable!() };
+        let state = tls.get_ref().1;
+        assert_eq!(state.negotiated_key_exchange_group().map(|group| group.name()), Some(NamedGroup::X25519));
+        (state.handshake_kind().unwrap(), dialed.channel_binding().unwrap())
+    }
+
+    #[tokio::test]
+    async fn session_is_resumed_with_a_new_binding_unless_the_node_has_a_certificate() {
+        let certificates = Certificates::default();
+        let client = PeerTlsConfig::new(certificates.clone()).unwrap();
+        let server = PeerTlsConfig::new(Certificates::default()).unwrap();
+        let (first, second) = (handshake(&client, &server).await, handshake(&client, &server).await);
+        assert_eq!((first.0, second.0), (HandshakeKind::Full, HandshakeKind::Resumed));
+        assert_ne!(first.1, second.1);
+
+        let own = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
+        let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der()).into();
+        let own = CertifiedKey::from_der(vec![own.cert.into()], key, &crypto_provider()).unwrap();
+        certificates.set(Some(Arc::new(own)), None).unwrap();
+        assert_eq!(handshake(&client, &server).await.0, HandshakeKind::Full);
     }
 }
