@@ -8,7 +8,7 @@
 //! * A client that disconnects ends its request.
 //! * The death of a node is noticed at once.
 //!
-//! The other node serves a tunnel like any client's connection, within the same limits.
+//! The other node serves a tunnel like any client's connection, but the client counts only against this node's capacity.
 //!
 //! Invariants:
 //! * A request passes through one node at most: requests that come out of a tunnel never go into another one.
@@ -19,7 +19,8 @@
 //!   hangs does not.
 //!
 //! Proxied WebSockets have a price: each byte passes through two nodes, and the WebSocket ends when either node stops,
-//! except in an upgrade in place. Clients that set `transports: ["websocket"]` never have a proxied one.
+//! except in an upgrade in place. A client never has a proxied one if it begins with a WebSocket, or if its balancer
+//! routes by the sid.
 
 mod drain;
 mod liveness_probe;
@@ -39,17 +40,17 @@ use std::{
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::upgrade::OnUpgrade;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::{future::FutureExt as _, sync::CancellationToken, task::TaskTracker};
 
 pub(crate) use self::drain::ProxiedWebSocket;
 pub use self::tunnel::DialPeerFn;
-use self::tunnel::{TunnelBody, TunnelPool, prepare_tunnel_request, strip_tunnel_headers};
+use self::tunnel::{OpenTunnelFn, TunnelBody, TunnelPool, prepare_tunnel_request, strip_tunnel_headers};
 pub(super) use self::upgrade_retry::NODE_UPGRADING_HTTP_STATUS;
 pub(crate) use self::websocket::DetachedProxiedWebSocket;
 use super::{
@@ -63,6 +64,8 @@ use crate::packet::SOCKET_IO_PATH;
 
 /// Closes a transport as a drain does.
 pub type CloseTransportFn = Arc<dyn Fn(Transport) -> BoxFuture<'static, ()> + Send + Sync>;
+
+type IsNodeUpFn = Arc<dyn Fn(u64) -> bool + Send + Sync>;
 
 /// Callbacks through which the proxy reaches other nodes and closes clients, and the id of this node.
 #[derive(Clone)]
@@ -80,7 +83,9 @@ pub struct ProxyCallbacks {
 pub struct Proxy(Arc<ProxyInner>);
 
 struct ProxyInner {
-    callbacks: ProxyCallbacks,
+    node_id: u64,
+    is_up: IsNodeUpFn,
+    close_transport: CloseTransportFn,
     tunnels: TunnelPool,
     in_flight: Mutex<HashMap<u64, ProxiedRequest>>,
     watched: Mutex<HashMap<u64, WatchedProxyTarget>>,
@@ -121,14 +126,27 @@ enum ProxiedTrafficKind {
 }
 
 impl Proxy {
-    pub fn new(callbacks: ProxyCallbacks) -> Self {
+    pub fn new(ProxyCallbacks { node_id, dial, is_up, close_transport }: ProxyCallbacks) -> Self {
+        let open_tunnel = Arc::new(move |node| dial(node).ok_into().boxed());
+        Self::from_parts(node_id, open_tunnel, is_up, close_transport)
+    }
+
+    /// The same as [`new`](Self::new), with tunnels that may be pipes.
+    pub(crate) fn from_parts(
+        node_id: u64,
+        open_tunnel: OpenTunnelFn,
+        is_up: IsNodeUpFn,
+        close_transport: CloseTransportFn,
+    ) -> Self {
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
-        let tunnels = TunnelPool::new(callbacks.dial.clone(), tasks.clone(), stop.clone());
+        let tunnels = TunnelPool::new(open_tunnel, tasks.clone(), stop.clone());
         let (in_flight, watched) = (Mutex::default(), Mutex::default());
         let (next_key, detach_signal, detached_tx) = (AtomicU64::new(0), CancellationToken::new(), OnceLock::new());
         let is_upgrading = OnceLock::new();
         Self(Arc::new(ProxyInner {
-            callbacks,
+            node_id,
+            is_up,
+            close_transport,
             tunnels,
             in_flight,
             watched,
@@ -152,7 +170,7 @@ impl Proxy {
 
     /// This node's id, which is the prefix of its polling ids.
     pub fn node_id(&self) -> u64 {
-        self.0.callbacks.node_id
+        self.0.node_id
     }
 
     /// Number of WebSockets that this node proxies to others.
@@ -171,7 +189,7 @@ impl Proxy {
 
     /// True if the cluster counts a node as down. A node in an upgrade in place still has its sessions.
     fn is_down(&self, node: u64) -> bool {
-        !(self.0.callbacks.is_up)(node) && !self.is_upgrading(node)
+        !(self.0.is_up)(node) && !self.is_upgrading(node)
     }
 
     /// Forwards a request for the session `id` to its node.
@@ -221,13 +239,15 @@ impl Proxy {
         } else {
             ProxiedTrafficKind::TlsWebSocket
         });
-        self.0.tasks.spawn(stop.run_until_cancelled_owned(async move {
+        let proxying = async move {
             if let (Ok(downstream), Ok(upstream)) = tokio::join!(from, upstream)
                 && let Err(error) = proxy.serve_upgraded_websocket(downstream, upstream, in_flight).await
             {
                 tracing::debug!(%error, "a proxied WebSocket ended during setup");
             }
-        }));
+        };
+        // This adapter holds the future once. `run_until_cancelled_owned` would reserve memory for three copies.
+        self.0.tasks.spawn(proxying.with_cancellation_token_owned(stop));
         Ok(response.map(|_| Body::empty()))
     }
 

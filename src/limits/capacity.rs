@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use moim_raft::net::ByteStream;
 use parking_lot::Mutex;
 use tokio::{
     net::TcpStream,
@@ -56,12 +57,25 @@ impl ConnectionCapacity {
             Some(slot) if !file_descriptors::uses_reserved_fd(connection) => return Some(slot),
             Some(_) => ClientLimit::Files,
         };
+        self.record_rejection(limit);
+        None
+    }
+
+    /// True if there is capacity for a new tunnel, which needs a descriptor and no slot. A rejection is counted and logged.
+    pub(crate) fn admit_tunnel(&self, tunnel: &ByteStream) -> bool {
+        let lacks_files = file_descriptors::tunnel_uses_reserved_fd(tunnel);
+        if lacks_files {
+            self.record_rejection(ClientLimit::Files);
+        }
+        !lacks_files
+    }
+
+    fn record_rejection(&self, limit: ClientLimit) {
         self.0.lacks_files.fetch_or(limit == ClientLimit::Files, Relaxed);
         *self.0.last_full.lock() = Some((Instant::now(), limit));
         if let Some(refused) = self.0.limit_hits.record(limit) {
             tracing::warn!(refused, "{}", self.describe_limit(limit));
         }
-        None
     }
 
     /// Acquires a slot for a connection that is already open.

@@ -8,6 +8,7 @@
 
 use std::os::{fd::AsRawFd, unix::net::UnixDatagram};
 
+use moim_raft::net::ByteStream;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Number of descriptors that are reserved for the store, the other nodes and operators. It is more than they need, but at
@@ -31,7 +32,7 @@ pub fn raise_file_limit(clients: usize) {
     let (limit, wanted) = (open_file_limit(), clients as u64 + RESERVED_FD_COUNT);
     if limit < wanted {
         tracing::warn!(
-            "this process may have only {limit} files open, and each client needs one: allow {wanted} for {clients} \
+            "this process may have only {limit} files open, and each client needs at least one: allow {wanted} for {clients} \
              clients (`ulimit -n`, or LimitNOFILE= in systemd)"
         );
     }
@@ -41,6 +42,11 @@ pub fn raise_file_limit(clients: usize) {
 pub fn uses_reserved_fd(connection: &impl AsRawFd) -> bool {
     let limit = open_file_limit();
     connection.as_raw_fd() as u64 >= limit - RESERVED_FD_COUNT.min(limit / 2)
+}
+
+/// The same for a tunnel that has just been opened. A pipe does not show the descriptor of its encrypted connection.
+pub(crate) fn tunnel_uses_reserved_fd(tunnel: &ByteStream) -> bool {
+    tunnel.tcp().map_or_else(are_client_fds_exhausted, uses_reserved_fd)
 }
 
 /// True if the next connection would get one of the reserved descriptors.

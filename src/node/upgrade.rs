@@ -29,6 +29,7 @@ pub(crate) mod app;
 mod changed_settings;
 mod client_resumer;
 mod inherited_state;
+mod inherited_streams;
 mod leaving_clients;
 mod predecessor;
 mod preflight;

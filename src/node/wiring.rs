@@ -25,7 +25,7 @@ use crate::{
     },
     client::{
         AddressConnectionLimit, AdmissionGate, BalancerProbes, Proxy, accept::load_shedding::LoadShedding,
-        admission::AdmissionControl, proxy,
+        admission::AdmissionControl,
     },
     config::{Ability, Config, ExplicitDefaults, FullConfig},
     handlers::Handlers,
@@ -68,7 +68,7 @@ impl Node {
         let capacity = ConnectionCapacity::new(config.limits.connections, sessions.metrics.limit_hits.clone());
         let health = NodeHealth::new(store.clone(), capacity.clone(), config.node.isolation);
         let (reading, probing) = (store.clone(), store.clone());
-        let proxy = Proxy::new(proxy_callbacks(sessions.clone(), owners.clone(), config.drain.handler_timeout()))
+        let proxy = new_proxy(sessions.clone(), owners.clone(), config.drain.handler_timeout())
             .with_upgrade_check(move |node| reading.is_upgrading(node))
             .with_store_check(move |node| probing.responds(node));
         let drain = Drainer {
@@ -214,22 +214,18 @@ fn new_chat(
 }
 
 /// Callbacks through which the proxy reaches other nodes and their clients.
-fn proxy_callbacks(sessions: Arc<Sessions>, owners: Owners, for_work: Duration) -> proxy::ProxyCallbacks {
-    let (dialing, reading) = (sessions.store.clone(), sessions.store.clone());
-    proxy::ProxyCallbacks {
-        node_id: sessions.store.node(),
-        dial: Arc::new(move |node| {
-            let store = dialing.clone();
-            async move { store.tunnel(node).await.map_err(std::io::Error::other) }.boxed()
-        }),
-        // The disconnect from a stalled node may be stuck in the tunnel.
-        is_up: Arc::new(move |node| {
-            reading.read(|state| state.node(node)).is_some_and(|node| node.live) && !reading.has_released_clients(node)
-        }),
-        close_transport: Arc::new(move |transport| {
-            sessions.move_client(&owners, &transport, Instant::now() + for_work).boxed()
-        }),
-    }
+fn new_proxy(sessions: Arc<Sessions>, owners: Owners, for_work: Duration) -> Proxy {
+    let (node_id, dialing, reading) = (sessions.store.node(), sessions.store.clone(), sessions.store.clone());
+    let open_tunnel = move |node| {
+        let store = dialing.clone();
+        async move { store.open_tunnel(node).await.map_err(std::io::Error::other) }.boxed()
+    };
+    // The disconnect from a stalled node may be stuck in the tunnel.
+    let is_up = move |node| {
+        reading.read(|state| state.node(node)).is_some_and(|node| node.live) && !reading.has_released_clients(node)
+    };
+    let close_transport = move |transport| sessions.move_client(&owners, &transport, Instant::now() + for_work).boxed();
+    Proxy::from_parts(node_id, Arc::new(open_tunnel), Arc::new(is_up), Arc::new(close_transport))
 }
 
 /// Settings of the store.

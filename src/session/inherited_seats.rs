@@ -1,8 +1,16 @@
 //! The clients and seats that a process leaves to its successor in an upgrade in place. Other versions read and write these records.
 
-use std::{net::SocketAddr, os::fd::RawFd, sync::Arc, time::Duration};
+use std::{
+    net::SocketAddr,
+    os::fd::{AsRawFd, RawFd},
+    sync::Arc,
+    time::Duration,
+};
 
-use moim_raft::command::{Namespace, Position, SessionEpoch};
+use moim_raft::{
+    command::{Namespace, Position, SessionEpoch},
+    net::{ByteStream, TunnelId},
+};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -17,7 +25,11 @@ use crate::{
 /// One WebSocket.
 #[derive(Serialize, Deserialize)]
 pub struct WebSocketUpgradeRecord {
+    /// The connection, unless it is a `pipe`.
     pub fd: RawFd,
+    /// The tunnel whose pipe is the connection.
+    #[serde(default)]
+    pub(crate) pipe: Option<TunnelId>,
     /// Peer of the connection, and the address of the client, which may be behind a balancer.
     pub peer: SocketAddr,
     pub client: SocketAddr,
@@ -32,6 +44,30 @@ pub struct WebSocketUpgradeRecord {
     /// Id by which another node names the session, if that node proxies the WebSocket.
     #[serde(default)]
     pub relayed_as: Option<Sid>,
+}
+
+impl WebSocketUpgradeRecord {
+    pub(crate) fn stream(&self) -> StreamRecord {
+        self.pipe.map_or(StreamRecord::Socket(self.fd), StreamRecord::Pipe)
+    }
+}
+
+/// A connection. Earlier versions know only sockets.
+#[derive(Clone, Copy, Serialize, Deserialize)]
+#[serde(untagged)]
+pub(crate) enum StreamRecord {
+    Socket(RawFd),
+    /// The pipe of the tunnel with this id.
+    Pipe(TunnelId),
+}
+
+impl StreamRecord {
+    pub fn of(stream: &ByteStream) -> Self {
+        match stream {
+            ByteStream::Tcp(tcp) => Self::Socket(tcp.as_raw_fd()),
+            ByteStream::Pipe(pipe) => Self::Pipe(pipe.tunnel_id()),
+        }
+    }
 }
 
 /// One polling session.

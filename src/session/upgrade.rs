@@ -1,9 +1,6 @@
 //! One client in an upgrade in place: the predecessor pauses it, and detaches its connection from the process.
 
-use std::{
-    os::fd::{AsFd, AsRawFd},
-    time::Duration,
-};
+use std::time::Duration;
 
 use http::request::Parts;
 use tokio::{
@@ -14,7 +11,7 @@ use tokio::{
 use super::{
     clients::{Client, Clients},
     graceful_close,
-    inherited_seats::{PollingUpgradeRecord, SeatRecord, WebSocketUpgradeRecord},
+    inherited_seats::{PollingUpgradeRecord, SeatRecord, StreamRecord, WebSocketUpgradeRecord},
     owner::Owners,
 };
 use crate::{
@@ -157,8 +154,13 @@ impl ClientKeptInUpgrade {
             return Some(DetachedClient::Polling(record));
         };
         let mut detached = self.flush_and_detach(connection).await?;
+        let (fd, pipe) = match StreamRecord::of(detached.stream()) {
+            StreamRecord::Socket(fd) => (fd, None),
+            StreamRecord::Pipe(id) => (-1, Some(id)),
+        };
         let record = WebSocketUpgradeRecord {
-            fd: detached.as_fd().as_raw_fd(),
+            fd,
+            pipe,
             peer: connection.peer(),
             client,
             unread: std::mem::take(&mut detached.unread),

@@ -7,6 +7,7 @@ import { Client, unique } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
 import { LEFT, ask, logOf, stayed, upgrade } from "./harness/in_place.mjs";
 import { Load } from "./harness/load.mjs";
+import { releases, skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { eventually } from "./harness/wait.mjs";
 
 /// Options of a client whose WebSocket goes to `front`, wherever its session is.
@@ -110,5 +111,47 @@ test(
     for (const client of clients)
       for (const { user } of clients) await client.next("message", ({ text }) => text === user);
     clients.forEach(stayed);
+  }),
+);
+
+const release = releases.at(-1);
+test(
+  `relayed WebSockets stay connected in an upgrade from ${release}, and recover from a downgrade`,
+  { skip: skipWithoutRelease(release) },
+  withCluster({ encrypted: true, start: false }, async ({ cluster }) => {
+    const [owner, front] = cluster.nodes;
+    const released = unpack(release, cluster.folder);
+    const install = (node, program) => {
+      symlinkSync(program, `${node.bin}.new`);
+      renameSync(`${node.bin}.new`, node.bin);
+    };
+    for (const node of cluster.nodes) {
+      node.bin = join(cluster.folder, `moim-of-${node.name}`);
+      install(node, released);
+      node.start();
+    }
+    for (const node of cluster.nodes) await cluster.ready(node);
+
+    // After each upgrade, the clients of all earlier versions talk, and a further one connects in each direction.
+    const clients = [];
+    for (const node of [owner, owner, front, front, owner]) {
+      for (const [session, websocket] of [
+        [owner, front],
+        [front, owner],
+      ]) {
+        const client = await Client.ready(session.url, { user: unique("user"), ...through(websocket) });
+        await eventually("it has a WebSocket", () => client.manager.engine.transport.name === "websocket");
+        clients.push(client);
+      }
+      install(node, BIN);
+      assert.deepEqual(await upgrade(node), [clients.length, 0], node.name);
+      await Promise.all(clients.map((client) => client.ok("join", unique("room"))));
+      clients.forEach(stayed);
+    }
+
+    install(owner, released);
+    await upgrade(owner);
+    for (const client of clients) await eventually("it is served", () => client.ok("rooms"));
+    assert.ok(clients.every(({ readies }) => readies.slice(1).every(({ recovered }) => recovered)));
   }),
 );

@@ -295,7 +295,7 @@ async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn tunnels_count_among_a_nodes_connections() {
+async fn full_node_still_serves_the_clients_that_other_nodes_proxy() {
     let peers = TunnelAddressesAndCounts::default();
     let (a, _) = start_proxying_node(1, &peers, ClientPortLimits::default()).await;
     let (b, _) = start_proxying_node(
@@ -318,12 +318,7 @@ async fn tunnels_count_among_a_nodes_connections() {
         }
     };
     timeout(TEST_WAIT_TIMEOUT, fill).await.expect("capacity for all of them");
-    // The response is "full", or "unknown" if the refusal came before the request was written. Either makes the client
-    // reconnect.
-    assert!([400, 503].contains(&a.get(&path).await.0));
-    drop(others);
-    let again = async { while a.request("POST", &path, "3").await.0 != 200 {} };
-    timeout(TEST_WAIT_TIMEOUT, again).await.expect("slots become free");
+    assert_eq!(a.request("POST", &path, "3").await.0, 200);
 }
 
 #[tokio::test(flavor = "multi_thread")]

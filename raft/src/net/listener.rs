@@ -29,10 +29,12 @@ use super::{
     replication::{raft_rpc_handler::Consensus, snapshot_transfer::SnapshotReceiver},
     rpc::link::{FrameOutbox, run_frame_writer},
     transport::{
+        byte_stream::ByteStream,
+        pipe::Pipe,
         stream::PeerStream,
         tunnel::{
             self,
-            upgrade_in_place::{self, TunnelId},
+            upgrade_in_place::{self, TRAFFIC_REPORT_ID, TunnelId},
         },
     },
 };
@@ -112,7 +114,8 @@ struct PeerServer {
 
 impl PeerServer {
     async fn serve_connection<P>(self, stream: TcpStream, handshake_permit: P) {
-        let handshake = accept(&self.local, stream).await;
+        // The large futures are boxed, because otherwise each tunnel would reserve memory for them for life.
+        let handshake = Box::pin(accept(&self.local, stream)).await;
         drop(handshake_permit);
         let ended = match handshake {
             Ok((stream, remote)) => self.clone().dispatch_by_lane(stream, remote).await,
@@ -132,35 +135,49 @@ impl PeerServer {
 
     async fn dispatch_by_lane(self, mut stream: PeerStream, remote: RemoteNode) -> Result<()> {
         match remote.lane {
-            Lane::Raft | Lane::Beat | Lane::Call => self.serve_requests(stream, remote).await,
-            Lane::Bulk => self.snapshots.receive(&mut stream, self.local.dir(), &*self.consensus).await,
+            Lane::Raft | Lane::Beat | Lane::Call => Box::pin(self.serve_requests(stream, remote)).await,
+            Lane::Bulk => Box::pin(self.snapshots.receive(&mut stream, self.local.dir(), &*self.consensus)).await,
             Lane::Bus => self.serve_bus(stream, remote.node).await,
-            Lane::Tunnel => {
-                match stream {
-                    PeerStream::Plain(stream) => self.app.tunnel(stream),
-                    encrypted => {
-                        let (here, other_end) = tunnel::loopback_pair().await?;
-                        self.app.tunnel(here);
-                        let (id, runtime) =
-                            (upgrade_in_place::tunnel_id(&encrypted)?, self.local.runtimes.app_runtime());
-                        let carry = async move {
-                            tunnel::run_tunnel(&self.local.tunnels, remote.node, id, encrypted, other_end).await
-                        };
-                        // An error means that the runtime of the layers above has ended, and the tunnel with it.
-                        _ = AbortOnDropHandle::new(runtime.spawn(carry)).await;
-                    }
-                }
-                Ok(())
-            }
-            Lane::Resume => {
-                let mut id = TunnelId::default();
-                let read = timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut id)).await;
-                read.map_err(Error::unavailable)?.map_err(Error::unavailable)?;
-                tunnel::enable_keepalive(stream.tcp())?;
-                self.local.tunnels.resume(remote.node, &id, stream);
-                Ok(())
-            }
+            Lane::Tunnel => self.serve_tunnel(stream, remote.node).await,
+            Lane::Resume => self.serve_resume(stream, remote.node).await,
         }
+    }
+
+    async fn serve_tunnel(self, stream: PeerStream, from: NodeId) -> Result<()> {
+        if let PeerStream::Plain(stream) = stream {
+            self.app.tunnel(stream);
+            return Ok(());
+        }
+        let id = upgrade_in_place::tunnel_id(&stream)?;
+        let other_end = match self.local.tunnel_pipes.get() {
+            Some(pipes) => {
+                let [here, other_end] = Pipe::pair(id);
+                // If the channel is full, the pipe is dropped, which closes the tunnel.
+                _ = pipes.try_send(here);
+                ByteStream::Pipe(other_end)
+            }
+            None => {
+                let (here, other_end) = tunnel::loopback_pair().await?;
+                self.app.tunnel(here);
+                ByteStream::Tcp(other_end)
+            }
+        };
+        let runtime = self.local.runtimes.app_runtime();
+        let copying = async move { tunnel::run_tunnel(&self.local.tunnels, from, id, stream, other_end).await };
+        // An error means that the runtime of the layers above has ended, and the tunnel with it.
+        _ = AbortOnDropHandle::new(runtime.spawn(copying)).await;
+        Ok(())
+    }
+
+    async fn serve_resume(self, mut stream: PeerStream, from: NodeId) -> Result<()> {
+        let mut id = TunnelId::default();
+        let read = timeout(HANDSHAKE_TIMEOUT, stream.read_exact(&mut id)).await;
+        read.map_err(Error::unavailable)?.map_err(Error::unavailable)?;
+        match id {
+            TRAFFIC_REPORT_ID => self.local.tunnels.report_traffic(from, stream).await.map_err(Error::unavailable)?,
+            id => self.local.tunnels.resume(from, &id, stream),
+        }
+        Ok(())
     }
 
     async fn serve_bus(self, stream: PeerStream, from: NodeId) -> Result<()> {

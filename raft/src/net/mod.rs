@@ -70,13 +70,16 @@ pub use replication::{
     snapshot_file::SnapshotFile,
 };
 pub use rpc::peers::Peers;
+pub(crate) use transport::tunnel::upgrade_in_place::TunnelKey;
 pub use transport::{
+    byte_stream::ByteStream,
     certificates::Certificates,
+    pipe::Pipe,
     secret::Secret,
     stream::PeerStream,
     tunnel::{
         StreamCopyEndReason, pump,
-        upgrade_in_place::{ParkedTunnel, TUNNEL_RESUME_TIMEOUT, TunnelEnd, TunnelId},
+        upgrade_in_place::{ParkedStream, ParkedTunnel, TUNNEL_RESUME_TIMEOUT, TunnelEnd, TunnelId},
     },
 };
 

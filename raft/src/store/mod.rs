@@ -12,7 +12,7 @@ mod progress;
 mod task_tracker;
 #[cfg(test)]
 mod tests;
-mod tunnel_upgrade_in_place;
+mod tunnels;
 
 use std::{
     collections::BTreeSet,
@@ -366,16 +366,6 @@ impl Store {
                 refused.filter(|error| counts && matches!(error, Error::Refused(_)))
             }));
             refused.await.into_iter().flatten().next().map_or(Ok(()), Err)
-        }
-        .boxed()
-    }
-
-    /// Opens a separate connection to another node, as a plain stream of bytes. That node receives it from
-    /// [`Feeds::tunnels`].
-    pub fn tunnel(&self, node: NodeId) -> BoxFuture<'_, Result<TcpStream>> {
-        async move {
-            let peer = self.0.consensus.member_by_id(node).ok_or_else(|| Error::refused("no such node"))?;
-            self.0.peers.tunnel(node, &peer.addr).await
         }
         .boxed()
     }

@@ -62,6 +62,8 @@ pub struct InProcessCluster {
     pub limits: Limits,
     /// `node.replace-after` of each node, used from its next start on.
     pub replace_after: Duration,
+    /// The cluster's secret, used from the next start of each node on.
+    pub secret: Secret,
     election_timeout: Duration,
 }
 
@@ -142,6 +144,7 @@ impl InProcessCluster {
             levels,
             limits,
             replace_after,
+            secret: Secret::default(),
             election_timeout: election,
         };
         for (i, listener) in listeners.into_iter().enumerate() {
@@ -168,7 +171,7 @@ impl InProcessCluster {
             info,
             join: self.addrs.clone(),
             expect: self.expected_voters,
-            secret: Secret::default(),
+            secret: self.secret.clone(),
             certificates: Default::default(),
             limits: self.limits.clone(),
             // On a busy machine a node may be silent for a second or two. If that got it declared down, its commands

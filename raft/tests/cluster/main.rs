@@ -31,3 +31,4 @@ mod scale_out;
 mod slow_link;
 mod snapshot_damage;
 mod store_guarantees;
+mod tunnels;

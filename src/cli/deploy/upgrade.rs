@@ -23,8 +23,8 @@ use crate::{
 
 /// Timeout for the new process to become ready.
 const UPGRADE_READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for a ready node to report the effect on its clients. Its tunnels alone may take ten seconds to resume.
-const UPGRADE_OUTCOME_TIMEOUT: Duration = Duration::from_secs(20);
+/// Timeout for a ready node to report the effect on its clients. It resumes its tunnels first, with a handshake for each.
+const UPGRADE_OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);
 /// Delay after the warning that the upgrade is irreversible, so that the operator can stop the command.
 const IRREVERSIBLE_WARNING_DELAY: Duration = Duration::from_secs(3);
 

@@ -11,6 +11,7 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
+use moim_raft::net::ByteStream;
 use proxy_header::{Error::BufferTooShort, ParseConfig, ProxyHeader};
 use tokio::{
     io::{AsyncReadExt, Interest},
@@ -20,7 +21,7 @@ use tokio::{
 use tokio_util::task::task_tracker::TaskTrackerToken;
 
 use super::{
-    listener::{ClientPortLimits, reject_as_full},
+    listener::{ClientPortLimits, FULL_RESPONSE},
     tls_queue::TlsQueue,
 };
 use crate::{
@@ -61,35 +62,46 @@ pub(super) struct ReadyConnection {
 /// # Errors
 /// Fails if the client has gone, sent something that cannot be read, or has too many connections.
 pub(super) async fn accept_proxy_header_and_tls(
-    mut tcp: TcpStream,
+    stream: ByteStream,
     slot: Option<OwnedSemaphorePermit>,
     setup_token: TaskTrackerToken,
     is_tunnel: bool,
     tls_queue: &TlsQueue,
     ClientPortLimits { proxies, address_limit, tls, outcomes, .. }: &ClientPortLimits,
 ) -> io::Result<ReadyConnection> {
-    let peer = tcp.peer_addr()?;
-    let (peer, peer_kind, read) = match () {
-        () if is_tunnel => (peer, ConnectionOpenerKind::Node, Bytes::new()),
-        () if proxies.proxy_protocol && proxies.trusts(peer.ip()) => match read_proxy_header(&mut tcp).await? {
+    let peer = stream.peer_addr()?;
+    let mut tcp = match stream {
+        ByteStream::Tcp(tcp) if !is_tunnel => tcp,
+        tunnel => {
+            let stream = ClientStream::new(MaybeTlsSocket::plain(tunnel), peer, Bytes::new(), slot)?;
+            return Ok(ReadyConnection {
+                stream,
+                peer_kind: ConnectionOpenerKind::Node,
+                address_slot: None,
+                setup_token,
+            });
+        }
+    };
+    let (peer, peer_kind, read) = match proxies.proxy_protocol && proxies.trusts(peer.ip()) {
+        true => match read_proxy_header(&mut tcp).await? {
             (Some(client), read) => (client.unwrap_or(peer), ConnectionOpenerKind::Client, read),
             (None, read) => (peer, ConnectionOpenerKind::HeaderlessBalancer, read),
         },
-        () => (peer, ConnectionOpenerKind::Client, Bytes::new()),
+        false => (peer, ConnectionOpenerKind::Client, Bytes::new()),
     };
     let address_slot = match peer_kind {
         ConnectionOpenerKind::Client => {
             Some(address_limit.try_acquire(peer.ip(), proxies).map_err(|AddressLimitReached| {
                 outcomes.count_refused_client(ClientCause::AddressLimit);
                 if tls.is_none() {
-                    reject_as_full(&tcp);
+                    tcp.try_write(FULL_RESPONSE).ok();
                 }
                 io::Error::other("its address has too many")
             })?)
         }
         ConnectionOpenerKind::HeaderlessBalancer | ConnectionOpenerKind::Node => None,
     };
-    let (socket, read) = match tls.as_ref().filter(|_| !is_tunnel) {
+    let (socket, read) = match tls {
         Some(tls) => {
             // A connection that ends without a byte is a balancer's check, and no client.
             let count = |error: &io::Error| {

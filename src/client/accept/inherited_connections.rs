@@ -13,7 +13,8 @@ const INHERITED_ACCEPT_QUEUE_MAX: usize = 64;
 
 /// A connection's slots in the node's capacity and in the limit per address.
 pub(crate) struct ConnectionSlots {
-    pub capacity: OwnedSemaphorePermit,
+    /// `None` for a tunnel.
+    pub capacity: Option<OwnedSemaphorePermit>,
     pub address: AddressSlot,
 }
 
@@ -32,8 +33,13 @@ impl InheritedConnections {
     /// Reserves the slots of one connection. Without them it is closed, and its client reconnects as after a restart.
     pub fn reserve(&self, client: IpAddr) -> Option<ConnectionSlots> {
         let capacity = self.limits.capacity.try_acquire()?;
+        Some(ConnectionSlots { capacity: Some(capacity), ..self.reserve_for_tunnel(client)? })
+    }
+
+    /// The same for a tunnel, whose client has its slot in the capacity of another node.
+    pub fn reserve_for_tunnel(&self, client: IpAddr) -> Option<ConnectionSlots> {
         let address = self.limits.address_limit.try_acquire(client, &self.limits.proxies).ok()?;
-        Some(ConnectionSlots { capacity, address })
+        Some(ConnectionSlots { capacity: None, address })
     }
 
     /// Spawns a task on the client port that serves one connection until it ends.

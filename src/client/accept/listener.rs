@@ -1,7 +1,7 @@
 //! The client port: accepts, limits and tracks connections.
 //!
 //! Invariants:
-//! - Each connection counts against the limit until its descriptor is closed, and belongs to a task that `serve` waits
+//! - Each connection of a client counts against the limit until its descriptor is closed, and belongs to a task that `serve` waits
 //!   for. So none is left after `serve` has returned.
 //! - A silent client loses its connection. The header of the first request must come within [`ClientPortLimits::header_timeout`],
 //!   the header of each later one within [`ClientPortLimits::idle_timeout`]. socketioxide's `connect_timeout` and its pings limit
@@ -9,7 +9,7 @@
 //!
 //! A tunnel is a connection on which another node forwards its clients' requests (see `proxy`). Tunnels are served like
 //! other connections, but the client address that the other node reports is trusted, and they have a separate idle
-//! timeout.
+//! timeout. They take no slot, because their client has one on the other node.
 
 use std::{convert::Infallible, io, sync::Arc, time::Duration};
 
@@ -17,6 +17,7 @@ use axum::body::Body;
 use futures_util::future::BoxFuture;
 use http::{Request, Response};
 use hyper::body::Incoming;
+use moim_raft::net::{ByteStream, Pipe};
 use tokio::{
     net::{TcpListener, TcpStream},
     sync::{mpsc, watch},
@@ -102,6 +103,11 @@ const EXCESS_CONNECTIONS_MAX: usize = 32;
 /// Timeout for the request of a connection beyond the capacity.
 const EXCESS_CONNECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Response that is written without reading the request, because there is no capacity to wait for it. It fits into the
+/// buffer of a new socket. If not, the client sees a closed connection, which means the same.
+pub(super) const FULL_RESPONSE: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 4\r\n\r\nfull";
+
 /// Sources of connections.
 pub struct ConnectionSources {
     pub(crate) listener: Arc<TcpListener>,
@@ -113,6 +119,8 @@ pub struct ConnectionSources {
     pub(crate) routes: AppRouteRequestTracker,
     /// Connections on which other nodes forward their clients' requests.
     pub(crate) tunnels: mpsc::Receiver<TcpStream>,
+    /// The same, for those that are encrypted.
+    pub(crate) tunnel_pipes: mpsc::Receiver<Pipe>,
     /// Tasks of the connections that are inherited from the predecessor in an upgrade in place.
     pub(crate) inherited: mpsc::Receiver<BoxFuture<'static, ()>>,
 }
@@ -128,6 +136,7 @@ impl ConnectionSources {
             accept_control,
             routes: AppRouteRequestTracker::default(),
             tunnels,
+            tunnel_pipes: mpsc::channel(1).1,
             inherited: mpsc::channel(1).1,
         }
     }
@@ -155,7 +164,7 @@ pub struct AppRouteRequestTracker {
 /// connections, cuts those that are still open, and returns when all are closed. Each request carries its
 /// [`Connection`](crate::client::Connection) in its extensions.
 pub async fn serve_client_port<S>(
-    ConnectionSources { listener, localhost, mut accepted, mut accept_control, routes, mut tunnels, mut inherited }: ConnectionSources,
+    sources: ConnectionSources,
     service: S,
     gate: AdmissionGate,
     limits: ClientPortLimits,
@@ -164,6 +173,16 @@ pub async fn serve_client_port<S>(
     S: Service<Request<Incoming>, Response = Response<Body>, Error = Infallible> + Clone + Send + Sync + 'static,
     S::Future: Send + 'static,
 {
+    let ConnectionSources {
+        listener,
+        localhost,
+        mut accepted,
+        mut accept_control,
+        routes,
+        mut tunnels,
+        mut tunnel_pipes,
+        mut inherited,
+    } = sources;
     let tasks = TaskTracker::new();
     let overflow = AddressQuota::new(EXCESS_CONNECTIONS_MAX);
     let idle = IdleConnections::default();
@@ -180,28 +199,33 @@ pub async fn serve_client_port<S>(
     loop {
         let is_open = *accept_control.enabled.borrow_and_update();
         has_opened |= is_open;
-        let (tcp, is_tunnel) = tokio::select! {
+        let (stream, is_tunnel) = tokio::select! {
             () = token.cancelled() => break,
             () = routes.close.cancelled() => break idle.set_close_all(true),
-            Some(tcp) = async { accepted.pop() }, if is_open => (tcp, false),
+            Some(tcp) = async { accepted.pop() }, if is_open => (ByteStream::Tcp(tcp), false),
             Ok(()) = accept_control.enabled.changed() => {
                 idle.set_close_all(!*accept_control.enabled.borrow());
                 continue;
             }
-            tcp = accept_connection(&listener, localhost.as_ref()), if is_open => (tcp, false),
-            Some(tcp) = tunnels.recv(), if has_opened => (tcp, true),
+            tcp = accept_connection(&listener, localhost.as_ref()), if is_open => (ByteStream::Tcp(tcp), false),
+            Some(tcp) = tunnels.recv(), if has_opened => (ByteStream::Tcp(tcp), true),
+            Some(pipe) = tunnel_pipes.recv(), if has_opened => (ByteStream::Pipe(pipe), true),
             Some(task) = inherited.recv() => {
                 tasks.spawn(task.with_cancellation_token_owned(token.clone()));
                 continue;
             }
         };
-        let slot = limits.capacity.try_admit(&tcp);
-        let overflow_permit = slot.is_none().then(|| overflow.try_acquire(tcp.peer_addr().ok()?.ip())).flatten();
-        if slot.is_none() && overflow_permit.is_none() {
-            reject_as_full(&tcp);
+        let slot = stream.tcp().filter(|_| !is_tunnel).and_then(|tcp| limits.capacity.try_admit(tcp));
+        let is_admitted = slot.is_some() || is_tunnel && limits.capacity.admit_tunnel(&stream);
+        let overflow_permit = (!is_admitted).then(|| overflow.try_acquire(stream.peer_addr().ok()?.ip())).flatten();
+        if !is_admitted && overflow_permit.is_none() {
+            stream.try_write(FULL_RESPONSE).ok();
             continue;
         }
-        set_tcp_stall_timeout(&tcp, limits.stall_timeout);
+        // A pipe needs no timeout: the node that has the client's connection closes the tunnel.
+        if let Some(tcp) = stream.tcp() {
+            set_tcp_stall_timeout(tcp, limits.stall_timeout);
+        }
         let limits = match &overflow_permit {
             Some(_) => &overflow_limits,
             None if is_tunnel => &tunnel_limits,
@@ -219,7 +243,7 @@ pub async fn serve_client_port<S>(
         // Boxed, so that its memory is freed after the last request. A WebSocket has only one, and lives on.
         let requests = Box::pin(async move {
             let deadline = Instant::now() + limits.header_timeout;
-            let setup = accept_proxy_header_and_tls(tcp, slot, setup_token, is_tunnel, &tls_queue, &limits);
+            let setup = accept_proxy_header_and_tls(stream, slot, setup_token, is_tunnel, &tls_queue, &limits);
             match timeout_at(deadline, setup).await.ok()? {
                 Ok(ready) => Some(
                     http_connection::serve_http_connection(
@@ -248,7 +272,7 @@ pub async fn serve_client_port<S>(
         // This adapter holds the future once. `run_until_cancelled_owned` would reserve memory for three copies.
         tasks.spawn(connection.with_cancellation_token_owned(token));
     }
-    drop((listener, localhost, tunnels));
+    drop((listener, localhost, tunnels, tunnel_pipes));
     tasks.close();
     tasks.wait().await;
 }
@@ -284,13 +308,4 @@ fn set_tcp_stall_timeout(tcp: &TcpStream, time: Duration) {
     socket2::SockRef::from(tcp).set_tcp_user_timeout(Some(time)).ok();
     #[cfg(not(target_os = "linux"))]
     let _ = (tcp, time);
-}
-
-/// Responds with status 503 without reading the request, because there is no capacity to wait for it.
-pub(super) fn reject_as_full(tcp: &TcpStream) {
-    let response =
-        b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\ncontent-length: 4\r\n\r\nfull";
-    // This response fits into the buffer of a new socket. If not, the client sees a closed connection, which means the
-    // same.
-    tcp.try_write(response).ok();
 }

@@ -9,8 +9,9 @@ mod polling;
 use std::{io, net::SocketAddr, time::Duration};
 
 use http::Request;
+use moim_raft::net::ByteStream;
 use socketioxide::socket::Sid;
-use tokio::{net::TcpStream, sync::OwnedSemaphorePermit, time::timeout};
+use tokio::{sync::OwnedSemaphorePermit, time::timeout};
 use tower::Service;
 
 pub(crate) use self::polling::InheritedPollingSession;
@@ -34,7 +35,7 @@ const CONNECT_REPLY_TIMEOUT: Duration = Duration::from_secs(7);
 
 /// A WebSocket that the predecessor has opened.
 pub(crate) struct InheritedWebSocket {
-    pub tcp: TcpStream,
+    pub stream: ByteStream,
     /// Peer of the connection, and the address of the client, which may be behind a balancer.
     pub peer: SocketAddr,
     pub client: SocketAddr,
@@ -60,14 +61,14 @@ where
     pub(crate) async fn take_over_websocket(
         mut self,
         websocket: InheritedWebSocket,
-        slot: OwnedSemaphorePermit,
+        slot: Option<OwnedSemaphorePermit>,
         address_slot: AddressSlot,
         on_resumed: impl FnOnce(Transport),
     ) -> io::Result<()> {
-        let InheritedWebSocket { tcp, peer, client, unread, namespaces, mut request, proxied_id } = websocket;
+        let InheritedWebSocket { stream, peer, client, unread, namespaces, mut request, proxied_id } = websocket;
         let connects: Vec<Vec<u8>> = namespaces.iter().map(|ns| connect_packet(ns)).collect();
         let packets: Vec<u8> = connects.iter().flat_map(|packet| frame::masked_text_frame(packet)).collect();
-        let stream = ClientStream::from_inherited(MaybeTlsSocket::plain(tcp), peer, packets.into(), unread, slot)?;
+        let stream = ClientStream::from_inherited(MaybeTlsSocket::plain(stream), peer, packets.into(), unread, slot)?;
         let connection = stream.connection();
         let _cut = CutConnectionOnDrop(&connection);
         let transport: Transport =

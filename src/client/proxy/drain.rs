@@ -87,8 +87,7 @@ impl Proxy {
             // once.
             true if transport.begin_proxy_drain() => {
                 // The response does not wait for the close, because each request in flight needs a tunnel of its own.
-                let close =
-                    self.0.stop.clone().run_until_cancelled_owned((self.0.callbacks.close_transport)(transport));
+                let close = self.0.stop.clone().run_until_cancelled_owned((self.0.close_transport)(transport));
                 self.0.tasks.spawn(close);
             }
             true => {}

@@ -26,11 +26,12 @@ use hyper::{
     client::conn::http1::{self, SendRequest},
 };
 use hyper_util::rt::TokioIo;
+use moim_raft::net::ByteStream;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::{net::TcpStream, time::timeout};
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::{future::FutureExt as _, sync::CancellationToken, task::TaskTracker};
 
-use crate::limits::file_descriptors::uses_reserved_fd;
+use crate::limits::file_descriptors::tunnel_uses_reserved_fd;
 
 /// Header with the address of the client, for the other node. Accepted from a tunnel only.
 pub(in crate::client) const CLIENT_ADDRESS_HEADER: HeaderName = HeaderName::from_static("moim-client");
@@ -45,6 +46,9 @@ const TUNNEL_IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Makes a connection to a node's peer port.
 pub type DialPeerFn = Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<TcpStream>> + Send + Sync>;
 
+/// The same as a [`DialPeerFn`], whose connection may be a pipe.
+pub(crate) type OpenTunnelFn = Arc<dyn Fn(u64) -> BoxFuture<'static, io::Result<ByteStream>> + Send + Sync>;
+
 pub(super) type PeerHttpTunnel = SendRequest<Full<Bytes>>;
 
 /// Idle tunnels by node, with the time of their last use.
@@ -53,7 +57,7 @@ type IdleTunnels = HashMap<u64, Vec<(PeerHttpTunnel, Instant)>>;
 /// Connection pool: opens tunnels, and keeps idle ones. Cheap to clone.
 #[derive(Clone)]
 pub(super) struct TunnelPool {
-    dial: DialPeerFn,
+    dial: OpenTunnelFn,
     idle: Arc<Mutex<IdleTunnels>>,
     tasks: TaskTracker,
     stop: CancellationToken,
@@ -61,7 +65,7 @@ pub(super) struct TunnelPool {
 
 impl TunnelPool {
     /// Runs the driver of each tunnel in `tasks`, until `stop` is cancelled.
-    pub fn new(dial: DialPeerFn, tasks: TaskTracker, stop: CancellationToken) -> Self {
+    pub fn new(dial: OpenTunnelFn, tasks: TaskTracker, stop: CancellationToken) -> Self {
         Self { dial, idle: Arc::default(), tasks, stop }
     }
 
@@ -73,14 +77,13 @@ impl TunnelPool {
             }
         }
         let stream = timeout(TUNNEL_DIAL_TIMEOUT, (self.dial)(to)).await??;
-        if uses_reserved_fd(&stream) {
+        if tunnel_uses_reserved_fd(&stream) {
             return Err("no file descriptor is available".into());
         }
-        enable_keepalive(&stream)?;
         let (tunnel, driver) = http1::handshake(TokioIo::new(stream)).await?;
         let stop = self.stop.clone();
         // Errors of the driver are returned to the caller that waits for a response.
-        self.tasks.spawn(async move { stop.run_until_cancelled(driver.with_upgrades()).await });
+        self.tasks.spawn(driver.with_upgrades().with_cancellation_token_owned(stop));
         Ok(tunnel)
     }
 
@@ -129,14 +132,6 @@ pub(super) fn strip_tunnel_headers(mut parts: http::response::Parts) -> http::re
         parts.headers.remove(name);
     }
     parts
-}
-
-/// Enables TCP keepalive, so that a node that vanished without closing the connection is detected within about three
-/// seconds.
-fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
-    let second = Duration::from_secs(1);
-    let probes = socket2::TcpKeepalive::new().with_time(second).with_interval(second).with_retries(2);
-    socket2::SockRef::from(stream).set_tcp_keepalive(&probes)
 }
 
 /// The body of a response. Its tunnel returns to the pool when the whole body was read.

@@ -3,21 +3,14 @@
 //! The proxy does not parse these bytes. So the WebSocket can stop anywhere for an upgrade in place, even within a
 //! frame, and the successor continues with both connections.
 
-use std::{
-    io,
-    net::SocketAddr,
-    os::fd::{AsFd, BorrowedFd},
-    pin::pin,
-    time::Duration,
-};
+use std::{io, net::SocketAddr, pin::pin, time::Duration};
 
 use bytes::Bytes;
 use hyper::upgrade::{Parts, Upgraded};
 use hyper_util::rt::TokioIo;
-use moim_raft::net::{StreamCopyEndReason, pump};
+use moim_raft::net::{ByteStream, StreamCopyEndReason, pump};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, split},
-    net::TcpStream,
     sync::{OwnedSemaphorePermit, mpsc},
     time::timeout,
 };
@@ -35,17 +28,10 @@ pub(crate) struct DetachedProxiedWebSocket<C> {
     pub client: C,
     /// Peer of the client's connection.
     pub peer: SocketAddr,
-    pub tunnel: TcpStream,
+    pub tunnel: ByteStream,
     /// Node and id of the session.
     pub to: u64,
     pub id: String,
-}
-
-impl DetachedProxiedWebSocket<DetachedConnection> {
-    /// The descriptors that have to stay open.
-    pub fn fds(&self) -> [BorrowedFd<'_>; 2] {
-        [self.client.as_fd(), self.tunnel.as_fd()]
-    }
 }
 
 impl Proxy {
@@ -57,10 +43,12 @@ impl Proxy {
         in_flight: ProxiedRequestGuard,
     ) -> io::Result<()> {
         let (mut client, up) = downcast_upgraded::<ClientStream>(downstream)?;
-        let (mut tunnel, down) = downcast_upgraded::<TcpStream>(upstream)?;
+        let (mut tunnel, down) = downcast_upgraded::<ByteStream>(upstream)?;
         tunnel.write_all(&up).await?;
         client.write_all(&down).await?;
         client.flush().await?;
+        // Even if they are empty, these keep hyper's read buffers alive.
+        drop((up, down));
         self.serve_websocket(client, tunnel, in_flight).await;
         Ok(())
     }
@@ -71,11 +59,11 @@ impl Proxy {
     /// When the client's connection is broken already.
     pub(crate) async fn serve_inherited_websocket(
         &self,
-        websocket: DetachedProxiedWebSocket<TcpStream>,
-        slot: OwnedSemaphorePermit,
+        websocket: DetachedProxiedWebSocket<ByteStream>,
+        slot: Option<OwnedSemaphorePermit>,
     ) -> io::Result<()> {
         let DetachedProxiedWebSocket { client, peer, tunnel, to, id } = websocket;
-        let client = ClientStream::new(MaybeTlsSocket::plain(client), peer, Bytes::new(), Some(slot))?;
+        let client = ClientStream::new(MaybeTlsSocket::plain(client), peer, Bytes::new(), slot)?;
         let in_flight =
             self.register_in_flight(ProxiedRequest { target_node: to, id, kind: ProxiedTrafficKind::PlainWebSocket });
         self.serve_websocket(client, tunnel, in_flight).await;
@@ -99,9 +87,9 @@ impl Proxy {
         all
     }
 
-    async fn serve_websocket(&self, mut client: ClientStream, mut tunnel: TcpStream, in_flight: ProxiedRequestGuard) {
+    async fn serve_websocket(&self, mut client: ClientStream, tunnel: ByteStream, in_flight: ProxiedRequestGuard) {
         let has_stopped = tokio::select! {
-            has_stopped = copy_both_ways(&mut client, &mut tunnel, &self.0.detach_signal) => has_stopped,
+            has_stopped = copy_both_ways(&mut client, &tunnel, &self.0.detach_signal) => has_stopped,
             () = in_flight.watch_ended.cancelled() => false,
         };
         let connection = client.connection();
@@ -124,10 +112,10 @@ fn downcast_upgraded<T: AsyncRead + AsyncWrite + Unpin + 'static>(upgraded: Upgr
 
 /// Copies bytes until one direction ends. The other direction then has `GRACEFUL_CLOSE_TIMEOUT` to finish. Returns true if
 /// `stop` has stopped both instead, and everything that was read is written.
-async fn copy_both_ways(client: &mut ClientStream, tunnel: &mut TcpStream, stop: &CancellationToken) -> bool {
-    let ((from_client, to_client), (from_node, to_node)) = (split(client), tunnel.split());
+async fn copy_both_ways(client: &mut ClientStream, tunnel: &ByteStream, stop: &CancellationToken) -> bool {
+    let (from_client, to_client) = split(client);
     let (mut up, mut down) =
-        (pin!(copy_one_way(from_client, to_node, stop)), pin!(copy_one_way(from_node, to_client, stop)));
+        (pin!(copy_one_way(from_client, tunnel, stop)), pin!(copy_one_way(tunnel, to_client, stop)));
     tokio::select! {
         has_stopped = &mut up => timeout(GRACEFUL_CLOSE_TIMEOUT, down).await == Ok(true) && has_stopped,
         has_stopped = &mut down => timeout(GRACEFUL_CLOSE_TIMEOUT, up).await == Ok(true) && has_stopped,

@@ -145,8 +145,7 @@ impl Connection {
         }
         self.wake_reader();
         if let Some(socket) = self.0.socket.upgrade() {
-            // An error means that the peer has ended the connection already.
-            socket2::SockRef::from(&socket.tcp).shutdown(std::net::Shutdown::Both).ok();
+            socket.io.shutdown_both();
         }
         self.mark_ended();
     }
@@ -209,7 +208,7 @@ impl Connection {
         let _cut = CutConnectionOnDrop(self);
         let graceful = async {
             while !self.try_flush(&socket)? {
-                socket.tcp.writable().await?;
+                socket.io.writable().await?;
             }
             socket.shutdown_write()?;
             self.closed().await;

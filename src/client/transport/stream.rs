@@ -30,7 +30,7 @@ use super::{
 };
 use crate::workarounds::inbound_websocket_filter::InboundFrameFilter;
 
-/// A client's TCP stream; see the module.
+/// A client's stream; see the module.
 pub struct ClientStream {
     socket: Arc<MaybeTlsSocket>,
     connection: Connection,
@@ -64,7 +64,9 @@ impl ClientStream {
         read: Bytes,
         permit: Option<OwnedSemaphorePermit>,
     ) -> io::Result<Self> {
-        socket.tcp.set_nodelay(true)?;
+        if let Some(tcp) = socket.io.tcp() {
+            tcp.set_nodelay(true)?;
+        }
         let socket = Arc::new(socket);
         let connection = Connection::new(&socket, peer);
         let is_new = read.is_empty();
@@ -87,9 +89,9 @@ impl ClientStream {
         peer: SocketAddr,
         packets: Bytes,
         unread: Vec<u8>,
-        permit: OwnedSemaphorePermit,
+        permit: Option<OwnedSemaphorePermit>,
     ) -> io::Result<Self> {
-        let mut stream = Self::new(socket, peer, packets, Some(permit))?;
+        let mut stream = Self::new(socket, peer, packets, permit)?;
         stream.incoming = InboundFrameFilter::inherit(unread);
         stream.connection.pause_reading();
         Ok(stream)
@@ -103,7 +105,7 @@ impl ClientStream {
     /// Gives as many of `bytes` to the kernel as it takes now, at least one.
     fn poll_write_socket(&self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
-            ready!(self.socket.tcp.poll_write_ready(cx))?;
+            ready!(self.socket.io.poll_write_ready(cx))?;
             match self.socket.try_write(bytes) {
                 Ok(taken) => {
                     self.connection.record_written(taken);
@@ -129,7 +131,7 @@ impl ClientStream {
         out.unsent = Vec::new();
         loop {
             match self.socket.try_flush() {
-                Err(e) if e.kind() == io::ErrorKind::WouldBlock => ready!(self.socket.tcp.poll_write_ready(cx))?,
+                Err(e) if e.kind() == io::ErrorKind::WouldBlock => ready!(self.socket.io.poll_write_ready(cx))?,
                 flushed => return Poll::Ready(flushed),
             }
         }

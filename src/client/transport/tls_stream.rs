@@ -1,15 +1,15 @@
-//! Non-blocking reads and writes on a TCP connection, with TLS or without.
+//! Non-blocking reads and writes on a client's connection, with TLS or without.
 //!
 //! Reads and writes return at once, like the system's own non-blocking calls. `WouldBlock` means that the caller must
-//! wait until the TCP stream is ready, and then retry. So everybody who holds the connection can close it, without the
+//! wait until the stream is ready, and then retry. So everybody who holds the connection can close it, without the
 //! task that reads and writes.
 
 use std::{
     io::{self, ErrorKind, Read, Write},
-    net::Shutdown,
     sync::Arc,
 };
 
+use moim_raft::net::ByteStream;
 use parking_lot::Mutex;
 use rustls::{ServerConfig, ServerConnection};
 use tokio::{io::ReadBuf, net::TcpStream};
@@ -17,16 +17,16 @@ use tokio::{io::ReadBuf, net::TcpStream};
 /// Largest number of bytes that are encrypted at once: the content of one TLS record.
 const TLS_RECORD_BYTES: usize = 16 << 10;
 
-/// A TCP connection, with TLS or without; see the module.
+/// A connection, with TLS or without; see the module.
 pub(in crate::client) struct MaybeTlsSocket {
-    pub tcp: TcpStream,
+    pub io: ByteStream,
     /// Boxed to keep plain connections small, because most nodes have a balancer that ends TLS.
     tls: Option<Box<Mutex<ServerConnection>>>,
 }
 
 impl MaybeTlsSocket {
-    pub fn plain(tcp: TcpStream) -> Self {
-        Self { tcp, tls: None }
+    pub fn plain(io: impl Into<ByteStream>) -> Self {
+        Self { io: io.into(), tls: None }
     }
 
     /// Makes the TLS handshake on a connection, from which the bytes `read` were read already.
@@ -34,6 +34,7 @@ impl MaybeTlsSocket {
     /// # Errors
     /// When the client disconnects, or does not speak TLS correctly.
     pub async fn accept_tls(tcp: TcpStream, mut read: &[u8], config: Arc<ServerConfig>) -> io::Result<Self> {
+        let tcp = ByteStream::Tcp(tcp);
         let mut tls = ServerConnection::new(config).map_err(io::Error::other)?;
         while !read.is_empty() {
             tls.read_tls(&mut read)?;
@@ -55,7 +56,7 @@ impl MaybeTlsSocket {
                 }
             }
         }
-        Ok(Self { tcp, tls: Some(Box::new(Mutex::new(tls))) })
+        Ok(Self { io: tcp, tls: Some(Box::new(Mutex::new(tls))) })
     }
 
     /// True if the connection has no TLS, so the kernel has the same bytes as the layers above.
@@ -65,7 +66,7 @@ impl MaybeTlsSocket {
 
     /// Appends received bytes to `buf`. The client has closed the connection if nothing is appended.
     pub fn try_read(&self, buf: &mut ReadBuf<'_>) -> io::Result<()> {
-        let Some(tls) = &self.tls else { return self.tcp.try_read_buf(buf).map(|_| ()) };
+        let Some(tls) = &self.tls else { return self.io.try_read_buf(buf).map(|_| ()) };
         let mut tls = tls.lock();
         loop {
             match tls.reader().read(buf.initialize_unfilled()) {
@@ -79,20 +80,20 @@ impl MaybeTlsSocket {
                 Err(error) if error.kind() != ErrorKind::WouldBlock => return Err(error),
                 Err(_) => {}
             }
-            tls.read_tls(&mut TcpIoForRustls(&self.tcp))?;
-            process_tls_records(&mut tls, &self.tcp)?;
+            tls.read_tls(&mut TcpIoForRustls(&self.io))?;
+            process_tls_records(&mut tls, &self.io)?;
         }
     }
 
     /// Accepts some of `bytes`, at least one. TLS may hold them back until [`try_flush`](Self::try_flush) has
     /// succeeded.
     pub fn try_write(&self, bytes: &[u8]) -> io::Result<usize> {
-        let Some(tls) = &self.tls else { return self.tcp.try_write(bytes) };
+        let Some(tls) = &self.tls else { return self.io.try_write(bytes) };
         let mut tls = tls.lock();
         // One record at a time is written, so that no more than that waits here.
-        flush_tls_records(&mut tls, &self.tcp)?;
+        flush_tls_records(&mut tls, &self.io)?;
         let taken = tls.writer().write(&bytes[..bytes.len().min(TLS_RECORD_BYTES)])?;
-        match flush_tls_records(&mut tls, &self.tcp) {
+        match flush_tls_records(&mut tls, &self.io) {
             Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
             _ => Ok(taken),
         }
@@ -101,7 +102,7 @@ impl MaybeTlsSocket {
     /// Gives all accepted bytes to the kernel.
     pub fn try_flush(&self) -> io::Result<()> {
         match &self.tls {
-            Some(tls) => flush_tls_records(&mut tls.lock(), &self.tcp),
+            Some(tls) => flush_tls_records(&mut tls.lock(), &self.io),
             None => Ok(()),
         }
     }
@@ -112,17 +113,14 @@ impl MaybeTlsSocket {
             let mut tls = tls.lock();
             tls.send_close_notify();
             // A failure is harmless, because the client also learns of the end from TCP.
-            flush_tls_records(&mut tls, &self.tcp).ok();
+            flush_tls_records(&mut tls, &self.io).ok();
         }
-        match socket2::SockRef::from(&self.tcp).shutdown(Shutdown::Write) {
-            Err(error) if error.kind() != ErrorKind::NotConnected => Err(error),
-            _ => Ok(()),
-        }
+        self.io.shutdown_write()
     }
 }
 
 /// Processes the TLS bytes that were read.
-fn process_tls_records(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()> {
+fn process_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result<()> {
     let taken = tls.process_new_packets();
     // Sends a response, or an alert that names the error. If the kernel's buffer is full, it goes out with the next
     // bytes.
@@ -134,7 +132,7 @@ fn process_tls_records(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Resul
 }
 
 /// Gives the encrypted bytes to the kernel.
-fn flush_tls_records(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<()> {
+fn flush_tls_records(tls: &mut ServerConnection, tcp: &ByteStream) -> io::Result<()> {
     while tls.wants_write() {
         tls.write_tls(&mut TcpIoForRustls(tcp))?;
     }
@@ -142,7 +140,7 @@ fn flush_tls_records(tls: &mut ServerConnection, tcp: &TcpStream) -> io::Result<
 }
 
 /// A TCP stream with the traits that rustls uses to read and write.
-struct TcpIoForRustls<'a>(&'a TcpStream);
+struct TcpIoForRustls<'a>(&'a ByteStream);
 
 impl Read for TcpIoForRustls<'_> {
     fn read(&mut self, buf: &mut [u8]) -> io::Result<usize> {

@@ -1,14 +1,15 @@
 //! Resumes the successor's own clients from their records. Each counts against the connection limits.
 
-use std::{io, mem, os::fd::OwnedFd, time::Duration};
+use std::{io, mem, time::Duration};
 
 use http::{HeaderName, HeaderValue, Request, Uri};
 use moim_raft::command::Position;
-use tokio::{net::TcpStream, sync::mpsc, time::timeout};
+use tokio::{sync::mpsc, time::timeout};
 use tokio_util::task::TaskTracker;
 
 use super::{
     changed_settings::ChangedSettings,
+    inherited_streams::InheritedStream,
     leaving_clients::ResumedClient,
     resume_queue::{ActiveRooms, PausedWebSocket, ResumeQueue},
     successor_record::{PollingUpgradeRecord, WebSocketUpgradeRecord},
@@ -113,9 +114,15 @@ impl<'a> InheritedClientResumer<'a> {
     }
 
     /// Reserves the slots of all WebSockets, so that new clients cannot displace those that are resumed last.
-    pub fn queue_websockets(&self, clients: impl Iterator<Item = (OwnedFd, WebSocketUpgradeRecord)>) -> ResumeQueue {
+    pub fn queue_websockets(
+        &self,
+        clients: impl Iterator<Item = (InheritedStream, WebSocketUpgradeRecord)>,
+    ) -> ResumeQueue {
         let paused = clients.filter_map(|(socket, record)| {
-            let slots = self.serving.reserve(record.client.ip())?;
+            let slots = match record.relayed_as {
+                Some(_) => self.serving.reserve_for_tunnel(record.client.ip())?,
+                None => self.serving.reserve(record.client.ip())?,
+            };
             Some(PausedWebSocket { socket, record, slots })
         });
         ResumeQueue::new(paused.collect())
@@ -152,9 +159,9 @@ impl<'a> InheritedClientResumer<'a> {
         let service = self.service.clone();
         let serve = async move {
             let (request, namespaces) = opened?;
-            let tcp = TcpStream::from_std(socket.into())?;
+            let stream = socket.into_byte_stream()?;
             let websocket =
-                InheritedWebSocket { tcp, peer, client, unread, namespaces, request, proxied_id: relayed_as };
+                InheritedWebSocket { stream, peer, client, unread, namespaces, request, proxied_id: relayed_as };
             service.take_over_websocket(websocket, slots.capacity, slots.address, on_resumed).await
         };
         self.serving.spawn(serve).await;

@@ -4,7 +4,7 @@ use std::{
     collections::BTreeSet,
     io,
     net::{SocketAddr, TcpListener},
-    os::fd::{AsFd, AsRawFd, OwnedFd, RawFd},
+    os::fd::{AsFd, AsRawFd, RawFd},
     path::Path,
     sync::Arc,
 };
@@ -15,6 +15,7 @@ use tokio::net::TcpStream;
 
 use super::{
     changed_settings::{ChangedSettings, FormerSettings, was_written_since_process_start},
+    inherited_streams::{InheritedPipes, InheritedStream},
     program_check_and_exec::UpgradableProgram,
     proxied_websockets::InheritedProxyState,
     successor_record::{RollbackProgramFiles, UpgradeRecord, adopt_inherited_socket},
@@ -34,7 +35,7 @@ pub(super) struct Inheritance {
     /// Connections that waited at the client port when it was closed.
     accepted: Vec<std::net::TcpStream>,
     /// The open, paused connections of clients, in the order of the record.
-    pub sockets: Vec<OwnedFd>,
+    pub sockets: Vec<InheritedStream>,
     pub proxied: InheritedProxyState,
     predecessor: Option<RollbackProgramFiles>,
     former_settings: FormerSettings,
@@ -48,9 +49,9 @@ impl InheritedState {
     pub fn open(fd: RawFd) -> io::Result<Self> {
         let record = UpgradeRecord::read(fd)?;
         let listener = record.listener.map(adopt_inherited_socket).transpose()?.map(Into::into);
-        let sockets =
-            record.clients.iter().map(|client| adopt_inherited_socket(client.fd)).collect::<io::Result<_>>()?;
-        let proxied = InheritedProxyState::adopt(&record.relayed)?;
+        let mut pipes = InheritedPipes::default();
+        let proxied = InheritedProxyState::adopt(&record.relayed, &mut pipes)?;
+        let sockets = record.clients.iter().map(|client| pipes.adopt(client.stream())).collect::<io::Result<_>>()?;
         let predecessor = record.former.map(RollbackProgramFiles::adopt).transpose()?;
         let former_settings = match predecessor.as_ref().map(RollbackProgramFiles::read_settings) {
             Some(Ok(settings)) => FormerSettings::Known(Box::new(settings)),
@@ -160,11 +161,7 @@ impl InheritedState {
 
 impl Inheritance {
     pub fn client_count(&self) -> usize {
-        self.websocket_count() + self.record.polling.len()
-    }
-
-    fn websocket_count(&self) -> usize {
-        self.sockets.len() + self.proxied.websocket_count()
+        self.sockets.len() + self.proxied.websocket_count() + self.record.polling.len()
     }
 
     pub fn can_roll_back(&self) -> bool {
@@ -172,12 +169,14 @@ impl Inheritance {
     }
 
     pub fn changed_settings(&self, node: &Node) -> ChangedSettings {
-        let connections = needed_connections(self.websocket_count(), self.record.polling.len());
+        let direct = self.record.clients.iter().filter(|client| client.relayed_as.is_none()).count();
+        let connections = needed_connections(direct + self.proxied.websocket_count(), self.record.polling.len());
         ChangedSettings::new(&self.former_settings, &node.config, connections)
     }
 
     pub fn drop_clients(&mut self) {
         self.sockets.clear();
+        self.record.clients.clear();
         self.record.polling.clear();
         self.proxied = InheritedProxyState::default();
     }
@@ -188,8 +187,8 @@ impl Inheritance {
         self.record.former = None;
         self.record.failed = Some(why.to_owned());
         self.record.listener = self.listener.as_ref().map(AsRawFd::as_raw_fd);
-        let mut kept: Vec<_> = self.sockets.iter().map(AsFd::as_fd).collect();
-        kept.extend(self.proxied.fds());
+        let mut kept: Vec<_> =
+            self.sockets.iter().chain(self.proxied.streams()).filter_map(InheritedStream::fd).collect();
         kept.extend(self.listener.as_ref().map(AsFd::as_fd));
         match self.record.write() {
             Ok(record) => program.roll_back(predecessor, &record, &kept),

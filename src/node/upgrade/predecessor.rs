@@ -124,8 +124,10 @@ impl<'a> NodePausedForUpgrade<'a> {
         let rollback_files = rollback_files
             .map_err(|error| UpgradeRefused::NotNow(format!("a rollback cannot be prepared: {error}")))?;
         take_drain_token(node).await?;
-        let keeps_all_kinds = next.as_ref().is_some_and(|next| next.keeps_all_kinds)
-            && node.store.can_park_tunnels(UPGRADE_PEER_REPLY_TIMEOUT).await;
+        let has_pipes = node.config.cluster_secret_file.is_some();
+        let keeps_all_kinds =
+            next.as_ref().is_some_and(|next| next.keeps_all_kinds && (next.keeps_pipes || !has_pipes))
+                && node.store.can_park_tunnels(UPGRADE_PEER_REPLY_TIMEOUT).await;
         let mut paused = Self {
             node,
             program: program.clone(),

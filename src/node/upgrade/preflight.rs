@@ -108,7 +108,8 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
     let ProgramCapabilities { version, build, levels, settings, limits, warnings, .. } = next;
     let all = settings.as_ref().filter(|settings| !settings.written.is_empty());
     let [websockets, polling] = node.sessions.transports.counts().open.map(|count| count as usize);
-    let connections = needed_connections(websockets + node.proxy.websocket_count(), polling);
+    let direct = websockets.saturating_sub(node.sessions.transports.proxied_count());
+    let connections = needed_connections(direct + node.proxy.websocket_count(), polling);
     let base = NodePlan {
         version: match version {
             Some(version) => Some(version),

@@ -4,19 +4,23 @@
 //! client's and the tunnel. Both have the store park the tunnel if it is encrypted.
 
 use std::{
+    collections::HashSet,
     io,
     net::SocketAddr,
-    os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd},
+    os::fd::{AsRawFd, RawFd},
     time::Duration,
 };
 
-use futures_util::{StreamExt, future, stream};
-use moim_raft::net::{ParkedTunnel, TunnelId};
+use futures_util::{StreamExt, stream};
+use moim_raft::net::{ByteStream, ParkedStream, TunnelId};
 use serde::{Deserialize, Serialize};
-use tokio::{net::TcpStream, sync::mpsc};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
-use super::{leaving_clients::ResumedClient, successor_record::adopt_inherited_socket};
+use super::{
+    inherited_streams::{InheritedPipes, InheritedStream},
+    leaving_clients::ResumedClient,
+};
 use crate::{
     client::{
         accept::inherited_connections::{ConnectionSlots, InheritedConnections, log_dropped_connection},
@@ -24,10 +28,8 @@ use crate::{
         transport::connection::DetachedConnection,
     },
     node::Node,
+    session::inherited_seats::StreamRecord,
 };
-
-/// Maximum number of tunnels that are reconnected concurrently. Each needs a TLS handshake.
-const TUNNEL_RESUMES_MAX: usize = 32;
 
 /// The part of the record about proxied WebSockets.
 #[derive(Default, Serialize, Deserialize)]
@@ -40,9 +42,9 @@ pub struct ProxyUpgradeRecord {
 
 #[derive(Clone, Serialize, Deserialize)]
 struct ProxiedSocketUpgradeRecord {
-    client: RawFd,
+    client: StreamRecord,
     peer: SocketAddr,
-    tunnel: RawFd,
+    tunnel: StreamRecord,
     to: u64,
     id: String,
 }
@@ -51,14 +53,23 @@ struct ProxiedSocketUpgradeRecord {
 struct TunnelUpgradeRecord {
     id: TunnelId,
     node: u64,
-    end: RawFd,
+    end: TunnelEndRecord,
+}
+
+/// A tunnel's end of its local connection.
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum TunnelEndRecord {
+    Socket(RawFd),
+    /// The bytes that the tunnel has not read from its pipe, and those that the other end has not.
+    Pipe([Vec<u8>; 2]),
 }
 
 /// Proxied WebSockets and parked tunnels that a process leaves to its successor.
 #[derive(Default)]
 pub(super) struct DetachedProxyState {
     websockets: Vec<DetachedProxiedWebSocket<DetachedConnection>>,
-    tunnels: Vec<ParkedTunnel>,
+    tunnels: Vec<ParkedStream>,
     /// Number of proxied WebSockets that could not be kept.
     pub closed: usize,
 }
@@ -66,35 +77,34 @@ pub(super) struct DetachedProxyState {
 impl DetachedProxyState {
     /// Detaches the proxied WebSockets from this process, and parks their tunnels and the `local` ones, which belong to
     /// this node's own clients. `within` is the timeout of each of the two steps.
-    pub async fn detach(node: &Node, local: Vec<&TcpStream>, within: Duration) -> Self {
+    pub async fn detach(node: &Node, local: Vec<&ByteStream>, within: Duration) -> Self {
         let count = node.proxy.websocket_count();
         let websockets = node.proxy.detach_websockets(within).await;
-        let end = |tunnel: &TcpStream| tunnel.local_addr().ok().zip(tunnel.peer_addr().ok());
-        let ends = local.into_iter().chain(websockets.iter().map(|each| &each.tunnel)).filter_map(end).collect();
-        let tunnels = node.store.park_tunnels(ends, within).await;
+        let streams: Vec<_> = local.into_iter().chain(websockets.iter().map(|each| &each.tunnel)).collect();
+        let tunnels = node.store.park_streams(&streams, within).await;
         Self { closed: count.saturating_sub(websockets.len()), websockets, tunnels }
     }
 
     pub fn to_upgrade_record(&self) -> ProxyUpgradeRecord {
-        let websockets = self.websockets.iter().map(|websocket| {
-            let ([client, tunnel], DetachedProxiedWebSocket { peer, to, id, .. }) =
-                (websocket.fds().map(|fd| fd.as_raw_fd()), websocket);
+        let websockets = self.websockets.iter().map(|DetachedProxiedWebSocket { client, peer, tunnel, to, id }| {
+            let [client, tunnel] = [client.stream(), tunnel].map(StreamRecord::of);
             ProxiedSocketUpgradeRecord { client, peer: *peer, tunnel, to: *to, id: id.clone() }
         });
         let tunnels = self.tunnels.iter().map(|each| TunnelUpgradeRecord {
             id: each.id,
             node: each.node,
-            end: each.end.as_raw_fd(),
+            end: match &each.end {
+                ByteStream::Tcp(tcp) => TunnelEndRecord::Socket(tcp.as_raw_fd()),
+                ByteStream::Pipe(pipe) => TunnelEndRecord::Pipe(pipe.unread()),
+            },
         });
         ProxyUpgradeRecord { passing: websockets.collect(), tunnels: tunnels.collect() }
     }
 
-    /// The descriptors that have to stay open.
-    pub fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        self.websockets
-            .iter()
-            .flat_map(DetachedProxiedWebSocket::fds)
-            .chain(self.tunnels.iter().map(|each| each.end.as_fd()))
+    /// The connections that have to stay open.
+    pub fn streams(&self) -> impl Iterator<Item = &ByteStream> {
+        let websockets = self.websockets.iter().flat_map(|each| [each.client.stream(), &each.tunnel]);
+        websockets.chain(self.tunnels.iter().map(|each| &each.end))
     }
 }
 
@@ -102,23 +112,33 @@ impl DetachedProxyState {
 #[derive(Default)]
 pub(super) struct InheritedProxyState {
     /// Each WebSocket with the connection of its client, and its tunnel.
-    websockets: Vec<(ProxiedSocketUpgradeRecord, [OwnedFd; 2])>,
-    tunnels: Vec<ParkedTunnel>,
+    websockets: Vec<(ProxiedSocketUpgradeRecord, [InheritedStream; 2])>,
+    tunnels: Vec<InheritedTunnel>,
+}
+
+struct InheritedTunnel {
+    id: TunnelId,
+    node: u64,
+    end: InheritedStream,
 }
 
 impl InheritedProxyState {
-    /// Takes ownership of the descriptors in the record.
-    pub fn adopt(record: &ProxyUpgradeRecord) -> io::Result<Self> {
-        let websockets = |each: &ProxiedSocketUpgradeRecord| {
-            Ok((each.clone(), [adopt_inherited_socket(each.client)?, adopt_inherited_socket(each.tunnel)?]))
-        };
-        let tunnel = |each: &TunnelUpgradeRecord| {
-            Ok(ParkedTunnel { id: each.id, node: each.node, end: adopt_inherited_socket(each.end)? })
-        };
-        Ok(Self {
-            websockets: record.passing.iter().map(websockets).collect::<io::Result<_>>()?,
-            tunnels: record.tunnels.iter().map(tunnel).collect::<io::Result<_>>()?,
-        })
+    /// Takes ownership of the connections in the record. Leaves the pipes of this node's own sessions in `pipes`.
+    pub fn adopt(record: &ProxyUpgradeRecord, pipes: &mut InheritedPipes) -> io::Result<Self> {
+        let mut state = Self::default();
+        for TunnelUpgradeRecord { id, node, end } in &record.tunnels {
+            let end = match end {
+                TunnelEndRecord::Socket(fd) => pipes.adopt(StreamRecord::Socket(*fd))?,
+                TunnelEndRecord::Pipe(unread) => pipes.restore(*id, unread),
+            };
+            state.tunnels.push(InheritedTunnel { id: *id, node: *node, end });
+        }
+        for websocket in &record.passing {
+            state
+                .websockets
+                .push((websocket.clone(), [pipes.adopt(websocket.client)?, pipes.adopt(websocket.tunnel)?]));
+        }
+        Ok(state)
     }
 
     /// Number of WebSockets that this node proxies.
@@ -126,17 +146,16 @@ impl InheritedProxyState {
         self.websockets.len()
     }
 
-    /// The descriptors that have to stay open.
-    pub fn fds(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
-        let websockets = self.websockets.iter().flat_map(|(_, fds)| fds).map(AsFd::as_fd);
-        websockets.chain(self.tunnels.iter().map(|each| each.end.as_fd()))
+    /// The connections that have to stay open.
+    pub fn streams(&self) -> impl Iterator<Item = &InheritedStream> {
+        self.websockets.iter().flat_map(|(_, streams)| streams).chain(self.tunnels.iter().map(|each| &each.end))
     }
 
     /// Reserves the slots of all WebSockets, so that new clients cannot displace them.
     pub fn reserve(self, serving: &InheritedConnections) -> ReservedProxyState {
-        let websockets = self.websockets.into_iter().filter_map(|(record, fds)| {
+        let websockets = self.websockets.into_iter().filter_map(|(record, streams)| {
             let slots = serving.reserve(record.peer.ip())?;
-            Some((record, fds, slots))
+            Some((record, streams, slots))
         });
         ReservedProxyState { websockets: websockets.collect(), tunnels: self.tunnels }
     }
@@ -144,20 +163,29 @@ impl InheritedProxyState {
 
 /// An [`InheritedProxyState`] whose WebSockets have their slots.
 pub(super) struct ReservedProxyState {
-    websockets: Vec<(ProxiedSocketUpgradeRecord, [OwnedFd; 2], ConnectionSlots)>,
-    tunnels: Vec<ParkedTunnel>,
+    websockets: Vec<(ProxiedSocketUpgradeRecord, [InheritedStream; 2], ConnectionSlots)>,
+    tunnels: Vec<InheritedTunnel>,
 }
 
 impl ReservedProxyState {
-    /// Resumes proxying the WebSockets, and resumes all tunnels. Returns the WebSockets that are served again, and the number of
-    /// tunnels that were lost.
-    pub async fn resume(self, node: &Node, serving: &InheritedConnections) -> (Vec<ResumedClient>, usize) {
+    /// Resumes proxying the WebSockets, and resumes all tunnels, the idle ones after `idle_start`. Returns the WebSockets that
+    /// are served again, and the number of tunnels that were lost.
+    pub async fn resume(
+        self,
+        node: &Node,
+        serving: &InheritedConnections,
+        idle_start: impl Future<Output = ()> + Send,
+    ) -> (Vec<ResumedClient>, usize) {
         let (resumed_tx, mut resumed_rx) = mpsc::unbounded_channel();
-        for (ProxiedSocketUpgradeRecord { peer, to, id, .. }, fds, slots) in self.websockets {
+        let mut outbound = HashSet::new();
+        for (ProxiedSocketUpgradeRecord { peer, to, id, tunnel, .. }, streams, slots) in self.websockets {
+            if let StreamRecord::Pipe(id) = tunnel {
+                outbound.insert(id);
+            }
             let (proxy, resumed_tx) = (node.proxy.clone(), resumed_tx.clone());
             let serve = async move {
                 let _address_slot = slots.address;
-                let [client, tunnel] = fds.map(|fd| TcpStream::from_std(fd.into()));
+                let [client, tunnel] = streams.map(InheritedStream::into_byte_stream);
                 let websocket = DetachedProxiedWebSocket { client: client?, peer, tunnel: tunnel?, to, id: id.clone() };
                 let end = CancellationToken::new();
                 let _end = end.drop_guard_ref();
@@ -170,9 +198,14 @@ impl ReservedProxyState {
             serving.spawn(serve).await;
         }
         drop(resumed_tx);
-        let resumed = stream::iter(self.tunnels).map(|tunnel| node.store.resume_tunnel(tunnel));
-        let failed = resumed.buffer_unordered(TUNNEL_RESUMES_MAX).filter_map(|resumed| future::ready(resumed.err()));
-        let lost = failed.map(|error| log_dropped_connection(&error)).count().await;
+        let count = self.tunnels.len();
+        let register =
+            |InheritedTunnel { id, node, end }| Some(ParkedStream { id, node, end: end.into_byte_stream().ok()? });
+        let tunnels: Vec<_> = self.tunnels.into_iter().filter_map(register).collect();
+        let unregistered = count - tunnels.len();
+        let errors = node.store.resume_streams(tunnels, outbound, idle_start).await;
+        errors.iter().for_each(|error| log_dropped_connection(error));
+        let lost = unregistered + errors.len();
         (stream::poll_fn(|context| resumed_rx.poll_recv(context)).collect().await, lost)
     }
 }

@@ -3,16 +3,18 @@
 //! A client is *waiting* if it has sent something, or if one of its rooms has had an event since the pause. Most clients
 //! are idle, and do not notice when they are resumed. The order affects only latency: each client gets its whole replay.
 
-use std::{collections::HashSet, os::fd::OwnedFd};
+use std::collections::HashSet;
 
 use moim_raft::{
     Store,
     command::{ClusterEventKind, Namespace, Position, Room, Sid},
     events::{EventCursor, EventScope},
 };
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
-use super::successor_record::WebSocketUpgradeRecord;
+use super::{
+    inherited_streams::{InheritedStream, are_readable},
+    successor_record::WebSocketUpgradeRecord,
+};
 use crate::client::accept::inherited_connections::ConnectionSlots;
 
 /// Number of batches over which the idle clients are spread. A client that begins to wait is delayed by one of them.
@@ -26,7 +28,7 @@ const PRIORITY_ROOM_SIZE_MAX: u64 = 1000;
 
 /// An inherited WebSocket that is not served yet.
 pub(super) struct PausedWebSocket {
-    pub socket: OwnedFd,
+    pub socket: InheritedStream,
     pub record: WebSocketUpgradeRecord,
     pub slots: ConnectionSlots,
 }
@@ -50,7 +52,7 @@ impl ResumeQueue {
 
     /// Takes all clients that have input or output, followed by some idle ones.
     pub fn next_batch(&mut self, has_output: impl Fn(&WebSocketUpgradeRecord) -> bool) -> Vec<PausedWebSocket> {
-        let mut readable = self.readable_sockets().into_iter();
+        let mut readable = are_readable(self.paused.iter().map(|client| &client.socket)).into_iter();
         let is_waiting = |client: &mut PausedWebSocket| {
             readable.next() == Some(true) || !client.record.unread.is_empty() || has_output(&client.record)
         };
@@ -62,14 +64,6 @@ impl ResumeQueue {
         }
         self.is_first_batch = false;
         batch
-    }
-
-    /// Whether each socket has input, or has been closed.
-    fn readable_sockets(&self) -> Vec<bool> {
-        let mut sockets: Vec<_> = self.paused.iter().map(|client| PollFd::new(&client.socket, PollFlags::IN)).collect();
-        // After an error, all sockets count as idle until the next batch.
-        _ = poll(&mut sockets, Some(&Timespec::default()));
-        sockets.iter().map(|socket| !socket.revents().is_empty()).collect()
     }
 }
 
@@ -128,7 +122,7 @@ mod tests {
         let slots = InheritedConnections::new(Default::default()).0.reserve([127, 0, 0, 1].into()).unwrap();
         PausedWebSocket {
             slots,
-            socket: socket.try_clone().unwrap().into(),
+            socket: InheritedStream::Socket(socket.try_clone().unwrap().into()),
             record: serde_json::from_value(record).unwrap(),
         }
     }

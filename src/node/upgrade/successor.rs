@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use moim_raft::level;
 use tokio::time::{sleep, timeout};
+use tokio_util::sync::CancellationToken;
 
 use super::{
     UpgradeClientImpact,
@@ -20,6 +22,8 @@ use crate::{
 
 /// Timeout for this node to rejoin its cluster. After it, the clients are cut off, and recover on other nodes.
 const UPGRADE_REJOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest wait of idle tunnels for this node's own clients. Earlier versions close a tunnel ten seconds after it was parked.
+const IDLE_TUNNELS_DELAY_MAX: Duration = Duration::from_secs(2);
 const REJOIN_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Causes that come from a setting, and that waiting does not end: those of `join` and of `disk.stop`.
 const UNREADY_BY_SETTINGS: [Cause; 2] = [Cause::Elsewhere, Cause::Disk];
@@ -103,6 +107,7 @@ async fn resume_clients(
     serving: &InheritedConnections,
 ) -> ResumedClients {
     let proxied = proxied.reserve(serving);
+    let own_clients_begun = CancellationToken::new();
     let own_clients = async {
         let mut resumer = InheritedClientResumer::new(node, changes, record.played, service, serving);
         // The requests of polling clients wait at the port, and must find their sessions.
@@ -110,6 +115,7 @@ async fn resume_clients(
         let websockets = resumer.queue_websockets(sockets.into_iter().zip(record.clients));
         node.upgrade.accept_switch.send_replace(true);
         resumer.resume_websockets(websockets).await;
+        own_clients_begun.cancel();
         let resumed = resumer.wait_until_resumed().await;
 
         node.workers.end_unkept_sockets();
@@ -121,7 +127,9 @@ async fn resume_clients(
         }
         resumed
     };
-    let (mut resumed, (proxied, lost_tunnels)) = tokio::join!(own_clients, proxied.resume(node, serving));
+    // The handshakes of idle tunnels would compete with this node's own clients for the CPU.
+    let idle_start = timeout(IDLE_TUNNELS_DELAY_MAX, own_clients_begun.cancelled()).map(drop);
+    let (mut resumed, (proxied, lost_tunnels)) = tokio::join!(own_clients, proxied.resume(node, serving, idle_start));
     if changes.must_all_reconnect {
         resumed.leaving.extend(proxied);
     } else {

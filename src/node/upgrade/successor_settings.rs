@@ -30,6 +30,9 @@ pub struct SuccessorSettings {
     /// True if the program takes over proxied WebSockets and polling sessions. Earlier versions do not.
     #[serde(default)]
     pub keeps_all_kinds: bool,
+    /// True if it also takes over the pipes of encrypted tunnels.
+    #[serde(default)]
+    pub keeps_pipes: bool,
     /// All settings by name. Earlier versions report none.
     #[serde(default)]
     pub written: BTreeMap<String, String>,
@@ -43,7 +46,17 @@ impl SuccessorSettings {
         let Config { data, client, admin, peer, cluster_secret_file, .. } = config.base.clone();
         let (written, defaults) = (config.written(), FullConfig::default().written());
         let given = written.keys().filter(|name| written.get(*name) != defaults.get(*name)).cloned().collect();
-        Self { data, client, admin, peer, cluster_secret_file, keeps_all_kinds: true, written, given }
+        Self {
+            data,
+            client,
+            admin,
+            peer,
+            cluster_secret_file,
+            keeps_all_kinds: true,
+            keeps_pipes: true,
+            written,
+            given,
+        }
     }
 
     /// Validates these settings on this node. `in_place` is true for an upgrade in place, which must not exchange a process that has

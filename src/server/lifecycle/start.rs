@@ -86,6 +86,7 @@ impl NodeLauncher {
             routes,
             accept_control: node.upgrade.accept_control(),
             tunnels,
+            tunnel_pipes: node.store.accept_pipes(),
             inherited: tasks.resume_inherited_clients(&node, inheritance.clone(), &service, &limits),
         };
         let listener = Arc::downgrade(&sources.listener);

@@ -166,7 +166,10 @@ add("reject-blips", "a firewall resets the links of the current leader for 0.3 s
   ),
 });
 for (const percent of [2, 5])
-  addCombinable(`loss-${percent}`, `all links lose ${percent} % of their packets`, { inject: packetLoss(percent) });
+  addCombinable(`loss-${percent}`, `all links lose ${percent} % of their packets`, {
+    inject: packetLoss(percent),
+    keepsClients: percent <= 2,
+  });
 for (const ms of [40, 80, 120, 150]) {
   add(`far-${ms}`, `a round trip takes ${2 * ms} ms, and the chat pauses for 15 s`, {
     prepare: latency(ms),

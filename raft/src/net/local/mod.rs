@@ -27,7 +27,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 
 use self::{
     address_claims::AddressClaims,
@@ -41,6 +41,7 @@ use self::{
 };
 use super::transport::{
     certificates::Certificates,
+    pipe::Pipe,
     secret::Secret,
     stream::PeerStream,
     tls::{self, PeerTlsConfig},
@@ -108,6 +109,8 @@ pub struct LocalNode {
     pub(super) address_hints: MovedNodeAddresses,
     pub(super) known_processes: VerifiedPeerProcesses,
     pub(crate) tunnels: TunnelRegistry,
+    /// Receives the encrypted tunnels that other nodes open, once the layers above accept pipes.
+    pub(crate) tunnel_pipes: OnceLock<mpsc::Sender<Pipe>>,
     pub(crate) runtimes: StoreAndAppRuntimes,
 }
 
@@ -142,6 +145,7 @@ impl LocalNode {
             address_hints: MovedNodeAddresses::default(),
             known_processes: VerifiedPeerProcesses::default(),
             tunnels: TunnelRegistry::default(),
+            tunnel_pipes: OnceLock::new(),
             runtimes: StoreAndAppRuntimes::default(),
         }
     }

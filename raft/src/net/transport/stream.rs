@@ -48,14 +48,6 @@ impl PeerStream {
         matches!(self, Self::Tls(_))
     }
 
-    /// The underlying TCP connection.
-    pub(in crate::net) fn tcp(&self) -> &TcpStream {
-        match self {
-            Self::Plain(stream) => stream,
-            Self::Tls(stream) => stream.get_ref().0,
-        }
-    }
-
     /// Splits the stream into its two directions, for two tasks.
     pub(crate) fn into_split(self) -> (BoxReader, BoxWriter) {
         match self {

@@ -1,27 +1,37 @@
-//! Tunnels: connections to other nodes that the layers above use as plain TCP connections.
+//! Tunnels: connections to other nodes that the layers above use as plain streams of bytes.
 //!
-//! The layers above rely on properties that only a TCP connection has: a descriptor, kernel timeouts, a close that
-//! takes effect at once. So when the connection to the other node is encrypted, they get one end of a loopback
-//! connection instead, and a task copies bytes between its other end and the other node.
+//! When the connection to the other node is encrypted, the layers above get one end of a local connection, and a task
+//! copies bytes between its other end and the other node. So their end outlives the encrypted connection in an upgrade
+//! in place. The local connection is a [pipe](super::pipe). It is a loopback TCP connection only for a caller that needs
+//! a `TcpStream`, or if the tunnel is inherited from a version without pipes.
+//!
+//! A tunnel has no TCP keepalive, which would end it after a few lost packets. The layers above detect a node that has
+//! vanished.
 //!
 //! Invariant: when either side closes, so does the other. The only exception is a tunnel that is [parked](upgrade_in_place).
 
 pub(in crate::net) mod upgrade_in_place;
 
-use std::{io, pin::pin, time::Duration};
+use std::{
+    future::poll_fn,
+    io,
+    mem::MaybeUninit,
+    pin::{Pin, pin},
+    task::{Context, Poll},
+    time::Duration,
+};
 
 use futures_util::{FutureExt, future::join};
-use rustix::net::sockopt;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
     net::{TcpListener, TcpStream},
     sync::mpsc,
     time::timeout,
 };
 use tokio_util::sync::CancellationToken;
 
-use self::upgrade_in_place::{TUNNEL_RESUME_ACK, TUNNEL_RESUME_TIMEOUT, TunnelCommand, TunnelId, TunnelRegistry};
-use super::stream::PeerStream;
+use self::upgrade_in_place::{TUNNEL_RESUME_ACK, TunnelCommand, TunnelId, TunnelRegistry};
+use super::{byte_stream::ByteStream, stream::PeerStream};
 use crate::{
     error::{Error, Result},
     raft::NodeId,
@@ -31,9 +41,6 @@ use crate::{
 const TUNNEL_COPY_BUFFER_BYTES: usize = 8 << 10;
 /// Time that one direction has left once the other one has ended.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval of TCP keepalive probes, and the number of unacknowledged probes that ends the connection.
-const TCP_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
-const TCP_KEEPALIVE_PROBES: u32 = 2;
 
 /// Returns both ends of a new loopback TCP connection.
 pub(in crate::net) async fn loopback_pair() -> Result<(TcpStream, TcpStream)> {
@@ -71,19 +78,26 @@ pub async fn pump(
     to: &mut (impl AsyncWrite + Unpin),
     stop: &CancellationToken,
 ) -> io::Result<StreamCopyEndReason> {
-    let (mut buffer, mut stopped) = (Vec::with_capacity(TUNNEL_COPY_BUFFER_BYTES), pin!(stop.cancelled()));
+    let mut stopped = pin!(stop.cancelled());
     loop {
-        buffer.clear();
-        tokio::select! {
+        let bytes = tokio::select! {
             biased;
             () = &mut stopped => return Ok(StreamCopyEndReason::Stopped),
-            read = from.read_buf(&mut buffer) => if read? == 0 {
-                return Ok(StreamCopyEndReason::Ended);
-            },
+            read = poll_fn(|cx| poll_read_chunk(Pin::new(from), cx)) => read?,
+        };
+        if bytes.is_empty() {
+            return Ok(StreamCopyEndReason::Ended);
         }
-        to.write_all(&buffer).await?;
+        to.write_all(&bytes).await?;
         to.flush().await?;
     }
+}
+
+/// Reads through a buffer on the stack, so that an idle connection has none.
+fn poll_read_chunk(from: Pin<&mut impl AsyncRead>, cx: &mut Context<'_>) -> Poll<io::Result<Vec<u8>>> {
+    let mut stack = [MaybeUninit::uninit(); TUNNEL_COPY_BUFFER_BYTES];
+    let mut buffer = ReadBuf::uninit(&mut stack);
+    from.poll_read(cx, &mut buffer).map_ok(|()| buffer.filled().to_vec())
 }
 
 /// Copies bytes between `node` and the layers above until one of them closes.
@@ -92,19 +106,21 @@ pub(in crate::net) async fn run_tunnel(
     node: NodeId,
     id: TunnelId,
     mut there: PeerStream,
-    mut here: TcpStream,
+    here: ByteStream,
 ) {
     // An error means that the layers above have closed their end already.
     let Ok((_registration, mut commands)) = tunnels.register(id, node, &here) else { return };
     loop {
-        match copy_both_ways(there, &mut here, &mut commands).await {
+        match copy_both_ways(there, &here, &mut commands).await {
             Some(TunnelCommand::AwaitSuccessor) => {}
             Some(TunnelCommand::Detach(successor)) => return drop(successor.send(here)),
             Some(TunnelCommand::Resume(_)) | None => return,
         }
-        let Ok(Some(TunnelCommand::Resume(resumed))) = timeout(TUNNEL_RESUME_TIMEOUT, commands.recv()).await else {
-            return;
+        let command = tokio::select! {
+            command = commands.recv() => command,
+            () = tunnels.wait_while_parked(node, id, &here) => None,
         };
+        let Some(TunnelCommand::Resume(resumed)) = command else { return };
         there = resumed;
         if there.write_u8(TUNNEL_RESUME_ACK).await.and(there.flush().await).is_err() {
             return;
@@ -116,47 +132,40 @@ pub(in crate::net) async fn run_tunnel(
 /// directions are drained, and `None` if the tunnel has ended.
 async fn copy_both_ways(
     there: PeerStream,
-    here: &mut TcpStream,
+    here: &ByteStream,
     commands: &mut mpsc::Receiver<TunnelCommand>,
 ) -> Option<TunnelCommand> {
-    let ((mut from_there, mut to_there), (mut from_here, mut to_here)) = (there.into_split(), here.split());
+    let ((mut from_there, mut to_there), mut from_here, mut to_here) = (there.into_split(), here, here);
     let (stop, never) = (CancellationToken::new(), CancellationToken::new());
+    let set_unlimited = |is_unlimited| {
+        if let ByteStream::Pipe(pipe) = here {
+            pipe.set_unlimited(is_unlimited);
+        }
+    };
     let mut outward = pin!(async {
         let pumped = pump(&mut from_here, &mut to_there, &stop).await;
         to_there.shutdown().await.and(pumped)
     });
-    {
-        let mut inward = pin!(pump(&mut from_there, &mut to_here, &never));
-        tokio::select! {
-            biased;
-            Some(command) = commands.recv() => {
-                // The waiting node stops first. That end of stream tells the upgrading node that its request arrived.
-                if matches!(command, TunnelCommand::AwaitSuccessor) {
-                    stop.cancel();
-                }
-                let inward = inward.inspect(|_| stop.cancel());
-                return matches!(join(inward, outward).await, (Ok(_), Ok(StreamCopyEndReason::Stopped))).then_some(command);
+    let mut inward = pin!(pump(&mut from_there, &mut to_here, &never));
+    tokio::select! {
+        biased;
+        Some(command) = commands.recv() => {
+            // The waiting node stops first. That end of stream tells the upgrading node that its request arrived.
+            if matches!(command, TunnelCommand::AwaitSuccessor) {
+                stop.cancel();
             }
-            _ = &mut outward => {
-                _ = timeout(HALF_CLOSE_TIMEOUT, inward).await;
-                return None;
-            }
-            _ = &mut inward => {}
+            // The layers above may not read any more. The kernels' buffers limit what is still on its way.
+            set_unlimited(true);
+            let drained = join(inward.inspect(|_| stop.cancel()), outward).await;
+            set_unlimited(false);
+            return matches!(drained, (Ok(_), Ok(StreamCopyEndReason::Stopped))).then_some(command);
+        }
+        _ = &mut outward => drop(timeout(HALF_CLOSE_TIMEOUT, inward).await),
+        _ = &mut inward => {
+            // An error means that the layers above have closed their end too.
+            _ = here.shutdown_write();
+            _ = timeout(HALF_CLOSE_TIMEOUT, outward).await;
         }
     }
-    // An error means that the layers above have closed their end too.
-    _ = to_here.shutdown().await;
-    _ = timeout(HALF_CLOSE_TIMEOUT, outward).await;
     None
-}
-
-/// Enables TCP keepalive, so that a node that vanished is noticed within a few seconds.
-pub(in crate::net) fn enable_keepalive(stream: &TcpStream) -> Result<()> {
-    let set = || {
-        sockopt::set_socket_keepalive(stream, true)?;
-        sockopt::set_tcp_keepidle(stream, TCP_KEEPALIVE_INTERVAL)?;
-        sockopt::set_tcp_keepintvl(stream, TCP_KEEPALIVE_INTERVAL)?;
-        sockopt::set_tcp_keepcnt(stream, TCP_KEEPALIVE_PROBES)
-    };
-    set().map_err(Error::unavailable)
 }

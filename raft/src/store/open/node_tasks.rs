@@ -32,13 +32,14 @@ use crate::{
     disk::snapshot,
     machine::{Play, Replica},
     net::{Peers, RaftConsensus, serve},
-    store::{Feeds, Store, StoreConfig, StoreInner, compaction::CompactionState, task_tracker::StoreTasks},
+    store::{
+        Feeds, Store, StoreConfig, StoreInner, compaction::CompactionState, task_tracker::StoreTasks,
+        tunnels::QUEUED_TUNNELS_MAX,
+    },
 };
 
 /// Number of bus frames of other nodes that may wait for the layers above. Beyond that, the senders get backpressure.
 const QUEUED_BUS_FRAMES_MAX: usize = 64;
-/// Number of tunnels that may wait for the layers above. More are closed.
-const QUEUED_TUNNELS_MAX: usize = 1024;
 
 /// The parts above Raft that several tasks share.
 struct ClusterParts {

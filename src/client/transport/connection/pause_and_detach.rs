@@ -1,12 +1,9 @@
 //! Moves a WebSocket to another process: the connection pauses between two packets, and is then detached from this
 //! process. `client/engineio/inherited_sessions.rs` takes it over in the successor.
 
-use std::{
-    os::fd::{AsFd, BorrowedFd},
-    sync::Arc,
-};
+use std::sync::Arc;
 
-use tokio::net::TcpStream;
+use moim_raft::net::ByteStream;
 
 use super::{Connection, ConnectionPhase, ConnectionWriteState, MaybeTlsSocket};
 
@@ -18,14 +15,8 @@ pub(crate) struct DetachedConnection {
 }
 
 impl DetachedConnection {
-    pub fn tcp(&self) -> &TcpStream {
-        &self.socket.tcp
-    }
-}
-
-impl AsFd for DetachedConnection {
-    fn as_fd(&self) -> BorrowedFd<'_> {
-        self.socket.tcp.as_fd()
+    pub fn stream(&self) -> &ByteStream {
+        &self.socket.io
     }
 }
 

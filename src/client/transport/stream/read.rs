@@ -30,8 +30,8 @@ impl ClientStream {
     fn poll_discard(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut discarded = [0; 4096];
         loop {
-            ready!(self.socket.tcp.poll_read_ready(cx))?;
-            match self.socket.tcp.try_read(&mut discarded) {
+            ready!(self.socket.io.poll_read_ready(cx))?;
+            match self.socket.io.try_read(&mut discarded) {
                 Ok(0) => return Poll::Ready(Ok(())),
                 Ok(_) => continue,
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => continue,
@@ -55,7 +55,7 @@ impl ClientStream {
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => {}
                 result => return Poll::Ready(result),
             }
-            if self.socket.tcp.poll_read_ready(cx)?.is_pending() {
+            if self.socket.io.poll_read_ready(cx)?.is_pending() {
                 self.register_waker(cx);
                 if self.phase() != phase {
                     cx.waker().wake_by_ref();

@@ -44,7 +44,7 @@ async fn bytes_that_were_read_ahead_keep_their_order() {
 #[tokio::test]
 async fn small_writes_are_not_held_back() {
     let (stream, _client) = stream_pair().await;
-    assert!(stream.socket.tcp.nodelay().unwrap());
+    assert!(stream.socket.io.tcp().unwrap().nodelay().unwrap());
 }
 
 #[tokio::test]
@@ -205,16 +205,14 @@ async fn connection_detaches_between_two_packets_and_loses_no_byte() {
     assert_eq!(detached.unread, next[..10]);
     stream.write_all(b"nobody gets this").await.unwrap();
     stream.shutdown().await.unwrap();
-    let tcp = std::net::TcpStream::from(detached.as_fd().try_clone_to_owned().unwrap());
+    let tcp = std::net::TcpStream::from(detached.stream().tcp().unwrap().as_fd().try_clone_to_owned().unwrap());
     drop((stream, detached));
 
-    #[expect(clippy::disallowed_methods, reason = "a test")]
-    let (slots, transport) = (Arc::new(tokio::sync::Semaphore::new(1)), Transports::default().open_for_test());
+    let transport = Transports::default().open_for_test();
     let socket = MaybeTlsSocket::plain(TcpStream::from_std(tcp).unwrap());
-    let slot = slots.try_acquire_owned().unwrap();
     let connects = Bytes::from(masked_text_frame(b"40"));
     let peer = connection.peer();
-    let mut stream = ClientStream::from_inherited(socket, peer, connects.clone(), next[..10].to_vec(), slot).unwrap();
+    let mut stream = ClientStream::from_inherited(socket, peer, connects.clone(), next[..10].to_vec(), None).unwrap();
     let connection = stream.connection();
     assert!(transport.attach_websocket(&connection, peer, false));
     expect_stream_bytes(&mut stream, &connects).await;

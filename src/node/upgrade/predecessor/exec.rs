@@ -8,7 +8,7 @@ use std::{
 };
 
 use futures_util::future::join_all;
-use moim_raft::level;
+use moim_raft::{level, net::ByteStream};
 use tokio::{net::TcpListener, time::timeout};
 
 use super::{NodePausedForUpgrade, UPGRADE_PEER_REPLY_TIMEOUT};
@@ -47,7 +47,8 @@ impl PendingUpgradeExec {
         self.record.former = self.predecessor.as_ref().map(RollbackProgramFiles::to_record_fds);
         let predecessor =
             self.predecessor.iter().flat_map(|predecessor| [predecessor.program.as_fd(), predecessor.settings.as_fd()]);
-        let clients = self.clients.iter().map(DetachedConnection::as_fd).chain(self.proxied.fds());
+        let streams = self.clients.iter().map(DetachedConnection::stream).chain(self.proxied.streams());
+        let clients = streams.filter_map(ByteStream::tcp).map(AsFd::as_fd);
         let kept: Vec<_> = clients.chain([self.listener.as_fd()]).chain(predecessor).collect();
         match self.record.write() {
             Ok(record) => self.program.exec_successor(&record, &kept),
@@ -87,7 +88,7 @@ impl NodePausedForUpgrade<'_> {
             true => {
                 DetachedProxyState::detach(
                     self.node,
-                    tunnels.map(|(moved, _)| moved.tcp()).collect(),
+                    tunnels.map(|(moved, _)| moved.stream()).collect(),
                     self.step_timeout + UPGRADE_PEER_REPLY_TIMEOUT,
                 )
                 .await

@@ -1,7 +1,8 @@
 //! Parking: an encrypted tunnel survives an upgrade in place.
 //!
-//! The keys of a TLS connection end with their process, but the loopback connection does not. So the two nodes drain
-//! and close the encrypted connection, keep their loopback ends open, and the successor reconnects them:
+//! The keys of a TLS connection end with their process, but the local connection to the layers above is passed
+//! on. So the two nodes drain and close the encrypted connection, keep their local ends open, and the successor
+//! reconnects them:
 //!
 //! ```text
 //! upgrading node                            waiting node
@@ -11,29 +12,34 @@
 //!   lane `Resume`, the id            ──▶    responds with one byte, and both copy bytes again
 //! ```
 //!
+//! Each tunnel needs a handshake, so the successor begins with those that have traffic. To learn of the traffic on the
+//! waiting node, it sends [`TRAFFIC_REPORT_ID`] in place of an id. That node then writes the id of each parked tunnel as
+//! soon as it has bytes to send. Earlier versions close that connection.
+//!
 //! Invariants:
 //! - No byte is lost or repeated. Each side parks only after a clean end of TLS in both directions, and unread bytes stay
-//!   in the kernel.
-//! - A tunnel that is not resumed within [`TUNNEL_RESUME_TIMEOUT`] is closed.
+//!   in the local connection.
+//! - A parked tunnel is closed once the successor has resumed no tunnel for [`TUNNEL_RESUME_TIMEOUT`].
 
 use std::{
     collections::{HashMap, HashSet},
-    io,
+    io, mem,
     net::SocketAddr,
     os::fd::OwnedFd,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::{
-    net::TcpStream,
-    sync::{mpsc, oneshot},
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::{Notify, mpsc, oneshot},
+    time::{Instant, sleep_until},
 };
 
 use crate::{
     error::{Error, Result},
-    net::transport::stream::PeerStream,
+    net::transport::{byte_stream::ByteStream, stream::PeerStream},
     raft::NodeId,
 };
 
@@ -41,6 +47,9 @@ use crate::{
 pub const TUNNEL_RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 /// Response to the id of a tunnel: the tunnel is resumed.
 pub(super) const TUNNEL_RESUME_ACK: u8 = 1;
+
+/// Sent in place of the id of a tunnel: requests the ids of the parked tunnels that have traffic.
+pub(in crate::net) const TRAFFIC_REPORT_ID: TunnelId = [0; 16];
 
 /// Id of a tunnel. Both nodes derive it from the keys of its first connection.
 pub type TunnelId = [u8; 16];
@@ -57,12 +66,44 @@ pub struct ParkedTunnel {
     pub end: OwnedFd,
 }
 
+/// The same as a [`ParkedTunnel`], whose end may be a pipe.
+pub struct ParkedStream {
+    pub id: TunnelId,
+    pub node: NodeId,
+    pub end: ByteStream,
+}
+
+/// A tunnel as the layers above identify it, whatever their end is.
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) enum TunnelKey {
+    Socket(TunnelEnd),
+    Pipe(TunnelId),
+}
+
+impl TunnelKey {
+    /// The key of the tunnel of which the layers above hold `stream`.
+    pub fn of(stream: &ByteStream) -> io::Result<Self> {
+        Ok(match stream {
+            ByteStream::Tcp(tcp) => Self::Socket((tcp.local_addr()?, tcp.peer_addr()?)),
+            ByteStream::Pipe(pipe) => Self::Pipe(pipe.tunnel_id()),
+        })
+    }
+
+    /// The key at the other end of the local connection.
+    fn opposite(self) -> Self {
+        match self {
+            Self::Socket((local, peer)) => Self::Socket((peer, local)),
+            Self::Pipe(id) => Self::Pipe(id),
+        }
+    }
+}
+
 /// Command to the task that runs a tunnel.
 pub(super) enum TunnelCommand {
     /// The other node upgrades in place: drain the connection, and wait for its successor.
     AwaitSuccessor,
-    /// This node upgrades in place: drain the connection, and return the loopback end for the successor to inherit.
-    Detach(oneshot::Sender<TcpStream>),
+    /// This node upgrades in place: drain the connection, and return the local end for the successor to inherit.
+    Detach(oneshot::Sender<ByteStream>),
     /// The successor has connected.
     Resume(PeerStream),
 }
@@ -71,21 +112,31 @@ pub(super) enum TunnelCommand {
 #[derive(Default)]
 pub(crate) struct TunnelRegistry {
     open: Mutex<HashMap<TunnelId, OpenTlsTunnelEntry>>,
-    /// Time at which each node last announced an upgrade in place. Bounded by the ids of the cluster.
-    upgrading: Mutex<HashMap<NodeId, Instant>>,
+    /// The latest upgrade in place of each node. Bounded by the ids of the cluster.
+    upgrades: Mutex<HashMap<NodeId, PeerUpgrade>>,
+    /// Notified when a parked tunnel gets traffic.
+    traffic: Notify,
+}
+
+struct PeerUpgrade {
+    announced_at: Instant,
+    /// Time of the announcement, or at which the successor last resumed a tunnel.
+    progress_at: Instant,
+    /// Parked tunnels that have bytes to send, and are not reported yet.
+    unreported: Vec<TunnelId>,
 }
 
 struct OpenTlsTunnelEntry {
     node: NodeId,
-    end: TunnelEnd,
+    key: TunnelKey,
     commands: mpsc::Sender<TunnelCommand>,
 }
 
-/// A tunnel that is being parked. `end` receives its loopback end once it is drained.
+/// A tunnel that is being parked. `end` receives its local end once it is drained.
 pub(in crate::net) struct ParkingTunnel {
     pub id: TunnelId,
     pub node: NodeId,
-    pub end: oneshot::Receiver<TcpStream>,
+    pub end: oneshot::Receiver<ByteStream>,
 }
 
 /// Keeps a tunnel in the table until it is dropped.
@@ -109,40 +160,80 @@ impl TunnelRegistry {
         &self,
         id: TunnelId,
         node: NodeId,
-        here: &TcpStream,
+        here: &ByteStream,
     ) -> io::Result<(TunnelRegistration<'_>, mpsc::Receiver<TunnelCommand>)> {
         // A tunnel has one order to park and one to resume at most.
         let (commands, received) = mpsc::channel(2);
-        let end = (here.peer_addr()?, here.local_addr()?);
-        self.open.lock().insert(id, OpenTlsTunnelEntry { node, end, commands });
+        let key = TunnelKey::of(here)?.opposite();
+        self.open.lock().insert(id, OpenTlsTunnelEntry { node, key, commands });
         Ok((TunnelRegistration(self, id), received))
     }
 
     /// Commands these tunnels to park as soon as their other nodes do.
-    pub(in crate::net) fn begin_parking(&self, ends: &HashSet<TunnelEnd>) -> Vec<ParkingTunnel> {
+    pub(in crate::net) fn begin_parking(&self, keys: &HashSet<TunnelKey>) -> Vec<ParkingTunnel> {
         let open = self.open.lock();
         let leave = |(id, tunnel): (&TunnelId, &OpenTlsTunnelEntry)| {
             let (successor, end) = oneshot::channel();
             tunnel.commands.try_send(TunnelCommand::Detach(successor)).ok()?;
             Some(ParkingTunnel { id: *id, node: tunnel.node, end })
         };
-        open.iter().filter(|(_, tunnel)| ends.contains(&tunnel.end)).filter_map(leave).collect()
+        open.iter().filter(|(_, tunnel)| keys.contains(&tunnel.key)).filter_map(leave).collect()
     }
 
     /// Records that `node` is upgrading in place, and parks these of its tunnels.
     pub(crate) fn park_for_upgrade(&self, node: NodeId, ids: &[TunnelId]) {
-        self.upgrading.lock().insert(node, Instant::now());
+        let now = Instant::now();
+        self.upgrades.lock().insert(node, PeerUpgrade { announced_at: now, progress_at: now, unreported: Vec::new() });
         ids.iter().for_each(|id| self.send_command(node, id, TunnelCommand::AwaitSuccessor));
     }
 
     /// Gives a parked tunnel the connection of the successor.
     pub(in crate::net) fn resume(&self, node: NodeId, id: &TunnelId, stream: PeerStream) {
+        self.with_upgrade(node, |upgrade| upgrade.progress_at = Instant::now());
         self.send_command(node, id, TunnelCommand::Resume(stream));
+    }
+
+    /// Records when a parked tunnel gets traffic on `here`. Returns when the tunnel has timed out.
+    pub(super) async fn wait_while_parked(&self, node: NodeId, id: TunnelId, here: &ByteStream) {
+        tokio::select! {
+            () = self.resume_timeout(node) => return,
+            _ = here.readable() => {}
+        }
+        self.with_upgrade(node, |upgrade| upgrade.unreported.push(id));
+        self.traffic.notify_waiters();
+        self.resume_timeout(node).await;
+    }
+
+    /// Writes the id of each tunnel that waits for `node` and has traffic, until the successor closes the connection.
+    pub(in crate::net) async fn report_traffic(&self, node: NodeId, mut successor: PeerStream) -> io::Result<()> {
+        loop {
+            let traffic = self.traffic.notified();
+            let ids = self.with_upgrade(node, |upgrade| mem::take(&mut upgrade.unreported)).unwrap_or_default();
+            successor.write_all(ids.as_flattened()).await?;
+            successor.flush().await?;
+            tokio::select! {
+                () = traffic => {}
+                _ = successor.read_u8() => return Ok(()),
+                () = self.resume_timeout(node) => return Ok(()),
+            }
+        }
+    }
+
+    /// Waits until the successor of `node` has made no progress for [`TUNNEL_RESUME_TIMEOUT`].
+    async fn resume_timeout(&self, node: NodeId) {
+        let deadline = || self.with_upgrade(node, |upgrade| upgrade.progress_at + TUNNEL_RESUME_TIMEOUT);
+        while let Some(deadline) = deadline().filter(|deadline| *deadline > Instant::now()) {
+            sleep_until(deadline).await;
+        }
     }
 
     /// True if `node` has recently announced an upgrade in place. Its port is closed for a short time then.
     pub(crate) fn is_upgrading(&self, node: NodeId) -> bool {
-        self.upgrading.lock().get(&node).is_some_and(|since| since.elapsed() < TUNNEL_RESUME_TIMEOUT)
+        self.with_upgrade(node, |upgrade| upgrade.announced_at.elapsed() < TUNNEL_RESUME_TIMEOUT) == Some(true)
+    }
+
+    fn with_upgrade<T>(&self, node: NodeId, access: impl FnOnce(&mut PeerUpgrade) -> T) -> Option<T> {
+        self.upgrades.lock().get_mut(&node).map(access)
     }
 
     /// Sends a command to a tunnel of `node`. The command is dropped if the tunnel has ended.

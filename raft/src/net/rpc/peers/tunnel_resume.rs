@@ -1,0 +1,140 @@
+//! Resumes the tunnels that the predecessor of this process has [parked](crate::net::transport::tunnel::upgrade_in_place).
+//!
+//! The handshakes of thousands of tunnels take seconds, but most tunnels are idle. So there are three queues, and a
+//! tunnel waits in each one that it qualifies for:
+//!
+//! | queue | tunnels |
+//! | --- | --- |
+//! | requests | the node that opened the tunnel has bytes to send, so its client waits for a response |
+//! | responses | the node that accepted the tunnel has bytes to send |
+//! | idle | all, once the caller has finished its own urgent work |
+//!
+//! The order affects only latency.
+
+use std::{collections::HashMap, future::pending};
+
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{join, join_all},
+    stream::FuturesUnordered,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::{AcquireError, Semaphore, SemaphorePermit},
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+use super::Peers;
+use crate::{
+    error::{Error, Result},
+    net::{
+        connect::dial::dial,
+        protocol::hello::Lane,
+        transport::{
+            stream::PeerStream,
+            tunnel::upgrade_in_place::{ParkedStream, TRAFFIC_REPORT_ID, TUNNEL_RESUME_TIMEOUT, TunnelId},
+        },
+    },
+    raft::NodeId,
+};
+
+/// Number of tunnels of each queue that are reconnected concurrently.
+const REQUEST_RESUMES_MAX: usize = 16;
+const RESPONSE_RESUMES_MAX: usize = 8;
+const IDLE_RESUMES_MAX: usize = 32;
+
+struct ResumeQueues {
+    requests: Semaphore,
+    responses: Semaphore,
+    idle: Semaphore,
+}
+
+impl ResumeQueues {
+    #[expect(clippy::disallowed_methods, reason = "only the inherited tunnels wait for a permit")]
+    fn new() -> Self {
+        let [requests, responses, idle] = [REQUEST_RESUMES_MAX, RESPONSE_RESUMES_MAX, 0].map(Semaphore::new);
+        Self { requests, responses, idle }
+    }
+
+    /// Waits for a tunnel's turn. The two futures complete when it qualifies for their queues.
+    async fn acquire(&self, request: impl Future, response: impl Future) -> Result<SemaphorePermit<'_>, AcquireError> {
+        tokio::select! {
+            biased;
+            permit = async { request.await; self.requests.acquire().await } => permit,
+            permit = async { response.await; self.responses.acquire().await } => permit,
+            permit = self.idle.acquire() => permit,
+        }
+    }
+}
+
+impl Peers {
+    /// Reconnects these tunnels to the nodes at `addresses`. `is_outbound` is true for a tunnel that this node has opened.
+    /// Idle tunnels wait for `idle_start`. Returns an error for each tunnel that is lost.
+    pub(crate) async fn resume_tunnels(
+        &self,
+        tunnels: Vec<ParkedStream>,
+        is_outbound: impl Fn(&TunnelId) -> bool,
+        idle_start: impl Future<Output = ()>,
+        addresses: &HashMap<NodeId, String>,
+    ) -> Vec<Error> {
+        let queues = ResumeQueues::new();
+        let remote_traffic: HashMap<_, _> = tunnels.iter().map(|it| (it.id, CancellationToken::new())).collect();
+        let waiting_nodes = addresses.iter().filter(|(node, _)| tunnels.iter().any(|tunnel| tunnel.node == **node));
+        let reports =
+            join_all(waiting_nodes.map(|(node, addr)| self.read_traffic_report(*node, addr, &remote_traffic)));
+        let resume = async |tunnel: ParkedStream| {
+            let addr = addresses.get(&tunnel.node).ok_or_else(|| Error::unavailable("its node is not a member"))?;
+            let (local, remote) = (tunnel.end.readable(), remote_traffic[&tunnel.id].cancelled());
+            let _permit = match is_outbound(&tunnel.id) {
+                true => queues.acquire(local, remote).await,
+                false => queues.acquire(remote, local).await,
+            };
+            // Boxed, so that a tunnel needs little memory while it waits.
+            Box::pin(self.resume_tunnel(tunnel, addr)).await
+        };
+        let results: FuturesUnordered<_> = tunnels.into_iter().map(resume).collect();
+        let open_idle_queue = idle_start.map(|()| queues.idle.add_permits(IDLE_RESUMES_MAX));
+        tokio::select! {
+            biased;
+            // A node that does not report only loses the priority of its traffic.
+            never = join(reports, open_idle_queue).then(|_| pending()) => never,
+            errors = results.filter_map(|result| std::future::ready(result.err())).collect() => errors,
+        }
+    }
+
+    /// Reconnects one tunnel.
+    ///
+    /// # Errors
+    /// `Unavailable` when its node is not reached, or has closed the tunnel. The tunnel is closed here too then.
+    async fn resume_tunnel(&self, ParkedStream { id, node, end }: ParkedStream, addr: &str) -> Result<()> {
+        let mut there = self.dial_resume(node, addr, &id).await?;
+        let acked = timeout(TUNNEL_RESUME_TIMEOUT, there.read_u8()).await;
+        acked.map_err(Error::unavailable)?.map_err(Error::unavailable)?;
+        self.spawn_tunnel(node, id, there, end);
+        Ok(())
+    }
+
+    /// Cancels the token of each tunnel for which `node` has bytes to send. Returns only with an error.
+    async fn read_traffic_report(
+        &self,
+        node: NodeId,
+        addr: &str,
+        traffic: &HashMap<TunnelId, CancellationToken>,
+    ) -> Result<()> {
+        let mut report = self.dial_resume(node, addr, &TRAFFIC_REPORT_ID).await?;
+        let mut id = TunnelId::default();
+        loop {
+            report.read_exact(&mut id).await.map_err(Error::unavailable)?;
+            if let Some(token) = traffic.get(&id) {
+                token.cancel();
+            }
+        }
+    }
+
+    async fn dial_resume(&self, node: NodeId, addr: &str, id: &TunnelId) -> Result<PeerStream> {
+        let (mut there, _) = dial(&self.local, addr, Lane::Resume, Some(node)).await?;
+        there.write_all(id).await.and(there.flush().await).map_err(Error::unavailable)?;
+        Ok(there)
+    }
+}

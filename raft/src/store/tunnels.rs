@@ -1,0 +1,102 @@
+//! Tunnels to other nodes. In an upgrade in place, the process that is replaced parks them, and its successor resumes them.
+
+use std::{collections::HashSet, time::Duration};
+
+use futures_util::{FutureExt, future::BoxFuture};
+use tokio::{net::TcpStream, sync::mpsc};
+
+use super::Store;
+use crate::{
+    error::{Error, Result},
+    net::{ByteStream, ParkedStream, ParkedTunnel, Pipe, TunnelEnd, TunnelId, TunnelKey},
+    raft::{NodeId, Peer},
+};
+
+/// Number of tunnels that may wait for the layers above. More are closed.
+pub(super) const QUEUED_TUNNELS_MAX: usize = 1024;
+
+impl Store {
+    /// Opens a separate connection to another node, as a plain stream of bytes. That node receives it from
+    /// [`Feeds::tunnels`](super::Feeds::tunnels), or from [`accept_pipes`](Self::accept_pipes).
+    pub fn open_tunnel(&self, node: NodeId) -> BoxFuture<'_, Result<ByteStream>> {
+        async move { self.0.peers.open_tunnel(node, &self.tunnel_address(node)?).await }.boxed()
+    }
+
+    /// The same as [`open_tunnel`](Self::open_tunnel), as a TCP connection. An encrypted tunnel takes two more descriptors then.
+    pub fn tunnel(&self, node: NodeId) -> BoxFuture<'_, Result<TcpStream>> {
+        async move { self.0.peers.tunnel(node, &self.tunnel_address(node)?).await }.boxed()
+    }
+
+    /// From now on, the encrypted tunnels that other nodes open arrive on this channel. Only the first call has an effect.
+    pub fn accept_pipes(&self) -> mpsc::Receiver<Pipe> {
+        let (sender, receiver) = mpsc::channel(QUEUED_TUNNELS_MAX);
+        self.0.local.tunnel_pipes.get_or_init(|| sender);
+        receiver
+    }
+
+    /// Notifies the other nodes that this process is about to be replaced. Returns true if all that are live have
+    /// responded within the timeout, and can wait for the successor. Earlier versions cannot.
+    pub fn can_park_tunnels(&self, timeout: Duration) -> BoxFuture<'_, bool> {
+        async move { self.0.peers.park_tunnels(&self.live_peers(), &HashSet::new(), timeout).await.1 }.boxed()
+    }
+
+    /// True if `node` has announced an upgrade in place a moment ago.
+    pub fn is_upgrading(&self, node: NodeId) -> bool {
+        self.0.local.tunnels.is_upgrading(node)
+    }
+
+    /// Parks the tunnels of these streams for the successor of this process. A tunnel that is not parked within the timeout
+    /// ends with the process. Plain tunnels are not returned, because their connection stays open by itself.
+    pub fn park_streams(&self, streams: &[&ByteStream], timeout: Duration) -> BoxFuture<'_, Vec<ParkedStream>> {
+        self.park(streams.iter().filter_map(|stream| TunnelKey::of(stream).ok()).collect(), timeout).boxed()
+    }
+
+    /// Reconnects the tunnels that the predecessor of this process has parked: those with traffic at once, and the others
+    /// after `idle_start`. `outbound` names those that this node has opened. Returns an error for each tunnel that is lost.
+    pub fn resume_streams<'a>(
+        &'a self,
+        tunnels: Vec<ParkedStream>,
+        outbound: HashSet<TunnelId>,
+        idle_start: impl Future<Output = ()> + Send + 'a,
+    ) -> BoxFuture<'a, Vec<Error>> {
+        let addresses = self.0.consensus.members().into_iter().map(|(node, peer)| (node, peer.addr)).collect();
+        async move { self.0.peers.resume_tunnels(tunnels, |id| outbound.contains(id), idle_start, &addresses).await }
+            .boxed()
+    }
+
+    /// The same as [`park_streams`](Self::park_streams), for tunnels that are TCP connections.
+    pub fn park_tunnels(&self, ends: HashSet<TunnelEnd>, timeout: Duration) -> BoxFuture<'_, Vec<ParkedTunnel>> {
+        let into_socket = |ParkedStream { id, node, end }| match end {
+            ByteStream::Tcp(end) => Some(ParkedTunnel { id, node, end: end.into_std().ok()?.into() }),
+            ByteStream::Pipe(_) => None,
+        };
+        let parked = self.park(ends.into_iter().map(TunnelKey::Socket).collect(), timeout);
+        parked.map(move |parked| parked.into_iter().filter_map(into_socket).collect()).boxed()
+    }
+
+    /// Reconnects a tunnel that the predecessor of this process has parked with [`park_tunnels`](Self::park_tunnels).
+    ///
+    /// # Errors
+    /// `Unavailable` when its node is not reached, or has closed the tunnel. The tunnel is closed here too then.
+    pub fn resume_tunnel(&self, ParkedTunnel { id, node, end }: ParkedTunnel) -> BoxFuture<'_, Result<()>> {
+        async move {
+            let end = TcpStream::from_std(end.into()).map_err(Error::unavailable)?.into();
+            let mut errors = self.resume_streams(vec![ParkedStream { id, node, end }], HashSet::new(), async {}).await;
+            errors.pop().map_or(Ok(()), Err)
+        }
+        .boxed()
+    }
+
+    async fn park(&self, keys: HashSet<TunnelKey>, timeout: Duration) -> Vec<ParkedStream> {
+        self.0.peers.park_tunnels(&self.live_peers(), &keys, timeout).await.0
+    }
+
+    fn tunnel_address(&self, node: NodeId) -> Result<String> {
+        Ok(self.0.consensus.member_by_id(node).ok_or_else(|| Error::refused("no such node"))?.addr)
+    }
+
+    fn live_peers(&self) -> Vec<(NodeId, Peer)> {
+        let is_live = |id| self.read(|state| state.node(id)).is_some_and(|node| node.live);
+        self.0.consensus.members().into_iter().filter(|(id, _)| *id != self.node() && is_live(*id)).collect()
+    }
+}

@@ -1,0 +1,79 @@
+//! Encrypted tunnels through an upgrade in place. One store plays both the predecessor and the successor.
+
+use std::{collections::HashSet, time::Duration};
+
+use moim_raft::{
+    Secret,
+    net::{ByteStream, Pipe},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::mpsc::Receiver,
+    time::timeout,
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::harness::InProcessCluster;
+
+/// It only ends a test that hangs.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+async fn start_encrypted_pair() -> InProcessCluster {
+    let mut cluster = InProcessCluster::new(1).await;
+    cluster.secret = Secret::new([b's'; 32]);
+    cluster.stop_node(0).await;
+    cluster.reopen_node(0).await;
+    cluster.add_node("n1").await;
+    cluster.wait_started().await;
+    cluster.assert_converged().await;
+    cluster
+}
+
+/// Both ends of a new tunnel from the first node to the second one.
+async fn open_tunnel(cluster: &InProcessCluster, accepted: &mut Receiver<Pipe>) -> [ByteStream; 2] {
+    let near = cluster.store(0).open_tunnel(cluster.store(1).node()).await.unwrap();
+    [near, ByteStream::Pipe(accepted.recv().await.unwrap())]
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tunnels_with_traffic_on_either_node_are_resumed_before_idle_ones() {
+    let cluster = start_encrypted_pair().await;
+    let (store, mut accepted) = (cluster.store(0), cluster.store(1).accept_pipes());
+    let mut tunnels = Vec::new();
+    for _ in 0..3 {
+        tunnels.push(open_tunnel(&cluster, &mut accepted).await);
+    }
+    let near_ends: Vec<_> = tunnels.iter().map(|[near, _]| near).collect();
+    let parked = store.park_streams(&near_ends, WAIT_TIMEOUT).await;
+    assert_eq!(parked.len(), tunnels.len());
+
+    let [[near_sender, far_receiver], [near_receiver, far_sender], ..] = &mut tunnels[..] else { unreachable!() };
+    near_sender.write_u8(1).await.unwrap();
+    far_sender.write_u8(2).await.unwrap();
+    let idle_start = CancellationToken::new();
+    let mut resumed = store.resume_streams(parked, HashSet::new(), idle_start.cancelled());
+    let arrived = async { [far_receiver.read_u8().await.unwrap(), near_receiver.read_u8().await.unwrap()] };
+    tokio::select! {
+        _ = &mut resumed => panic!("the idle tunnel has not waited"),
+        bytes = timeout(WAIT_TIMEOUT, arrived) => assert_eq!(bytes, Ok([1, 2])),
+    }
+    idle_start.cancel();
+    assert!(resumed.await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tunnel_whose_reader_has_stopped_is_parked_and_loses_no_byte() {
+    let cluster = start_encrypted_pair().await;
+    let (store, mut accepted) = (cluster.store(0), cluster.store(1).accept_pipes());
+    let [mut near, mut far] = open_tunnel(&cluster, &mut accepted).await;
+    // More than both pipes hold.
+    let sent: Vec<u8> = (0..550_000).map(|n| (n % 251) as u8).collect();
+    far.write_all(&sent).await.unwrap();
+
+    let parked = store.park_streams(&[&near], WAIT_TIMEOUT).await;
+    assert_eq!(parked.len(), 1);
+    assert!(store.resume_streams(parked, HashSet::new(), async {}).await.is_empty());
+    let mut received = vec![0; sent.len()];
+    near.read_exact(&mut received).await.unwrap();
+    assert!(received == sent);
+}
