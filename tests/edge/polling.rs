@@ -162,6 +162,38 @@ async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn upgrade_timeout_ends_the_session_only_if_its_client_has_stopped_polling() {
+    let node = ClientPortFixture::start_default().await;
+    node.add_namespace("/");
+    let probe = async || {
+        let path = node.open_polling_session().await;
+        node.post(&path, "40").await;
+        poll_for_packet(&node, &path, "42").await;
+        let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
+        let mut ws = node.try_open_websocket(&upgrade).await.expect("accepted");
+        send_packet(&mut ws, "2probe").await;
+        assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
+        (path, ws)
+    };
+    let ((polling, mut first_ws), (stuck, mut second_ws)) = (probe().await, probe().await);
+    let keep_polling = async {
+        loop {
+            assert_eq!(node.get(&polling).await.0, 200);
+        }
+    };
+    let mut keep_polling = pin!(keep_polling);
+    for ws in [&mut first_ws, &mut second_ws] {
+        tokio::select! {
+            _ = &mut keep_polling => {}
+            text = next_websocket_text(ws) => assert_eq!(text, None),
+        }
+    }
+    assert_eq!(node.request("POST", &polling, "3").await.0, 200);
+    let ended = async { while node.request("POST", &stuck, "3").await != unknown_sid_response() {} };
+    timeout(TEST_WAIT_TIMEOUT, ended).await.expect("in time");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn accepted_websocket_outlives_its_session_until_the_upgrade_packet() {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");

@@ -16,12 +16,13 @@
 //! has received `3probe`. If it loses the WebSocket while it waits, it neither polls nor sends until its ping times
 //! out, 45 s later. So the wait is kept short, and a poll that still waits when the WebSocket is lost ends with
 //! "session unknown": the client reconnects at once and recovers. A client that had not received `3probe` would have
-//! continued to poll, but it reconnects as well.
+//! continued to poll, but it reconnects as well. The poll may also be stuck on its way, such as on a node that hangs.
+//! So the transport also ends if the upgrade times out and the client has stopped polling.
 //!
 //! The WebSocket stays open for a while when the session ends after `3probe`, for the same reason: the client may be
 //! waiting for the response to a post, and can notice the end only after it has chosen.
 
-use std::{io, pin::pin, time::Duration};
+use std::{future::pending, io, pin::pin, time::Duration};
 
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
@@ -60,6 +61,8 @@ pub(super) async fn wait_for_websocket_upgrade<I>(
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
+    // The poll that was due halfway between the probe and the timeout.
+    let mut late_poll = None;
     let chosen = timeout(WEBSOCKET_UPGRADE_TIMEOUT, async {
         let probed = async {
             let first = read_packet(&mut io, &[UPGRADE_PACKET, UPGRADE_PROBE_PING]).await?;
@@ -90,9 +93,15 @@ where
                 }
             }
         };
+        let record_late_poll = async {
+            sleep(WEBSOCKET_UPGRADE_TIMEOUT / 2).await;
+            late_poll = Some(transport.next_poll_to_respond());
+            pending().await
+        };
         let choice = async {
             tokio::select! {
                 choice = choice => choice,
+                never = record_late_poll => never,
                 // The client may be about to choose: see the module.
                 () = async { transport.wait_until_ending().await; sleep(GRACEFUL_CLOSE_TIMEOUT).await } => Err(io::ErrorKind::TimedOut.into()),
             }
@@ -108,7 +117,13 @@ where
             }
         }
     });
-    chosen.await.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))?;
+    let Ok(chosen) = chosen.await else {
+        if late_poll == Some(transport.next_poll_to_respond()) {
+            transport.cut();
+        }
+        return Err(io::ErrorKind::TimedOut.into());
+    };
+    chosen?;
     let received = [UPGRADE_PROBE_PING, UPGRADE_PACKET].map(frame::masked_text_frame).concat();
     Ok(ProbeReplayingWebSocket::new(io, received.into(), frame::text_frame(UPGRADE_PROBE_PONG).len()))
 }
