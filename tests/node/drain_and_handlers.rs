@@ -19,7 +19,7 @@ use moim::{AckSender, SocketIo, SocketRef, config::Config, handlers::Handlers, s
 use serde_json::Value;
 use tokio::{
     net::TcpStream,
-    sync::Semaphore,
+    sync::{Notify, Semaphore},
     time::{sleep, timeout},
 };
 use tokio_tungstenite::WebSocketStream;
@@ -260,10 +260,20 @@ async fn rejoined_socket_stays_listed_when_its_old_socket_is_dropped() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_is_disconnected_when_its_handler_panics() {
-    let handlers = Handlers::default().on_connect("/broken", |_: SocketRef| async { panic!("as the test wants it") });
+    let has_reply = Arc::new(Notify::new());
+    let gate = has_reply.clone();
+    let handlers = Handlers::default().on_connect("/broken", move |_: SocketRef| {
+        let gate = gate.clone();
+        async move {
+            // The cut discards what has not been written yet.
+            gate.notified().await;
+            panic!("as the test wants it")
+        }
+    });
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40/broken,").await;
     assert!(next_websocket_text(&mut ws).await.expect("a CONNECT reply").starts_with("40/broken,{"));
+    has_reply.notify_one();
     assert_eq!(next_websocket_text(&mut ws).await, None);
 }
