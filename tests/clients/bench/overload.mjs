@@ -28,10 +28,11 @@ const BACKOFF_MAX_MS = 5000;
 const HOOK_LATENCY_MS = 50;
 const RECOVERY_WAIT = { within: 300_000, every: 200 };
 const SLOW_CHECKS = "inter 2s fall 2 rise 2";
+/** The shipped file without its routing by the sid: most default clients are proxied, which makes a crowd most expensive. */
+const UNROUTED = { mode: "offered", bySid: false };
 
 const SCENARIOS = {
   follower: {},
-  // The shipped file routes by the sid, so only this scenario and `tls` have many proxied clients.
   "round-robin": { balancer: { check: SLOW_CHECKS } },
   leader: { fault: async ({ cluster }) => kill(cluster, await cluster.leader()) },
   balancer: { fault: restartBalancer },
@@ -101,7 +102,7 @@ function startNodes(cluster) {
 }
 
 async function startSystem(scenario, transports, cleanups) {
-  const { setUp = useTokens, balancer = { mode: "offered" }, workers = 0, share = 1 } = scenario;
+  const { setUp = useTokens, balancer = UNROUTED, workers = 0, share = 1 } = scenario;
   const clients = Math.ceil(Number(values.clients) * share);
   const rooms = Math.ceil(clients / ROOM_MEMBERS);
   const cluster = await Cluster.start({ encrypted: true, start: false });
