@@ -29,10 +29,14 @@ async fn start_encrypted_pair() -> InProcessCluster {
     cluster
 }
 
-/// Both ends of a new tunnel from the first node to the second one.
+/// Both ends of a new tunnel from the first node to the second one. It has carried a byte, so its tasks are running
+/// and it can be parked.
 async fn open_tunnel(cluster: &InProcessCluster, accepted: &mut Receiver<Pipe>) -> [ByteStream; 2] {
-    let near = cluster.store(0).open_tunnel(cluster.store(1).node()).await.unwrap();
-    [near, ByteStream::Pipe(accepted.recv().await.unwrap())]
+    let mut near = cluster.store(0).open_tunnel(cluster.store(1).node()).await.unwrap();
+    let mut far = ByteStream::Pipe(accepted.recv().await.unwrap());
+    near.write_u8(0).await.unwrap();
+    far.read_u8().await.unwrap();
+    [near, far]
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
