@@ -21,7 +21,10 @@ use std::{
     time::Duration,
 };
 
-use futures_util::{FutureExt, future::join};
+use futures_util::{
+    FutureExt,
+    future::{join, maybe_done},
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf},
     net::{TcpListener, TcpStream},
@@ -146,26 +149,30 @@ async fn copy_both_ways(
         let pumped = pump(&mut from_here, &mut to_there, &stop).await;
         to_there.shutdown().await.and(pumped)
     });
-    let mut inward = pin!(pump(&mut from_there, &mut to_here, &never));
-    tokio::select! {
+    let mut inward = pin!(maybe_done(pump(&mut from_there, &mut to_here, &never)));
+    let command = tokio::select! {
         biased;
-        Some(command) = commands.recv() => {
-            // The waiting node stops first. That end of stream tells the upgrading node that its request arrived.
-            if matches!(command, TunnelCommand::AwaitSuccessor) {
-                stop.cancel();
-            }
-            // The layers above may not read any more. The kernels' buffers limit what is still on its way.
-            set_unlimited(true);
-            let drained = join(inward.inspect(|_| stop.cancel()), outward).await;
-            set_unlimited(false);
-            return matches!(drained, (Ok(_), Ok(StreamCopyEndReason::Stopped))).then_some(command);
+        Some(command) = commands.recv() => Some(command),
+        _ = &mut outward => {
+            _ = timeout(HALF_CLOSE_TIMEOUT, inward).await;
+            return None;
         }
-        _ = &mut outward => drop(timeout(HALF_CLOSE_TIMEOUT, inward).await),
-        _ = &mut inward => {
-            // An error means that the layers above have closed their end too.
-            _ = here.shutdown_write();
-            _ = timeout(HALF_CLOSE_TIMEOUT, outward).await;
-        }
+        // The other node may have parked the tunnel for a command that came after the first branch was polled.
+        () = &mut inward => commands.try_recv().ok(),
+    };
+    let Some(command) = command else {
+        // An error means that the layers above have closed their end too.
+        _ = here.shutdown_write();
+        _ = timeout(HALF_CLOSE_TIMEOUT, outward).await;
+        return None;
+    };
+    // The waiting node stops first. That end of stream tells the upgrading node that its request arrived.
+    if matches!(command, TunnelCommand::AwaitSuccessor) {
+        stop.cancel();
     }
-    None
+    // The layers above may not read any more. The kernels' buffers limit what is still on its way.
+    set_unlimited(true);
+    let ((), sent) = join(inward.as_mut().inspect(|()| stop.cancel()), outward).await;
+    set_unlimited(false);
+    matches!((inward.take_output(), sent), (Some(Ok(_)), Ok(StreamCopyEndReason::Stopped))).then_some(command)
 }
