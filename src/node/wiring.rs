@@ -213,7 +213,7 @@ fn new_chat(
     }))
 }
 
-/// Callbacks through which the proxy reaches other nodes and their clients.
+/// Builds the proxy, which reaches other nodes through the store's tunnels.
 fn new_proxy(sessions: Arc<Sessions>, owners: Owners, for_work: Duration) -> Proxy {
     let (node_id, dialing, reading) = (sessions.store.node(), sessions.store.clone(), sessions.store.clone());
     let open_tunnel = move |node| {

@@ -27,7 +27,7 @@ impl Store {
         async move { self.0.peers.tunnel(node, &self.tunnel_address(node)?).await }.boxed()
     }
 
-    /// From now on, the encrypted tunnels that other nodes open arrive on this channel. Only the first call has an effect.
+    /// Returns a channel that receives the encrypted tunnels that other nodes open. Only the first call has an effect.
     pub fn accept_pipes(&self) -> mpsc::Receiver<Pipe> {
         let (sender, receiver) = mpsc::channel(QUEUED_TUNNELS_MAX);
         self.0.local.tunnel_pipes.get_or_init(|| sender);

@@ -15,7 +15,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::harness::InProcessCluster;
 
-/// It only ends a test that hangs.
+/// Timeout of each wait. It only ends a test that hangs.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn start_encrypted_pair() -> InProcessCluster {

@@ -2,7 +2,8 @@
 //!
 //! A request goes to the node that its sid names, if that node is ready. Like the shipped HAProxy files, this balancer
 //! learns the ids of the nodes from their handshakes. Any other request goes to the ready node with the fewest
-//! WebSockets; ties are broken round-robin. A node is ready if the last `GET /readyz` returned 200. A WebSocket stays on its node until one end closes it, as drains expect.
+//! WebSockets; ties are broken round-robin. A node is ready if the last `GET /readyz` returned 200. A WebSocket stays on
+//! its node until one end closes it, as drains expect.
 //!
 //! The program of `--worker` gets every request except those of Socket.IO, which go to the nodes.
 

@@ -61,7 +61,7 @@ pub(super) async fn wait_for_websocket_upgrade<I>(
 where
     I: AsyncRead + AsyncWrite + Unpin,
 {
-    // The poll that was due halfway between the probe and the timeout.
+    // Number of the poll that was due halfway to the timeout. If it is still due then, the client has stopped polling.
     let mut late_poll = None;
     let chosen = timeout(WEBSOCKET_UPGRADE_TIMEOUT, async {
         let probed = async {
