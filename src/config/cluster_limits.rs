@@ -8,23 +8,29 @@ use moim_raft::{
     internal::{LimitKey, LimitSchedule, LimitSettings},
 };
 
-use super::{Config, FullConfig, value};
+use super::{
+    Config, FullConfig,
+    keys::{FULL_KEYS, FullKey, Role},
+    value,
+};
 
-const CLUSTER_LIMITS: [(&str, Limit); 8] = [
-    ("history.size", Limit::HistorySize),
-    ("history.ttl", Limit::HistoryTtl),
-    ("history.bytes", Limit::HistoryBytes),
-    ("mid.window", Limit::MidWindow),
-    ("mid.per-user", Limit::MidsPerUser),
-    ("limits.rooms-per-user", Limit::RoomsPerUser),
-    ("limits.sessions-per-user", Limit::SessionsPerUser),
-    ("presence.limit", Limit::PresenceLimit),
-];
 const GRACE_SETTING: &str = "history.grace";
+
+/// Each limit with the name of its setting, in the order of the limits.
+fn cluster_limits() -> impl Iterator<Item = (&'static str, Limit)> {
+    let limit_of = |key: &FullKey| {
+        key.roles()
+            .iter()
+            .find_map(|role| if let Role::ClusterLimit(limit) = role { Some((key.name, *limit)) } else { None })
+    };
+    let mut limits: Vec<_> = FULL_KEYS.iter().filter_map(limit_of).collect();
+    limits.sort_by_key(|(_, limit)| *limit);
+    limits.into_iter()
+}
 
 /// Each value on which the voters agree, with the name of its setting.
 pub(crate) fn limit_keys() -> impl Iterator<Item = (&'static str, LimitKey)> {
-    let limits = CLUSTER_LIMITS.into_iter().map(|(name, limit)| (name, LimitKey::Limit(limit)));
+    let limits = cluster_limits().map(|(name, limit)| (name, LimitKey::Limit(limit)));
     limits.chain([(GRACE_SETTING, LimitKey::Grace)])
 }
 
@@ -40,7 +46,7 @@ pub struct ExplicitDefaults {
 impl ExplicitDefaults {
     /// The settings that have their default value in `config`, and whose name `is_given` accepts.
     pub(crate) fn of(config: &Config, is_given: impl Fn(&str) -> bool) -> Self {
-        let given = CLUSTER_LIMITS.into_iter().filter(|(name, limit)| is_given(name) && config.has_default(*limit));
+        let given = cluster_limits().filter(|(name, limit)| is_given(name) && config.has_default(*limit));
         Self {
             limits: given.map(|(_, limit)| limit).collect(),
             has_grace: is_given(GRACE_SETTING),
@@ -67,7 +73,7 @@ impl Config {
     /// Limits that this node was given.
     pub(crate) fn explicit_limits(&self, defaults: &ExplicitDefaults) -> ExplicitLimits {
         let is_given = |(_, limit): &(&str, Limit)| !self.has_default(*limit) || defaults.limits.contains(limit);
-        CLUSTER_LIMITS.into_iter().filter(is_given).map(|(_, limit)| (limit, self.limit(limit))).collect()
+        cluster_limits().filter(is_given).map(|(_, limit)| (limit, self.limit(limit))).collect()
     }
 
     fn has_default(&self, limit: Limit) -> bool {
@@ -154,7 +160,7 @@ mod tests {
 
     #[test]
     fn a_default_is_explicit_only_if_it_was_written() {
-        for (name, limit) in CLUSTER_LIMITS {
+        for (name, limit) in cluster_limits() {
             let [empty, written] = ["", keys::find(name).unwrap().default].map(|text| {
                 let (config, defaults) = from_variables(&[(name, text)]);
                 config.explicit_limits(&defaults)

@@ -9,39 +9,10 @@ use sha2::{Digest, Sha256};
 
 use super::{
     FullConfig,
-    keys::{self, FULL_KEYS, FullKey},
+    keys::{self, FULL_KEYS, FullKey, Role},
     open_connections::{OpenConnections, effects_of_changes},
 };
 
-/// Settings and sections that differ from node to node, or never decide whether a client or an event is accepted. All others,
-/// and every new one, count as the node's *rules*.
-const SETTINGS_BESIDE_RULES: [&str; 25] = [
-    "name",
-    "data",
-    "client",
-    "admin",
-    "advertise-admin",
-    "admin-tokens-file",
-    "admin-tls",
-    "peer",
-    "advertise-peer",
-    "peer-tls",
-    "join",
-    "expect",
-    "cluster-secret-file",
-    "session",
-    "node",
-    "drain",
-    "history",
-    "replay",
-    "mid",
-    "presence",
-    "disk",
-    "log",
-    "webhook",
-    "workers.timeout",
-    "workers.backlog",
-];
 /// Number of bytes of the hash that a fingerprint has.
 const FINGERPRINT_BYTES: usize = 8;
 
@@ -63,16 +34,11 @@ pub(crate) fn rules_fingerprint(config: &FullConfig) -> String {
         let value = (key.show)(config);
         format!("{}={}\n", key.name, if names_files(key) { value.is_empty().to_string() } else { value })
     };
-    fingerprint(&FULL_KEYS.iter().filter(|key| is_rule(key.name)).map(line).collect::<String>())
+    fingerprint(&FULL_KEYS.iter().filter(|key| key.has_role(Role::Rule)).map(line).collect::<String>())
 }
 
 pub(crate) fn fingerprint(text: &str) -> String {
     bytes_to_url_safe_chars(&Sha256::digest(text)[..FINGERPRINT_BYTES])
-}
-
-fn is_rule(setting: &str) -> bool {
-    let section = setting.split_once('.').map_or(setting, |(section, _)| section);
-    !SETTINGS_BESIDE_RULES.contains(&setting) && !SETTINGS_BESIDE_RULES.contains(&section)
 }
 
 fn names_files(key: &FullKey) -> bool {
@@ -138,10 +104,10 @@ mod tests {
     }
 
     #[test]
-    fn each_setting_beside_the_rules_exists() {
-        for name in SETTINGS_BESIDE_RULES {
-            let is_meant = |key: &FullKey| key.name == name || key.name.starts_with(&format!("{name}."));
-            assert!(FULL_KEYS.iter().any(is_meant), "{name}");
+    fn each_setting_declares_whether_it_is_a_rule() {
+        for key in FULL_KEYS {
+            assert_ne!(key.has_role(Role::Rule), key.has_role(Role::NoRule), "{}", key.name);
+            assert!(!key.has_role(Role::Broadcast) || key.kind != "URL" && !names_files(key), "{}", key.name);
         }
     }
 

@@ -1,8 +1,9 @@
-//! The table of settings: name, default, format, effect of a change on open connections, and purpose. Flags, variables,
+//! The table of settings: name, default, format, effect of a change on open connections, roles, and purpose. Flags, variables,
 //! files and help are made from it.
 
 use std::{net::SocketAddr, time::Duration};
 
+use moim_raft::command::Limit;
 use strsim::levenshtein;
 
 use super::{
@@ -30,6 +31,30 @@ pub struct Key<C = Config> {
 /// One setting of a [`FullConfig`].
 pub type FullKey = Key<FullConfig>;
 
+/// A way in which other code treats a setting. Each setting is first either a `Rule` or `NoRule`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// It can decide whether a client or an event is accepted, so a node with another value counts as changed in a deploy.
+    Rule,
+    /// It differs from node to node, or never decides that.
+    NoRule,
+    /// Nodes broadcast its text, and warn if they differ. It must not hold a secret, as a URL may.
+    Broadcast,
+    /// An empty value is refused, because the default allows more than a value does.
+    PermissiveDefault,
+    /// `moim dev` chooses it for each node, or could not reach the nodes with it.
+    SetByDev,
+    /// The cluster has one value of it.
+    ClusterLimit(Limit),
+}
+
+/// The columns of the table that are no fields of [`Key`], because a new field would break the programs that name all of them.
+struct PrivateColumns {
+    name: &'static str,
+    open_connections: OpenConnections,
+    roles: &'static [Role],
+}
+
 impl<C> Key<C> {
     /// The flag, without its two hyphens.
     pub fn flag(&self) -> String {
@@ -49,8 +74,19 @@ impl<C> Key<C> {
     /// Effect of a change of this setting on the connections that stay open in an upgrade in place.
     #[doc(hidden)]
     pub fn open_connections(&self) -> OpenConnections {
-        let declared = OPEN_CONNECTIONS.iter().find(|(name, _)| *name == self.name);
-        declared.map_or(OpenConnections::Reconnect, |(_, effect)| *effect)
+        self.private_columns().map_or(OpenConnections::Reconnect, |columns| columns.open_connections)
+    }
+
+    pub(crate) fn roles(&self) -> &'static [Role] {
+        self.private_columns().map_or(&[], |columns| columns.roles)
+    }
+
+    pub(crate) fn has_role(&self, role: Role) -> bool {
+        self.roles().contains(&role)
+    }
+
+    fn private_columns(&self) -> Option<&'static PrivateColumns> {
+        PRIVATE_COLUMNS.iter().find(|columns| columns.name == self.name)
     }
 }
 
@@ -128,13 +164,18 @@ macro_rules! keys {
         pub static KEYS: &[Key] = keys!($($($base)*)+);
         /// Every setting there is. Those of one section are adjacent, and the main settings come first, as in a TOML file.
         pub static FULL_KEYS: &[FullKey] = keys!($($($base)* $($further)*)+);
-        /// This column is no field of [`Key`], because a new field would break the programs that name all of its fields.
-        static OPEN_CONNECTIONS: &[(&str, OpenConnections)] = keys!(open_connections $($($base)* $($further)*)+);
+        static PRIVATE_COLUMNS: &[PrivateColumns] = keys!(private $($($base)* $($further)*)+);
     };
-    (open_connections $($name:literal = $default:literal, $($field:ident).+ as $kind:ident $shown:literal, $effect:ident: $help:literal;)*) => {
-        &[$(($name, OpenConnections::$effect)),*]
+    (private $($name:literal = $default:literal, $($field:ident).+ as $kind:ident $shown:literal, $effect:ident,
+        $first:ident $(+ $role:ident $(($limit:ident))?)*: $help:literal;)*) => {
+        &[$(PrivateColumns {
+            name: $name,
+            open_connections: OpenConnections::$effect,
+            roles: &[Role::$first $(, Role::$role $((Limit::$limit))?)*],
+        }),*]
     };
-    ($($name:literal = $default:literal, $($field:ident).+ as $kind:ident $shown:literal, $effect:ident: $help:literal;)*) => {
+    ($($name:literal = $default:literal, $($field:ident).+ as $kind:ident $shown:literal, $effect:ident,
+        $first:ident $(+ $role:ident $(($limit:ident))?)*: $help:literal;)*) => {
         &[$(Key {
             name: $name,
             default: $default,
@@ -151,110 +192,110 @@ macro_rules! keys {
 }
 
 keys! { in_config {
-    "name" = "", name as name "NAME", Stay: "Unique node name [default: the host name, plus the client port unless it is 3000]";
-    "data" = "data", data as path "DIR", Stay: "Directory for the log, snapshots and state";
-    "client" = "0.0.0.0:3000", client as public_address "ADDR", Reconnect: "Listen address or port for clients";
-    "admin" = "127.0.0.1:3100", admin as address "ADDR", Stay: "Listen address for the admin API";
-    "advertise-admin" = "", advertise_admin as host_port "HOST:PORT", Stay: "Address that operators connect to, if different from --admin";
-    "admin-tokens-file" = "", admin_tokens_file as path_or_none "FILE", Stay: "Operator names and token hashes, from \"moim token admin\"; required unless --admin is loopback";
-    "peer" = "127.0.0.1:3200", peer as address "ADDR", Stay: "Listen address for other nodes";
-    "advertise-peer" = "", advertise_peer as host_port "HOST:PORT", Stay: "Address that other nodes connect to, if different from --peer";
-    "join" = "", join as host_ports "HOST:PORT,…", Stay: "Peer addresses for discovering the cluster; may include this node's own";
-    "expect" = "", expect as count_or_none "N", Stay: "Form a new cluster once N empty nodes have found each other [default: 1 without --join; otherwise only join]";
-    "cluster-secret-file" = "", cluster_secret_file as paths_or_none "FILE,…", Stay: "Secret shared by all nodes; required unless --peer is loopback. Given several, the node uses the first and accepts all";
-    "auth" = "", auth as auth "open|jwt|hook", Reconnect: "How to authenticate users: trust the client (open), verify a token (jwt), or ask your backend (hook)";
+    "name" = "", name as name "NAME", Stay, NoRule + SetByDev: "Unique node name [default: the host name, plus the client port unless it is 3000]";
+    "data" = "data", data as path "DIR", Stay, NoRule + SetByDev: "Directory for the log, snapshots and state";
+    "client" = "0.0.0.0:3000", client as public_address "ADDR", Reconnect, NoRule + SetByDev: "Listen address or port for clients";
+    "admin" = "127.0.0.1:3100", admin as address "ADDR", Stay, NoRule + SetByDev: "Listen address for the admin API";
+    "advertise-admin" = "", advertise_admin as host_port "HOST:PORT", Stay, NoRule + SetByDev: "Address that operators connect to, if different from --admin";
+    "admin-tokens-file" = "", admin_tokens_file as path_or_none "FILE", Stay, NoRule + SetByDev: "Operator names and token hashes, from \"moim token admin\"; required unless --admin is loopback";
+    "peer" = "127.0.0.1:3200", peer as address "ADDR", Stay, NoRule + SetByDev: "Listen address for other nodes";
+    "advertise-peer" = "", advertise_peer as host_port "HOST:PORT", Stay, NoRule + SetByDev: "Address that other nodes connect to, if different from --peer";
+    "join" = "", join as host_ports "HOST:PORT,…", Stay, NoRule + SetByDev: "Peer addresses for discovering the cluster; may include this node's own";
+    "expect" = "", expect as count_or_none "N", Stay, NoRule + SetByDev: "Form a new cluster once N empty nodes have found each other [default: 1 without --join; otherwise only join]";
+    "cluster-secret-file" = "", cluster_secret_file as paths_or_none "FILE,…", Stay, NoRule: "Secret shared by all nodes; required unless --peer is loopback. Given several, the node uses the first and accepts all";
+    "auth" = "", auth as auth "open|jwt|hook", Reconnect, Rule + Broadcast: "How to authenticate users: trust the client (open), verify a token (jwt), or ask your backend (hook)";
 } only_in_full_config {
-    "path" = "/socket.io", path as url_path "PATH", Recheck: "Like Socket.IO's path option; /socket.io is always served too";
+    "path" = "/socket.io", path as url_path "PATH", Recheck, Rule + Broadcast: "Like Socket.IO's path option; /socket.io is always served too";
 } in_config {
-    "namespaces" = "/,/normal-chat,/group-chat", namespaces as list "NS,…", Recheck: "Namespaces that clients may connect to; a pattern such as /t/{tenant}/chat matches up to 1000";
-    "origins" = "*", origins as list "ORIGIN,…", Reconnect: "Allowed browser origins, such as https://chat.example; * allows all [default with --auth hook: the server's own; for workers: their cors option]";
-    "trusted-proxies" = "", trusted_proxies as networks "NETWORK,…", Reconnect: "Load balancers trusted to report client addresses, such as 10.0.0.0/8";
-    "forwarded-header" = "x-forwarded-for", forwarded_header as text "NAME", Reconnect: "Header in which trusted proxies report the client's address";
-    "proxy-protocol" = "false", proxy_protocol as switch "true|false", Reconnect: "Require a PROXY header (version 1 or 2) from trusted proxies";
-    "relay" = "", relay as list "EVENT,…", Recheck: "Events to relay to a room unchanged, without storing them";
-    "can" = "react,read", can as abilities "ABILITY,…", Reconnect: "Optional client abilities: any of edit, delete, react, read, direct and receipts, or all, or none";
-    "user-info" = "", user_info as claim_or_none "NAME", Reconnect: "Token claim or auth hook field to show to other members, along with when the user was last online";
+    "namespaces" = "/,/normal-chat,/group-chat", namespaces as list "NS,…", Recheck, Rule: "Namespaces that clients may connect to; a pattern such as /t/{tenant}/chat matches up to 1000";
+    "origins" = "*", origins as list "ORIGIN,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Allowed browser origins, such as https://chat.example; * allows all [default with --auth hook: the server's own; for workers: their cors option]";
+    "trusted-proxies" = "", trusted_proxies as networks "NETWORK,…", Reconnect, Rule: "Load balancers trusted to report client addresses, such as 10.0.0.0/8";
+    "forwarded-header" = "x-forwarded-for", forwarded_header as text "NAME", Reconnect, Rule: "Header in which trusted proxies report the client's address";
+    "proxy-protocol" = "false", proxy_protocol as switch "true|false", Reconnect, Rule + SetByDev: "Require a PROXY header (version 1 or 2) from trusted proxies";
+    "relay" = "", relay as list "EVENT,…", Recheck, Rule: "Events to relay to a room unchanged, without storing them";
+    "can" = "react,read", can as abilities "ABILITY,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Optional client abilities: any of edit, delete, react, read, direct and receipts, or all, or none";
+    "user-info" = "", user_info as claim_or_none "NAME", Reconnect, Rule + Broadcast: "Token claim or auth hook field to show to other members, along with when the user was last online";
 } only_in_full_config {
-    "text-type" = "any", text_type as text_type "any|string", Stay: "Type of text that clients may send in messages and edits: any JSON value, or only a string";
+    "text-type" = "any", text_type as text_type "any|string", Stay, Rule: "Type of text that clients may send in messages and edits: any JSON value, or only a string";
 } in_config {
-    "tls.cert" = "", tls.cert as path_or_none "FILE", Reconnect: "PEM certificate chain for the client port; reloaded on change";
-    "tls.key" = "", tls.key as path_or_none "FILE", Reconnect: "Private key for tls.cert";
-    "admin-tls.cert" = "", admin_tls.cert as path_or_none "FILE", Stay: "Certificate for the admin port";
-    "admin-tls.key" = "", admin_tls.key as path_or_none "FILE", Stay: "Private key for admin-tls.cert";
-    "peer-tls.cert" = "", peer_tls.cert as path_or_none "FILE", Stay: "Certificate presented to other nodes, in addition to the secret";
-    "peer-tls.key" = "", peer_tls.key as path_or_none "FILE", Stay: "Private key for peer-tls.cert";
-    "peer-tls.ca" = "", peer_tls.ca as path_or_none "FILE", Stay: "CAs for verifying peer certificates; set it once every node has a certificate";
-    "peer-tls.names" = "", peer_tls.names as list "NAME,…", Stay: "Accepted names in peer certificates, if the CA also signs for other services";
+    "tls.cert" = "", tls.cert as path_or_none "FILE", Reconnect, Rule + SetByDev: "PEM certificate chain for the client port; reloaded on change";
+    "tls.key" = "", tls.key as path_or_none "FILE", Reconnect, Rule + SetByDev: "Private key for tls.cert";
+    "admin-tls.cert" = "", admin_tls.cert as path_or_none "FILE", Stay, NoRule + SetByDev: "Certificate for the admin port";
+    "admin-tls.key" = "", admin_tls.key as path_or_none "FILE", Stay, NoRule + SetByDev: "Private key for admin-tls.cert";
+    "peer-tls.cert" = "", peer_tls.cert as path_or_none "FILE", Stay, NoRule: "Certificate presented to other nodes, in addition to the secret";
+    "peer-tls.key" = "", peer_tls.key as path_or_none "FILE", Stay, NoRule: "Private key for peer-tls.cert";
+    "peer-tls.ca" = "", peer_tls.ca as path_or_none "FILE", Stay, NoRule + PermissiveDefault: "CAs for verifying peer certificates; set it once every node has a certificate";
+    "peer-tls.names" = "", peer_tls.names as list "NAME,…", Stay, NoRule + PermissiveDefault: "Accepted names in peer certificates, if the CA also signs for other services";
 
-    "jwt.keys" = "", jwt.keys as list "FILE,…", Recheck: "Key files (HMAC secret, PEM public keys or JWKS) or https:// JWKS URLs; reloaded on change";
-    "jwt.plain-http" = "false", jwt.plain_http as switch "true|false", Stay: "Allow http:// key URLs; only safe on a trusted network";
-    "jwt.issuer" = "", jwt.issuer as list "NAME,…", Reconnect: "Accepted token issuers (iss) [default: any]";
-    "jwt.audience" = "", jwt.audience as list "NAME,…", Reconnect: "Accepted token audiences (aud) [default: tokens with an audience are refused]";
-    "jwt.leeway" = "30s", jwt.leeway as duration "TIME", Reconnect: "Clock skew allowed when checking token expiry";
-    "jwt.user-claim" = "sub", jwt.user_claim as claim "NAME", Reconnect: "Claim containing the user name";
-    "jwt.rooms-claim" = "rooms", jwt.rooms_claim as claim "NAME", Reconnect: "Claim listing read-write rooms, such as https://chat.example/rooms";
-    "jwt.read-claim" = "read", jwt.read_claim as claim "NAME", Reconnect: "Claim listing additional read-only rooms";
-    "jwt.namespaces-claim" = "namespaces", jwt.namespaces_claim as claim "NAME", Reconnect: "Claim listing allowed namespaces";
-    "jwt.guests" = "false", jwt.guests as switch "true|false", Reconnect: "Admit clients without a token as guests";
-    "hook.url" = "", hook.url as text "URL", Reconnect: "Backend URL that authenticates each client";
-    "hook.headers" = "cookie,authorization", hook.headers as list "NAME,…", Reconnect: "Client headers forwarded to your backend";
-    "hook.timeout" = "3s", hook.timeout as duration "TIME", Stay: "Timeout for requests to hook.url and backend.url";
-    "hook.keep" = "5m", hook.keep as duration "TIME", Reconnect: "How long a client can reconnect without another hook request";
-    "rights.namespaces" = "", rights.namespaces as list "PATTERN,…", Reconnect: "Allowed namespaces for tokens without a namespaces claim; empty means all [default: all]";
-    "rights.rooms" = "*", rights.rooms as list "PATTERN,…", Reconnect: "Read-write rooms for tokens without a rooms claim; empty means none";
-    "rights.read" = "", rights.read as list "PATTERN,…", Reconnect: "Additional read-only rooms for tokens without a read claim";
-    "session.ttl" = "120s", session.ttl as duration "TIME", Stay: "How long a disconnected session is kept";
-    "node.timeout" = "5s", node.timeout as duration "TIME", Stay: "Time until an unresponsive node is declared down; a killed node takes a third of this";
-    "node.isolation" = "10s", node.isolation as duration "TIME", Stay: "Time until a node without a leader disconnects its clients";
-    "node.replace-after" = "10m", node.replace_after as duration "TIME", Stay: "Time until an empty node may replace a dead one automatically";
-    "drain.delay" = "1s", drain.delay as duration "TIME", Stay: "Time for the load balancer to notice a drain before clients move; extended while it polls /readyz every 2s or less";
-    "drain.window" = "10s", drain.window as duration "TIME", Stay: "Minimum time over which clients are moved; extended while other nodes have a connection backlog";
-    "drain.deadline" = "30s", drain.deadline as duration "TIME", Stay: "Maximum time from SIGTERM to exit";
-    "history.size" = "1000", history.size as count "N", Stay: "Messages kept per room";
-    "history.ttl" = "7d", history.ttl as duration "TIME", Stay: "How long messages are kept";
-    "history.bytes" = "4MiB", history.bytes as bytes "SIZE", Stay: "Message bytes kept per room; if unset, the default applies per 1000 of history.size";
+    "jwt.keys" = "", jwt.keys as list "FILE,…", Recheck, Rule: "Key files (HMAC secret, PEM public keys or JWKS) or https:// JWKS URLs; reloaded on change";
+    "jwt.plain-http" = "false", jwt.plain_http as switch "true|false", Stay, Rule: "Allow http:// key URLs; only safe on a trusted network";
+    "jwt.issuer" = "", jwt.issuer as list "NAME,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Accepted token issuers (iss) [default: any]";
+    "jwt.audience" = "", jwt.audience as list "NAME,…", Reconnect, Rule + Broadcast: "Accepted token audiences (aud) [default: tokens with an audience are refused]";
+    "jwt.leeway" = "30s", jwt.leeway as duration "TIME", Reconnect, Rule + Broadcast: "Clock skew allowed when checking token expiry";
+    "jwt.user-claim" = "sub", jwt.user_claim as claim "NAME", Reconnect, Rule: "Claim containing the user name";
+    "jwt.rooms-claim" = "rooms", jwt.rooms_claim as claim "NAME", Reconnect, Rule: "Claim listing read-write rooms, such as https://chat.example/rooms";
+    "jwt.read-claim" = "read", jwt.read_claim as claim "NAME", Reconnect, Rule: "Claim listing additional read-only rooms";
+    "jwt.namespaces-claim" = "namespaces", jwt.namespaces_claim as claim "NAME", Reconnect, Rule: "Claim listing allowed namespaces";
+    "jwt.guests" = "false", jwt.guests as switch "true|false", Reconnect, Rule + Broadcast: "Admit clients without a token as guests";
+    "hook.url" = "", hook.url as text "URL", Reconnect, Rule: "Backend URL that authenticates each client";
+    "hook.headers" = "cookie,authorization", hook.headers as list "NAME,…", Reconnect, Rule + Broadcast: "Client headers forwarded to your backend";
+    "hook.timeout" = "3s", hook.timeout as duration "TIME", Stay, Rule: "Timeout for requests to hook.url and backend.url";
+    "hook.keep" = "5m", hook.keep as duration "TIME", Reconnect, Rule + Broadcast: "How long a client can reconnect without another hook request";
+    "rights.namespaces" = "", rights.namespaces as list "PATTERN,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Allowed namespaces for tokens without a namespaces claim; empty means all [default: all]";
+    "rights.rooms" = "*", rights.rooms as list "PATTERN,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Read-write rooms for tokens without a rooms claim; empty means none";
+    "rights.read" = "", rights.read as list "PATTERN,…", Reconnect, Rule + Broadcast: "Additional read-only rooms for tokens without a read claim";
+    "session.ttl" = "120s", session.ttl as duration "TIME", Stay, NoRule: "How long a disconnected session is kept";
+    "node.timeout" = "5s", node.timeout as duration "TIME", Stay, NoRule: "Time until an unresponsive node is declared down; a killed node takes a third of this";
+    "node.isolation" = "10s", node.isolation as duration "TIME", Stay, NoRule: "Time until a node without a leader disconnects its clients";
+    "node.replace-after" = "10m", node.replace_after as duration "TIME", Stay, NoRule: "Time until an empty node may replace a dead one automatically";
+    "drain.delay" = "1s", drain.delay as duration "TIME", Stay, NoRule: "Time for the load balancer to notice a drain before clients move; extended while it polls /readyz every 2s or less";
+    "drain.window" = "10s", drain.window as duration "TIME", Stay, NoRule: "Minimum time over which clients are moved; extended while other nodes have a connection backlog";
+    "drain.deadline" = "30s", drain.deadline as duration "TIME", Stay, NoRule: "Maximum time from SIGTERM to exit";
+    "history.size" = "1000", history.size as count "N", Stay, NoRule + ClusterLimit(HistorySize): "Messages kept per room";
+    "history.ttl" = "7d", history.ttl as duration "TIME", Stay, NoRule + ClusterLimit(HistoryTtl): "How long messages are kept";
+    "history.bytes" = "4MiB", history.bytes as bytes "SIZE", Stay, NoRule + ClusterLimit(HistoryBytes): "Message bytes kept per room; if unset, the default applies per 1000 of history.size";
 } only_in_full_config {
-    "history.grace" = "0s", history_grace as duration "TIME", Stay: "Delay before a lower history limit takes effect, so that you can correct a mistake; 1d is recommended";
+    "history.grace" = "0s", history_grace as duration "TIME", Stay, NoRule: "Delay before a lower history limit takes effect, so that you can correct a mistake; 1d is recommended";
 } in_config {
-    "replay.limit" = "10000", replay.limit as count "N", Stay: "Maximum entries replayed to a recovering client";
-    "replay.bytes" = "8MiB", replay.bytes as bytes "SIZE", Stay: "Maximum bytes replayed to a recovering client";
-    "mid.window" = "10m", mid.window as duration "TIME", Stay: "How long retried messages are deduplicated";
-    "mid.per-user" = "1024", mid.per_user as count "N", Stay: "Messages remembered per user for deduplication";
-    "presence.grace" = "20s", presence.grace as duration "TIME", Stay: "Time until a disconnected user counts as offline; an explicit disconnect() skips it";
-    "presence.limit" = "1000", presence.limit as count "N", Stay: "Rooms with more members get no presence, join or leave notifications";
-    "ping.interval" = "25s", ping.interval as duration "TIME", Reconnect: "Client ping interval; must be below the load balancer's idle timeout";
-    "ping.timeout" = "20s", ping.timeout as duration "TIME", Reconnect: "How long a client has to answer a ping";
-    "limits.text" = "64KiB", limits.text as bytes "SIZE", Recheck: "Maximum message size: text and other fields, as JSON";
-    "limits.packet" = "", limits.packet as bytes_or_none "SIZE", Reconnect: "Maximum client packet size, like maxHttpBufferSize; if unset, 1MB or whatever limits.text requires";
-    "limits.rooms-per-user" = "1000", limits.rooms_per_user as count "N", Stay: "Room memberships per user, excluding direct conversations";
-    "limits.sessions-per-user" = "32", limits.sessions_per_user as count "N", Stay: "Disconnected sessions kept per user; the oldest is evicted first";
-    "limits.connections-per-user" = "1000", limits.connections_per_user as count "N", Reconnect: "Connections per user and namespace; more are refused";
-    "limits.connections" = "20000", limits.connections as count "N", Recheck: "Connections per node; more are refused";
-    "limits.connections-per-address" = "12000", limits.connections_per_address as count "N", Recheck: "Connections per client address and node; IPv6 addresses are grouped by /64";
-    "limits.handshakes" = "5000", limits.handshakes as count "N", Stay: "New connections per second per node; more are queued";
-    "limits.events" = "1000", limits.events as count "N", Stay: "Events per second per connection, with bursts of ten seconds' worth, or 1000";
-    "limits.bytes" = "8MiB", limits.bytes as bytes "SIZE", Stay: "Bytes accepted per second per connection; a user may fetch stored data at four times this rate, and at least 32MiB";
-    "limits.history-per-user" = "32MiB", limits.history_per_user as bytes "SIZE", Stay: "Bytes a user may store per hour, including messages, joins and reactions";
-    "limits.idle" = "620s", limits.idle as duration "TIME", Stay: "Idle connection timeout; must exceed the load balancer's (Google Cloud: 600s)";
-    "limits.queue-bytes" = "1MiB", limits.queue_bytes as bytes "SIZE", Stay: "Bytes queued for a socket before it is disconnected";
-    "disk.warn" = "80%", disk.warn as percent "PERCENT", Stay: "Disk usage above which the node warns, unless 4 GiB are free";
-    "disk.stop" = "90%", disk.stop as percent "PERCENT", Stay: "Disk usage (10% to 99%) above which the node refuses clients, unless 4 GiB are free";
-    "log.filter" = "info", log.filter as log_filter "FILTER", Stay: "Log filter, such as info or moim=debug";
-    "log.format" = "text", log.format as log_format "text|json", Stay: "Log format";
+    "replay.limit" = "10000", replay.limit as count "N", Stay, NoRule: "Maximum entries replayed to a recovering client";
+    "replay.bytes" = "8MiB", replay.bytes as bytes "SIZE", Stay, NoRule: "Maximum bytes replayed to a recovering client";
+    "mid.window" = "10m", mid.window as duration "TIME", Stay, NoRule + ClusterLimit(MidWindow): "How long retried messages are deduplicated";
+    "mid.per-user" = "1024", mid.per_user as count "N", Stay, NoRule + ClusterLimit(MidsPerUser): "Messages remembered per user for deduplication";
+    "presence.grace" = "20s", presence.grace as duration "TIME", Stay, NoRule: "Time until a disconnected user counts as offline; an explicit disconnect() skips it";
+    "presence.limit" = "1000", presence.limit as count "N", Stay, NoRule + ClusterLimit(PresenceLimit): "Rooms with more members get no presence, join or leave notifications";
+    "ping.interval" = "25s", ping.interval as duration "TIME", Reconnect, Rule: "Client ping interval; must be below the load balancer's idle timeout";
+    "ping.timeout" = "20s", ping.timeout as duration "TIME", Reconnect, Rule: "How long a client has to answer a ping";
+    "limits.text" = "64KiB", limits.text as bytes "SIZE", Recheck, Rule: "Maximum message size: text and other fields, as JSON";
+    "limits.packet" = "", limits.packet as bytes_or_none "SIZE", Reconnect, Rule: "Maximum client packet size, like maxHttpBufferSize; if unset, 1MB or whatever limits.text requires";
+    "limits.rooms-per-user" = "1000", limits.rooms_per_user as count "N", Stay, Rule + ClusterLimit(RoomsPerUser): "Room memberships per user, excluding direct conversations";
+    "limits.sessions-per-user" = "32", limits.sessions_per_user as count "N", Stay, Rule + ClusterLimit(SessionsPerUser): "Disconnected sessions kept per user; the oldest is evicted first";
+    "limits.connections-per-user" = "1000", limits.connections_per_user as count "N", Reconnect, Rule: "Connections per user and namespace; more are refused";
+    "limits.connections" = "20000", limits.connections as count "N", Recheck, Rule: "Connections per node; more are refused";
+    "limits.connections-per-address" = "12000", limits.connections_per_address as count "N", Recheck, Rule: "Connections per client address and node; IPv6 addresses are grouped by /64";
+    "limits.handshakes" = "5000", limits.handshakes as count "N", Stay, Rule: "New connections per second per node; more are queued";
+    "limits.events" = "1000", limits.events as count "N", Stay, Rule: "Events per second per connection, with bursts of ten seconds' worth, or 1000";
+    "limits.bytes" = "8MiB", limits.bytes as bytes "SIZE", Stay, Rule: "Bytes accepted per second per connection; a user may fetch stored data at four times this rate, and at least 32MiB";
+    "limits.history-per-user" = "32MiB", limits.history_per_user as bytes "SIZE", Stay, Rule: "Bytes a user may store per hour, including messages, joins and reactions";
+    "limits.idle" = "620s", limits.idle as duration "TIME", Stay, Rule: "Idle connection timeout; must exceed the load balancer's (Google Cloud: 600s)";
+    "limits.queue-bytes" = "1MiB", limits.queue_bytes as bytes "SIZE", Stay, Rule: "Bytes queued for a socket before it is disconnected";
+    "disk.warn" = "80%", disk.warn as percent "PERCENT", Stay, NoRule: "Disk usage above which the node warns, unless 4 GiB are free";
+    "disk.stop" = "90%", disk.stop as percent "PERCENT", Stay, NoRule: "Disk usage (10% to 99%) above which the node refuses clients, unless 4 GiB are free";
+    "log.filter" = "info", log.filter as log_filter "FILTER", Stay, NoRule: "Log filter, such as info or moim=debug";
+    "log.format" = "text", log.format as log_format "text|json", Stay, NoRule: "Log format";
 } only_in_full_config {
-    "backend.url" = "", backend.url as text "URL", Stay: "URL that receives backend.check and backend.forward events";
-    "backend.check" = "", backend.check as list "EVENT,…", Stay: "Events that your backend allows, refuses or changes first: any of message, edit, react and join";
-    "backend.forward" = "", backend.forward as list "EVENT,…", Stay: "Events that your backend handles; its response is the client's ack";
-    "backend.secret-file" = "", backend.secret_file as list "FILE,…", Stay: "Secret from \"moim token secret\" for signing requests to backend.url and webhook.url; reloaded on change. Each file adds a signature";
-    "backend.headers-file" = "", backend.headers_file as path_or_none "FILE", Stay: "Headers sent to backend.url, hook.url and webhook.url, one per line, such as \"Authorization: Bearer TOKEN\"; reloaded on change";
-    "webhook.url" = "", webhook.url as text "URL", Stay: "URL that receives cluster events, in order and at least once";
-    "webhook.events" = "", webhook.events as list "TYPE,…", Stay: "Event types to deliver, such as message,edited,deleted [default: all except session and node events]";
-    "webhook.timeout" = "15s", webhook.timeout as duration "TIME", Stay: "Timeout for requests to webhook.url";
-    "webhook.backlog" = "256MiB", webhook.backlog as bytes "SIZE", Stay: "Maximum size of undelivered events; the oldest are dropped first";
-    "webhook.headers-file" = "", webhook.headers_file as path_or_none "FILE", Stay: "Replaces backend.headers-file for webhook.url";
-    "workers.namespaces" = "", workers.namespaces as list "NS,…", Recheck: "Namespaces served by your Socket.IO app: names, patterns such as /t/{tenant}, or * for all. Without auth, the built-in chat is off";
-    "workers.timeout" = "1m", workers.timeout as duration "TIME", Stay: "How long a client waits for a worker before it must reconnect";
-    "workers.backlog" = "256MiB", workers.backlog as bytes "SIZE", Stay: "Event bytes queued for workers per node; clients that send more must reconnect";
+    "backend.url" = "", backend.url as text "URL", Stay, Rule: "URL that receives backend.check and backend.forward events";
+    "backend.check" = "", backend.check as list "EVENT,…", Stay, Rule + Broadcast + PermissiveDefault: "Events that your backend allows, refuses or changes first: any of message, edit, react and join";
+    "backend.forward" = "", backend.forward as list "EVENT,…", Stay, Rule + Broadcast: "Events that your backend handles; its response is the client's ack";
+    "backend.secret-file" = "", backend.secret_file as list "FILE,…", Stay, Rule: "Secret from \"moim token secret\" for signing requests to backend.url and webhook.url; reloaded on change. Each file adds a signature";
+    "backend.headers-file" = "", backend.headers_file as path_or_none "FILE", Stay, Rule: "Headers sent to backend.url, hook.url and webhook.url, one per line, such as \"Authorization: Bearer TOKEN\"; reloaded on change";
+    "webhook.url" = "", webhook.url as text "URL", Stay, NoRule: "URL that receives cluster events, in order and at least once";
+    "webhook.events" = "", webhook.events as list "TYPE,…", Stay, NoRule: "Event types to deliver, such as message,edited,deleted [default: all except session and node events]";
+    "webhook.timeout" = "15s", webhook.timeout as duration "TIME", Stay, NoRule: "Timeout for requests to webhook.url";
+    "webhook.backlog" = "256MiB", webhook.backlog as bytes "SIZE", Stay, NoRule: "Maximum size of undelivered events; the oldest are dropped first";
+    "webhook.headers-file" = "", webhook.headers_file as path_or_none "FILE", Stay, NoRule: "Replaces backend.headers-file for webhook.url";
+    "workers.namespaces" = "", workers.namespaces as list "NS,…", Recheck, Rule + Broadcast: "Namespaces served by your Socket.IO app: names, patterns such as /t/{tenant}, or * for all. Without auth, the built-in chat is off";
+    "workers.timeout" = "1m", workers.timeout as duration "TIME", Stay, NoRule: "How long a client waits for a worker before it must reconnect";
+    "workers.backlog" = "256MiB", workers.backlog as bytes "SIZE", Stay, NoRule: "Event bytes queued for workers per node; clients that send more must reconnect";
 }}
 
 /// The configuration with all defaults.

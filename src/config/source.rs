@@ -115,8 +115,7 @@ impl Settings {
     }
 
     /// Reads the `MOIM_…` variables. An empty one counts as not set, because tools that compose environments often
-    /// cannot leave a variable out. An empty one of `ACCESS_CONTROL_SETTINGS` is refused, because its default is more
-    /// permissive than a value.
+    /// cannot leave a variable out. An empty one is refused if its default is more permissive than a value.
     pub fn environment(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Result<Self, Problem> {
         let is_ours = |(name, text): &(String, String)| {
             is_setting_env_var(name) && !(name == "MOIM_ADMIN" && is_admin_value_for_cli(text))
@@ -129,7 +128,7 @@ impl Settings {
             })?;
             // `docker --env-file` keeps quotes, and a file with Windows line ends adds a carriage return.
             let text = user_file::unquoted(&text);
-            if text.is_empty() && ACCESS_CONTROL_SETTINGS.contains(&key.name) {
+            if text.is_empty() && key.has_role(keys::Role::PermissiveDefault) {
                 return Err(Problem::new(format!(
                     "{name} is empty, and its default is permissive: set a value, or unset the variable"
                 )));
@@ -242,7 +241,7 @@ fn apply_flags<C: 'static>(
 fn apply_typed_text<C>(config: &mut C, key: &Key<C>, text: &str, origin: &str) -> Result<(), Problem> {
     let text = match text {
         _ if !key.many => Ok(text),
-        "[]" if ACCESS_CONTROL_SETTINGS.contains(&key.name) => {
+        "[]" if key.has_role(keys::Role::PermissiveDefault) => {
             Err("[] may mean all or none; give it a value, or leave it out for the default".to_owned())
         }
         "[]" => Ok(""),
@@ -302,18 +301,6 @@ fn line_column(text: &str, offset: usize) -> String {
     let column = before.rsplit('\n').next().unwrap_or_default().chars().count() + 1;
     format!("{line}:{column}")
 }
-
-/// Settings that limit who may connect, and what clients may do.
-const ACCESS_CONTROL_SETTINGS: [&str; 8] = [
-    "backend.check",
-    "can",
-    "jwt.issuer",
-    "origins",
-    "peer-tls.ca",
-    "peer-tls.names",
-    "rights.namespaces",
-    "rights.rooms",
-];
 
 /// Variables that are not settings. The first names the configuration file, scripts and container files use the next
 /// three, and CLI commands and workers read the others.

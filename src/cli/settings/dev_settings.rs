@@ -6,25 +6,9 @@ use clap::ValueEnum;
 
 use crate::config::{
     Origin, Problem, Settings,
-    keys::{self, FULL_KEYS},
+    keys::{self, FULL_KEYS, Role},
 };
 
-/// Settings and sections that `moim dev` chooses for each node, or with which it could not reach them.
-const RESERVED: [&str; 13] = [
-    "name",
-    "data",
-    "client",
-    "admin",
-    "advertise-admin",
-    "admin-tokens-file",
-    "peer",
-    "advertise-peer",
-    "join",
-    "expect",
-    "proxy-protocol",
-    "tls",
-    "admin-tls",
-];
 /// Settings for a short drain: the balancer checks five times a second, and nobody wants to wait after Ctrl-C.
 const QUICK_DRAIN: [(&str, &str); 3] = [("drain.delay", "200ms"), ("drain.window", "2s"), ("drain.deadline", "6s")];
 
@@ -63,13 +47,13 @@ impl DevMode {
 }
 
 fn refuse_reserved(settings: &Settings) -> Result<(), Problem> {
-    let is_reserved = |name: &&str| RESERVED.contains(&name.split_once('.').map_or(*name, |(section, _)| section));
     let describe = |name| match settings.origin(name)? {
         // `MOIM_ADMIN` is tolerated, because it also tells commands where the cluster is.
         Origin::Variable(_) if name == "admin" => None,
         origin => Some(format!("{name} ({origin})")),
     };
-    let given: Vec<_> = FULL_KEYS.iter().map(|key| key.name).filter(is_reserved).filter_map(describe).collect();
+    let given: Vec<_> =
+        FULL_KEYS.iter().filter(|key| key.has_role(Role::SetByDev)).filter_map(|key| describe(key.name)).collect();
     if given.is_empty() {
         return Ok(());
     }

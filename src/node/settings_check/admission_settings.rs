@@ -8,32 +8,15 @@ use std::{
 
 use crate::{
     auth::Authenticator,
-    config::{FullConfig, keys},
+    config::{
+        FullConfig,
+        keys::{FULL_KEYS, Role},
+    },
     peer::PeerNotice,
     socketio::{Hub, TargetNodes},
 };
 use parking_lot::Mutex;
 
-/// Settings that are compared by their text. Addresses are not among them, because they may hold a secret.
-const COMPARED_ACCESS_SETTINGS: [&str; 17] = [
-    "auth",
-    "can",
-    "user-info",
-    "jwt.issuer",
-    "jwt.audience",
-    "jwt.leeway",
-    "jwt.guests",
-    "hook.headers",
-    "hook.keep",
-    "backend.check",
-    "backend.forward",
-    "rights.namespaces",
-    "rights.rooms",
-    "rights.read",
-    "origins",
-    "path",
-    "workers.namespaces",
-];
 /// Setting whose keys are compared by a fingerprint: the files may have different names.
 const JWT_KEYS_SETTING: &str = "jwt.keys";
 /// Minimum interval between two broadcasts of the settings.
@@ -44,7 +27,6 @@ const DIFFERENCES_TTL: Duration = SETTINGS_BROADCAST_INTERVAL.saturating_mul(3);
 
 /// Result of the comparison with the last broadcast of another node.
 struct PeerDifferences {
-    settings: Vec<(String, String)>,
     found: Vec<String>,
     /// True if the broadcast before had the same differences. Keys are rotated on one node after the other, so a difference
     /// that is seen once gets no warning.
@@ -88,11 +70,6 @@ impl AccessSettingsChecker {
         self.differences.lock().values().map(|peer| !peer.found.is_empty()).max()
     }
 
-    /// The settings that the node with this name has broadcast last.
-    pub(crate) fn settings_of(&self, node: &str) -> BTreeMap<String, String> {
-        self.differences.lock().get(node).iter().flat_map(|peer| peer.settings.clone()).collect()
-    }
-
     /// A warning for each node whose settings differ from this one's.
     pub fn warnings(&self) -> Vec<String> {
         self.differences.lock().iter().filter_map(|(node, peer)| peer.warning(node)).collect()
@@ -117,12 +94,7 @@ impl AccessSettingsChecker {
         let mut differences = self.differences.lock();
         let before = differences.get(&node).filter(|before| before.found == found);
         let was_logged = before.is_some_and(|before| before.is_repeated);
-        let peer = PeerDifferences {
-            settings: theirs.to_vec(),
-            found,
-            is_repeated: before.is_some(),
-            received_at: Instant::now(),
-        };
+        let peer = PeerDifferences { found, is_repeated: before.is_some(), received_at: Instant::now() };
         if !was_logged && let Some(warning) = peer.warning(&node) {
             tracing::warn!("{warning}");
         }
@@ -131,7 +103,7 @@ impl AccessSettingsChecker {
 }
 
 fn comparable_access_settings(config: &FullConfig, auth: &Authenticator) -> Vec<(String, String)> {
-    let compared = COMPARED_ACCESS_SETTINGS.iter().filter_map(|name| keys::find_full(name).ok());
+    let compared = FULL_KEYS.iter().filter(|key| key.has_role(Role::Broadcast));
     let shown = compared.map(|key| (key.name.to_owned(), (key.show)(config)));
     shown.chain([(JWT_KEYS_SETTING.to_owned(), auth.fingerprint())]).collect()
 }
@@ -145,7 +117,6 @@ mod tests {
     fn node_with_different_rights_is_detected() {
         let (own, access) = (FullConfig::default(), AccessSettingsChecker::default());
         let auth = Authenticator::open(&own).unwrap();
-        assert_eq!(comparable_access_settings(&own, &auth).len(), COMPARED_ACCESS_SETTINGS.len() + 1);
         let compare = |rooms: &str| {
             let rights = Rights { rooms: vec![rooms.to_owned()], ..own.rights.clone() };
             access.compare_with_peer(
