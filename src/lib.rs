@@ -62,6 +62,7 @@ mod cli;
 #[doc(hidden)]
 pub mod client;
 pub mod config;
+mod deploy;
 #[cfg(doc)]
 #[doc = include_str!("docs/develop/design.md")]
 pub mod design {}

@@ -69,6 +69,13 @@ pub struct Identity {
     pub info: Option<String>,
 }
 
+/// A token whose signature is valid, although its claims may not be.
+pub(crate) struct SignedToken {
+    pub user: User,
+    /// Its issuer and audience.
+    pub kind: String,
+}
+
 /// All claims of a token.
 struct Claims<'a>(RawJsonObject<'a>);
 
@@ -186,6 +193,14 @@ impl ClaimRules {
             key: *key,
             info: extract_user_info(&claims.0, published.as_deref()),
         })
+    }
+
+    pub(super) fn describe(&self, signed: &SignatureCheckedClaims) -> Option<SignedToken> {
+        let claims = Claims(RawJsonObject::read(std::str::from_utf8(&signed.json).ok()?)?);
+        let user = |name| User::new(&parse_user_name(&claims.get(name).ok()??)?);
+        let kind = ["iss", "aud", "client_id", "azp"].map(|name| claims.0.get_non_null(name).unwrap_or_default());
+        // `jwt.user-claim` may be the setting that is wrong.
+        Some(SignedToken { user: user(&self.names.user).or_else(|| user("sub"))?, kind: kind.join(",") })
     }
 
     fn accepts_audience(&self, aud: &Value) -> bool {

@@ -11,7 +11,10 @@
 
 use std::{
     net::IpAddr,
-    sync::Arc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
@@ -33,7 +36,7 @@ use crate::{
         failure_streak::FailureStreak,
         response::{is_app_refusal, refusal_message},
     },
-    config::{Config, backend_urls},
+    config::{Config, backend_urls, comparison::fingerprint},
     json::RawJsonObject,
     limits::{address_quota::ip_to_quota_network, log_throttle::LogThrottle},
 };
@@ -56,6 +59,9 @@ pub struct AuthHookClient {
     pub(crate) endpoint: Endpoint,
     headers: Vec<HeaderName>,
     cache_ttl: Duration,
+    url_fingerprint: String,
+    /// True once the backend has admitted a client of this process.
+    has_admitted: AtomicBool,
     rights: Arc<Rights>,
     /// Name of the field that other users may see.
     info_field: Option<String>,
@@ -164,6 +170,9 @@ struct CachedAuthHookResponse {
     at: u64,
     /// Hash of the data that the client had sent.
     of: Vec<u8>,
+    /// Fingerprint of the `hook.url` that has responded. Earlier versions store none.
+    #[serde(default)]
+    by: Option<String>,
     answer: AuthHookResponse,
 }
 
@@ -176,6 +185,8 @@ impl AuthHookClient {
             endpoint: Endpoint::open("hook.url", &config.hook.url, config.hook.timeout, HOOK_CONCURRENCY_MAX)?,
             headers,
             cache_ttl: config.hook.keep,
+            url_fingerprint: fingerprint(&config.hook.url),
+            has_admitted: AtomicBool::new(false),
             rights,
             info_field: config.user_info.clone(),
             outage: Mutex::default(),
@@ -205,7 +216,9 @@ impl AuthHookClient {
         let known = match (known, cached) {
             (Some(known), Some(cached)) => {
                 let is_fresh = now < Duration::from_secs(cached.at).saturating_add(self.cache_ttl);
-                if cached.of == request_hash && (is_fresh || self.is_backend_down()) {
+                // The responses of a former `hook.url` would hide that the new one refuses everybody.
+                let is_own = cached.by.is_none_or(|by| by == self.url_fingerprint) || self.has_admitted.load(Relaxed);
+                if cached.of == request_hash && (is_fresh && is_own || self.is_backend_down()) {
                     return Ok(known);
                 }
                 Some(known)
@@ -224,7 +237,9 @@ impl AuthHookClient {
         );
         match result {
             Ok(Ok((identity, response))) => {
-                let cached = CachedAuthHookResponse { at: now.as_secs(), of: request_hash, answer: response };
+                self.has_admitted.store(true, Relaxed);
+                let by = Some(self.url_fingerprint.clone());
+                let cached = CachedAuthHookResponse { at: now.as_secs(), of: request_hash, by, answer: response };
                 Ok(AuthHookAdmission { identity, note: serde_json::to_vec(&cached).ok() })
             }
             Ok(Err(reason)) => Err(AuthHookDenial::Final(reason)),

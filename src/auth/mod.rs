@@ -293,6 +293,11 @@ impl TokenVerifier {
         let wall = now();
         self.rules.check_with_two_clocks(&self.keys.verify_token(token).await?, [time, wall])
     }
+
+    /// Reads a token with a valid signature, without checking its claims.
+    pub(crate) async fn signed_token(&self, token: &str) -> Option<claims::SignedToken> {
+        self.rules.describe(&self.keys.verify_token(token).await.ok()?)
+    }
 }
 
 /// Wall clock of this machine since the Unix epoch, as tokens count time. A node uses the cluster's time, which does

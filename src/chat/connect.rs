@@ -17,7 +17,7 @@
 //! | `identity`, `authenticate` | reads the identity that the client claims, and verifies it |
 //! | `user_limit` | the limit on the connections of one user |
 //! | `admission` | runs the application's admission checks |
-//! | `refused_sessions` | counts refusals, and delays that of a client with a session during a deploy |
+//! | `denial` | counts a refusal |
 //! | `attach_session` | opens a session, or resumes the client's earlier one |
 //! | `replay` | encodes the events that a returning client missed |
 //! | `inherited_seats` | sessions that are inherited with their connection in an upgrade in place |
@@ -25,9 +25,9 @@
 mod admission;
 mod attach_session;
 mod authenticate;
+mod denial;
 mod identity;
 mod inherited_seats;
-pub(super) mod refused_sessions;
 mod replay;
 mod user_limit;
 
@@ -51,13 +51,14 @@ use self::{
 use super::{
     Chat,
     app::{SocketHandlers, admission_check::AdmittedData, socket_handlers::ConnectPhase},
-    request::event_queue,
+    request::{event_queue, write_witness::Writer},
     wire::{
         refusal::{self, ChatRefusal},
         server_events,
     },
 };
 use crate::{
+    auth::AuthMode,
     limits::outcomes::ClientCause,
     session::{
         connect::{Admission, Connect, ConnectReply},
@@ -101,7 +102,7 @@ impl AdmissionOutcome {
 
 impl Admission for Chat {
     async fn admit(&self, connect: &Connect<'_>, auth: Option<Box<RawValue>>) -> Result<(), ConnectRefusal> {
-        let client = self.authenticate_and_check(&connect.socket, auth).await;
+        let client = self.authenticate_and_check(connect, auth).await;
         if self.sessions.stopping.is_cancelled() {
             return Err(ConnectRefusal::Cut);
         }
@@ -177,9 +178,32 @@ impl Chat {
         if client.guest {
             socket.extensions.insert(self.growth.bind_guest(&seat.user, transport.client_address().ip()));
         }
-        event_queue::register_socket_handlers(self, socket, transport, seat.clone(), client.rights.clone());
+        let writer = self.record_admission(client, &session);
+        event_queue::register_socket_handlers(self, socket, transport, seat.clone(), client.rights.clone(), writer);
         AdmissionOutcome::Seat(session).store_in(socket);
         Ok(())
+    }
+
+    /// Adds an admitted client to the node's evidence, and decides how its messages count.
+    fn record_admission(&self, client: &IdentifiedClient, session: &SessionAwaitingSocket) -> Writer {
+        let AttachedSeat { seat, transport_loss, .. } = &session.attached;
+        if session.reply == ConnectReply::Suppressed {
+            let is_stale = self.sessions.evidence.lock().inherited_rights_are_stale;
+            return if is_stale { Writer::Stale } else { Writer::Returning };
+        }
+        // The seat has only the rooms that the client's rights allow.
+        let is_member = || self.store.read(|state| !state.rooms_of_user(&seat.ns, &seat.user).is_empty());
+        let is_returning = transport_loss.is_some() || !seat.rooms.is_empty() || is_member();
+        // A node that admits only guests has not shown that it accepts any token.
+        if client.guest && !is_returning {
+            return Writer::NewGuest;
+        }
+        self.sessions.evidence.lock().connects.record_served(&seat.user);
+        match self.auth.mode {
+            _ if is_returning => Writer::Returning,
+            AuthMode::Open => Writer::Unverified,
+            AuthMode::Tokens(_) | AuthMode::Hook(_) => Writer::Authenticated,
+        }
     }
 
     /// Adds the reason to the CONNECT_ERROR that socketioxide writes for a refusal.

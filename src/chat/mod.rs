@@ -117,7 +117,6 @@ pub struct ChatState {
     pub(crate) hooks: Option<EventHooks>,
     pub settings: ChatSettings,
     pub(crate) text_type: TextType,
-    pub(crate) refused_sessions: connect::refused_sessions::RefusedSessions,
     pub(crate) user_pattern_warnings: delivery::user_patterns::UserPatternWarnings,
 
     // The remaining fields are handles of the parts of `sessions`. They stay here because released versions have made them public.

@@ -13,6 +13,7 @@
 //! | `backend_hooks`, `backend_payloads` | has the application's backend check or handle an event; the JSON of these requests |
 //! | `queries`, `read_marks`, `token_renewal`, `store_profile` | the actions that are more than one command |
 //! | `ack_body`, `ack_writer` | the content of a command's ack; writes acks and `moim:error` events |
+//! | `write_witness` | records whether a user's messages are stored, for the check of a deploy |
 
 mod access_checks;
 mod ack_body;
@@ -26,6 +27,7 @@ mod queries;
 pub mod read_marks;
 mod store_profile;
 mod token_renewal;
+pub(super) mod write_witness;
 
 use std::{sync::Arc, time::Instant};
 

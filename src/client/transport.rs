@@ -251,9 +251,6 @@ impl Transport {
 
     /// Counts packets and bytes that were read. Returns the delay before the next read, if the client sends too fast.
     pub(super) fn count_received(&self, packets: usize, bytes: usize) -> Option<Duration> {
-        if packets > 0 {
-            self.record_arrival();
-        }
         self.0.rate_limiter.record_read(packets, bytes, Instant::now())
     }
 

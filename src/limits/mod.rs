@@ -10,6 +10,7 @@
 //! | `outcomes` | counts the clients and events that are accepted and refused, by cause |
 //! | `prune_schedule` | decides when a table of rate meters is pruned |
 //! | `rate` | rate limits: an amount per second, and a burst |
+//! | `usual_handshake` | counts the refusals of handshakes that look like those of most clients |
 
 pub mod address_quota;
 pub mod capacity;
@@ -19,3 +20,4 @@ pub mod log_throttle;
 pub mod outcomes;
 pub(crate) mod prune_schedule;
 pub(crate) mod rate;
+pub(crate) mod usual_handshake;

@@ -3,7 +3,6 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    iter::Sum,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering::Relaxed},
@@ -11,11 +10,12 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moim_raft::command::User;
 use parking_lot::Mutex;
 use prometheus::{IntCounter, IntCounterVec, Opts, core::Collector};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+
+use super::usual_handshake::HandshakeWatch;
 
 /// Time for which an outcome counts as recent.
 pub const RECENT_WINDOW: Duration = Duration::from_secs(60);
@@ -97,7 +97,7 @@ pub(crate) mod cause {
     pub const PATH: &str = "path";
     /// The client has waited while no worker was ready.
     pub const NO_WORKER: &str = "no_worker";
-    /// The client got no reply for any other reason.
+    /// The client's CONNECT got no reply for any other reason.
     pub const NO_REPLY: &str = "no_reply";
 }
 
@@ -168,12 +168,6 @@ impl Outcomes {
         *self.refused.entry(cause.to_owned()).or_default() += count;
     }
 
-    fn add(&self, other: &Self) -> Self {
-        let mut sum = Self { accepted: self.accepted + other.accepted, ..self.clone() };
-        other.refused.iter().for_each(|(cause, count)| sum.add_refusals(cause, *count));
-        sum
-    }
-
     fn since(&self, earlier: &Self) -> Self {
         let growth = |(cause, count): (&String, &u64)| (cause.clone(), count - earlier.refused_for(cause));
         let refused = self.refused.iter().map(growth).filter(|(_, count)| *count > 0).collect();
@@ -193,45 +187,14 @@ pub struct NodeOutcomes {
     pub events: Outcomes,
 }
 
-/// The outcomes by which nodes compare themselves.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Tally {
-    #[serde(flatten)]
-    pub node: NodeOutcomes,
-    pub messages: Outcomes,
-    pub joins: Outcomes,
-}
-
-impl Tally {
-    /// The tally of a report that does not tell events apart. Forbidden events are mostly joins.
-    pub fn estimate(node: &NodeOutcomes) -> Self {
-        let mut messages = node.events.clone();
-        messages.refused.retain(|cause, _| cause != "forbidden" && cause != "unknown_event");
-        Self { node: node.clone(), messages, joins: node.events.clone() }
+impl NodeOutcomes {
+    fn since(&self, earlier: &Self) -> Self {
+        Self {
+            clients: self.clients.since(&earlier.clients),
+            sessions: self.sessions.since(&earlier.sessions),
+            events: self.events.since(&earlier.events),
+        }
     }
-
-    fn combine(&self, other: &Self, combine: fn(&Outcomes, &Outcomes) -> Outcomes) -> Self {
-        let node = NodeOutcomes {
-            clients: combine(&self.node.clients, &other.node.clients),
-            sessions: combine(&self.node.sessions, &other.node.sessions),
-            events: combine(&self.node.events, &other.node.events),
-        };
-        Self { node, messages: combine(&self.messages, &other.messages), joins: combine(&self.joins, &other.joins) }
-    }
-}
-
-impl Sum for Tally {
-    fn sum<I: Iterator<Item = Self>>(all: I) -> Self {
-        all.fold(Self::default(), |sum, next| sum.combine(&next, Outcomes::add))
-    }
-}
-
-/// The outcomes of one kind of event. Consecutive refusals of one user count once, so that no single user can fail a node.
-#[derive(Debug, Default)]
-struct UserOutcomes {
-    outcomes: Outcomes,
-    last_refused: Option<User>,
 }
 
 /// The counters of a node. Cheap to clone.
@@ -247,11 +210,10 @@ struct OutcomeCountersInner {
     received_events: IntCounter,
     refused_events: IntCounterVec,
     sessions: Mutex<Outcomes>,
-    messages: Mutex<UserOutcomes>,
-    joins: Mutex<UserOutcomes>,
+    handshakes: HandshakeWatch,
     last_admission: Mutex<Option<Instant>>,
     /// Earlier totals, the oldest first.
-    samples: Mutex<VecDeque<(Instant, Tally)>>,
+    samples: Mutex<VecDeque<(Instant, NodeOutcomes)>>,
 }
 
 impl Default for OutcomeCountersInner {
@@ -272,10 +234,9 @@ impl Default for OutcomeCountersInner {
             refused_events: by_cause("moim_events_refused_total", "Client events refused, by cause."),
             has_lacked_worker: AtomicBool::new(false),
             sessions: Mutex::default(),
-            messages: Mutex::default(),
-            joins: Mutex::default(),
+            handshakes: HandshakeWatch::default(),
             last_admission: Mutex::default(),
-            samples: Mutex::new(VecDeque::from([(Instant::now(), Tally::default())])),
+            samples: Mutex::new(VecDeque::from([(Instant::now(), NodeOutcomes::default())])),
         }
     }
 }
@@ -309,21 +270,8 @@ impl OutcomeCounters {
         self.0.refused_events.with_label_values(&[event_cause(code)]).inc();
     }
 
-    /// Adds an event to the [`Tally`] if it is a message or a join. The error is the code of its refusal.
-    pub(crate) fn tally_event(&self, name: &str, user: &User, result: Result<(), &str>) {
-        let mut counted = match name {
-            "message" => self.0.messages.lock(),
-            "join" => self.0.joins.lock(),
-            _ => return,
-        };
-        match result {
-            Ok(()) => counted.outcomes.accepted += 1,
-            Err(_) if counted.last_refused.as_ref() == Some(user) => {}
-            Err(code) => {
-                counted.outcomes.add_refusals(event_cause(code), 1);
-                counted.last_refused = Some(user.clone());
-            }
-        }
+    pub(crate) fn handshakes(&self) -> &HandshakeWatch {
+        &self.0.handshakes
     }
 
     /// Time since a client was last admitted. `None` if this process has admitted none.
@@ -333,10 +281,6 @@ impl OutcomeCounters {
 
     /// The outcomes of the last [`RECENT_WINDOW`]. Call it periodically, because it also takes the samples.
     pub fn recent(&self, now: Instant) -> NodeOutcomes {
-        self.recent_tally(now).node
-    }
-
-    pub(crate) fn recent_tally(&self, now: Instant) -> Tally {
         // The totals are read under the lock, so that no sample is newer than they are.
         let mut samples = self.0.samples.lock();
         let totals = self.totals();
@@ -347,11 +291,11 @@ impl OutcomeCounters {
             samples.pop_front();
         }
         let (_, oldest) = &samples[0];
-        totals.combine(oldest, Outcomes::since)
+        totals.since(oldest)
     }
 
     /// The outcomes since the node's start.
-    pub(crate) fn totals(&self) -> Tally {
+    pub(crate) fn totals(&self) -> NodeOutcomes {
         let counts = |counter: &IntCounterVec, causes: &mut dyn Iterator<Item = &str>| -> BTreeMap<String, u64> {
             let all = causes.map(|cause| (cause, counter.with_label_values(&[cause]).get()));
             all.filter(|(_, count)| *count > 0).map(|(cause, count)| (cause.to_owned(), count)).collect()
@@ -361,15 +305,14 @@ impl OutcomeCounters {
         let mut client_causes = ClientCause::ALL.iter().map(|cause| cause.as_str()).chain(unserved);
         let clients = counts(&self.0.refused_clients, &mut client_causes);
         let events = counts(&self.0.refused_events, &mut EVENT_CAUSES.into_iter());
-        let node = NodeOutcomes {
+        NodeOutcomes {
             clients: Outcomes { accepted: self.0.admitted.get(), refused: clients },
             sessions: self.0.sessions.lock().clone(),
             events: Outcomes {
                 accepted: self.0.received_events.get().saturating_sub(events.values().sum()),
                 refused: events,
             },
-        };
-        Tally { node, messages: self.0.messages.lock().outcomes.clone(), joins: self.0.joins.lock().outcomes.clone() }
+        }
     }
 
     /// The counters for a registry of Prometheus.
@@ -387,8 +330,8 @@ impl OutcomeCounters {
 }
 
 /// A code that is not one of moim's own counts as the application's, which bounds the labels.
-fn event_cause(code: &str) -> &str {
-    if EVENT_CAUSES.contains(&code) { code } else { APPLICATION_EVENT_CAUSE }
+pub(crate) fn event_cause(code: &str) -> &'static str {
+    EVENT_CAUSES.into_iter().find(|cause| *cause == code).unwrap_or(APPLICATION_EVENT_CAUSE)
 }
 
 #[cfg(test)]
@@ -405,15 +348,6 @@ mod tests {
         let later = counters.recent(start + RECENT_WINDOW + SAMPLE_INTERVAL);
         assert_eq!((later.clients, later.sessions.accepted), (Outcomes { accepted: 1, refused: BTreeMap::new() }, 1));
         assert_eq!(counters.recent(start + RECENT_WINDOW * 2), NodeOutcomes::default());
-    }
-
-    #[test]
-    fn consecutive_refusals_of_one_user_count_once() {
-        let counters = OutcomeCounters::default();
-        for user in ["ada", "ada", "ada", "bob", "ada"] {
-            counters.tally_event("message", &User::new(user).unwrap(), Err("too_large"));
-        }
-        assert_eq!(counters.totals().messages.refused_for("too_large"), 3);
     }
 
     #[test]

@@ -13,7 +13,6 @@
 //! A drain that an operator requests is refused when another node has the cluster's one drain token, or when the quorum
 //! would be lost. A *signal* is never refused: the node drains in the same way, with or without the token.
 
-mod pace;
 pub(super) mod paced_clients;
 
 use std::{

@@ -69,7 +69,7 @@ impl LoadedSettings {
         let proxies = config.proxies()?;
         let operators = Operators::open(config.admin_tokens_file.as_deref()).map_err(Problem::new)?;
         let tls = TlsOfPorts {
-            client: config.tls.open("tls").map_err(Problem::new)?,
+            client: config.tls.open("tls").map_err(Problem::new)?.map(PortTls::with_renewal_guard),
             admin: config.admin_tls.open("admin-tls").map_err(Problem::new)?,
             peer: config.peer_tls.open().map_err(Problem::new)?,
         };

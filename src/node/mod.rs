@@ -57,6 +57,7 @@ use crate::{
         metrics::PortCertificateExpiry,
     },
     session::{Sessions, owner::Owners},
+    tls::PortTls,
     workers::Workers,
 };
 
@@ -93,6 +94,7 @@ pub struct Node {
     pub upgrade: InPlaceUpgradeState,
     /// Certificates of the ports that have one.
     pub certificates: Vec<PortCertificateExpiry>,
+    pub(crate) client_tls: Option<PortTls>,
     pub started_at: Instant,
     pub(crate) service: ServiceMonitor,
     pub(crate) access_check: AccessSettingsChecker,

@@ -1,27 +1,35 @@
 //! Collects a node's [`ServiceStatus`], and acts on it: the node withdraws if it cannot serve clients.
 
 use std::{
-    sync::OnceLock,
+    collections::BTreeSet,
+    sync::{
+        OnceLock,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
     time::{Duration, Instant},
 };
 
-use moim_raft::NodeId;
+use moim_raft::{NodeId, command::User};
 use parking_lot::Mutex;
 
 use super::Node;
 use crate::{
     auth::AuthMode,
     config::comparison,
-    limits::outcomes::{ClientCause, cause},
+    deploy::{
+        other_node::{OtherNode, ReportedBaseline},
+        verdict::{InheritedVerdict, Judge, OwnNode, Verdict},
+        withdrawal::{describe_withdrawal, withdrawal_cause},
+    },
+    limits::{
+        outcomes::cause,
+        usual_handshake::{UsualHandshake, most_common, origin_of, path_of},
+    },
     observe::{
         metrics::PortCertificateExpiry,
-        service::{
-            Certainty, ServiceProblem, ServiceStatus, problem_kind,
-            restrictions::Restrictions,
-            verdict::{Judge, OwnNode},
-            withdrawal::{OtherNode, withdrawal_reason},
-        },
+        service::{Certainty, ServiceProblem, ServiceStatus, problem_kind},
     },
+    tls::PortTls,
 };
 
 /// Time after the hook's last failure for which the node counts as admitting nobody. A withdrawn node gets no clients, so it
@@ -31,27 +39,37 @@ const HOOK_RETRY_DELAY: Duration = Duration::from_secs(10);
 /// Time for which a node that was full keeps that problem.
 const FULL_MEMORY: Duration = Duration::from_secs(5);
 
-/// Interval at which a node retries a new hook that has never worked. It is short enough to keep the node withdrawn.
-const NEW_HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(3);
+/// Interval at which a withdrawn node retries a hook that has never worked. It is short enough to keep the node withdrawn.
+const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Time after which a client without a reply counts as not admitted.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same while no worker is ready. These clients no longer count once one is.
 const NO_WORKER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Number of clients from which a node finds its usual handshake.
+const HANDSHAKE_SAMPLE_SIZE: usize = 100;
+/// Maximum number of refused users that the log names.
+const LOGGED_USERS_MAX: usize = 10;
+
 #[derive(Default)]
 pub struct ServiceMonitor {
     /// The other nodes that have responded last. Lock it before `judge`.
     others: Mutex<Vec<OtherNode>>,
+    is_only_member: AtomicBool,
+    /// True once another node has had a certificate for the same name.
+    shares_name: AtomicBool,
     judge: Mutex<Judge>,
-    verdict: Mutex<Option<ServiceProblem>>,
+    verdict: Mutex<Option<Verdict>>,
+    /// The kinds of problems for which an operator has ended the withdrawal of this process.
+    overridden: Mutex<BTreeSet<String>>,
     settings_fingerprint: OnceLock<String>,
-    restrictions: OnceLock<Restrictions>,
 }
 
 impl ServiceMonitor {
     pub fn verdict(&self) -> Option<ServiceProblem> {
-        self.verdict.lock().clone()
+        let why = self.verdict.lock().as_ref()?.to_string();
+        Some(ServiceProblem { admits_nobody: true, ..ServiceProblem::new(problem_kind::REFUSALS, why) })
     }
 }
 
@@ -75,8 +93,31 @@ impl Node {
         }
     }
 
-    pub(crate) fn restrictions(&self) -> &Restrictions {
-        self.service.restrictions.get_or_init(|| Restrictions::of(&self.config))
+    /// The facts with which a changed node compares itself.
+    pub(crate) fn baseline(&self) -> ReportedBaseline {
+        let handshake = self.usual_handshake();
+        let evidence = self.sessions.evidence.lock();
+        ReportedBaseline {
+            refused_users: evidence.connects.recently_refused(),
+            refused_writers: evidence.messages.recently_refused(),
+            refused_token_kinds: evidence.refused_token_kinds.clone(),
+            admitted_credentials: evidence.admitted_credentials.iter().copied().collect(),
+            handshake,
+            certificate: self.client_tls.as_ref().and_then(PortTls::summary),
+            shares_name: self.service.shares_name.load(Relaxed),
+        }
+    }
+
+    fn usual_handshake(&self) -> Option<UsualHandshake> {
+        let seats = self.sessions.clients.sample_seats(HANDSHAKE_SAMPLE_SIZE);
+        let sockets: Vec<_> = seats.iter().filter_map(|seat| seat.socket()).collect();
+        Some(UsualHandshake {
+            path: most_common(sockets.iter().map(|socket| path_of(&socket.req_parts().uri)))?,
+            origin: most_common(sockets.iter().map(|socket| origin_of(&socket.req_parts().headers)))?,
+            namespace: most_common(sockets.iter().map(|socket| socket.ns()))?.to_owned(),
+            has_tls: self.client_tls.is_some(),
+            has_proxy_header: self.config.proxy_protocol,
+        })
     }
 
     /// Records the reports of all other members. `None` stands for one that has not responded.
@@ -89,9 +130,15 @@ impl Node {
         };
         let members: Vec<_> = reports.map(|(id, report)| report.or_else(|| last_report(id))).collect();
         let are_all = members.iter().all(Option::is_some);
+        self.service.is_only_member.store(members.is_empty(), Relaxed);
         let others: Vec<_> = members.into_iter().flatten().collect();
+        if let Some(own) = self.client_tls.as_ref().and_then(PortTls::summary) {
+            let mut certificates = others.iter().filter_map(|other| other.reported_baseline()?.certificate.as_ref());
+            self.service.shares_name.fetch_or(certificates.any(|other| other.shares_name_with(&own)), Relaxed);
+        }
         let own = self.service_status();
-        self.service.judge.lock().observe(&own, &others, are_all);
+        let handshakes = self.sessions.metrics.outcomes.handshakes();
+        self.service.judge.lock().observe(&own, &others, are_all, &mut self.sessions.evidence.lock(), handshakes);
         *self.service.others.lock() = others;
     }
 
@@ -100,29 +147,62 @@ impl Node {
         let others = self.service.others.lock();
         self.update_verdict(&others);
         let own = self.service_status();
-        self.health.set_withdrawal(withdrawal_reason(&own, &others));
+        let cause = withdrawal_cause(self.store.node(), &own, &others);
+        self.health.set_withdrawal(cause.map(|cause| describe_withdrawal(&self.config.name, &own, cause)));
         let has_old_node = others.iter().any(|other| other.is_older && other.may_decide_otherwise(&own));
-        self.chat.refused_sessions.set_old_node_may_admit(has_old_node);
-        self.chat.refused_sessions.forget_old_refusals();
+        self.sessions.refusal_delay.set_old_node_may_admit(has_old_node);
+        self.sessions.refusal_delay.forget_old_refusals();
+    }
+
+    /// Ends the withdrawal for the node's present problems, until the process ends.
+    pub(crate) fn override_withdrawal(&self) {
+        for problem in self.service_problems().into_iter().filter(|problem| problem.admits_nobody) {
+            tracing::warn!("an operator has put this node into service, although: {}", problem.why);
+            self.service.overridden.lock().insert(problem.kind);
+        }
+        self.check_service();
+    }
+
+    pub(crate) fn verdict_for_successor(&self) -> Option<InheritedVerdict> {
+        let own = self.service_status();
+        self.service.verdict.lock().as_ref()?.for_successor(&own)
+    }
+
+    pub(crate) fn inherit_verdict(&self, verdict: Option<InheritedVerdict>) {
+        self.service.judge.lock().inherited = verdict;
     }
 
     fn update_verdict(&self, others: &[OtherNode]) {
         let outcomes = &self.sessions.metrics.outcomes;
         let lacks_worker = self.workers.status().is_some_and(|workers| !workers.has_ready_worker());
-        let drain = self.store.read(|state| state.drain_token());
         self.count_clients_without_reply(lacks_worker);
-        let own = OwnNode {
-            service: &self.service_status(),
-            restrictions: self.restrictions(),
-            recent: outcomes.recent_tally(Instant::now()),
-            since_start: outcomes.totals(),
-            lacks_worker,
-            has_reached_backend: self.chat.hooks.as_ref().is_some_and(|hooks| hooks.failures.has_responded()),
-            is_other_node_draining: drain.is_some_and(|token| token.node != self.store.node()),
-            uptime: self.started_at.elapsed(),
+        let service = self.service_status();
+        let certificate = self.client_tls.as_ref().and_then(PortTls::summary);
+        let found = {
+            let mut judge = self.service.judge.lock();
+            let mut evidence = self.sessions.evidence.lock();
+            evidence.connects.forget_old_refusals(Instant::now());
+            evidence.messages.forget_old_refusals(Instant::now());
+            let mut own = OwnNode {
+                service: &service,
+                evidence: &mut evidence,
+                clients: outcomes.totals().clients,
+                refused_handshakes: outcomes.handshakes().refusals(),
+                certificate: certificate.as_ref(),
+                lacks_worker,
+                has_reached_backend: self.chat.hooks.as_ref().is_some_and(|hooks| hooks.failures.has_responded()),
+                is_only_member: self.service.is_only_member.load(Relaxed),
+            };
+            judge.verdict(&mut own, others)
         };
-        let verdict = self.service.judge.lock().verdict(&own, others);
-        *self.service.verdict.lock() = verdict;
+        let is_overridden = self.service.overridden.lock().contains(problem_kind::REFUSALS);
+        let mut verdict = self.service.verdict.lock();
+        let was_judged = verdict.is_some();
+        *verdict = if is_overridden { None } else { found };
+        if !was_judged && let Some(verdict) = &*verdict {
+            let users: Vec<_> = verdict.refused_users().iter().take(LOGGED_USERS_MAX).map(User::as_str).collect();
+            tracing::warn!(?users, "this node fails its deploy check: {verdict}");
+        }
     }
 
     fn count_clients_without_reply(&self, lacks_worker: bool) {
@@ -135,41 +215,34 @@ impl Node {
         }
     }
 
-    /// Retries a hook that the old nodes do not use, so that the node stays withdrawn until it responds. Returns once it has.
-    pub(crate) async fn retry_new_hook(&self) {
+    /// Retries a hook that has never worked, so that a withdrawn node stays so until it responds. Returns once it has.
+    pub(crate) async fn retry_failed_hook(&self) {
         let AuthMode::Hook(hook) = &self.chat.auth.mode else { return };
         while !hook.failures.has_responded() {
-            tokio::time::sleep(NEW_HOOK_RETRY_INTERVAL).await;
-            if self.has_new_hook() {
+            tokio::time::sleep(HOOK_RETRY_INTERVAL).await;
+            if self.health.withdrawal().is_some() {
                 hook.retry_failed_request(self.chat.cluster_time()).await;
             }
         }
-    }
-
-    fn has_new_hook(&self) -> bool {
-        let own = self.service_status();
-        let others = self.service.others.lock();
-        let old = self.service.judge.lock().old_nodes(&own, &others);
-        let differs =
-            |old: &OtherNode| self.restrictions().is_stricter_than(&old.restrictions, ClientCause::Hook.as_str());
-        old.into_iter().any(|old| differs(old) == Some(true))
     }
 
     pub(crate) fn service_problems(&self) -> Vec<ServiceProblem> {
         let backend = self.chat.hooks.as_ref().and_then(|hooks| hooks.failures.last_failure());
         let others = [
             (problem_kind::BACKEND, backend.filter(|failure| failure.is_repeated()).map(|failure| failure.why)),
+            (problem_kind::CLIENT_CERTIFICATE, self.client_tls.as_ref().and_then(PortTls::renewal_warning)),
             (problem_kind::WEBHOOK, self.webhook.failure_warning()),
             (problem_kind::FULL, self.capacity.recent_full_reason(FULL_MEMORY)),
         ];
         let others = others.into_iter().filter_map(|(kind, why)| Some(ServiceProblem::new(kind, why?)));
         let certificates = self.certificates.iter().filter_map(certificate_problem);
-        self.authentication_problem()
-            .into_iter()
-            .chain(certificates)
-            .chain(others)
-            .chain(self.service.verdict())
-            .collect()
+        let all = self.authentication_problem().into_iter().chain(certificates).chain(others);
+        let mut problems: Vec<_> = all.chain(self.service.verdict()).collect();
+        let overridden = self.service.overridden.lock();
+        for problem in &mut problems {
+            problem.admits_nobody &= !overridden.contains(&problem.kind);
+        }
+        problems
     }
 
     pub(crate) fn authentication_problem(&self) -> Option<ServiceProblem> {

@@ -37,6 +37,7 @@ use crate::{
     },
     session::{Sessions, owner::Owners},
     socketio::{Hub, SendQueueLimit, namespaces::ServedNamespaces},
+    tls::PortTls,
     workers::Workers,
 };
 
@@ -53,13 +54,15 @@ pub(crate) struct NodeParts {
     pub handlers: Handlers,
     pub services: LoadedServices,
     pub certificates: Vec<PortCertificateExpiry>,
+    pub client_tls: Option<PortTls>,
     pub store: Store,
     pub upgrade: InPlaceUpgradeState,
 }
 
 impl Node {
     pub(crate) fn new(parts: NodeParts) -> Self {
-        let NodeParts { config, explicit_defaults, handlers, services, certificates, store, upgrade } = parts;
+        let NodeParts { config, explicit_defaults, handlers, services, certificates, client_tls, store, upgrade } =
+            parts;
         let LoadedServices { auth, credentials, hooks, webhook, operators, namespaces } = services;
         let sessions = Arc::new(new_sessions(&config, &store, &handlers, namespaces));
         let chat = new_chat(&config, &sessions, &handlers, auth, hooks);
@@ -113,6 +116,7 @@ impl Node {
             explicit_defaults,
             disk_usage: Default::default(),
             certificates,
+            client_tls,
             started_at,
             service: Default::default(),
             access_check: AccessSettingsChecker::default(),
@@ -197,7 +201,6 @@ fn new_chat(
         hooks,
         settings,
         text_type: config.text_type,
-        refused_sessions: Default::default(),
         user_pattern_warnings: Default::default(),
         store: store.clone(),
         hub: sessions.hub.clone(),

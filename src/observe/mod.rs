@@ -3,7 +3,7 @@
 //! | file | purpose |
 //! | --- | --- |
 //! | `health` | decides whether the node may get clients, and names the reason if not |
-//! | `service` | the node's problems and refusals, and their comparison with those of other nodes |
+//! | `service` | the node's report of its problems and refusals |
 //! | `metrics` | counters and times for Prometheus |
 //! | `latency_and_disk` | the numbers that matter first during an incident |
 //! | `process_usage` | CPU time, memory and files of this process |

@@ -1,20 +1,9 @@
 //! Whether a node serves its clients: its problems, and what it has accepted and refused recently.
 //!
 //! Readiness (`health`) is about the node's store. A node with a healthy store may still refuse every client, because a setting
-//! is wrong or a dependency fails. The node reports that here. A node with new settings or a new program also compares itself
-//! with the old nodes.
-//!
-//! | file | purpose |
-//! | --- | --- |
-//! | `restrictions` | decides whether a node's settings are stricter than another's |
-//! | `new_refusals` | compares the shares of clients and messages that nodes accept |
-//! | `verdict` | decides whether a changed node fails that comparison, and for how long |
-//! | `withdrawal` | decides whether a node with a problem leaves new clients to the others |
+//! is wrong or a dependency fails. The node reports that here. The `deploy` module acts on the reports.
 
 pub mod new_refusals;
-pub(crate) mod restrictions;
-pub(crate) mod verdict;
-pub(crate) mod withdrawal;
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -23,6 +12,9 @@ use crate::limits::outcomes::NodeOutcomes;
 
 /// Beginning of the reason why a node has withdrawn. An earlier version passes on only that reason, and calls the node ready.
 pub const WITHDRAWAL_TEXT: &str = "this node admits nobody";
+
+/// A dependency counts as failing if one in this many requests has failed.
+const FAILING_SHARE_DIVISOR: u64 = 10;
 
 /// A node's report of how it serves clients. The counts are those of the last minute.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -112,6 +104,12 @@ impl ServiceStatus {
     /// True if both nodes decide alike about every client and event.
     pub fn is_same_deploy(&self, other: &Self) -> bool {
         self.rules == other.rules && self.program == other.program
+    }
+
+    /// True if the dependency with this name has caused a notable share of the node's refusals, though not in a row.
+    pub(crate) fn fails_often(&self, cause: &str) -> bool {
+        let mut all = [&self.recent.clients, &self.recent.events].into_iter();
+        all.any(|it| it.refused_for(cause) > 0 && it.refused_for(cause) * FAILING_SHARE_DIVISOR >= it.accepted)
     }
 }
 

@@ -91,7 +91,7 @@ impl Node {
             marks.boxed(),
             self.health.watch_leader_silence().boxed(),
             self.run_maintenance().boxed(),
-            self.retry_new_hook().boxed(),
+            self.retry_failed_hook().boxed(),
             self.schedule_compactions().boxed(),
             self.last_backup.save_changes(&self.config.data).boxed(),
             self.workers.run().boxed(),

@@ -31,6 +31,7 @@ async fn client_that_never_takes_its_seat_is_cut() {
         explicit_defaults: Default::default(),
         handlers,
         certificates: Vec::new(),
+        client_tls: None,
         store,
         upgrade: InPlaceUpgradeState::new(true, None).0,
     });

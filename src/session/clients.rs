@@ -53,6 +53,11 @@ impl Clients {
         self.0.lock().values().cloned().collect()
     }
 
+    /// The first seats of up to `count` clients, in no particular order.
+    pub fn sample_seats(&self, count: usize) -> Vec<Arc<Seat>> {
+        self.0.lock().values().filter_map(|client| client.seats.first()).take(count).cloned().collect()
+    }
+
     pub fn contains(&self, transport: &Transport) -> bool {
         self.0.lock().contains_key(&transport.id())
     }

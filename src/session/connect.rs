@@ -12,11 +12,14 @@ use socketioxide::socket::Socket;
 use super::{
     Sessions,
     connect_error::{ConnectRefusal, TransientFailure},
+    credentials,
     inherited_seats::{InheritedSeats, PendingInheritedSeat, SeatRecord},
     resume::AttachedSeat,
 };
 use crate::{
     client::Transport,
+    deploy::evidence::Fingerprint,
+    limits::usual_handshake::{HandshakeProperty, origin_of},
     socketio::{PeerAdapter, SocketRef, SocketSink, service},
     workarounds::{
         connect_reply, connect_task_end,
@@ -52,6 +55,7 @@ pub struct Connect<'a> {
     pub transport: Transport,
     /// The pattern that matches the namespace, unless that is served under its own name.
     pub pattern: Option<&'a DynamicNamespaces<PeerAdapter>>,
+    pub credentials: Fingerprint,
 }
 
 /// The reply that an admitted client gets.
@@ -108,6 +112,13 @@ impl Sessions {
         match reply {
             ConnectReply::WithPid(pid) => {
                 self.metrics.outcomes.count_admitted_client(transport_loss.is_some());
+                if !seat.wants_offsets() {
+                    self.evidence.lock().record_credentials(connect.credentials);
+                }
+                // Whether an origin is the server's own depends on the request, so a stranger may be refused with the usual one.
+                if let Some(origin) = origin_of(&connect.socket.req_parts().headers) {
+                    self.metrics.outcomes.handshakes().dismiss(&HandshakeProperty::Origin(origin));
+                }
                 connect.set_reply(&seat.holder.sid, seat.wants_offsets().then_some(pid));
             }
             ConnectReply::Suppressed => connect.substitute_reply(Vec::new()),
@@ -137,10 +148,14 @@ pub(super) async fn run_connect_middleware(
     pattern: Option<&DynamicNamespaces<PeerAdapter>>,
 ) -> Result<(), ConnectRefusal> {
     let transport = service::transport_of_socket(&socket).ok_or(ConnectRefusal::Cut)?;
-    let connect = Connect { socket, transport, pattern };
+    let credentials = credentials::fingerprint(auth.as_deref(), &socket.req_parts().headers);
+    let connect = Connect { socket, transport, pattern, credentials };
     let result = match InheritedSeats::take(&connect.socket) {
         Some(seat) => continue_inherited_seat(owner, &connect, seat).await,
-        None => owner.admit(&connect, auth).await,
+        None => {
+            connect.transport.record_arrival();
+            owner.admit(&connect, auth).await
+        }
     };
     if let Some(pattern) = pattern
         && result.is_err()

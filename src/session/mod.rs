@@ -17,10 +17,11 @@
 //! | module | purpose |
 //! | --- | --- |
 //! | `clients` | the one list of clients and their seats |
-//! | `namespace_registration`, `connect_rate`, `connect_error` | gives namespaces to their owners; the rate limit of CONNECTs; their refusals |
+//! | `namespace_registration`, `connect_rate` | gives namespaces to their owners; the rate limit of CONNECTs |
+//! | `connect_error`, `refusals`, `credentials` | the refusals of CONNECTs; their delay during a deploy; recognises a client without a session |
 //! | `lost_sessions`, `transport_loss_cause` | reports the loss or the end of a session to the log; finds out when and why it was lost |
 //! | `effect_consumer`, `backpressure` | the player's interface to workers; its bounded wait for full seats |
-//! | `resume_barrier`, `random_ids` | lets inherited sessions share their commits; sids and secrets |
+//! | `resume_barrier`, `random_ids`, `pid_hashes` | lets inherited sessions share their commits; sids and secrets |
 //!
 //! ## Intended differences between the owners
 //!
@@ -29,7 +30,7 @@
 //! | | chat and Rust handlers | workers | in `src/workers/` |
 //! | --- | --- | --- | --- |
 //! | a session in the log | always | only with `connectionStateRecovery` | `mod.rs` |
-//! | hash of the `pid` | plain | with a prefix | `pid_hash` |
+//! | hash of the `pid` | plain | with a prefix | |
 //! | resume of a session that is not lost | at once | after one more commit | `wait_for_pending_close` |
 //! | packets before the CONNECT reply | up to `limits.queue-bytes` | up to 32 MiB | `SEAT_POLICY` |
 //! | the replay is written | as fast as the client reads | at once | `attach_socket` |
@@ -43,6 +44,7 @@ pub mod clients;
 pub mod connect;
 pub mod connect_error;
 pub mod connect_rate;
+pub mod credentials;
 pub mod effect_consumer;
 pub mod graceful_close;
 pub mod inherited_seats;
@@ -50,7 +52,9 @@ pub mod lost_sessions;
 pub mod namespace_registration;
 pub mod offsets;
 pub mod owner;
+pub mod pid_hashes;
 pub mod random_ids;
+pub mod refusals;
 pub mod resume;
 pub mod resume_barrier;
 pub mod seat;
@@ -61,6 +65,7 @@ pub mod upgrade;
 use std::sync::{Arc, atomic::AtomicU64};
 
 use moim_raft::{Store, state::replay::ReplayLimit};
+use parking_lot::Mutex;
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 use self::{
@@ -68,10 +73,12 @@ use self::{
     connect_rate::{ConnectLimiter, UnservedNamespaceLimiter},
     lost_sessions::PendingSessionLosses,
     offsets::EventEncoder,
+    refusals::RefusalDelay,
 };
 use crate::{
     client::{Transports, rate_limit::ClientRateLimits},
     config::Config,
+    deploy::evidence::Evidence,
     observe::metrics::Metrics,
     socketio::Hub,
 };
@@ -90,6 +97,8 @@ pub(crate) struct Sessions {
     pub encoder: EventEncoder,
     /// Number of sockets that deploys have closed, and that the deploy record cannot count.
     pub moved_without_session: AtomicU64,
+    pub evidence: Mutex<Evidence>,
+    pub refusal_delay: RefusalDelay,
     /// Rate limiter for CONNECTs.
     pub connect_limiter: Arc<ConnectLimiter>,
     /// Rate limiter for CONNECTs to namespaces that this node does not serve.
@@ -127,6 +136,8 @@ impl Sessions {
             losses: PendingSessionLosses::default(),
             encoder: EventEncoder::default(),
             moved_without_session: AtomicU64::new(0),
+            evidence: Mutex::default(),
+            refusal_delay: RefusalDelay::default(),
             connect_limiter: Arc::default(),
             unserved: Arc::default(),
             tasks: TaskTracker::new(),

@@ -2,7 +2,8 @@
 
 use std::{collections::BTreeSet, convert::Infallible, pin::pin, sync::Arc};
 
-use moim_raft::command::Namespace;
+use moim_raft::command::{Namespace, PidHash};
+use serde::Deserialize;
 use serde_json::value::RawValue;
 use socketioxide::{
     extract::TryData,
@@ -14,9 +15,11 @@ use super::{
     Sessions,
     connect::{Admission, run_connect_middleware},
     connect_error::ConnectRefusal,
+    pid_hashes,
+    refusals::RefusedClient,
 };
 use crate::{
-    limits::outcomes::ClientCause,
+    limits::{outcomes::ClientCause, usual_handshake::HandshakeProperty},
     socketio::{PeerAdapter, SocketIo, SocketRef, namespaces::is_namespace_pattern, service},
     workarounds::dynamic_namespaces::DynamicNamespaces,
 };
@@ -83,19 +86,20 @@ pub fn register_namespace(
 /// retries, perhaps on a node that does.
 pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
     let (shared_sessions, shared_io) = (sessions.clone(), io.clone());
-    let middleware = move |socket: SocketRef| {
+    let middleware = move |socket: SocketRef, TryData(auth): TryData<SessionAuth>| {
         let (sessions, io) = (shared_sessions.clone(), shared_io.clone());
         async move {
             let ns = &socket.ns().to_owned();
             let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };
-            sessions.metrics.outcomes.count_refused_client(ClientCause::Namespace);
+            let client =
+                RefusedClient { pid: auth.ok().and_then(|auth| auth.pid_hash(&sessions)), ..Default::default() };
+            let denied = sessions.count_refusal(ClientCause::Namespace, client, ConnectRefusal::InvalidNamespace);
+            sessions.metrics.outcomes.handshakes().count_refusal(&HandshakeProperty::Namespace(ns.clone()));
             transport.settle_arrival();
             let refusal = match sessions.throttle_unserved_connect(transport.client_address().ip()).await {
                 Err(cut) => cut,
-                Ok(_permit) => match sessions.hub.is_served_elsewhere(ns).await {
-                    true => ConnectRefusal::Cut,
-                    false => ConnectRefusal::InvalidNamespace,
-                },
+                Ok(_permit) if sessions.hub.is_served_elsewhere(ns).await => ConnectRefusal::Cut,
+                Ok(_permit) => denied,
             };
             // socketioxide has made the namespace for this client, and would keep it for ever.
             if ns != MAIN_NAMESPACE {
@@ -115,6 +119,20 @@ pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
     // The first pattern matches everything but "/". It conflicts with one such as `/{tenant}`; the second does not.
     if !others("/{*unserved}") && !others("/{first}/{*unserved}") {
         tracing::debug!("the patterns of `namespaces` conflict with a fallback that matches all others");
+    }
+}
+
+/// The part of a client's `auth` that names its session.
+#[derive(Deserialize)]
+struct SessionAuth {
+    pid: String,
+}
+
+impl SessionAuth {
+    /// The namespace has no owner on this node, so the session may be that of either.
+    fn pid_hash(&self, sessions: &Sessions) -> Option<PidHash> {
+        let hashes = [pid_hashes::of_chat(&self.pid), pid_hashes::of_worker(&self.pid)];
+        hashes.into_iter().find(|pid| sessions.store.read(|state| state.session_of_pid(pid)).is_some())
     }
 }
 

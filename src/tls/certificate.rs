@@ -1,6 +1,10 @@
 //! Fields of an X.509 certificate, and the order of a certificate chain.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::{
+    iter,
+    net::IpAddr,
+    time::{SystemTime, UNIX_EPOCH},
+};
 
 use pkcs8::der::{
     Decode, Encode, SliceReader, Tag, Tagged,
@@ -8,12 +12,20 @@ use pkcs8::der::{
 };
 use rustls::pki_types::CertificateDer;
 
+/// The encoded object identifier of the extension with a certificate's names.
+const SUBJECT_ALT_NAME: [u8; 3] = [0x55, 0x1d, 0x11];
+/// First bytes of the fields that RFC 5280 tags by their position: `[3]`, `[2]` and `[7]`.
+const EXTENSIONS_TAG: u8 = 0xa3;
+const DNS_NAME_TAG: u8 = 0x82;
+const IP_ADDRESS_TAG: u8 = 0x87;
+
 /// The fields of a certificate that moim needs (RFC 5280, section 4.1).
 pub struct Certificate<'a> {
     issuer: AnyRef<'a>,
     validity: AnyRef<'a>,
     subject: AnyRef<'a>,
     key: AnyRef<'a>,
+    extensions: Option<AnyRef<'a>>,
 }
 
 impl<'a> Certificate<'a> {
@@ -26,7 +38,36 @@ impl<'a> Certificate<'a> {
         for _ in 0..if next()?.tag() == Tag::Integer { 1 } else { 2 } {
             next()?;
         }
-        Some(Self { issuer: next()?, validity: next()?, subject: next()?, key: next()? })
+        Some(Self {
+            issuer: next()?,
+            validity: next()?,
+            subject: next()?,
+            key: next()?,
+            extensions: iter::from_fn(next).find(|field| tag_byte(field) == Some(EXTENSIONS_TAG)),
+        })
+    }
+
+    pub(super) fn issuer(&self) -> &'a [u8] {
+        self.issuer.value()
+    }
+
+    pub(super) fn subject(&self) -> &'a [u8] {
+        self.subject.value()
+    }
+
+    /// The host names, in lower case, and the IP addresses for which the certificate is valid.
+    pub(super) fn names(&self) -> Option<Vec<String>> {
+        let is_names =
+            |extension: &AnyRef| children(*extension).next().is_some_and(|id| id.value() == SUBJECT_ALT_NAME);
+        let extension = children(children(self.extensions?).next()?).find(is_names)?;
+        let names = children(children(extension).last()?).next()?;
+        let text = |name: AnyRef| match (tag_byte(&name)?, name.value()) {
+            (DNS_NAME_TAG, host) => Some(String::from_utf8_lossy(host).to_ascii_lowercase()),
+            (IP_ADDRESS_TAG, &[a, b, c, d]) => Some(IpAddr::from([a, b, c, d]).to_string()),
+            (IP_ADDRESS_TAG, address) => Some(IpAddr::from(<[u8; 16]>::try_from(address).ok()?).to_string()),
+            _ => None,
+        };
+        Some(children(names).filter_map(text).collect())
     }
 
     /// Start and end of the validity period.
@@ -39,6 +80,16 @@ impl<'a> Certificate<'a> {
     pub fn public_key(&self) -> Option<Vec<u8>> {
         self.key.to_der().ok()
     }
+}
+
+/// The values that are encoded inside `parent`.
+fn children(parent: AnyRef<'_>) -> impl Iterator<Item = AnyRef<'_>> {
+    let mut reader = SliceReader::new(parent.value()).ok();
+    iter::from_fn(move || AnyRef::decode(reader.as_mut()?).ok())
+}
+
+fn tag_byte(field: &AnyRef) -> Option<u8> {
+    field.to_der().ok()?.first().copied()
 }
 
 fn decode_certificate_time(fields: &mut SliceReader<'_>) -> Option<SystemTime> {

@@ -106,6 +106,11 @@ impl CertificateExpiry {
     }
 }
 
+#[expect(clippy::disallowed_methods, reason = "a certificate expires by the wall clock")]
+pub(super) fn has_expired(certificate: &[u8]) -> bool {
+    Certificate::from_der(certificate).and_then(|it| it.validity()).is_some_and(|(_, end)| end <= SystemTime::now())
+}
+
 fn format_duration(time: Duration) -> String {
     match time.as_secs() / 3600 {
         0 => "less than an hour".to_owned(),

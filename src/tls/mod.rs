@@ -4,21 +4,26 @@
 //! Invariants:
 //! - A new certificate applies only to new connections.
 //! - The old certificate stays in use if the new files are unusable, or their certificate has expired.
+//! - On the client port, it also stays in use if clients would reject the new one, but only until it expires.
 
+pub(crate) mod acceptance;
 pub mod certificate;
 pub mod expiry;
 pub mod peer;
+mod renewal_guard;
 
 use std::{
     fmt,
     path::{Path, PathBuf},
-    sync::Arc,
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
+use acceptance::{CertificateFlaw, CertificateSummary};
 use expiry::CertificateExpiry;
 use moim_raft::user_file::{self, FileReadResult, FileWatcher, redacted_path};
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
+use renewal_guard::RenewalGuard;
 use rustls::{
     ServerConfig,
     crypto::{CryptoProvider, ring},
@@ -50,11 +55,18 @@ pub struct PortTls {
 }
 
 #[derive(Debug)]
-struct CertResolver(RwLock<Arc<CertifiedKey>>);
+struct CertResolver {
+    key: RwLock<Arc<CertifiedKey>>,
+    /// Unset if any valid certificate may replace the current one.
+    guard: OnceLock<Mutex<RenewalGuard>>,
+}
 
 impl ResolvesServerCert for CertResolver {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.0.read().clone())
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        if let Some((guard, name)) = self.guard.get().zip(hello.server_name()) {
+            guard.lock().count_request(name);
+        }
+        Some(self.key.read().clone())
     }
 }
 
@@ -72,7 +84,7 @@ impl PortTls {
         let watcher = Arc::new(FileWatcher::open(vec![cert.to_owned(), key.to_owned()], CERT_POLL_INTERVAL));
         let first = parse_certified_key(cert, key, &watched_files_as_pem(&watcher, watcher.contents())?)?;
         expiry.install_certificate(cert, &first, || Ok(()))?;
-        let current = Arc::new(CertResolver(RwLock::new(first)));
+        let current = Arc::new(CertResolver { key: RwLock::new(first), guard: OnceLock::new() });
         let mut config = ServerConfig::builder_with_provider(crypto_provider())
             .with_safe_default_protocol_versions()
             .map_err(|error| error.to_string())?
@@ -82,9 +94,44 @@ impl PortTls {
         Ok(Self { cert: cert.to_owned(), key: key.to_owned(), watcher, current, expiry, config: Arc::new(config) })
     }
 
+    /// Holds back renewals that clients would reject.
+    pub(crate) fn with_renewal_guard(self) -> Self {
+        self.current.guard.get_or_init(|| Mutex::new(RenewalGuard::new(&self.certificates())));
+        self
+    }
+
+    /// The certificate in use. `None` without a renewal guard.
+    pub(crate) fn summary(&self) -> Option<CertificateSummary> {
+        Some(self.current.guard.get()?.lock().accepted.clone())
+    }
+
+    /// The reason why clients would reject `next`, although they accept the certificate in use. Expiry has its own rule.
+    pub(crate) fn flaw_of(&self, next: &[CertificateDer<'_>]) -> Option<CertificateFlaw> {
+        let guard = self.current.guard.get()?;
+        if self.expiry.has_expired() || expiry::has_expired(next.first()?) {
+            return None;
+        }
+        let next = CertificateSummary::of(next);
+        guard.lock().flaw_of(&next)
+    }
+
+    /// A warning while the certificate in the files is held back.
+    pub(crate) fn renewal_warning(&self) -> Option<String> {
+        let (_, flaw) = self.current.guard.get()?.lock().held_back.clone()?;
+        Some(format!("{}; the old certificate stays in use", self.describe_flaw(&flaw)))
+    }
+
+    fn describe_flaw(&self, flaw: &CertificateFlaw) -> String {
+        format!(
+            "clients would reject the new certificate in {}: {flaw}. Correct the file or, if this is intended, run \"moim \
+             rolling-restart --allow-refusals\"",
+            self.cert.display()
+        )
+    }
+
     /// The certificate chain that is presented to new connections, leaf first.
     pub fn certificates(&self) -> Vec<CertificateDer<'static>> {
-        self.current.0.read().cert.clone()
+        self.current.key.read().cert.clone()
     }
 
     /// The validity of the certificate that is presented to new connections.
@@ -94,15 +141,42 @@ impl PortTls {
 
     /// Reloads the certificate whenever the files change.
     pub async fn watch(&self) {
-        watch_certificate(&self.watcher, &self.expiry, |contents| self.reload(contents)).await;
+        let reloading = watch_certificate(&self.watcher, &self.expiry, |contents| self.reload(contents));
+        tokio::join!(reloading, self.replace_at_expiry());
     }
 
     fn reload(&self, contents: &[String]) -> Result<(), String> {
         let next = parse_certified_key(&self.cert, &self.key, contents)?;
-        self.expiry.install_certificate(&self.cert, &next, || {
-            *self.current.0.write() = next.clone();
+        if let Some(guard) = self.current.guard.get()
+            && let Some(flaw) = self.flaw_of(&next.cert)
+        {
+            let why = self.describe_flaw(&flaw);
+            guard.lock().held_back = Some((next, flaw));
+            return Err(why);
+        }
+        self.install(&next)
+    }
+
+    /// Installs a certificate that was held back once the one in use has expired, because no client accepts that one any more.
+    async fn replace_at_expiry(&self) {
+        let Some(guard) = self.current.guard.get() else { return };
+        loop {
+            tokio::time::sleep(CERT_POLL_INTERVAL).await;
+            let held_back = guard.lock().held_back.take_if(|_| self.expiry.has_expired());
+            if let Some(Err(why)) = held_back.map(|(next, _)| self.install(&next)) {
+                tracing::warn!("{why}");
+            }
+        }
+    }
+
+    fn install(&self, next: &Arc<CertifiedKey>) -> Result<(), String> {
+        self.expiry.install_certificate(&self.cert, next, || {
+            *self.current.key.write() = next.clone();
             Ok(())
         })?;
+        if let Some(guard) = self.current.guard.get() {
+            *guard.lock() = RenewalGuard::new(&next.cert);
+        }
         tracing::info!(file = %self.cert.display(), "a new certificate is in use");
         Ok(())
     }

@@ -13,11 +13,7 @@ use socketioxide::socket::Socket;
 use tokio::time::timeout;
 
 use super::{
-    Workers,
-    message::SocketId,
-    recovery::{RecoveryRequest, pid_hash},
-    socket_handlers::SocketForwarder,
-    socket_table::Verdict,
+    Workers, message::SocketId, recovery::RecoveryRequest, socket_handlers::SocketForwarder, socket_table::Verdict,
 };
 use crate::{
     limits::outcomes::ClientCause,
@@ -27,7 +23,9 @@ use crate::{
         connect_error::{CLIENT_GONE, ConnectRefusal, OTHER_OWNER, SEAT_GONE, TransientFailure},
         graceful_close::close_without_notice,
         inherited_seats::SeatRecord,
+        pid_hashes,
         random_ids::{PID_CHARS, random_bytes, random_text},
+        refusals::RefusedClient,
         resume::AttachedSeat,
     },
     socketio::PeerAdapter,
@@ -95,7 +93,8 @@ impl Workers {
             return Err(ConnectRefusal::Cut);
         }
         let request = serde_json::from_str::<RecoveryRequest>(&auth).ok();
-        self.sessions.throttle_connect(request.as_ref().map(|request| pid_hash(&request.pid))).await?;
+        let sent_pid = request.as_ref().map(|request| pid_hashes::of_worker(&request.pid));
+        self.sessions.throttle_connect(sent_pid).await?;
         let encode = |is_polling| self.encode_request(socket.req_parts(), transport.client_address(), is_polling);
         let sid = Sid::from_random(random_bytes());
         let ticket = socket.req_parts().extensions.get().copied();
@@ -111,15 +110,28 @@ impl Workers {
             Some(request) if recovered.is_some() => request.pid,
             _ => random_text::<PID_CHARS>(),
         };
-        let verdict = self.router().request_verdict(id, auth, pid_hash(&pid)).ok_or(ConnectRefusal::Cut)?;
+        let verdict =
+            self.router().request_verdict(id, auth, pid_hashes::of_worker(&pid)).ok_or(ConnectRefusal::Cut)?;
+        let client = RefusedClient { pid: sent_pid, credentials: Some(connect.credentials), ..Default::default() };
         match verdict.await.map_err(|_| ConnectRefusal::Cut)? {
             Verdict::Accept(seat) => {
                 let attached = recovered.unwrap_or_else(|| AttachedSeat::without_replay(seat));
+                self.sessions.evidence.lock().connects.record_served(&attached.seat.user);
                 let prepared = self.prepare_socket(connect, id, attached, &ConnectReply::WithPid(pid));
                 prepared.map_err(|failure| connect.refuse_for_now(failure))
             }
-            Verdict::Refuse(error) => Err(self.refuse_socket(connect, &error)),
-            Verdict::RefuseTransport => Err(self.refuse_transport(connect)),
+            Verdict::Refuse(error) => {
+                connect.transport.settle_arrival();
+                let refusal = self.count_refusal(client);
+                if !matches!(refusal, ConnectRefusal::Cut) {
+                    send_connect_error(connect, &error);
+                }
+                Err(refusal)
+            }
+            Verdict::RefuseTransport => {
+                self.count_refusal(client);
+                Err(self.refuse_transport(connect))
+            }
         }
     }
 
@@ -159,27 +171,27 @@ impl Workers {
         Ok(())
     }
 
-    /// Refuses a client permanently. `error` is the JSON of its CONNECT_ERROR.
-    fn refuse_socket(&self, connect: &Connect, error: &str) -> ConnectRefusal {
-        let ns = connect.socket.ns();
-        match connect_reply::whole_connect_error_substitution(ns, REFUSAL_MESSAGE, error) {
-            Some(substitution) => connect.transport.substitute_outbound_packet(substitution),
-            None => tracing::warn!(%ns, "a client was refused without the worker's error, which exceeds 64 KiB"),
-        }
-        self.count_refusal()
-    }
-
     /// Gives a client a transport error, after which it retries.
     fn refuse_transport(&self, connect: &Connect) -> ConnectRefusal {
         let Connect { socket, transport, .. } = connect;
         transport.substitute_outbound_packet(connect_reply::transport_error_substitution(socket.ns(), REFUSAL_MESSAGE));
         self.sessions.tasks.spawn(close_without_notice(Client { transport: transport.clone(), seats: Vec::new() }));
-        self.count_refusal()
+        ConnectRefusal::NotAdmitted(REFUSAL_MESSAGE.to_owned(), None)
     }
 
-    pub(super) fn count_refusal(&self) -> ConnectRefusal {
+    /// Counts a refusal by the worker, and returns the one that the client gets.
+    pub(super) fn count_refusal(&self, client: RefusedClient) -> ConnectRefusal {
         self.sessions.metrics.count_refused_connection("not_admitted");
-        self.sessions.metrics.outcomes.count_refused_client(ClientCause::Application);
-        ConnectRefusal::NotAdmitted(REFUSAL_MESSAGE.to_owned(), None)
+        let refusal = ConnectRefusal::NotAdmitted(REFUSAL_MESSAGE.to_owned(), None);
+        self.sessions.count_refusal(ClientCause::Application, client, refusal)
+    }
+}
+
+/// Gives a refused client the worker's CONNECT_ERROR, whose JSON is `error`.
+fn send_connect_error(connect: &Connect, error: &str) {
+    let ns = connect.socket.ns();
+    match connect_reply::whole_connect_error_substitution(ns, REFUSAL_MESSAGE, error) {
+        Some(substitution) => connect.transport.substitute_outbound_packet(substitution),
+        None => tracing::warn!(%ns, "a client was refused without the worker's error, which exceeds 64 KiB"),
     }
 }

@@ -46,7 +46,7 @@ impl Workers {
             async move {
                 let Some((ticket, refusal)) = pending else { return Ok(None) };
                 let Ok(Ok(refusal)) = timeout(HANDSHAKE_CHECK_TIMEOUT, refusal).await else { return Ok(Some(ticket)) };
-                workers.count_refusal();
+                workers.count_refusal(Default::default());
                 Err(refusal)
             }
             .boxed()

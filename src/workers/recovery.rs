@@ -13,7 +13,6 @@ use moim_raft::{
     },
 };
 use serde::Deserialize;
-use sha2::{Digest, Sha256};
 
 use super::{
     Workers,
@@ -24,6 +23,7 @@ use crate::{
     session::{
         connect_error::{NO_QUORUM, SEAT_GONE, TransientFailure},
         offsets::EventEncodings,
+        pid_hashes,
         random_ids::random_bytes,
         resume::{AttachedSeat, Recovery, ReplayFailure, ResumeOutcome, ResumeRequest},
         seat::Seat,
@@ -37,11 +37,6 @@ pub struct RecoveryRequest {
     offset: Option<String>,
 }
 
-/// Differs from the chat's hash, because a session that the chat has admitted must not skip a worker's middleware.
-pub fn pid_hash(pid: &str) -> PidHash {
-    Sha256::new().chain_update("pid of a socket that a worker serves: ").chain_update(pid).finalize().into()
-}
-
 impl Workers {
     /// Resumes a client's session. If it returns `None`, the socket continues as a new one.
     pub(super) async fn recover(
@@ -52,7 +47,7 @@ impl Workers {
         request: &RecoveryRequest,
         gap_ms_max: u64,
     ) -> Result<Option<AttachedSeat>, TransientFailure> {
-        let (pid, offset) = (pid_hash(&request.pid), request.offset.as_deref());
+        let (pid, offset) = (pid_hashes::of_worker(&request.pid), request.offset.as_deref());
         let request = ResumeRequest { ns, pid, offset, transport, arrived_at: Instant::now() };
         self.wait_for_pending_close(&pid).await?;
         let origin = SocketOrigin::Reconnected { gap_max: Duration::from_millis(gap_ms_max) };

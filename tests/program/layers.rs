@@ -10,12 +10,12 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     (
         "src",
         "json limits tls http_client packet workarounds client peer socketio protocol config backend auth observe \
-         session workers chat handlers node web admin server cli aliases",
+         deploy session workers chat handlers node web admin server cli aliases",
     ),
     ("src/chat", "budget wire delivery app request connect external owner"),
     (
         "src/session",
-        "random_ids connect_error offsets socket_rooms seat backpressure effect_consumer clients lost_sessions connect_rate \
+        "random_ids pid_hashes credentials connect_error refusals offsets socket_rooms seat backpressure effect_consumer clients lost_sessions connect_rate \
          transport_loss_cause resume resume_barrier inherited_seats connect namespace_registration owner graceful_close upgrade",
     ),
     (

@@ -24,7 +24,7 @@ const PERMANENT_REFUSAL_FILES: [&str; 7] = [
     "src/chat/connect/authenticate.rs",
     "src/chat/connect/identity.rs",
     "src/session/namespace_registration.rs",
-    "src/chat/connect/refused_sessions.rs",
+    "src/chat/connect/denial.rs",
 ];
 
 /// Expressions that compare levels without `cluster_supports`, with the reason.

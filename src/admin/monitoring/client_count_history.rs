@@ -33,9 +33,7 @@ pub async fn record_cluster_timeline(node: &Arc<Node>) {
         let status = node.store.status();
         let reports = node_reports::fetch_node_reports(node, status.peers.iter().map(|(id, _)| *id)).await;
         let others = status.peers.iter().filter(|(id, _)| *id != status.node);
-        node.update_other_nodes(
-            others.map(|(id, peer)| (*id, reports.get(id).map(|it| it.as_other_node(*id, &peer.name, node)))),
-        );
+        node.update_other_nodes(others.map(|(id, _)| (*id, reports.get(id).map(|it| it.as_other_node(*id, node)))));
         let leader = health::recently_seen_leader(&status);
         let seen = status
             .peers

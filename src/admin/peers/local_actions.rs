@@ -78,8 +78,11 @@ pub async fn plan_own_deploy(node: &Node, in_place: bool) -> PeerResponse {
     }
 }
 
-/// Takes this node back into service.
+/// Ends this node's drain, or else overrides its withdrawal. The end of a routine drain must not do both.
 pub async fn undrain_self(node: &Arc<Node>) -> PeerResponse {
+    if !node.health.is_draining() {
+        node.override_withdrawal();
+    }
     let drain = node.drain.clone();
     run_drain_task(node, async move { drain.undrain().await }).await
 }

@@ -1,6 +1,6 @@
 //! The report in which a node describes itself, and the collection of these reports from other nodes.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed, time::Instant};
+use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 
 use futures_util::future::join_all;
 use moim_raft::{
@@ -9,19 +9,17 @@ use moim_raft::{
     resolver,
 };
 use schemars::JsonSchema;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use crate::{
-    limits::outcomes::Tally,
+    deploy::other_node::{Baseline, OtherNode, ReportedBaseline},
     node::{Node, settings_check::limits_warning, upgrade::UpgradeClientImpact},
     observe::{
-        health::Cause,
-        metrics::PortCertificateExpiry,
-        process_usage::process_usage,
-        recent_messages::MessageTraffic,
-        service::{ServiceStatus, restrictions::Restrictions, withdrawal::OtherNode},
+        health::Cause, metrics::PortCertificateExpiry, process_usage::process_usage, recent_messages::MessageTraffic,
+        service::ServiceStatus,
     },
     peer::{self, JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
+    tls::PortTls,
     workers::status::WorkersStatus,
 };
 
@@ -69,11 +67,12 @@ pub struct NodeStatusReport {
     pub service: Option<ServiceStatus>,
     #[serde(default)]
     pub last_backup: Option<Stamp>,
-    /// `None` from a node whose version does not report it, as are `restrictions`.
+    /// `None` from a node whose version does not report it.
     #[serde(default)]
-    recent: Option<Tally>,
-    #[serde(default)]
-    restrictions: Option<Restrictions>,
+    baseline: Option<ReportedBaseline>,
+    /// Only the last release without a `baseline` reports this. It has the same fingerprint for the same rules.
+    #[serde(default, skip_serializing)]
+    restrictions: Option<IgnoredAny>,
     /// The voters that did not respond to this node's last probe.
     #[serde(default)]
     pub unreachable: Vec<NodeId>,
@@ -123,18 +122,25 @@ impl NodeStatusReport {
         self.ready && !self.service.as_ref().is_some_and(|service| service.withdrawn)
     }
 
-    /// This report of the node `name`, as the node `own` compares itself with it.
-    pub fn as_other_node(&self, id: NodeId, name: &str, own: &Node) -> OtherNode {
-        let estimate = || Some(Tally::estimate(&self.service.as_ref()?.recent));
+    /// This report, as the node `own` compares itself with it.
+    pub fn as_other_node(&self, id: NodeId, own: &Node) -> OtherNode {
+        let unknown = || {
+            let own = own.service_status();
+            let has_other_settings = match (&self.service, self.restrictions) {
+                (Some(service), Some(_)) => service.rules != own.rules,
+                _ => own.differs_from_peers == Some(true),
+            };
+            Baseline::Unknown { has_other_settings }
+        };
         OtherNode {
             id,
             missed_reports: 0,
             is_ready: self.ready,
             is_older: self.uptime > own.started_at.elapsed().as_secs(),
-            service: self.service.clone(),
+            sockets: self.sockets,
             has_worker: self.workers.as_ref().is_some_and(WorkersStatus::has_ready_worker),
-            recent: self.recent.clone().or_else(estimate).unwrap_or_default(),
-            restrictions: self.restrictions.clone().unwrap_or_else(|| Restrictions(own.access_check.settings_of(name))),
+            service: self.service.clone(),
+            baseline: self.baseline.clone().map_or_else(unknown, Baseline::Reported),
         }
     }
 
@@ -166,8 +172,8 @@ impl NodeStatusReport {
             workers: node.workers.status(),
             service: Some(service),
             last_backup: node.last_backup.get(),
-            recent: Some(node.sessions.metrics.outcomes.recent_tally(Instant::now())),
-            restrictions: Some(node.restrictions().clone()),
+            baseline: Some(node.baseline()),
+            restrictions: None,
             unreachable: status
                 .voters
                 .into_iter()
@@ -189,6 +195,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .chain(node.admission.warning())
         .chain(node.drain.balancers.warning())
         .chain(certificates)
+        .chain(node.client_tls.as_ref().and_then(PortTls::renewal_warning))
         .chain(compaction)
         .chain(limits)
         .chain(node.access_check.warnings())

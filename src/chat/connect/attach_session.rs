@@ -14,7 +14,6 @@ use moim_raft::{
     level,
     state::{Session, State},
 };
-use sha2::{Digest, Sha256};
 use tokio::time::timeout;
 
 use super::identity::IdentifiedClient;
@@ -24,6 +23,7 @@ use crate::{
     session::{
         connect::ConnectReply,
         connect_error::{CLIENT_GONE, NO_QUORUM, SEAT_GONE, TransientFailure},
+        pid_hashes,
         random_ids::{PID_CHARS, random_bytes, random_text},
         resume::{AttachedSeat, RESUME_ATTEMPTS_MAX, ResumeOutcome},
         seat::Seat,
@@ -139,7 +139,7 @@ impl Chat {
             ns: client.ns.clone(),
             user: client.user.clone(),
             guest: client.guest,
-            pid: if client.recovery { pid_hash(&pid) } else { placeholder_pid_hash(&sid) },
+            pid: if client.recovery { pid_hashes::of_chat(&pid) } else { placeholder_pid_hash(&sid) },
         };
         let _expected = self.seats.register_pending_attach(&sid, &client.rights);
         // A new session has generation 1, so the commands that complete it can follow in the same batch. The log refuses them
@@ -265,12 +265,8 @@ impl Chat {
     }
 }
 
-pub(super) fn pid_hash(pid: &str) -> PidHash {
-    Sha256::digest(pid.as_bytes()).into()
-}
-
 /// Placeholder for the pid hash of a session whose client gets no pid. No client can send its preimage, because that
 /// does not have the length of a pid.
 fn placeholder_pid_hash(sid: &Sid) -> PidHash {
-    pid_hash(&format!("no pid: {sid}"))
+    pid_hashes::of_chat(&format!("no pid: {sid}"))
 }

@@ -8,9 +8,8 @@ use moim_raft::{
 use serde_json::value::RawValue;
 
 use super::{
-    attach_session::pid_hash,
+    denial::Denial,
     identity::{ConnectRequest, IdentifiedClient},
-    refused_sessions::Denial,
 };
 use crate::{
     auth::{
@@ -19,7 +18,7 @@ use crate::{
     },
     chat::Chat,
     limits::outcomes::ClientCause,
-    session::connect_error::ConnectRefusal,
+    session::{connect::Connect, connect_error::ConnectRefusal, pid_hashes},
     socketio::{SocketRef, service},
 };
 
@@ -30,18 +29,19 @@ impl Chat {
     /// If the client is refused. `Cut` means that it may retry. Every other refusal is permanent.
     pub(super) async fn authenticate_and_check(
         &self,
-        socket: &SocketRef,
+        connect: &Connect<'_>,
         auth: Option<Box<RawValue>>,
     ) -> Result<IdentifiedClient, ConnectRefusal> {
-        let connect = ConnectRequest::read(socket.ns(), auth.as_deref(), socket.req_parts())?;
-        let pid = connect.pid().map(|pid| pid_hash(&pid));
+        let socket = &connect.socket;
+        let request = ConnectRequest::read(socket.ns(), auth.as_deref(), socket.req_parts())?;
+        let pid = request.pid().map(|pid| pid_hashes::of_chat(&pid));
         let client =
-            self.authenticate(socket, connect).await.map_err(|denial| self.count_denial(socket, denial, pid))?;
+            self.authenticate(socket, request).await.map_err(|denial| self.count_denial(connect, denial, pid))?;
         // Only authenticated clients count against the rate limit, so nobody else can delay them.
         self.sessions.throttle_connect(pid).await?;
-        self.run_admission_checks(socket, client, auth)
-            .await
-            .map_err(|refusal| self.count_denial(socket, refusal.into(), pid))
+        let signed_user = client.expires.map(|_| client.user.clone());
+        let checked = self.run_admission_checks(socket, client, auth).await;
+        checked.map_err(|refusal| self.count_denial(connect, Denial::from(refusal).with_signed_user(signed_user), pid))
     }
 
     async fn authenticate(&self, socket: &SocketRef, connect: ConnectRequest<'_>) -> Result<IdentifiedClient, Denial> {
@@ -71,7 +71,8 @@ impl Chat {
         let transport = service::transport_of_socket(socket).ok_or(ConnectRefusal::Cut)?;
         let note = connect.pid().and_then(|pid| {
             self.store.read(|state| {
-                let session = state.session_of_pid(&pid_hash(&pid)).filter(|session| session.ns == connect.ns)?;
+                let session =
+                    state.session_of_pid(&pid_hashes::of_chat(&pid)).filter(|session| session.ns == connect.ns)?;
                 state.session_note(&session.sid)
             })
         });

@@ -10,17 +10,23 @@ use http::{Uri, request::Parts};
 use moim_raft::command::{Namespace, User};
 use serde_json::value::RawValue;
 
-use super::refused_sessions::Denial;
+use super::denial::Denial;
 use crate::{
     auth::{
-        self, Authenticator, Identity, Rights, ShortKeyFingerprint, TokenRefusal, TokenVerifier, hook::AuthHookRequest,
+        self, Authenticator, Identity, Rights, ShortKeyFingerprint, TokenRefusal, TokenVerifier, claims::SignedToken,
+        hook::AuthHookRequest,
     },
     client::request,
+    deploy::evidence::Fingerprint,
     json::{self, RawJsonObject},
-    limits::log_throttle::LogThrottle,
+    limits::{
+        log_throttle::LogThrottle,
+        outcomes::{CauseClass, ClientCause},
+    },
     session::{
         connect_error::ConnectRefusal,
         random_ids::{PID_CHARS, random_text},
+        refusals::RefusedClient,
     },
     socketio::invalid_name_message,
 };
@@ -110,7 +116,19 @@ impl<'a> ConnectRequest<'a> {
         let given = self.auth_field("token").filter(|token| *token != r#""""#);
         let given = given.map(|json| self.auth_string("token").unwrap_or_else(|| json.to_owned()));
         let token = given.as_deref().or_else(|| tokens.bearer(&self.first_request.headers));
-        tokens.admit(token, time).await.map_err(token_denial)
+        let why = match tokens.admit(token, time).await {
+            Ok(identity) => return Ok(identity),
+            Err(why) => why,
+        };
+        let signed = match token {
+            // Boxed, because otherwise every task would reserve memory for this future.
+            Some(token) if why.cause().class() == CauseClass::SignedToken => Box::pin(tokens.signed_token(token)).await,
+            _ => None,
+        };
+        let Some(SignedToken { user, kind }) = signed else { return Err(token_denial(why)) };
+        let token_kind = (why.cause() != ClientCause::Claim).then(|| Fingerprint::of(&[&kind]));
+        let client = RefusedClient { signed_user: Some(user), token_kind, ..Default::default() };
+        Err(Denial { client, ..token_denial(why) })
     }
 
     /// Builds the request to the application's backend about this client.
@@ -158,7 +176,7 @@ impl<'a> ConnectRequest<'a> {
             }
         };
         if !rights.namespaces.matches(self.ns.as_str()) {
-            return Err(token_denial(TokenRefusal::Namespace));
+            return Err(token_denial(TokenRefusal::Namespace).with_signed_user(expires.map(|_| user)));
         }
         // A client that has received nothing yet leaves the offset out. A value that is not a string cannot be from
         // this server: it becomes an empty offset, which no cluster knows.

@@ -48,6 +48,11 @@ impl EventWorker {
             false => Err(FORBIDDEN_IN_ROOM),
         });
         checked.await.inspect_err(|refused| {
+            // Many apps join their rooms on each connect, and send nothing if that fails.
+            if action == Action::Join && self.read_state(|state| state.is_member(&self.seat.ns, &self.seat.user, &room))
+            {
+                self.acks.witness.record_refusal(&self.seat.user, refused.code);
+            }
             if *refused == USER_PATTERN_OPENS_NO_ROOM {
                 self.chat.warn_of_user_pattern_refusal(&self.seat.ns, &room);
             }

@@ -12,12 +12,13 @@ use std::{
 use parking_lot::Mutex;
 use serde_json::value::RawValue;
 
+use super::write_witness::{MESSAGE_EVENT, WriteWitness};
 use crate::{
     chat::wire::{
         refusal::{BACKEND_UNAVAILABLE, ChatRefusal, RATE_LIMITED_REFUSAL},
         server_events,
     },
-    limits::outcomes::{BACKEND_EVENT_CAUSE, OutcomeCounters},
+    limits::outcomes::BACKEND_EVENT_CAUSE,
     session::seat::{AckOrderSlot, Seat},
     socketio::AckHandle,
 };
@@ -30,7 +31,7 @@ const ERROR_EVENT_RATE_WINDOW: Duration = Duration::from_secs(1);
 pub struct AckWriter {
     seat: Arc<Seat>,
     errors: Mutex<ErrorEventCounter>,
-    outcomes: OutcomeCounters,
+    pub witness: WriteWitness,
 }
 
 /// Counts the `moim:error` events of the current window.
@@ -40,13 +41,13 @@ struct ErrorEventCounter {
 }
 
 impl AckWriter {
-    pub fn new(seat: Arc<Seat>, outcomes: OutcomeCounters) -> Self {
-        Self { seat, outcomes, errors: Mutex::new(ErrorEventCounter { since: Instant::now(), count: 0 }) }
+    pub fn new(seat: Arc<Seat>, witness: WriteWitness) -> Self {
+        Self { seat, witness, errors: Mutex::new(ErrorEventCounter { since: Instant::now(), count: 0 }) }
     }
 
     /// Counts an event whose command the log has accepted.
     pub fn count_accepted(&self, event: &str) {
-        self.outcomes.tally_event(event, &self.seat.user, Ok(()));
+        self.witness.record_accepted(&self.seat.user, event);
     }
 
     /// Acks an event as soon as all earlier ones have been acked.
@@ -77,8 +78,10 @@ impl AckWriter {
     ) -> Box<RawValue> {
         let is_of_backend = refused.message == BACKEND_UNAVAILABLE.message;
         let code = if is_of_backend { BACKEND_EVENT_CAUSE } else { refused.code.as_ref() };
-        self.outcomes.count_refused_event(code);
-        self.outcomes.tally_event(event, &self.seat.user, Err(code));
+        self.witness.sessions.metrics.outcomes.count_refused_event(code);
+        if event == MESSAGE_EVENT {
+            self.witness.record_refusal(&self.seat.user, refused.code.as_ref());
+        }
         // The refusal of a `moim:error` event is not reported: a client that sends back every event would cause an
         // endless loop.
         if !ack.is_requested() && event != server_events::ERROR_EVENT && self.may_send_error() {

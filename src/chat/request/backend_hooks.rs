@@ -21,6 +21,7 @@ use super::{
     ack_body::AckEchoedFields,
     backend_payloads::{HookRequest, apply_changes},
     event_queue::ClientEvent,
+    write_witness::MESSAGE_EVENT,
 };
 use crate::{
     backend::{
@@ -33,7 +34,9 @@ use crate::{
         wire::refusal::{BACKEND_UNAVAILABLE, ChatRefusal},
     },
     client::{Transport, pending_work_tracker::JobGuard},
+    deploy::evidence::MessageCause,
     json,
+    limits::outcomes::event_cause,
     observe::metrics::{BackendOutcome, BackendRequestKind},
     session::random_ids::random_bytes,
     socketio::AckHandle,
@@ -161,7 +164,20 @@ impl EventWorker {
             Ok(changes) => apply_changes(command.clone(), changes, bytes_max).map(Ok),
             Err(refused) => Ok(Err(refused)),
         };
-        self.call_backend(hooks, BackendRequestKind::Check, body, bytes_max * 6 + VERDICT_OVERHEAD_BYTES, parse).await
+        let response_bytes_max = bytes_max * 6 + VERDICT_OVERHEAD_BYTES;
+        let checked = self.call_backend(hooks, BackendRequestKind::Check, body, response_bytes_max, parse).await;
+        if name == MESSAGE_EVENT
+            && let Err(refused) = &checked
+        {
+            let has_failed = refused.message == BACKEND_UNAVAILABLE.message;
+            let cause = if has_failed {
+                MessageCause::BackendFailure
+            } else {
+                MessageCause::Refused(event_cause(&refused.code))
+            };
+            self.acks.witness.record_backend_refusal(&self.seat.user, cause);
+        }
+        checked
     }
 
     /// Sends an event to the backend, and its response to the client.

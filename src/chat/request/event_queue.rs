@@ -23,6 +23,7 @@ use super::{
     ack_writer::AckWriter,
     app_event::{AppHandlerEvent, SocketEnd},
     backend_hooks::{HookJob, HookState},
+    write_witness::{WriteWitness, Writer},
 };
 use crate::{
     auth::Rights,
@@ -91,10 +92,11 @@ pub fn register_socket_handlers(
     transport: &Transport,
     seat: Arc<Seat>,
     rights: Arc<Rights>,
+    writer: Writer,
 ) {
     // `EventQueue::reserve` limits the events. The two jobs that end a socket always fit.
     let (queue, jobs) = mpsc::unbounded();
-    let acks = Arc::new(AckWriter::new(seat.clone(), chat.metrics.outcomes.clone()));
+    let acks = Arc::new(AckWriter::new(seat.clone(), WriteWitness::new(chat.sessions.clone(), writer)));
     let app = (!chat.team.is_empty()).then(|| SocketHandlers::new(socket, chat, &seat, transport));
     let budget = chat.budget_of(&seat.user);
     let hook_state = HookState::new(transport.client_address().ip());
@@ -114,10 +116,17 @@ pub fn register_socket_handlers(
         transport: transport.clone(),
         seat: seat.clone(),
         queue: queue.clone(),
-        acks,
+        acks: acks.clone(),
         app: app.clone(),
     });
-    socket.on_disconnect(DisconnectListener { chat: chat.clone(), transport: transport.clone(), seat, queue, app });
+    socket.on_disconnect(DisconnectListener {
+        chat: chat.clone(),
+        transport: transport.clone(),
+        seat,
+        queue,
+        acks,
+        app,
+    });
 }
 
 /// Processes the queued events. Ends when the socket is gone, which drops the queue's sender. The futures of the jobs
@@ -255,6 +264,7 @@ struct DisconnectListener {
     transport: Transport,
     seat: Arc<Seat>,
     queue: mpsc::UnboundedSender<EventQueueItem>,
+    acks: Arc<AckWriter>,
     app: Option<Arc<SocketHandlers>>,
 }
 
@@ -300,7 +310,7 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
             chat.metrics.outcomes.count_refused_client(ClientCause::PingTimeout);
         }
         if self.transport.oversized_packet_bytes().is_some() {
-            chat.metrics.outcomes.tally_event("message", &seat.user, Err("too_large"));
+            self.acks.witness.record_refusal(&seat.user, "too_large");
         }
         self.queue_app_handler(&socket, reason);
         let transport = self.transport.clone();

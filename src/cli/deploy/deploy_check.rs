@@ -1,4 +1,4 @@
-//! Asks the gate outside of the steps of a deploy: at its beginning, in `moim status --check-all`, and after one upgrade.
+//! Asks the gate outside of the steps of a deploy: at its beginning, in `moim status --check-all`, and around one upgrade.
 
 use std::{
     path::Path,
@@ -8,21 +8,23 @@ use std::{
 use moim_raft::user_file;
 use tokio::time::sleep;
 
-use super::{
-    gate::{GATE_TIMEOUT, Gate, Phase, Step, StepMoves, Verdict},
-    rolling_restart::{ClientMoves, can_spare_voter},
-};
+use super::rolling_restart::{ClientMoves, can_spare_voter};
 use crate::{
     cli::{
         CliError,
         admin_client::{ClusterPoller, ClusterStatus, STATUS_POLL_INTERVAL},
         pluralize,
     },
+    deploy::gate::{Decision, GATE_TIMEOUT, Gate, Phase, Step, StepMoves, cluster::Cluster},
     observe::service::problem_kind,
 };
 
 /// Time in which all nodes have probed one that has started.
 const LINK_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout for the clients that an upgrade has closed to return.
+const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time in which a node with changed settings has heard from the others, and judged its first clients.
+const FIRST_VERDICT_DELAY: Duration = Duration::from_secs(1);
 
 /// Reads a status that `moim status --json` has written.
 pub fn read_saved_status(file: &Path) -> Result<ClusterStatus, CliError> {
@@ -45,11 +47,12 @@ pub async fn check_all_nodes(
     }
     poller.prefer_newer_version().await;
     wait_for_links(&mut poller).await?;
-    let mut gate = Gate::new(before.clone(), allows_refusals);
+    let mut gate = Gate::new(before.as_ref().map(Cluster::from), allows_refusals);
     let judge = |now: &ClusterStatus, at| {
-        gate.assume_planned_restarts(now);
+        let cluster = now.into();
+        gate.assume_planned_restarts(&cluster);
         let moves = before.as_ref().map(|before| moves_since(before, now)).unwrap_or_default();
-        gate.judge(now, Step { moves, ..Step::of_cluster(Phase::End) }, at)
+        gate.judge(&cluster, Step { moves, ..Step::of_cluster(Phase::End) }, at)
     };
     let Some(why) = wait_for_gate(&mut poller, GATE_TIMEOUT, judge).await? else {
         return missing_votes(poller.latest()).map_or(Ok(()), |why| Err(CliError::failed(why)));
@@ -62,7 +65,9 @@ pub async fn check_all_nodes(
 async fn wait_for_links(poller: &mut ClusterPoller) -> Result<(), CliError> {
     let judge = |now: &ClusterStatus, _| {
         let mut problems = now.nodes.iter().flat_map(|node| &node.service).flat_map(|service| &service.problems);
-        problems.find(|it| it.kind == problem_kind::LINK).map_or(Verdict::Continue, |it| Verdict::Wait(it.why.clone()))
+        problems
+            .find(|it| it.kind == problem_kind::LINK)
+            .map_or(Decision::Continue, |it| Decision::Wait(it.why.clone()))
     };
     wait_for_gate(poller, LINK_TIMEOUT, judge).await.map(drop)
 }
@@ -90,14 +95,14 @@ pub fn missing_votes(cluster: &ClusterStatus) -> Option<String> {
 pub async fn wait_for_gate(
     poller: &mut ClusterPoller,
     timeout: Duration,
-    mut judge: impl FnMut(&ClusterStatus, Duration) -> Verdict,
+    mut judge: impl FnMut(&ClusterStatus, Duration) -> Decision,
 ) -> Result<Option<String>, CliError> {
     let began = Instant::now();
     loop {
         match judge(poller.latest(), began.elapsed()) {
-            Verdict::Continue => return Ok(None),
-            Verdict::Wait(_) if began.elapsed() < timeout => sleep(STATUS_POLL_INTERVAL).await,
-            Verdict::Wait(why) | Verdict::Stop { why, .. } => return Ok(Some(why)),
+            Decision::Continue => return Ok(None),
+            Decision::Wait(_) if began.elapsed() < timeout => sleep(STATUS_POLL_INTERVAL).await,
+            Decision::Wait(why) | Decision::Stop { why, .. } => return Ok(Some(why)),
         }
         poller.poll().await?;
     }
@@ -110,16 +115,41 @@ fn moves_since(before: &ClusterStatus, now: &ClusterStatus) -> StepMoves {
     StepMoves { moved: moves.moved, returned: moves.recovered, returned_earlier: 0, elapsed }
 }
 
-/// Returns the new problems of the node with this id, which has been upgraded since `before`. The other nodes are left out,
-/// because one upgrade is allowed beside a node that is down.
-pub async fn new_problems_of_node(
-    poller: &mut ClusterPoller,
+/// The gate of `moim upgrade`, which replaces one node.
+pub struct UpgradeGate {
+    gate: Gate,
     before: ClusterStatus,
-    id: &str,
-) -> Result<Option<String>, CliError> {
-    let mut gate = Gate::for_one_node(before, id);
-    if let Some(node) = poller.latest().node_by_id(id) {
-        gate.record_restart(node);
+    id: String,
+}
+
+impl UpgradeGate {
+    pub fn new(before: &ClusterStatus, id: &str, allows_refusals: bool) -> Self {
+        Self { gate: Gate::for_one_node(before.into(), id, allows_refusals), before: before.clone(), id: id.to_owned() }
     }
-    wait_for_gate(poller, GATE_TIMEOUT, |now, at| gate.judge(now, Step::of_cluster(Phase::End), at)).await
+
+    /// Returns the objections to replacing the node now.
+    pub async fn check_before(&mut self, poller: &mut ClusterPoller) -> Result<Option<String>, CliError> {
+        let step = Step { node: Some(&self.id), ..Step::of_cluster(Phase::BeforeUpgrade) };
+        wait_for_gate(poller, GATE_TIMEOUT, |now, at| self.gate.judge(&now.into(), step, at)).await
+    }
+
+    /// Returns the objections to the upgraded node, once the `closed` clients have returned.
+    pub async fn check_after(mut self, poller: &mut ClusterPoller, closed: u64) -> Result<Option<String>, CliError> {
+        if let Some(node) = poller.latest().node_by_id(&self.id) {
+            self.gate.record_restart(&node.into());
+        }
+        let judge = |now: &ClusterStatus, at| {
+            let [former, own] =
+                [&self.before, now].map(|it| it.node_by_id(&self.id).and_then(|node| node.service.as_ref()));
+            let may_refuse =
+                former.zip(own).is_some_and(|(former, own)| !former.can_admit() || former.rules != own.rules);
+            let awaits_verdict = may_refuse && at < FIRST_VERDICT_DELAY;
+            let awaits_clients = moves_since(&self.before, now).returned < closed && at < RETURN_TIMEOUT;
+            match self.gate.judge(&now.into(), Step::of_cluster(Phase::End), at) {
+                Decision::Continue if awaits_verdict || awaits_clients => Decision::Wait(String::new()),
+                decision => decision,
+            }
+        };
+        wait_for_gate(poller, GATE_TIMEOUT, judge).await
+    }
 }

@@ -8,9 +8,13 @@ use tokio::time::sleep;
 use super::drain_progress::DrainProgress;
 use crate::cli::{
     CliError,
-    admin_client::{AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, STATUS_POLL_INTERVAL},
+    admin_client::{
+        AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, STATUS_POLL_INTERVAL,
+        node_readiness,
+    },
     cluster::node_membership::parse_node_name,
     pluralize, print_progress, print_wrapped,
+    terminal::output::sanitize_for_terminal,
 };
 
 #[derive(Args)]
@@ -31,7 +35,11 @@ pub struct DrainCommand {
 }
 
 #[derive(Args)]
-#[command(after_help = "Example:\n  moim undrain node2 --admin 127.0.0.1:3101")]
+#[command(after_help = "\
+On a node that is not draining, the command overrides a withdrawal until the node is restarted or upgraded.
+
+Example:
+  moim undrain node2 --admin 127.0.0.1:3101")]
 pub struct UndrainCommand {
     /// The node's name
     #[arg(value_parser = parse_node_name)]
@@ -100,11 +108,27 @@ pub async fn wait_until_drained(
 
 impl UndrainCommand {
     pub async fn run(self) -> Result<(), CliError> {
+        let name = &self.node;
         let admin = self.admin.open_client_for_change().await?;
-        find_node(&admin.cluster_status().await?, &self.node)?;
+        let before = find_node(&admin.cluster_status().await?, name)?.clone();
         // Only the node itself can accept clients again. Any other node forwards the request to it.
-        admin.post(&format!("/v1/nodes/{}/undrain", self.node)).await?;
-        print_wrapped(&format!("{} is in service again.\n", self.node));
+        admin.post(&format!("/v1/nodes/{name}/undrain")).await?;
+        let status = admin.cluster_status().await?;
+        let now = find_node(&status, name)?;
+        let is_withdrawn = |node: &NodeStatus| node.service.as_ref().is_some_and(|service| service.withdrawn);
+        let outcome = match node_readiness(now) {
+            Ok(()) if is_withdrawn(&before) => {
+                format!("{name} is in service again: its withdrawal is overridden until its next restart or upgrade.")
+            }
+            Ok(()) => format!("{name} is in service again."),
+            Err(_) if is_withdrawn(now) && before.draining != Some(true) => {
+                return Err(CliError::failed(format!(
+                    "{name} is still withdrawn, because its version cannot override that: remove the cause, and restart it"
+                )));
+            }
+            Err(why) => format!("{name} is no longer draining, but is not ready: {why}."),
+        };
+        print_wrapped(&format!("{}\n", sanitize_for_terminal(outcome)));
         Ok(())
     }
 }

@@ -1,8 +1,8 @@
-//! Commands that drain, restart or upgrade nodes, and the gate that stops a bad deploy.
+//! Commands that drain, restart or upgrade nodes. They ask the [gate](crate::deploy::gate) before each step.
 
 pub mod deploy_check;
 pub mod drain;
 pub mod drain_progress;
-pub mod gate;
+mod gate_input;
 pub mod rolling_restart;
 pub mod upgrade;

@@ -5,7 +5,7 @@
 //!                                gate ─▶ upgrade in place ──────────────────▶
 //! ```
 //!
-//! The command stops when the [gate](super::gate) says so, and at any failure or signal. It then puts a drained node back into
+//! The command stops when the [gate](crate::deploy::gate) says so, and at any failure or signal. It then puts a drained node back into
 //! service, and says what state it has left.
 
 mod aftermath;
@@ -31,16 +31,16 @@ use self::{
     restart_one_node::CurrentStep,
     unrecovered::UnrecoveredCursor,
 };
-use super::{
-    deploy_check::{missing_votes, wait_for_gate},
-    gate::{Gate, Phase, Step},
-};
-use crate::cli::{
-    CliError,
-    admin_client::{AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus},
-    dev::running_dev_clusters,
-    print_error, print_progress, print_stdout,
-    terminal::stop_signal::catch_stop_signal,
+use super::deploy_check::{missing_votes, wait_for_gate};
+use crate::{
+    cli::{
+        CliError,
+        admin_client::{AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus},
+        dev::running_dev_clusters,
+        print_error, print_progress, print_stdout,
+        terminal::stop_signal::catch_stop_signal,
+    },
+    deploy::gate::{Gate, Phase, Step},
 };
 
 /// Default timeout for the restart command of a node, and again for its return.
@@ -213,10 +213,10 @@ impl Deploy {
         let (mut poller, began) = (ClusterPoller::open(admin).await?, Instant::now());
         poller.prefer_newer_version().await;
         wait_until_deploy_may_begin(&mut poller).await?;
-        let plan = DeployPlan::request(&poller, &options.methods).await?;
+        let plan = DeployPlan::request(&poller, &options.methods, options.allows_refusals).await?;
         plan.announce_admin_ports(&mut poller);
         let before = poller.latest().clone();
-        let gate = Gate::new(Some(before.clone()), options.allows_refusals);
+        let gate = Gate::new(Some((&before).into()), options.allows_refusals);
         Ok((
             Self {
                 options,
@@ -261,8 +261,8 @@ impl Deploy {
 
 /// Waits briefly for the gate. The latest status is the beginning, so only the readiness of the nodes counts.
 async fn wait_until_deploy_may_begin(poller: &mut ClusterPoller) -> Result<(), CliError> {
-    let mut gate = Gate::new(Some(poller.latest().clone()), false);
-    let judge = |now: &ClusterStatus, at| gate.judge(now, Step::of_cluster(Phase::Begin), at);
+    let mut gate = Gate::new(Some(poller.latest().into()), false);
+    let judge = |now: &ClusterStatus, at| gate.judge(&now.into(), Step::of_cluster(Phase::Begin), at);
     let Some(why) = wait_for_gate(poller, BEGIN_TIMEOUT, judge).await? else { return Ok(()) };
     Err(CliError::Unsafe(format!("not every node is ready ({why}); fix that first, then run the command again")))
 }

@@ -6,7 +6,7 @@ use clap::Args;
 use moim_raft::level::{KNOWN, Level};
 use tokio::time::sleep;
 
-use super::deploy_check::new_problems_of_node;
+use super::deploy_check::UpgradeGate;
 use crate::{
     cli::{
         CliError,
@@ -19,6 +19,7 @@ use crate::{
         terminal::output::sanitize_for_terminal,
     },
     config::{comparison::SettingChange, limit_forecast::forecast_limits, open_connections::OpenConnections},
+    node::upgrade::FullNodePlan,
 };
 
 /// Timeout for the new process to become ready.
@@ -41,6 +42,9 @@ pub struct UpgradeCommand {
     node: Option<String>,
     #[command(flatten)]
     admin: AdminConnectionArgs,
+    /// Continue even if this node or another one refuses users
+    #[arg(long)]
+    allow_refusals: bool,
 }
 
 impl UpgradeCommand {
@@ -51,9 +55,20 @@ impl UpgradeCommand {
         let node = choose_node_to_upgrade(poller.latest(), self.node.as_deref(), has_one_address)?.clone();
         // A node of an earlier version may not know the levels of the others.
         poller.prefer_newer_version().await;
+        let mut gate = UpgradeGate::new(poller.latest(), &node.id, self.allow_refusals);
+        if let Some(why) = gate.check_before(&mut poller).await? {
+            return Err(CliError::Unsafe(format!(
+                "{} was not upgraded, because it still serves clients, and {why}. Correct the settings and upgrade the \
+                 faulty node first. If this is intended, run \"moim upgrade --allow-refusals\"",
+                node.name
+            )));
+        }
         // The upgrade itself reports a failed preflight.
         let plan =
             poller.client().request_plan(poller.latest(), &node.name, true).await.ok().flatten().unwrap_or_default();
+        if !self.allow_refusals {
+            check_certificate(&node.name, &plan)?;
+        }
         if let Some(notice) = reconnect_notice(&plan.base.changes) {
             print_progress(&sanitize_for_terminal(format!("{}: {notice}", node.name)));
         }
@@ -62,7 +77,7 @@ impl UpgradeCommand {
             print_error(&sanitize_for_terminal(format!("warning: {warning}")));
         }
         warn_if_upgrade_irreversible(poller.latest(), &node.id, plan.base.max_level, print_error).await;
-        print_stdout(&format!("{}\n", upgrade_and_describe(poller, &node).await?));
+        print_stdout(&format!("{}\n", upgrade_and_describe(poller, &node, gate).await?));
         Ok(())
     }
 }
@@ -71,20 +86,33 @@ impl UpgradeCommand {
 pub async fn upgrade_at_address(address: String) -> Result<String, CliError> {
     let poller = ClusterPoller::open(AdminClient::for_address(address)).await?;
     let node = choose_node_to_upgrade(poller.latest(), None, true)?.clone();
-    upgrade_and_describe(poller, &node).await
+    let gate = UpgradeGate::new(poller.latest(), &node.id, false);
+    upgrade_and_describe(poller, &node, gate).await
 }
 
-async fn upgrade_and_describe(mut poller: ClusterPoller, node: &NodeStatus) -> Result<String, CliError> {
-    let before = poller.latest().clone();
+async fn upgrade_and_describe(
+    mut poller: ClusterPoller,
+    node: &NodeStatus,
+    gate: UpgradeGate,
+) -> Result<String, CliError> {
     let (version, upgraded) = upgrade_node(&mut poller, node, UPGRADE_READY_TIMEOUT).await?;
     let line = format!("{} runs {version}: {}", node.name, describe_upgrade_outcome(&upgraded));
-    match new_problems_of_node(&mut poller, before, &node.id).await? {
+    match gate.check_after(&mut poller, upgraded.closed as u64).await? {
         None => Ok(line),
         Some(why) => Err(CliError::failed(format!(
             "{line}. But it has a new problem ({why}). Remove the cause or restore the previous settings, and upgrade \
              it again"
         ))),
     }
+}
+
+/// Refuses a plan that would replace a certificate that clients accept with one that they reject.
+pub fn check_certificate(name: &str, plan: &FullNodePlan) -> Result<(), CliError> {
+    let Some(flaw) = &plan.certificate_flaw else { return Ok(()) };
+    Err(CliError::Unsafe(format!(
+        "{name}: clients would reject the new certificate in tls.cert: {flaw}. Correct the file or, if this is intended, \
+         add --allow-refusals. No node was restarted"
+    )))
 }
 
 /// Says which of these changes make clients reconnect, if any does.

@@ -30,7 +30,7 @@ use crate::{
         protocol_mismatch_warnings::warn_if_proxy_header,
         transport::{stream::ClientStream, tls_stream::MaybeTlsSocket},
     },
-    limits::outcomes::ClientCause,
+    limits::{outcomes::ClientCause, usual_handshake::HandshakeProperty},
 };
 
 /// Largest length of a PROXY header in bytes. Version 2 may carry many fields that are not read here.
@@ -84,7 +84,11 @@ pub(super) async fn accept_proxy_header_and_tls(
     };
     let (peer, peer_kind, read) = match proxies.proxy_protocol && proxies.trusts(peer.ip()) {
         true => match read_proxy_header(&mut tcp).await? {
-            (Some(client), read) => (client.unwrap_or(peer), ConnectionOpenerKind::Client, read),
+            (Some(client), read) => {
+                // The balancer was reconfigured together with this node.
+                outcomes.handshakes().dismiss(&HandshakeProperty::NoProxyHeader);
+                (client.unwrap_or(peer), ConnectionOpenerKind::Client, read)
+            }
             (None, read) => (peer, ConnectionOpenerKind::HeaderlessBalancer, read),
         },
         false => (peer, ConnectionOpenerKind::Client, Bytes::new()),
@@ -107,6 +111,7 @@ pub(super) async fn accept_proxy_header_and_tls(
             let count = |error: &io::Error| {
                 if error.kind() == InvalidData {
                     outcomes.count_refused_client(ClientCause::Tls);
+                    outcomes.handshakes().count_refusal(&HandshakeProperty::NoTls);
                 }
             };
             reject_plain_http(&tcp, &read).await.inspect_err(count)?;
@@ -115,7 +120,9 @@ pub(super) async fn accept_proxy_header_and_tls(
             if tcp.ready(Interest::READABLE | Interest::WRITABLE).await?.is_read_closed() {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
-            (MaybeTlsSocket::accept_tls(tcp, &read, tls.config.clone()).await.inspect_err(count)?, Bytes::new())
+            let socket = MaybeTlsSocket::accept_tls(tcp, &read, tls.config.clone()).await.inspect_err(count)?;
+            outcomes.handshakes().dismiss(&HandshakeProperty::NoTls);
+            (socket, Bytes::new())
         }
         None => (MaybeTlsSocket::plain(tcp), read),
     };

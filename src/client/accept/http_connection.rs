@@ -43,6 +43,7 @@ use crate::{
         address_quota::ip_to_quota_network,
         log_throttle::LogThrottle,
         outcomes::{ClientCause, cause},
+        usual_handshake::{HandshakeProperty, origin_of, path_of},
     },
     packet::SOCKET_IO_PATH,
 };
@@ -180,6 +181,7 @@ where
         self.limits.path.map_request(&mut request);
         if is_handshake_at_other_path(request.uri()) {
             self.limits.outcomes.count_unserved_clients(cause::PATH, 1);
+            self.limits.outcomes.handshakes().count_refusal(&HandshakeProperty::Path(path_of(request.uri())));
         }
         let setup_token = self.take_setup_token(&request);
         self.idle_state.mark_busy();
@@ -252,11 +254,15 @@ where
                 tracing::warn!("{peer} is refused: {NO_PROXY_HEADER_MESSAGE}");
             }
             self.limits.outcomes.count_refused_client(ClientCause::ProxyHeader);
+            self.limits.outcomes.handshakes().count_refusal(&HandshakeProperty::NoProxyHeader);
             return Some(error_response(StatusCode::BAD_REQUEST, NO_PROXY_HEADER_MESSAGE));
         }
         if matches!(verdict, OriginVerdict::Refused) && request.uri().path().starts_with(SOCKET_IO_PATH) {
             origins::log_refused_origin(request.headers());
             self.limits.outcomes.count_refused_client(ClientCause::Origin);
+            if let Some(origin) = origin_of(request.headers()) {
+                self.limits.outcomes.handshakes().count_refusal(&HandshakeProperty::Origin(origin));
+            }
             return Some(error_response(StatusCode::FORBIDDEN, ORIGIN_REFUSED_MESSAGE));
         }
         if !is_for_application(request)

@@ -1,6 +1,6 @@
 //! Finds the clients that have arrived and were neither admitted nor refused, whatever has stopped them.
 //!
-//! A client arrives with its first packet. A handshake alone is what monitors and scanners send.
+//! A client arrives with its first CONNECT, or with a packet too large to be read. Monitors and scanners send neither.
 
 use std::{
     sync::atomic::Ordering::Relaxed,
@@ -10,7 +10,7 @@ use std::{
 use super::{Transport, table::Transports};
 
 impl Transport {
-    pub(super) fn record_arrival(&self) {
+    pub(crate) fn record_arrival(&self) {
         if !self.0.has_arrived.swap(true, Relaxed)
             && let Some(tables) = self.0.registry.upgrade()
         {
@@ -23,7 +23,7 @@ impl Transport {
         if let Some(permit) = &self.lock().handshake_permit {
             permit.set_connected();
         }
-        // An inherited client is admitted before it sends a packet.
+        // A client can be refused before it has arrived, as in a namespace that the node does not serve.
         self.0.has_arrived.store(true, Relaxed);
         if let Some(tables) = self.0.registry.upgrade() {
             tables.lock().arrivals.remove(&self.id());
@@ -51,14 +51,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn client_that_sent_a_packet_and_got_no_decision_counts_once() {
+    fn client_that_arrived_and_got_no_decision_counts_once() {
         let transports = Transports::default();
         let [silent, admitted, cut, waiting] = [(); 4].map(|()| transports.open_for_test());
         for transport in [&admitted, &cut, &waiting] {
-            transport.count_received(1, 2);
+            transport.record_arrival();
         }
         admitted.settle_arrival();
-        admitted.count_received(1, 2);
+        admitted.record_arrival();
         silent.cut();
         cut.cut();
         let counts = [Duration::MAX, Duration::ZERO, Duration::ZERO].map(|it| transports.take_unsettled_arrivals(it));

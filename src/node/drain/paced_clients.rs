@@ -9,8 +9,8 @@ use futures_util::{
 use moim_raft::NodeId;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 
-use super::pace::{Closes, Limit, Pace, STEP_INTERVAL};
 use crate::{
+    deploy::pace::{Closes, Limit, Pace, STEP_INTERVAL},
     peer::{PEER_QUERY_TIMEOUT, extension},
     session::Sessions,
 };

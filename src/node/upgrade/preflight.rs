@@ -58,6 +58,9 @@ pub struct FullNodePlan {
     pub warnings: Vec<String>,
     /// `null` if the next settings are not known.
     pub limits: Option<LimitPlan>,
+    /// Reason why clients would reject the next certificate of the client port. Omitted if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_flaw: Option<String>,
 }
 
 impl From<NodePlan> for FullNodePlan {
@@ -125,13 +128,20 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
         },
         needs_restart,
     };
-    let mut plan = FullNodePlan { base, warnings, limits: None };
+    let mut plan = FullNodePlan { warnings, ..base.into() };
     if let Some(all) = all {
-        let of_earlier_version =
-            || NamedLimits::of(&FullConfig::read_known(&all.written).limit_settings(&ExplicitDefaults::default()));
+        let next = FullConfig::read_known(&all.written);
+        plan.certificate_flaw = certificate_flaw(node, &next);
+        let of_earlier_version = || NamedLimits::of(&next.limit_settings(&ExplicitDefaults::default()));
         plan.set_limits(plan_limits(node, limits.unwrap_or_else(of_earlier_version)));
     }
     Ok(plan)
+}
+
+/// This is no refusal of the node itself, because only the command knows whether the change is intended.
+fn certificate_flaw(node: &Node, next: &FullConfig) -> Option<String> {
+    let next = next.tls.open("tls").ok()??;
+    Some(node.client_tls.as_ref()?.flaw_of(&next.certificates())?.to_string())
 }
 
 fn plan_limits(Node { store, .. }: &Node, next: NamedLimits) -> LimitPlan {

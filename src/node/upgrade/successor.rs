@@ -51,6 +51,12 @@ pub(crate) async fn resume_inherited_clients(
     }
 
     let changes = inheritance.changed_settings(node);
+    {
+        let mut evidence = node.sessions.evidence.lock();
+        evidence.inherited_rights_are_stale = changes.must_all_reconnect;
+        evidence.admitted_credentials = std::mem::take(&mut inheritance.record.admitted_credentials);
+    }
+    node.inherit_verdict(inheritance.record.verdict.take());
     let silent_since = inheritance.record.silent_since;
     let failed = inheritance.record.failed.take();
     let inherited_clients = inheritance.client_count();

@@ -4,7 +4,7 @@
 //! holds the headers and the `auth` of the clients, and the Engine.IO ids of those that poll or are proxied.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     fs::File,
     io::{self, Seek, SeekFrom, Write},
     os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd, RawFd},
@@ -21,8 +21,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
 use super::{presence::OnlineUsers, proxied_websockets::ProxyUpgradeRecord};
-use crate::config::FullConfig;
 pub use crate::session::inherited_seats::{PollingUpgradeRecord, WebSocketUpgradeRecord};
+use crate::{
+    config::FullConfig,
+    deploy::{evidence::Fingerprint, verdict::InheritedVerdict},
+};
 
 /// Version of the format. A process upgrades only to a program with the same version.
 pub const UPGRADE_RECORD_VERSION: u32 = 1;
@@ -53,6 +56,10 @@ pub struct UpgradeRecord {
     /// Rooms that still wait for `moim:expired`, each with the newest message that it has dropped.
     #[serde(default)]
     pub(crate) expiries: Vec<(RoomName, Position)>,
+    #[serde(default)]
+    pub(crate) verdict: Option<InheritedVerdict>,
+    #[serde(default)]
+    pub(crate) admitted_credentials: VecDeque<Fingerprint>,
     /// The predecessor, for a rollback if the successor cannot start.
     #[serde(default)]
     pub former: Option<PredecessorFds>,

@@ -66,7 +66,17 @@ impl NodeLauncher {
         // New clients wait after an upgrade in place, until this node can serve them.
         let (upgrade, upgrade_requests) = InPlaceUpgradeState::new(inheritance.is_none(), program);
         let certificates = tls.expiries();
-        let parts = NodeParts { config, explicit_defaults: defaults, handlers, services, certificates, store, upgrade };
+        let client_tls = tls.client.clone();
+        let parts = NodeParts {
+            config,
+            explicit_defaults: defaults,
+            handlers,
+            services,
+            certificates,
+            client_tls,
+            store,
+            upgrade,
+        };
         let node = Arc::new(Node::new(parts));
         let tasks = NodeTasks::default();
         tasks.serve_operators_and_peers(&node, admin_port, tls.admin.clone());

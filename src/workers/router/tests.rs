@@ -30,10 +30,10 @@ use self::script_node::ScriptNode;
 use super::*;
 use crate::{
     client::{Transport, Transports},
+    session::pid_hashes,
     workers::{
         frame::{Payload, read_frame},
         message::EndReason,
-        recovery::pid_hash,
         socket_table::Verdict,
     },
 };
@@ -132,7 +132,9 @@ impl RouterRunner {
         let payload = Payload::from(args.first().copied().unwrap_or_default().to_owned());
         let id = args.get(1).map(|id| id.parse()).transpose()?;
         match command {
-            "verdict" => client.verdict = router.request_verdict(client.socket, String::new(), pid_hash(name)),
+            "verdict" => {
+                client.verdict = router.request_verdict(client.socket, String::new(), pid_hashes::of_worker(name))
+            }
             "renew" => {
                 router.release_session(client.socket, false);
                 router.continue_as_new_socket(client.socket, sid_of(name));

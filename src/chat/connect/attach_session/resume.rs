@@ -8,13 +8,14 @@ use moim_raft::{
 };
 use tokio::time::timeout;
 
-use super::{ATTACH_BUDGET_TIMEOUT, READS_TOO_MUCH, pid_hash};
+use super::{ATTACH_BUDGET_TIMEOUT, READS_TOO_MUCH};
 use crate::{
     chat::{Chat, connect::identity::IdentifiedClient, delivery::seats::PendingAttachGuard},
     client::Transport,
     session::{
         connect_error::TransientFailure,
         offsets::EventEncodings,
+        pid_hashes,
         resume::{AttachedSeat, Recovery, ReplayFailure, ResumeOutcome, ResumeRequest},
         seat::Seat,
     },
@@ -29,7 +30,7 @@ impl Chat {
     ) -> Result<ResumeOutcome, TransientFailure> {
         let request = ResumeRequest {
             ns: &client.ns,
-            pid: pid_hash(pid),
+            pid: pid_hashes::of_chat(pid),
             offset: client.offset.as_deref(),
             transport,
             arrived_at: client.arrived_at,

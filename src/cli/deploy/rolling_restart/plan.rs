@@ -10,6 +10,7 @@ use crate::{
     cli::{
         CliError,
         admin_client::{ClusterPoller, ClusterStatus, NodeStatus},
+        deploy::upgrade::check_certificate,
         http_request::trusted_certs::cli_tls_config,
         terminal::output::{pluralize, sanitize_for_terminal},
     },
@@ -51,7 +52,11 @@ impl DeployPlan {
     ///
     /// # Errors
     /// `Unsafe` if a node would not start, `NeedsRestart` if none of the methods works for it.
-    pub async fn request(poller: &ClusterPoller, methods: &RestartMethods) -> Result<Self, CliError> {
+    pub async fn request(
+        poller: &ClusterPoller,
+        methods: &RestartMethods,
+        allows_refusals: bool,
+    ) -> Result<Self, CliError> {
         let (cluster, mut plans) = (poller.latest(), Vec::new());
         for NodeStatus { name, .. } in &cluster.nodes {
             let plan = match poller.client().request_plan(cluster, name, methods.in_place).await {
@@ -62,6 +67,9 @@ impl DeployPlan {
             };
             let unknown = || NodePlan { unknown: Some(NO_PLAN_TEXT.to_owned()), ..NodePlan::default() }.into();
             let plan = plan.unwrap_or_else(unknown);
+            if !allows_refusals {
+                check_certificate(name, &plan)?;
+            }
             if let Some(why) =
                 plan.base.needs_restart.as_ref().filter(|_| methods.in_place && methods.command.is_none())
             {

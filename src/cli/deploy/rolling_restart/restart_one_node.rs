@@ -12,15 +12,19 @@ use super::{
     shell_command::{run_shell_command, shell_command_for},
     unrecovered::Unrecovered,
 };
-use crate::cli::{
-    CliError,
-    admin_client::{CAUGHT_UP_LAG_ENTRIES_MAX, NodeStatus, STATUS_POLL_INTERVAL, UpgradeClientImpact, node_readiness},
-    deploy::{
-        drain_progress::{DrainProgress, connections},
-        gate::{GATE_TIMEOUT, Phase, Step, StepMoves, Verdict},
-        upgrade::{upgrade_node, warn_if_upgrade_irreversible},
+use crate::{
+    cli::{
+        CliError,
+        admin_client::{
+            CAUGHT_UP_LAG_ENTRIES_MAX, NodeStatus, STATUS_POLL_INTERVAL, UpgradeClientImpact, node_readiness,
+        },
+        deploy::{
+            drain_progress::{DrainProgress, connections},
+            upgrade::{upgrade_node, warn_if_upgrade_irreversible},
+        },
+        terminal::output::pluralize,
     },
-    terminal::output::pluralize,
+    deploy::gate::{Decision, GATE_TIMEOUT, Phase, Step, StepMoves},
 };
 
 /// Timeout for clients that have not returned when their node is already back. It is needed because a client may have
@@ -84,7 +88,7 @@ impl Deploy {
         }
         let took_ms = step.began.elapsed().as_millis() as u64;
         let node = self.poller.latest().node_by_id(&id).cloned().unwrap_or_default();
-        self.gate.record_restart(&node);
+        self.gate.record_restart(&(&node).into());
         self.done.push(id);
         if node.client != step.node.client {
             let address = node.client.as_deref().unwrap_or_default();
@@ -198,28 +202,28 @@ impl Deploy {
                 Err(_) => {}
                 Ok(()) => {
                     responded_at = Instant::now();
-                    let verdict = self.judge(step, phase);
+                    let decision = self.judge(step, phase);
                     let node = self.poller.latest().node_by_id(&step.node.id);
                     let is_done = match node {
-                        Some(node) if !matches!(verdict, Verdict::Stop { .. }) => is_done(node, &step.moves.0)?,
+                        Some(node) if !matches!(decision, Decision::Stop { .. }) => is_done(node, &step.moves.0)?,
                         _ => false,
                     };
-                    match verdict {
-                        Verdict::Stop { why, may_be_intended } => {
+                    match decision {
+                        Decision::Stop { why, may_be_intended } => {
                             self.may_be_intended = may_be_intended;
                             return Err(CliError::Failed(why));
                         }
-                        Verdict::Continue if is_done => return Ok(()),
-                        Verdict::Continue => open_at = Instant::now(),
-                        Verdict::Wait(_) if is_done && phase == Phase::Draining => return Ok(()),
-                        Verdict::Wait(why) if open_at.elapsed() >= self.options.timeout.max(GATE_TIMEOUT) => {
+                        Decision::Continue if is_done => return Ok(()),
+                        Decision::Continue => open_at = Instant::now(),
+                        Decision::Wait(_) if is_done && phase == Phase::Draining => return Ok(()),
+                        Decision::Wait(why) if open_at.elapsed() >= self.options.timeout.max(GATE_TIMEOUT) => {
                             return Err(CliError::failed(format!("the cluster did not become stable ({why})")));
                         }
-                        Verdict::Wait(why) if !has_said_why && open_at.elapsed() >= WAIT_NOTICE_DELAY => {
+                        Decision::Wait(why) if !has_said_why && open_at.elapsed() >= WAIT_NOTICE_DELAY => {
                             has_said_why = true;
                             self.say(&format!("waiting: {why}"));
                         }
-                        Verdict::Wait(_) => {}
+                        Decision::Wait(_) => {}
                     }
                 }
             }
@@ -240,9 +244,9 @@ impl Deploy {
                 break;
             }
             match self.judge(step, phase) {
-                Verdict::Continue => break,
-                Verdict::Wait(_) => sleep(STATUS_POLL_INTERVAL).await,
-                Verdict::Stop { why, .. } => return CliError::Failed(why),
+                Decision::Continue => break,
+                Decision::Wait(_) => sleep(STATUS_POLL_INTERVAL).await,
+                Decision::Stop { why, .. } => return CliError::Failed(why),
             }
         }
         failure
@@ -256,10 +260,14 @@ impl Deploy {
         Ok(())
     }
 
-    fn judge(&mut self, step: &CurrentStep, phase: Phase) -> Verdict {
+    fn judge(&mut self, step: &CurrentStep, phase: Phase) -> Decision {
         let ClientMoves { moved, recovered, .. } = step.moves.0;
         let returned_earlier = self.reports.iter().map(NodeRestartReport::recovered).sum();
         let moves = StepMoves { moved, returned: recovered, returned_earlier, elapsed: step.began.elapsed() };
-        self.gate.judge(self.poller.latest(), Step { phase, node: Some(&step.node.id), moves }, self.began.elapsed())
+        self.gate.judge(
+            &self.poller.latest().into(),
+            Step { phase, node: Some(&step.node.id), moves },
+            self.began.elapsed(),
+        )
     }
 }

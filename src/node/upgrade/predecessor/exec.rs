@@ -97,6 +97,7 @@ impl NodePausedForUpgrade<'_> {
         };
         tracing::info!(clients = kept, "upgrading in place: the new binary is taking over the clients");
         let (played, online) = stopped.unwrap_or_default();
+        let admitted_credentials = self.node.sessions.evidence.lock().admitted_credentials.clone();
         let record = Box::new(UpgradeRecord {
             version: successor_record::UPGRADE_RECORD_VERSION,
             played,
@@ -109,6 +110,8 @@ impl NodePausedForUpgrade<'_> {
             relayed: proxied.to_upgrade_record(),
             workers,
             expiries: self.node.chat.seats.take_expiries(),
+            verdict: self.node.verdict_for_successor(),
+            admitted_credentials,
             former: None,
             former_max_level: Some(level::KNOWN.max),
             failed: None,

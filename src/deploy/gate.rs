@@ -8,15 +8,17 @@
 //! step ───────┘
 //! ```
 //!
-//! The gate does no I/O and reads no clock. The scripts in `tests/gate` are its specification.
+//! The scripts in `tests/gate` are its specification.
 //!
 //! | file | purpose |
 //! | --- | --- |
+//! | `cluster` | the status, reduced to what the gate needs |
 //! | `history` | what the gate remembers: the beginning, the old processes, the nodes that were restarted |
 //! | `node_objections` | the quorum, readiness, unplanned restarts and new problems |
 //! | `client_objections` | refusals, nodes that clients do not reach, and clients that do not return |
 
 mod client_objections;
+pub mod cluster;
 mod history;
 mod node_objections;
 #[cfg(test)]
@@ -24,8 +26,10 @@ mod tests;
 
 use std::{collections::BTreeMap, time::Duration};
 
-use self::history::History;
-use crate::cli::admin_client::{ClusterStatus, NodeStatus};
+use self::{
+    cluster::{Cluster, Member},
+    history::History,
+};
 
 /// Timeout for the gate to open. It outlasts every grace period, and ends a series of objections that each pass.
 pub const GATE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -66,7 +70,7 @@ pub struct StepMoves {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum Decision {
     Continue,
     /// Something may be wrong, or may pass. The deploy does nothing, and asks again.
     Wait(String),
@@ -117,35 +121,40 @@ impl Step<'_> {
 
 impl Gate {
     /// A gate for a deploy that begins in the state `before`. Without one, every problem counts as new, and nothing is waited for.
-    pub fn new(before: Option<ClusterStatus>, allows_refusals: bool) -> Self {
+    pub fn new(before: Option<Cluster>, allows_refusals: bool) -> Self {
         let history = History::new(before);
         Self { history, allows_refusals, only_node: None, held_since: BTreeMap::new(), doubted_at: BTreeMap::new() }
     }
 
-    /// A gate that judges only the node with this id, and not its clients.
-    pub fn for_one_node(before: ClusterStatus, id: &str) -> Self {
-        Self { only_node: Some(id.to_owned()), ..Self::new(Some(before), true) }
+    /// A gate for the upgrade of the node with this id. The other nodes may be down.
+    pub fn for_one_node(before: Cluster, id: &str, allows_refusals: bool) -> Self {
+        Self { only_node: Some(id.to_owned()), ..Self::new(Some(before), allows_refusals) }
     }
 
     /// Records that the deploy has restarted a node, which now has this status.
-    pub fn record_restart(&mut self, node: &NodeStatus) {
+    pub fn record_restart(&mut self, node: &Member) {
         self.history.record_restart(node);
     }
 
     /// Counts one start of each node as planned. This is for a deploy that somebody else carries out.
-    pub fn assume_planned_restarts(&mut self, now: &ClusterStatus) {
+    pub fn assume_planned_restarts(&mut self, now: &Cluster) {
         self.history.assume_planned_restarts(now);
     }
 
     /// Judges the status `now`. `at` is the time since any fixed moment.
-    pub fn judge(&mut self, now: &ClusterStatus, step: Step, at: Duration) -> Verdict {
+    pub fn judge(&mut self, now: &Cluster, step: Step, at: Duration) -> Decision {
         self.history.observe(now);
         let mut objections = match &self.only_node {
+            // The node itself refuses an upgrade that the cluster cannot afford.
+            Some(_) if step.phase == Phase::BeforeUpgrade => Vec::new(),
             Some(id) => node_objections::find_for_node(&self.history, now, id, step),
             None => node_objections::find(&self.history, now, step),
         };
         if !self.allows_refusals {
-            objections.extend(client_objections::find(&self.history, now, step));
+            objections.extend(match &self.only_node {
+                Some(id) => client_objections::find_for_node(&self.history, now, id, step),
+                None => client_objections::find(&self.history, now, step),
+            });
         }
         self.held_since.retain(|key, _| objections.iter().any(|objection| objection.key == *key));
         let (mut stopping, mut waiting) = (Vec::new(), Vec::new());
@@ -161,9 +170,9 @@ impl Gate {
         }
         let describe = |all: &[&Objection]| all.iter().map(|it| it.why.as_str()).collect::<Vec<_>>().join("; ");
         match (&stopping[..], &waiting[..]) {
-            ([], []) => Verdict::Continue,
-            ([], waiting) => Verdict::Wait(describe(waiting)),
-            (stopping, _) => Verdict::Stop {
+            ([], []) => Decision::Continue,
+            ([], waiting) => Decision::Wait(describe(waiting)),
+            (stopping, _) => Decision::Stop {
                 why: describe(stopping),
                 may_be_intended: stopping.iter().all(|objection| objection.kind == ObjectionKind::Refusal),
             },

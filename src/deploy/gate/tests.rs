@@ -4,12 +4,13 @@
 //! | --- | --- |
 //! | `cluster NAME…` | makes healthy voters; the first one leads |
 //! | `begin [allow_refusals] [no_history]` | begins a deploy in the present state |
+//! | `begin_upgrade NAME [allow_refusals]` | the same for `moim upgrade` |
 //! | `restart NAME [PATH=VALUE…]` | the deploy restarts a node, which comes back with these fields |
 //! | `crash NAME` | a node starts again by itself; `assume_planned` counts that as a step of somebody else's deploy |
 //! | `set NAME PATH=VALUE…` | sets fields of a node's status; `*` names all nodes |
 //! | `problem NAME KIND [admits_nobody]` | gives a node a problem |
 //! | `after SECONDS` | lets time pass |
-//! | `ask PHASE [NAME] [moved=N] [returned=N] [earlier=N]` | prints the verdict |
+//! | `ask PHASE [NAME] [moved=N] [returned=N] [earlier=N]` | prints the decision |
 
 use std::error::Error;
 
@@ -17,7 +18,7 @@ use goldenscript::{Argument, Command};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::script_folder;
+use crate::{admin::status_types::ClusterStatus, script_folder};
 
 type ScriptResult<T> = Result<T, Box<dyn Error>>;
 
@@ -29,8 +30,9 @@ struct GateRunner {
 }
 
 impl GateRunner {
-    fn status(&self) -> ScriptResult<ClusterStatus> {
-        Ok(serde_json::from_value(json!({ "nodes": self.nodes }))?)
+    fn status(&self) -> ScriptResult<Cluster> {
+        let status: ClusterStatus = serde_json::from_value(json!({ "nodes": self.nodes }))?;
+        Ok(Cluster::from(&status))
     }
 
     fn gate(&mut self) -> ScriptResult<&mut Gate> {
@@ -76,10 +78,10 @@ impl GateRunner {
         let moves = StepMoves { moved, returned, returned_earlier, elapsed: Duration::from_secs(10) };
         let (status, at) = (self.status()?, self.now);
         Ok(match self.gate()?.judge(&status, Step { phase, node, moves }, at) {
-            Verdict::Continue => "continue".to_owned(),
-            Verdict::Wait(why) => format!("wait: {why}"),
-            Verdict::Stop { why, may_be_intended: false } => format!("stop: {why}"),
-            Verdict::Stop { why, may_be_intended: true } => format!("stop unless intended: {why}"),
+            Decision::Continue => "continue".to_owned(),
+            Decision::Wait(why) => format!("wait: {why}"),
+            Decision::Stop { why, may_be_intended: false } => format!("stop: {why}"),
+            Decision::Stop { why, may_be_intended: true } => format!("stop unless intended: {why}"),
         })
     }
 }
@@ -101,6 +103,9 @@ impl goldenscript::Runner for GateRunner {
             ("begin", options) => {
                 let before = Some(self.status()?).filter(|_| !options.contains(&"no_history"));
                 self.gate = Some(Gate::new(before, options.contains(&"allow_refusals")));
+            }
+            ("begin_upgrade", [name, options @ ..]) => {
+                self.gate = Some(Gate::for_one_node(self.status()?, name, options.contains(&"allow_refusals")));
             }
             ("restart", [name]) => {
                 self.start_again(name);

@@ -2,24 +2,22 @@
 
 use std::time::Duration;
 
-use super::{Objection, ObjectionKind, Phase, Step, StepMoves, history::History, node_objections::problems_of};
+use super::{
+    Objection, ObjectionKind, Phase, Step, StepMoves,
+    cluster::{Cluster, Member},
+    history::History,
+};
 use crate::{
-    cli::admin_client::{ClusterStatus, NodeStatus},
     limits::outcomes::ClientCause,
     observe::service::{
         ServiceStatus,
         new_refusals::{Evidence, find_new_refusals},
         problem_kind,
     },
-    workers::status::WorkersStatus,
 };
 
-/// Time for which a deploy waits for the verdict of a node that has begun to refuse.
-const SUSPICION_GRACE: Duration = Duration::from_secs(5);
-/// Time in which a node is ready again after the problem has ended for which it has withdrawn.
-const WITHDRAWAL_GRACE: Duration = Duration::from_secs(2);
-/// Time in which a node of an earlier version broadcasts its access settings.
-const SETTINGS_BROADCAST_GRACE: Duration = Duration::from_secs(11);
+/// Time in which refused users reach an old node, which may acquit the node that has refused them.
+const VERDICT_GRACE: Duration = Duration::from_secs(20);
 /// Time for which a deploy waits for the first clients and events that nodes with new rules judge.
 const FIRST_TRAFFIC_GRACE: Duration = Duration::from_secs(3);
 /// Number of accepted clients, and of events, after which new rules count as tried.
@@ -31,12 +29,12 @@ const RETURN_SAMPLE_MIN: u64 = 20;
 /// The same, if the nodes have changed and the clients of earlier steps did return.
 const RETURN_SAMPLE_AFTER_CHANGE_MIN: u64 = 5;
 
-pub fn find(history: &History, now: &ClusterStatus, step: Step) -> Vec<Objection> {
+pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
     let judged: Vec<_> =
         now.nodes.iter().filter(|node| history.before.is_none() || history.is_restarted(node)).collect();
-    let mut found: Vec<_> = judged.iter().filter_map(|node| verdict(history, node)).collect();
+    let mut found: Vec<_> = judged.iter().filter_map(|node| verdict(now, node)).collect();
     if found.is_empty() {
-        found.extend(refusals_without_verdict(history, &judged, step));
+        found.extend(refused_sessions(history, &judged, step));
     }
     found.extend(judged.iter().filter_map(|node| unreached(history, now, node)));
     found.extend(judged.iter().filter_map(|node| lost_workers(history, node)));
@@ -47,6 +45,17 @@ pub fn find(history: &History, now: &ClusterStatus, step: Step) -> Vec<Objection
     found
 }
 
+/// The objections to the upgrade of one node: before it, the verdicts of the others, and after it, its own.
+pub fn find_for_node(history: &History, now: &Cluster, id: &str, step: Step) -> Vec<Objection> {
+    let Some(node) = now.node_by_id(id) else { return Vec::new() };
+    if step.phase != Phase::BeforeUpgrade {
+        return verdict(now, node).into_iter().chain(unreached(history, now, node)).collect();
+    }
+    // The upgrade of a node that does not serve is the remedy.
+    let others = now.nodes.iter().filter(|other| other.id != id && node.is_serving());
+    others.filter_map(|other| verdict(now, other)).chain(last_admitting_node(now, step)).collect()
+}
+
 fn refusal(key: String, why: String, grace: Duration) -> Objection {
     Objection { key, why, grace, kind: ObjectionKind::Refusal }
 }
@@ -55,55 +64,44 @@ fn doubt(key: String, why: String, grace: Duration) -> Objection {
     Objection { key, why, grace, kind: ObjectionKind::Doubt }
 }
 
-/// Objects to a node's own verdict. That of its former process still holds if the restart has changed nothing.
-fn verdict(history: &History, node: &NodeStatus) -> Option<Objection> {
-    let deploy = |node: &NodeStatus| node.service.clone().unwrap_or_default();
-    let former = history.at_beginning(node).filter(|it| deploy(it).is_same_deploy(&deploy(node)));
-    let repeated = former.filter(|former| former.workers.is_none());
-    let problems: Vec<_> = [node].into_iter().chain(repeated).flat_map(problems_of).collect();
-    let (why, grace) = match problems.iter().find(|problem| problem.kind == problem_kind::REFUSALS) {
-        Some(verdict) => (&verdict.why, worker_grace(node)),
-        // An earlier version reports only that it has withdrawn.
-        None => (node.withdrawal_reason().filter(|_| problems.is_empty())?, WITHDRAWAL_GRACE),
+/// Objects to a node's own verdict.
+fn verdict(now: &Cluster, node: &Member) -> Option<Objection> {
+    let why = match node.problem(problem_kind::REFUSALS) {
+        Some(verdict) => &verdict.why,
+        None if node.problems.is_empty() => node.withdrawal.as_ref()?,
+        None => return None,
     };
+    // Without a serving node, no acquittal can come, and the refused users have nowhere to go.
+    let grace = if now.nodes.iter().any(Member::is_serving) { VERDICT_GRACE } else { Duration::ZERO };
     Some(refusal(format!("{}/verdict", node.id), format!("on {}, {why}", node.name), grace))
 }
 
-fn worker_grace(node: &NodeStatus) -> Duration {
-    if node.workers.is_some() { RECONNECT_GRACE } else { Duration::ZERO }
-}
-
-/// Waits for the verdict of nodes that have begun to refuse. After the last restart none can come, because no old node is left.
-fn refusals_without_verdict(history: &History, restarted: &[&NodeStatus], step: Step) -> Option<Objection> {
+/// Objects if the clients of the last step are refused. No node can reach a verdict then, because no old node is left.
+fn refused_sessions(history: &History, restarted: &[&Member], step: Step) -> Option<Objection> {
     let new: Vec<_> = restarted.iter().filter_map(|node| node.service.as_ref()).collect();
     let old: Vec<_> = history.old_processes().map(|node| node.service.as_ref()).collect();
-    let found = find_new_refusals(&new, &old).into_iter().next()?;
-    let are_users = !found.may_be_of_stranger() || step.moves.returned * 2 < step.moves.moved;
-    let is_final = restarted.len() == old.len() && (are_users || old.len() == 1);
-    let key = format!("{}/{:?}", found.cause, found.evidence);
-    let why = format!("on the restarted nodes, {found}");
-    Some(match found.evidence {
-        Evidence::Proven if is_final => refusal(key, why, worker_grace(restarted[0])),
-        Evidence::RulesUnknown => doubt(key, why, SETTINGS_BROADCAST_GRACE),
-        _ => doubt(key, why, SUSPICION_GRACE),
-    })
+    if restarted.len() < old.len() || step.moves.returned * 2 >= step.moves.moved {
+        return None;
+    }
+    let found = find_new_refusals(&new, &old).into_iter().find(|found| found.evidence == Evidence::Proven)?;
+    Some(refusal("sessions".to_owned(), format!("on the restarted nodes, {found}"), Duration::ZERO))
 }
 
 /// Objects to a restarted node that nobody has reached on its client port, while the others are reached.
-fn unreached(history: &History, now: &ClusterStatus, node: &NodeStatus) -> Option<Objection> {
+fn unreached(history: &History, now: &Cluster, node: &Member) -> Option<Objection> {
     let (own, before) = (node.service.as_ref()?, history.at_beginning(node)?);
     if own.was_probed || own.last_admission_ms.is_some() {
         return None;
     }
     let others = || now.nodes.iter().filter(|other| other.id != node.id).filter_map(|other| other.service.as_ref());
     let had_balancer = before.service.as_ref().is_some_and(|service| service.has_balancer);
-    let uptime = Duration::from_secs(node.uptime?);
+    let uptime = Duration::from_secs(node.uptime_seconds?);
     let is_left_out = had_balancer && others().any(|other| other.has_balancer)
-        || node.client != before.client && others().any(|other| has_admitted_within(other, uptime));
+        || node.client_address != before.client_address && others().any(|other| has_admitted_within(other, uptime));
     let why = format!(
         "the balancer cannot reach {} at {}: check the address, TLS and proxy-protocol there",
         node.name,
-        node.client.as_deref()?
+        node.client_address.as_deref()?
     );
     is_left_out.then(|| refusal(format!("{}/unreached", node.id), why, RECONNECT_GRACE))
 }
@@ -112,22 +110,22 @@ fn has_admitted_within(service: &ServiceStatus, time: Duration) -> bool {
     service.last_admission_ms.is_some_and(|ms| Duration::from_millis(ms) <= time)
 }
 
-fn lost_workers(history: &History, node: &NodeStatus) -> Option<Objection> {
-    let has_worker = |node: &NodeStatus| node.workers.as_ref().is_some_and(WorkersStatus::has_ready_worker);
-    let has_waiting_clients = node.workers.as_ref().is_some_and(|workers| workers.waiting_clients > 0);
+fn lost_workers(history: &History, node: &Member) -> Option<Objection> {
     let why =
         format!("no worker has returned to {}: check workers.namespaces, its admin address and their token", node.name);
-    (history.at_beginning(node).map_or(has_waiting_clients, has_worker) && node.service.is_some() && !has_worker(node))
+    let needs_worker =
+        history.at_beginning(node).map_or(node.has_clients_waiting_for_worker, |before| before.has_worker);
+    (needs_worker && node.service.is_some() && !node.has_worker)
         .then(|| refusal(format!("{}/workers", node.id), why, RECONNECT_GRACE))
 }
 
 /// Doubts new rules that have judged few clients or events, although the old nodes had more.
-fn untried_rules(history: &History, restarted: &[&NodeStatus], step: Step) -> Option<Objection> {
+fn untried_rules(history: &History, restarted: &[&Member], step: Step) -> Option<Objection> {
     if !matches!(step.phase, Phase::BeforeStop | Phase::BeforeUpgrade) {
         return None;
     }
     let has_new_rules =
-        |new: &&ServiceStatus| history.old_processes().filter_map(NodeStatus::rules).any(|old| old != new.rules);
+        |new: &&ServiceStatus| history.old_processes().filter_map(Member::rules).any(|old| old != new.rules);
     let new: Vec<_> = restarted.iter().filter_map(|node| node.service.as_ref()).filter(has_new_rules).collect();
     let old: Vec<_> = history.old_processes().filter_map(|node| node.service.as_ref()).collect();
     let is_untried = |accepted: fn(&ServiceStatus) -> u64| {
@@ -136,11 +134,14 @@ fn untried_rules(history: &History, restarted: &[&NodeStatus], step: Step) -> Op
     };
     let is_doubtful = is_untried(|it| it.recent.clients.accepted) || is_untried(|it| it.recent.events.accepted);
     let why = "few clients have tried the new settings yet".to_owned();
-    (!new.is_empty() && is_doubtful).then(|| doubt(why.clone(), why, FIRST_TRAFFIC_GRACE))
+    // The clients that this step has just moved may be the first to try them.
+    let awaits_first_client = step.moves.moved > 0 && new.iter().all(|new| new.last_admission_ms.is_none());
+    let key = format!("untried/{}", if awaits_first_client { step.node? } else { "" });
+    (!new.is_empty() && (is_doubtful || awaits_first_client)).then(|| doubt(key, why, FIRST_TRAFFIC_GRACE))
 }
 
 /// Objects to touching the only node that can admit clients.
-fn last_admitting_node(now: &ClusterStatus, step: Step) -> Option<Objection> {
+fn last_admitting_node(now: &Cluster, step: Step) -> Option<Objection> {
     let node =
         now.node_by_id(step.node?).filter(|_| matches!(step.phase, Phase::BeforeDrain | Phase::BeforeUpgrade))?;
     let own = node.service.as_ref().filter(|own| own.can_admit() && now.nodes.len() > 1)?;
@@ -155,11 +156,11 @@ fn last_admitting_node(now: &ClusterStatus, step: Step) -> Option<Objection> {
 }
 
 /// Objects if no moved client has returned, and nothing else shows that clients reach the other nodes.
-fn missing_returns(history: &History, now: &ClusterStatus, step: Step) -> Option<Objection> {
+fn missing_returns(history: &History, now: &Cluster, step: Step) -> Option<Objection> {
     let StepMoves { moved, returned, returned_earlier, elapsed } = step.moves;
-    let has_changed = |node: &NodeStatus| {
+    let has_changed = |node: &Member| {
         history.at_beginning(node).is_some_and(|old| {
-            (&old.version, old.rules()) != (&node.version, node.rules()) || old.client != node.client
+            (&old.version, old.rules()) != (&node.version, node.rules()) || old.client_address != node.client_address
         })
     };
     let sample_min = match returned_earlier > 0 && now.nodes.iter().any(has_changed) {
@@ -171,7 +172,7 @@ fn missing_returns(history: &History, now: &ClusterStatus, step: Step) -> Option
         return None;
     }
     // Clients without a balancer retry at their own node, and expired ones come back to be refused.
-    let accounts_for_them = |node: &NodeStatus| {
+    let accounts_for_them = |node: &Member| {
         let Some(service) = &node.service else { return returned > 0 };
         let came_back = match step.node == Some(&node.id) {
             true => service.recent.clients.refused_for(ClientCause::NotReady.as_str()),

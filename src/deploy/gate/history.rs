@@ -2,39 +2,39 @@
 
 use std::collections::BTreeMap;
 
-use crate::cli::admin_client::{ClusterStatus, NodeStatus};
+use super::cluster::{Cluster, Member};
 
 pub struct History {
     /// The cluster at the beginning.
-    pub before: Option<ClusterStatus>,
+    pub before: Option<Cluster>,
     /// The last report of each process that ran at the beginning, by the node's id.
-    old_processes: BTreeMap<String, NodeStatus>,
+    old_processes: BTreeMap<String, Member>,
     /// The incarnation with which each restarted node came back.
     restarted: BTreeMap<String, Option<u64>>,
 }
 
 impl History {
-    pub fn new(before: Option<ClusterStatus>) -> Self {
+    pub fn new(before: Option<Cluster>) -> Self {
         let nodes = before.iter().flat_map(|before| &before.nodes);
         let old_processes = nodes.map(|node| (node.id.clone(), node.clone())).collect();
         Self { before, old_processes, restarted: BTreeMap::new() }
     }
 
-    pub fn observe(&mut self, now: &ClusterStatus) {
+    pub fn observe(&mut self, now: &Cluster) {
         for node in &now.nodes {
             // A node of an earlier version passes on less of another node's report.
-            let is_newer = |old: &&mut NodeStatus| old.incarnation == node.incarnation && node.service.is_some();
+            let is_newer = |old: &&mut Member| old.incarnation == node.incarnation && node.service.is_some();
             if let Some(old) = self.old_processes.get_mut(&node.id).filter(is_newer) {
                 old.clone_from(node);
             }
         }
     }
 
-    pub fn record_restart(&mut self, node: &NodeStatus) {
+    pub fn record_restart(&mut self, node: &Member) {
         self.restarted.insert(node.id.clone(), node.incarnation);
     }
 
-    pub fn assume_planned_restarts(&mut self, now: &ClusterStatus) {
+    pub fn assume_planned_restarts(&mut self, now: &Cluster) {
         for node in &now.nodes {
             let next = self.at_beginning(node).and_then(|before| before.incarnation).map(|before| before + 1);
             if next.is_some() && node.incarnation >= next {
@@ -43,24 +43,24 @@ impl History {
         }
     }
 
-    pub fn nodes_at_beginning(&self) -> &[NodeStatus] {
+    pub fn nodes_at_beginning(&self) -> &[Member] {
         self.before.as_ref().map_or(&[], |before| &before.nodes)
     }
 
-    pub fn at_beginning(&self, node: &NodeStatus) -> Option<&NodeStatus> {
+    pub fn at_beginning(&self, node: &Member) -> Option<&Member> {
         self.before.as_ref()?.node_by_id(&node.id)
     }
 
-    pub fn old_processes(&self) -> impl Iterator<Item = &NodeStatus> {
+    pub fn old_processes(&self) -> impl Iterator<Item = &Member> {
         self.old_processes.values()
     }
 
-    pub fn is_restarted(&self, node: &NodeStatus) -> bool {
+    pub fn is_restarted(&self, node: &Member) -> bool {
         self.restarted.contains_key(&node.id)
     }
 
     /// The incarnation that a node has unless it has started again without the deploy.
-    pub fn expected_incarnation(&self, node: &NodeStatus) -> Option<u64> {
+    pub fn expected_incarnation(&self, node: &Member) -> Option<u64> {
         self.restarted.get(&node.id).copied().unwrap_or_else(|| self.at_beginning(node)?.incarnation)
     }
 }

@@ -1,0 +1,53 @@
+//! The chat's refusal of a CONNECT, with the facts by which the node counts it.
+
+use moim_raft::command::{PidHash, User};
+
+use crate::{
+    chat::Chat,
+    limits::outcomes::ClientCause,
+    session::{connect::Connect, connect_error::ConnectRefusal, refusals::RefusedClient},
+};
+
+#[derive(Debug)]
+pub struct Denial {
+    /// `None` if the client was not judged, for example because it has gone.
+    pub cause: Option<ClientCause>,
+    /// The facts that its token has shown.
+    pub client: RefusedClient,
+    pub refusal: ConnectRefusal,
+}
+
+impl Denial {
+    pub fn new(cause: ClientCause, refusal: ConnectRefusal) -> Self {
+        Self { cause: Some(cause), client: RefusedClient::default(), refusal }
+    }
+
+    /// Names the user whose validly signed token the client has sent.
+    pub fn with_signed_user(self, signed_user: Option<User>) -> Self {
+        Self { client: RefusedClient { signed_user, ..self.client }, ..self }
+    }
+}
+
+impl From<ConnectRefusal> for Denial {
+    fn from(refusal: ConnectRefusal) -> Self {
+        let cause = match refusal {
+            ConnectRefusal::Unauthorized(..) => Some(ClientCause::Malformed),
+            ConnectRefusal::NotAdmitted(..) => Some(ClientCause::Application),
+            _ => None,
+        };
+        Self { cause, client: RefusedClient::default(), refusal }
+    }
+}
+
+impl Chat {
+    /// Counts a denial, and returns the refusal that the client gets. `pid` is the hash of the one that it has sent.
+    pub(super) fn count_denial(&self, connect: &Connect, denial: Denial, pid: Option<PidHash>) -> ConnectRefusal {
+        let Denial { cause: Some(cause), client, refusal } = denial else { return denial.refusal };
+        connect.transport.settle_arrival();
+        self.sessions.count_refusal(
+            cause,
+            RefusedClient { pid, credentials: Some(connect.credentials), ..client },
+            refusal,
+        )
+    }
+}

@@ -1,0 +1,185 @@
+//! The users whom this process has served and refused. The [verdict](super::verdict) counts users, never attempts.
+//!
+//! Only a *known user* is recorded as refused: one who has a session, a validly signed token, or credentials that a node has
+//! admitted. A stranger has none of these.
+
+use std::{
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    fmt,
+    time::Instant,
+};
+
+use moim_raft::command::User;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::limits::outcomes::{BACKEND_EVENT_CAUSE, ClientCause, RECENT_WINDOW};
+
+/// Number of served users after which a process has proven itself.
+const SERVED_USERS_MAX: usize = 100;
+/// Maximum number of refused users that are remembered.
+const REFUSED_USERS_MAX: usize = 1000;
+/// Maximum length of one list in a node's report.
+const REPORTED_MAX: usize = 256;
+
+#[derive(Default)]
+pub struct Evidence {
+    pub connects: UserOutcomes<ConnectCause>,
+    pub messages: UserOutcomes<MessageCause>,
+    /// The credentials of the last admitted clients that cannot recover, the oldest first.
+    pub admitted_credentials: VecDeque<Fingerprint>,
+    /// Those that the other nodes report.
+    pub admitted_elsewhere: BTreeSet<Fingerprint>,
+    /// The kinds of tokens that this process has refused.
+    pub refused_token_kinds: BTreeSet<Fingerprint>,
+    /// True if the inherited clients have to reconnect. Until then they have their old rights, and prove nothing.
+    pub inherited_rights_are_stale: bool,
+}
+
+/// A short hash, by which nodes compare what they must not send to each other.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Fingerprint(pub u64);
+
+impl Fingerprint {
+    pub fn of(parts: &[&str]) -> Self {
+        let hash = parts.iter().fold(Sha256::new(), |hash, part| hash.chain_update(part).chain_update([0])).finalize();
+        Self(hash.iter().take(8).fold(0, |number, byte| number << 8 | u64::from(*byte)))
+    }
+}
+
+/// Cause of the refusal of a known user's CONNECT.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ConnectCause {
+    pub cause: ClientCause,
+    /// The issuer and audience of a token that was refused for one of them. A node refuses all tokens of one kind alike.
+    pub token_kind: Option<Fingerprint>,
+}
+
+impl Evidence {
+    pub fn record_credentials(&mut self, credentials: Fingerprint) {
+        self.admitted_credentials.retain(|other| *other != credentials);
+        if self.admitted_credentials.len() >= REPORTED_MAX {
+            self.admitted_credentials.pop_front();
+        }
+        self.admitted_credentials.push_back(credentials);
+    }
+
+    pub fn knows_credentials(&self, credentials: Fingerprint) -> bool {
+        self.admitted_elsewhere.contains(&credentials) || self.admitted_credentials.contains(&credentials)
+    }
+
+    pub fn record_refused_token_kind(&mut self, kind: Fingerprint) {
+        if self.refused_token_kinds.len() < REPORTED_MAX {
+            self.refused_token_kinds.insert(kind);
+        }
+    }
+}
+
+/// Cause of the refusal of a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MessageCause {
+    /// moim or the backend has refused it. Holds the label under which the metrics count that.
+    Refused(&'static str),
+    /// The backend has given no valid response.
+    BackendFailure,
+}
+
+impl MessageCause {
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Refused(label) => label,
+            Self::BackendFailure => BACKEND_EVENT_CAUSE,
+        }
+    }
+}
+
+/// The outcomes of one kind of request. A single success makes a user served.
+pub struct UserOutcomes<Cause> {
+    served: BTreeSet<User>,
+    /// The last cause of each refused user. `None` once the user is acquitted.
+    refused: BTreeMap<User, Option<Cause>>,
+    /// The time of each user's last refusal. Other nodes need these even after this one has proven itself.
+    recent_refusals: BTreeMap<User, Instant>,
+}
+
+/// The finding that a node has refused more users than it has served.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RefusedUsers<Cause> {
+    pub refused: Vec<User>,
+    pub served: usize,
+    /// The most frequent cause.
+    pub cause: Cause,
+}
+
+impl<Cause> Default for UserOutcomes<Cause> {
+    fn default() -> Self {
+        Self { served: BTreeSet::new(), refused: BTreeMap::new(), recent_refusals: BTreeMap::new() }
+    }
+}
+
+impl<Cause: Copy + PartialEq> UserOutcomes<Cause> {
+    pub fn record_served(&mut self, user: &User) {
+        self.recent_refusals.remove(user);
+        if !self.is_proven() && !self.served.contains(user) {
+            self.served.insert(user.clone());
+            self.refused.remove(user);
+        }
+    }
+
+    /// Records a refusal. `cause` is `None` if the refusal is no fault of this node, as with an expired token.
+    pub fn record_refused(&mut self, user: &User, cause: Option<Cause>, now: Instant) {
+        self.recent_refusals.insert(user.clone(), now);
+        let is_settled = self.is_proven() || self.served.contains(user) || self.refused.get(user) == Some(&None);
+        if cause.is_some() && !is_settled && self.refused.len() < REFUSED_USERS_MAX {
+            self.refused.insert(user.clone(), cause);
+        }
+    }
+
+    /// Stops counting the selected refusals against this node.
+    pub fn acquit(&mut self, is_selected: impl Fn(&User, Cause) -> bool) {
+        for (user, cause) in &mut self.refused {
+            cause.take_if(|cause| is_selected(user, *cause));
+        }
+    }
+
+    /// Forgets who was served and refused, because the rules that decided it no longer apply.
+    pub fn restart(&mut self) {
+        self.served.clear();
+        self.refused.clear();
+    }
+
+    pub fn has_served_anybody(&self) -> bool {
+        !self.served.is_empty()
+    }
+
+    /// The refused users, if they are the majority and at least `min`. So many `excused` ones are left out of the count.
+    pub fn refused_majority(&self, min: usize, excused: usize) -> Option<RefusedUsers<Cause>> {
+        let convicting = self.refused.iter().filter_map(|(user, cause)| Some((user.clone(), (*cause)?)));
+        let (refused, causes): (Vec<_>, Vec<_>) = convicting.skip(excused).unzip();
+        if self.is_proven() || refused.len() < min || refused.len() <= self.served.len() {
+            return None;
+        }
+        let frequency = |cause: &&Cause| causes.iter().filter(|other| other == cause).count();
+        let cause = *causes.iter().take(SERVED_USERS_MAX).max_by_key(frequency)?;
+        Some(RefusedUsers { refused, served: self.served.len(), cause })
+    }
+
+    /// The users who were refused in the last minute, and not served since.
+    pub fn recently_refused(&self) -> BTreeSet<User> {
+        self.recent_refusals.keys().take(REPORTED_MAX).cloned().collect()
+    }
+
+    pub fn forget_old_refusals(&mut self, now: Instant) {
+        self.recent_refusals.retain(|_, at| now.duration_since(*at) < RECENT_WINDOW);
+    }
+
+    fn is_proven(&self) -> bool {
+        self.served.len() >= SERVED_USERS_MAX
+    }
+}
+
+impl<Cause> fmt::Display for RefusedUsers<Cause> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} of {}", self.refused.len(), self.refused.len() + self.served)
+    }
+}

@@ -1,0 +1,310 @@
+//! A node's verdict on itself: does it fail users whom the old nodes serve? Readiness and the gate both read it.
+//!
+//! The verdict never asks why a client was refused, or which setting has changed. The client runs the experiment instead: a
+//! changed node disconnects a known user whom it refuses, so the user retries on an old node. If that node refuses the user
+//! too, the refusal is *acquitted*. Strangers are no evidence, however many they are.
+//!
+//! Invariants:
+//! - Evidence does not expire, because a withdrawn node gets no new clients that could renew it. The exception is a CONNECT
+//!   without a reply, which a transient fault can cause.
+//! - Silence acquits nobody, because a balancer may never send the user to an old node.
+//!
+//! The scripts in `tests/verdict` are the specification.
+
+#[cfg(test)]
+mod tests;
+
+use std::{collections::BTreeSet, fmt};
+
+use moim_raft::command::User;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    evidence::{ConnectCause, Evidence, MessageCause, RefusedUsers},
+    other_node::{Baseline, OtherNode, ReportedBaseline},
+};
+use crate::{
+    limits::{
+        outcomes::{CauseClass, ClientCause, Outcomes, cause},
+        usual_handshake::{HandshakeProperty, HandshakeWatch, UsualHandshake},
+    },
+    observe::service::{ServiceStatus, problem_kind},
+    tls::acceptance::{CertificateFlaw, CertificateSummary},
+};
+
+/// Number of known users that a verdict needs. One may be an outdated bot.
+const KNOWN_USERS_MIN: usize = 2;
+/// Number of writers, handshakes or clients that a verdict needs.
+const REFUSALS_MIN: usize = 3;
+
+#[derive(Clone, Debug, PartialEq)]
+pub enum Verdict {
+    RefusesUsers(RefusedUsers<ConnectCause>),
+    /// The node turns away every handshake with a property that most clients of the old nodes have.
+    RefusesHandshakes(HandshakeProperty),
+    /// The node has admitted no user, and has turned clients away before it could tell who they are.
+    AdmitsNobody {
+        refused: u64,
+        cause: String,
+    },
+    RefusesMessages(RefusedUsers<MessageCause>),
+    LacksWorker,
+    HasWorseCertificate(CertificateFlaw),
+    Inherited(InheritedVerdict),
+}
+
+/// A verdict that outlasts an upgrade in place which changes nothing. The node has lost the clients that could prove it again.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct InheritedVerdict {
+    rules: String,
+    program: String,
+    why: String,
+    until: Proof,
+}
+
+/// The event that ends an inherited verdict.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+enum Proof {
+    Admission,
+    Message,
+    Worker,
+}
+
+/// The judging node's own state.
+pub struct OwnNode<'a> {
+    pub service: &'a ServiceStatus,
+    pub evidence: &'a mut Evidence,
+    /// The outcomes of clients since the node's start.
+    pub clients: Outcomes,
+    /// The usual properties with which no handshake was admitted, and the number that were turned away.
+    pub refused_handshakes: Vec<(HandshakeProperty, u64)>,
+    pub certificate: Option<&'a CertificateSummary>,
+    /// True if the node has namespaces of workers, and no worker is ready.
+    pub lacks_worker: bool,
+    /// True if `backend.url` has given this process a valid response.
+    pub has_reached_backend: bool,
+    pub is_only_member: bool,
+}
+
+/// The state of the verdict.
+#[derive(Default)]
+pub struct Judge {
+    /// The rules and programs of the nodes that began before this one. A node that restarts unchanged is still an old node.
+    old_deploys: BTreeSet<Option<(String, String)>>,
+    /// The node's own rules when the evidence began. Reloaded keys change them.
+    rules: Option<String>,
+    /// Number of sessions that old nodes have refused, if their version does not name the users.
+    unnamed_acquittals: usize,
+    waits_for_worker: bool,
+    pub inherited: Option<InheritedVerdict>,
+}
+
+impl Judge {
+    /// Records the nodes that have responded, and begins or ends the comparison. `are_all` is true if no member is missing.
+    pub fn observe(
+        &mut self,
+        own: &ServiceStatus,
+        others: &[OtherNode],
+        are_all: bool,
+        evidence: &mut Evidence,
+        handshakes: &HandshakeWatch,
+    ) {
+        if are_all && !others.iter().any(|other| other.may_decide_otherwise(own)) {
+            self.old_deploys.clear();
+            self.unnamed_acquittals = 0;
+            self.inherited.take_if(|inherited| inherited.until == Proof::Admission && inherited.rules == own.rules);
+            evidence.connects.restart();
+            handshakes.end();
+        }
+        let baselines = others.iter().filter_map(OtherNode::reported_baseline);
+        evidence.admitted_elsewhere = baselines.flat_map(|other| &other.admitted_credentials).copied().collect();
+        let old = others.iter().filter(|other| other.is_older && other.may_decide_otherwise(own));
+        self.old_deploys.extend(old.map(deploy_of));
+        if let Some(usual) = self.usual_handshake(own, others) {
+            handshakes.begin(usual);
+        }
+    }
+
+    /// The serving nodes whose rules or program this one was meant to replace.
+    fn old_nodes<'a>(&self, own: &ServiceStatus, others: &'a [OtherNode]) -> Vec<&'a OtherNode> {
+        let is_old =
+            |other: &&OtherNode| other.may_decide_otherwise(own) && self.old_deploys.contains(&deploy_of(other));
+        others.iter().filter(is_old).filter(|old| !old.is_faulty()).collect()
+    }
+
+    /// The handshake of the old node with the most clients, unless all old nodes together have only one.
+    fn usual_handshake<'a>(&self, own: &ServiceStatus, others: &'a [OtherNode]) -> Option<&'a UsualHandshake> {
+        let old = self.old_nodes(own, others);
+        let busiest = old.iter().max_by_key(|old| old.sockets)?;
+        let handshake = busiest.reported_baseline()?.handshake.as_ref()?;
+        (old.iter().map(|old| old.sockets).sum::<usize>() >= KNOWN_USERS_MIN).then_some(handshake)
+    }
+
+    pub fn verdict(&mut self, own: &mut OwnNode, others: &[OtherNode]) -> Option<Verdict> {
+        let rules = &own.service.rules;
+        if self.rules.replace(rules.clone()).is_some_and(|former| former != *rules) {
+            own.evidence.connects.restart();
+            own.evidence.messages.restart();
+        }
+        self.inherited.take_if(|inherited| match inherited.until {
+            Proof::Admission => own.evidence.connects.has_served_anybody(),
+            Proof::Message => own.evidence.messages.has_served_anybody(),
+            Proof::Worker => !own.lacks_worker,
+        });
+        // A command must not take a successor for healthy, only because it has not heard from the others yet.
+        if others.is_empty()
+            && !own.is_only_member
+            && let Some(InheritedVerdict { until, .. }) = self.inherited
+        {
+            return self.inherited_verdict(own, until);
+        }
+        let old = self.old_nodes(own.service, others);
+        // Each rule runs, because each keeps its state up to date.
+        let found = [
+            judge_certificate(own, others),
+            self.judge_workers(own, &old, others),
+            self.judge_connects(own, &old),
+            self.judge_messages(own, others),
+        ];
+        found.into_iter().flatten().next()
+    }
+
+    fn judge_connects(&mut self, own: &mut OwnNode, old: &[&OtherNode]) -> Option<Verdict> {
+        if old.is_empty() {
+            return None;
+        }
+        let baselines = || old.iter().filter_map(|old| old.reported_baseline());
+        own.evidence.connects.acquit(|user, ConnectCause { token_kind, .. }| {
+            let refuses_kind =
+                |old: &ReportedBaseline| token_kind.is_some_and(|kind| old.refused_token_kinds.contains(&kind));
+            baselines().any(|old| old.refused_users.contains(user) || refuses_kind(old))
+        });
+        let unnamed = old.iter().filter(|old| old.reported_baseline().is_none()).filter_map(|old| old.service.as_ref());
+        let unnamed: u64 = unnamed.map(|old| old.recent.sessions.refused_count()).sum();
+        self.unnamed_acquittals = self.unnamed_acquittals.max(unnamed as usize);
+
+        if let Some(users) = own.evidence.connects.refused_majority(KNOWN_USERS_MIN, self.unnamed_acquittals) {
+            return Some(Verdict::RefusesUsers(users));
+        }
+        if let Some((property, _)) = own.refused_handshakes.iter().find(|(_, count)| *count >= REFUSALS_MIN as u64) {
+            return Some(Verdict::RefusesHandshakes(property.clone()));
+        }
+        if own.evidence.connects.has_served_anybody() {
+            return None;
+        }
+        judge_early_refusals(own, old).or_else(|| self.inherited_verdict(own, Proof::Admission))
+    }
+
+    /// Needs no old node, because the backend's credentials are not among a node's rules.
+    fn judge_messages(&self, own: &mut OwnNode, others: &[OtherNode]) -> Option<Verdict> {
+        let older: Vec<_> = others.iter().filter(|other| other.is_older).collect();
+        let baselines = || older.iter().filter_map(|older| older.reported_baseline());
+        let has_failing_backend = |other: &&OtherNode| other.has_problem(problem_kind::BACKEND);
+        let is_outage = own.has_reached_backend || older.iter().any(has_failing_backend);
+        own.evidence.messages.acquit(|user, cause| match cause {
+            MessageCause::BackendFailure => is_outage,
+            MessageCause::Refused(_) => baselines().any(|older| older.refused_writers.contains(user)),
+        });
+        let serves = |other: &&OtherNode| !has_failing_backend(other) && !other.has_problem(problem_kind::REFUSALS);
+        if !own.is_only_member && !older.iter().any(serves) {
+            return None;
+        }
+        let found = own.evidence.messages.refused_majority(REFUSALS_MIN, 0).map(Verdict::RefusesMessages);
+        found.or_else(|| self.inherited_verdict(own, Proof::Message))
+    }
+
+    /// The settings by which workers reach a node differ on each one, so an unchanged node is judged too.
+    fn judge_workers(&mut self, own: &OwnNode, old: &[&OtherNode], others: &[OtherNode]) -> Option<Verdict> {
+        let recent = &own.service.recent.clients;
+        let waiting = recent.refused_for(cause::NO_WORKER);
+        self.waits_for_worker |= waiting >= REFUSALS_MIN as u64 && waiting > recent.accepted;
+        self.waits_for_worker |= self.inherited_verdict(own, Proof::Worker).is_some();
+        self.waits_for_worker &= own.lacks_worker;
+        let is_served_elsewhere = !old.is_empty() || others.iter().any(|other| other.has_worker);
+        (self.waits_for_worker && is_served_elsewhere).then_some(Verdict::LacksWorker)
+    }
+
+    fn inherited_verdict(&self, own: &OwnNode, until: Proof) -> Option<Verdict> {
+        let inherited = self.inherited.as_ref()?;
+        let is_unchanged = inherited.rules == own.service.rules && inherited.program == own.service.program;
+        (is_unchanged && inherited.until == until).then(|| Verdict::Inherited(inherited.clone()))
+    }
+}
+
+/// Judges a changed node that has admitted no user by its unanswered CONNECTs. Beside an old node whose version does not report
+/// its usual handshake, every handshake counts too, but only if their settings differ.
+fn judge_early_refusals(own: &OwnNode, old: &[&OtherNode]) -> Option<Verdict> {
+    let counts_handshakes =
+        old.iter().any(|old| matches!(old.baseline, Baseline::Unknown { has_other_settings: true }));
+    let is_handshake = |label: &str| {
+        label == cause::PATH || ClientCause::from_label(label).is_some_and(|it| it.class() == CauseClass::Connection)
+    };
+    let refused = own.clients.refused.iter().filter(|(label, _)| counts_handshakes && is_handshake(label));
+    let unanswered = own.service.recent.clients.refused.get_key_value(cause::NO_REPLY);
+    let (cause, refused) = refused.chain(unanswered).max_by_key(|(_, count)| **count)?;
+    (*refused >= REFUSALS_MIN as u64).then(|| Verdict::AdmitsNobody { refused: *refused, cause: cause.clone() })
+}
+
+/// A client that rejects a certificate sends nothing that could be counted, so the certificates themselves are compared.
+fn judge_certificate(own: &OwnNode, others: &[OtherNode]) -> Option<Verdict> {
+    let older = others.iter().filter(|other| other.is_older && !other.is_faulty());
+    let flaws = older
+        .filter_map(OtherNode::reported_baseline)
+        .filter_map(|older| Some(own.certificate?.flaw_compared_to(older.certificate.as_ref()?, older.shares_name)));
+    // A single older node that serves with such a certificate shows that the change is intended.
+    flaws.collect::<Option<Vec<_>>>()?.pop().map(Verdict::HasWorseCertificate)
+}
+
+fn deploy_of(node: &OtherNode) -> Option<(String, String)> {
+    node.service.as_ref().map(|service| (service.rules.clone(), service.program.clone()))
+}
+
+impl Verdict {
+    pub fn refused_users(&self) -> &[User] {
+        match self {
+            Self::RefusesUsers(users) => &users.refused,
+            Self::RefusesMessages(users) => &users.refused,
+            _ => &[],
+        }
+    }
+
+    /// The verdict for the successor of the node with the report `own`. `None` if the successor reaches it without any client.
+    pub fn for_successor(&self, own: &ServiceStatus) -> Option<InheritedVerdict> {
+        let until = match self {
+            Self::RefusesUsers(_) | Self::RefusesHandshakes(_) | Self::AdmitsNobody { .. } => Proof::Admission,
+            Self::RefusesMessages(_) => Proof::Message,
+            Self::LacksWorker => Proof::Worker,
+            Self::HasWorseCertificate(_) => return None,
+            Self::Inherited(inherited) => return Some(inherited.clone()),
+        };
+        Some(InheritedVerdict { rules: own.rules.clone(), program: own.program.clone(), why: self.to_string(), until })
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::RefusesUsers(users) => {
+                write!(f, "{users} known users were refused (cause: {})", users.cause.cause.as_str())
+            }
+            Self::RefusesHandshakes(property) => {
+                write!(
+                    f,
+                    "most clients connect {property}, and all of those were refused (cause: {})",
+                    property.cause()
+                )
+            }
+            Self::AdmitsNobody { refused, cause } => {
+                write!(f, "no user was admitted, and {refused} clients were refused (cause: {cause})")
+            }
+            Self::RefusesMessages(users) => {
+                write!(f, "{users} users who wrote had every message refused (cause: {})", users.cause.as_str())
+            }
+            Self::LacksWorker => {
+                write!(f, "clients wait for a worker, and none is ready (cause: {})", cause::NO_WORKER)
+            }
+            Self::HasWorseCertificate(flaw) => write!(f, "clients would reject the certificate in tls.cert: {flaw}"),
+            Self::Inherited(inherited) => write!(f, "{}, before a reload that changed nothing", inherited.why),
+        }
+    }
+}

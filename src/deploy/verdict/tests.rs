@@ -1,0 +1,244 @@
+//! Runs the golden scripts in `tests/verdict`, and a seeded test with strangers. The node `new` judges itself beside `a` and `b`.
+//!
+//! | command | effect |
+//! | --- | --- |
+//! | `deploy [unchanged]` | starts the nodes; `new` has other rules unless it is unchanged |
+//! | `admit USER…`, `refuse CAUSE USER… [kind=N]` | `new` admits or refuses known users; `*N` stands for N further ones |
+//! | `store USER…`, `reject CODE USER…` | `new` stores or refuses their messages; the code `backend` is a failure |
+//! | `strangers CAUSE N` | `new` refuses clients that name no user |
+//! | `handshakes N` | `new` turns away handshakes at the usual path |
+//! | `set NODE PATH=VALUE…` | sets fields of a node's report or baseline, or a flag of `OwnNode` or `OtherNode`; `old` names `a` and `b` |
+//! | `after SECONDS` | lets time pass; after a minute, no outcome is recent |
+//! | `reload` | upgrades `new` in place |
+//! | `ask` | prints the verdict of `new` |
+
+use std::{
+    collections::BTreeMap,
+    error::Error,
+    time::{Duration, Instant},
+};
+
+use goldenscript::{Argument, Command};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::{
+    deploy::evidence::Fingerprint,
+    limits::{
+        outcomes::{RECENT_WINDOW, event_cause},
+        usual_handshake::HandshakeWatch,
+    },
+    script_folder::run_golden_scripts,
+};
+
+const USUAL_PATH: &str = "/ws";
+const USUAL_ORIGIN: &str = "https://chat.example";
+
+#[derive(Default)]
+struct VerdictRunner {
+    reports: BTreeMap<&'static str, Value>,
+    process: Process,
+    last: Option<Verdict>,
+}
+
+/// The state of `new` that ends with its process.
+#[derive(Default)]
+struct Process {
+    judge: Judge,
+    evidence: Evidence,
+    handshakes: HandshakeWatch,
+    clients: Outcomes,
+    recent: Outcomes,
+}
+
+fn parse<T: DeserializeOwned>(report: &Value) -> T {
+    T::deserialize(report).unwrap()
+}
+
+fn users(names: &[&str]) -> Vec<User> {
+    let expand = |name: &&str| match name.strip_prefix('*') {
+        Some(count) => (0..count.parse().unwrap()).map(|nth: usize| format!("user{nth}")).collect(),
+        None => vec![name.to_string()],
+    };
+    names.iter().flat_map(expand).map(|name| User::new(&name).unwrap()).collect()
+}
+
+impl VerdictRunner {
+    fn deploy(is_changed: bool) -> Self {
+        let old =
+            json!({ "sockets": 10, "handshake": { "path": USUAL_PATH, "origin": USUAL_ORIGIN, "namespace": "/" } });
+        let new = if is_changed { json!({ "rules": "new" }) } else { json!({}) };
+        Self { reports: BTreeMap::from([("new", new), ("a", old.clone()), ("b", old)]), ..Self::default() }
+    }
+
+    fn set(&mut self, node: &str, fields: &[Argument]) {
+        for (_, report) in
+            self.reports.iter_mut().filter(|(name, _)| **name == node || node == "old" && **name != "new")
+        {
+            for Argument { key, value, .. } in fields {
+                let field = key.as_ref().unwrap().split('.').fold(&mut *report, |at, name| &mut at[name]);
+                *field = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
+            }
+        }
+    }
+
+    fn admit(&mut self, user: &User) {
+        self.process.evidence.connects.record_served(user);
+        self.process.recent.accepted += 1;
+    }
+
+    fn refuse(&mut self, cause: ClientCause, user: &User, token_kind: Option<Fingerprint>) {
+        let is_evidence = cause.class() != CauseClass::Unrelated;
+        self.process.evidence.connects.record_refused(
+            user,
+            is_evidence.then_some(ConnectCause { cause, token_kind }),
+            Instant::now(),
+        );
+        self.count_refusals(cause.as_str(), 1);
+    }
+
+    fn count_refusals(&mut self, cause: &str, count: u64) {
+        for outcomes in [&mut self.process.clients, &mut self.process.recent] {
+            *outcomes.refused.entry(cause.to_owned()).or_default() += count;
+        }
+    }
+
+    fn turn_away(&mut self, property: &HandshakeProperty) {
+        self.process.handshakes.count_refusal(property);
+        self.count_refusals(property.cause(), 1);
+    }
+
+    fn service(&self) -> ServiceStatus {
+        let mut service: ServiceStatus = parse(&self.reports["new"]);
+        service.recent.clients = self.process.recent.clone();
+        service
+    }
+
+    fn ask(&mut self) -> Option<Verdict> {
+        let sockets = |report: &Value| report["sockets"].as_u64().unwrap_or_default() as usize;
+        let other = |report: &Value| OtherNode {
+            is_older: report["older"] != false,
+            sockets: sockets(report),
+            has_worker: report["has_worker"] == true,
+            service: Some(parse(report)),
+            baseline: match report["released_with_other_settings"].as_bool() {
+                Some(has_other_settings) => Baseline::Unknown { has_other_settings },
+                None => Baseline::Reported(parse(report)),
+            },
+            ..OtherNode::default()
+        };
+        let responding = [&self.reports["a"], &self.reports["b"]].into_iter().filter(|report| report["down"] != true);
+        let others: Vec<_> = responding.map(other).collect();
+        let service = self.service();
+        let report = &self.reports["new"];
+        let Process { judge, evidence, handshakes, clients, .. } = &mut self.process;
+        judge.observe(&service, &others, others.len() == 2, evidence, handshakes);
+        let certificate: Option<CertificateSummary> = parse(&report["certificate"]);
+        let mut own = OwnNode {
+            service: &service,
+            evidence,
+            clients: clients.clone(),
+            refused_handshakes: handshakes.refusals(),
+            certificate: certificate.as_ref(),
+            lacks_worker: report["lacks_worker"] == true,
+            has_reached_backend: report["has_reached_backend"] == true,
+            is_only_member: report["is_only_member"] == true,
+        };
+        self.last = judge.verdict(&mut own, &others);
+        self.last.clone()
+    }
+}
+
+impl goldenscript::Runner for VerdictRunner {
+    fn run(&mut self, command: &Command) -> Result<String, Box<dyn Error>> {
+        let words: Vec<_> = command.args.iter().filter(|arg| arg.key.is_none()).map(|arg| arg.value.as_str()).collect();
+        match (command.name.as_str(), &words[..]) {
+            ("deploy", options) => *self = Self::deploy(options != ["unchanged"]),
+            ("admit", names) => users(names).iter().for_each(|user| self.admit(user)),
+            ("refuse", [cause, names @ ..]) => {
+                let cause = ClientCause::from_label(cause).ok_or("unknown cause")?;
+                let token_kind = command.consume_args().lookup_parse("kind")?.map(Fingerprint);
+                users(names).iter().for_each(|user| self.refuse(cause, user, token_kind));
+            }
+            ("store", names) => users(names).iter().for_each(|user| self.process.evidence.messages.record_served(user)),
+            ("reject", [code, names @ ..]) => {
+                let cause = if *code == "backend" {
+                    MessageCause::BackendFailure
+                } else {
+                    MessageCause::Refused(event_cause(code))
+                };
+                for user in users(names) {
+                    self.process.evidence.messages.record_refused(&user, Some(cause), Instant::now());
+                }
+            }
+            ("strangers", [cause, count]) => self.count_refusals(cause, count.parse()?),
+            ("handshakes", [count]) => {
+                (0..count.parse()?).for_each(|_: u64| self.turn_away(&HandshakeProperty::Path(USUAL_PATH.to_owned())));
+            }
+            ("set", [node]) => self.set(node, &command.args[1..]),
+            ("after", [seconds]) => {
+                if Duration::from_secs(seconds.parse()?) >= RECENT_WINDOW {
+                    self.process.recent = Outcomes::default();
+                }
+            }
+            ("reload", []) => {
+                let inherited = self.last.as_ref().and_then(|verdict| verdict.for_successor(&self.service()));
+                self.process = Process { judge: Judge { inherited, ..Judge::default() }, ..Process::default() };
+            }
+            ("ask", []) => return Ok(self.ask().map_or("passes".to_owned(), |verdict| verdict.to_string())),
+            _ => return Err(format!("unknown command {command:?}").into()),
+        }
+        Ok(String::new())
+    }
+}
+
+#[test]
+fn verdict_matches_the_golden_scripts() {
+    run_golden_scripts("verdict", VerdictRunner::default);
+}
+
+/// A healthy deploy, in which the balancer sends the changed node any number of strangers, and perhaps no user at all. One
+/// outdated bot has a signed token, visitors bring those of another application, and the tokens of some users have expired.
+#[test]
+fn strangers_never_cause_a_verdict() {
+    const STRANGER_CAUSES: [&str; 9] =
+        ["no_token", "malformed", "signature", "expired", "application", "hook", "address_limit", "not_ready", "tls"];
+    let foreign = [
+        HandshakeProperty::Path("/other".to_owned()),
+        HandshakeProperty::Origin("https://other.example".to_owned()),
+        HandshakeProperty::Namespace("/other".to_owned()),
+    ];
+    let everybody = users(&["*20"]);
+    let bot = User::new("bot").unwrap();
+    let other_application = Fingerprint(1);
+    let visitors: Vec<_> = (0..1000).map(|nth| User::new(&format!("visitor{nth}")).unwrap()).collect();
+    for seed in 1..=200_u64 {
+        let mut state = seed;
+        let mut random = |below: u64| {
+            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+            ((state >> 33) % below) as usize
+        };
+        let mut runner = VerdictRunner::deploy(true);
+        runner.reports.get_mut("a").unwrap()["refused_token_kinds"] = json!([other_application]);
+        runner.ask();
+        let gets_users = seed % 2 == 0;
+        for second in 0..100 {
+            for _ in 0..random(20) {
+                match random(7) {
+                    0 | 1 => runner.count_refusals(STRANGER_CAUSES[random(9)], 1 << random(20)),
+                    2 => runner.turn_away(&foreign[random(3)]),
+                    3 => runner.refuse(ClientCause::Issuer, &bot, None),
+                    4 => runner.refuse(ClientCause::Expired, &everybody[random(20)], None),
+                    5 => runner.refuse(ClientCause::Audience, &visitors[random(1000)], Some(other_application)),
+                    _ if gets_users && random(20) == 0 => runner.admit(&everybody[random(20)]),
+                    _ => {}
+                }
+            }
+            assert_eq!(runner.ask(), None, "seed {seed}, second {second}");
+        }
+        // The same node does not overlook real victims.
+        users(&["*41"])[20..].iter().for_each(|user| runner.refuse(ClientCause::Issuer, user, None));
+        assert!(matches!(runner.ask(), Some(Verdict::RefusesUsers(_))), "seed {seed}");
+    }
+}

@@ -1,0 +1,118 @@
+//! Decides whether a node withdraws: it cannot serve clients, so it tells balancers to send new clients to the other nodes.
+//!
+//! Invariants:
+//! - A node withdraws only while another ready node has capacity. A cluster never withdraws as a whole.
+//! - Once the healthy nodes are full, one faulty node at most stays withdrawn. It keeps halting a rollout.
+//! - A withdrawn node keeps its clients and its vote, and still admits whom it can.
+
+use moim_raft::NodeId;
+
+use super::other_node::OtherNode;
+use crate::observe::service::{Certainty, ServiceProblem, ServiceStatus, WITHDRAWAL_TEXT, problem_kind};
+
+/// The problem for which the node `id` with the report `own` withdraws, if it does.
+pub fn withdrawal_cause<'a>(id: NodeId, own: &'a ServiceStatus, others: &[OtherNode]) -> Option<&'a ServiceProblem> {
+    let ready = others.iter().filter(|other| other.is_ready);
+    let (faulty, healthy): (Vec<_>, Vec<_>) = ready.partition(|other| other.is_faulty());
+    let has_capacity = |other: &&OtherNode| !other.has_problem(problem_kind::FULL);
+    // The faulty nodes with lower ids come to the opposite conclusion, and take the clients.
+    let is_last_to_return = faulty.iter().any(has_capacity) && faulty.iter().all(|other| other.id < id);
+    if !healthy.iter().any(has_capacity) && !is_last_to_return {
+        return None;
+    }
+    let is_cause = |problem: &&ServiceProblem| match problem.certainty {
+        Certainty::Certain => !healthy.is_empty(),
+        Certainty::IfRulesDiffer => healthy.iter().any(|other| {
+            other.service.as_ref().is_none_or(|it| it.rules != own.rules && !it.fails_often(&problem.kind))
+        }),
+        Certainty::Uncertain => false,
+    };
+    own.problems.iter().filter(|problem| problem.admits_nobody).find(is_cause)
+}
+
+/// The reason that the node `name` gives for its withdrawal.
+pub fn describe_withdrawal(name: &str, own: &ServiceStatus, cause: &ServiceProblem) -> String {
+    let why = &cause.why;
+    let reason = if cause.kind != problem_kind::REFUSALS {
+        format!("{WITHDRAWAL_TEXT}, while another one can: {why}")
+    } else if own.last_admission_ms.is_some() || own.recent.events.refused_count() > 0 {
+        format!("this node refuses what the old nodes accept: {why}. Compare their settings")
+    } else {
+        format!("{WITHDRAWAL_TEXT}: {why}. Compare its settings with those of the other nodes")
+    };
+    format!("{reason}. To override this, run \"moim undrain {name}\"")
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn node(id: NodeId, report: Value) -> OtherNode {
+        let service = serde_json::from_value(report).expect("a report");
+        OtherNode { id, is_ready: true, service, ..OtherNode::default() }
+    }
+
+    fn withdraws(own: &OtherNode, others: &[OtherNode]) -> bool {
+        withdrawal_cause(own.id, own.service.as_ref().expect("a report"), others).is_some()
+    }
+
+    fn report(is_faulty: bool, is_full: bool) -> Value {
+        let problems = [
+            is_faulty.then(|| json!({ "kind": "keys", "admits_nobody": true })),
+            is_full.then(|| json!({ "kind": "full" })),
+        ];
+        json!({ "problems": problems.into_iter().flatten().collect::<Vec<_>>() })
+    }
+
+    #[test]
+    fn faulty_node_withdraws_only_while_another_one_serves() {
+        let own = node(9, report(true, false));
+        let faulty = node(1, report(true, false));
+        assert!(withdraws(&own, &[faulty.clone(), node(2, json!({}))]));
+        assert!(withdraws(&own, &[node(2, Value::Null)]), "a released version is assumed to admit");
+        assert!(!withdraws(&own, &[]) && !withdraws(&own, &[faulty]));
+        assert!(!withdraws(&own, &[OtherNode { is_ready: false, ..node(2, json!({})) }]));
+    }
+
+    #[test]
+    fn withdrawals_never_hide_the_last_free_capacity() {
+        const NODES: u64 = 4;
+        for state in 0..1 << (2 * NODES) {
+            let is_faulty = |id: NodeId| state >> (2 * id) & 1 == 1;
+            let is_full = |id: NodeId| state >> (2 * id) & 2 == 2;
+            let nodes: Vec<_> = (0..NODES).map(|id| node(id, report(is_faulty(id), is_full(id)))).collect();
+            let is_withdrawn = |id: &NodeId| {
+                let others: Vec<_> = nodes.iter().filter(|other| other.id != *id).cloned().collect();
+                withdraws(&nodes[*id as usize], &others)
+            };
+            let withdrawn: Vec<_> = (0..NODES).filter(is_withdrawn).collect();
+            let free: Vec<_> = (0..NODES).filter(|id| !is_full(*id)).collect();
+            assert!(free.is_empty() || free.iter().any(|id| !withdrawn.contains(id)), "{state:b}");
+            if free.iter().any(|id| !is_faulty(*id)) {
+                assert_eq!(withdrawn, (0..NODES).filter(|id| is_faulty(*id)).collect::<Vec<_>>(), "{state:b}");
+            } else {
+                let has_healthy_node = (0..NODES).any(|id| !is_faulty(id));
+                assert!(withdrawn.len() <= 1, "{state:b}");
+                assert!(!has_healthy_node || free.len() < 2 || withdrawn.len() == 1, "{state:b}");
+            }
+        }
+    }
+
+    #[test]
+    fn failures_that_a_client_may_provoke_count_only_beside_other_rules() {
+        let withdraws = |certainty, other: Value| {
+            let hook = ServiceProblem::new(problem_kind::HOOK, String::new());
+            let problem = ServiceProblem { admits_nobody: true, certainty, ..hook };
+            let own = ServiceStatus { problems: vec![problem], ..ServiceStatus::default() };
+            withdrawal_cause(1, &own, &[node(2, other)]).is_some()
+        };
+        assert!(!withdraws(Certainty::IfRulesDiffer, json!({})));
+        assert!(withdraws(Certainty::IfRulesDiffer, json!({ "rules": "old" })));
+        assert!(withdraws(Certainty::IfRulesDiffer, Value::Null), "the rules of a released version are not known");
+        let fails_too = json!({ "rules": "old", "clients": { "accepted": 5, "refused": { "hook": 1 } } });
+        assert!(!withdraws(Certainty::IfRulesDiffer, fails_too));
+        assert!(!withdraws(Certainty::Uncertain, json!({ "rules": "old" })));
+    }
+}

@@ -1,0 +1,47 @@
+//! The fingerprint of a client's credentials. Nodes recognise a client by it if the client cannot recover, and so sends no session.
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
+use http::HeaderMap;
+use serde_json::value::RawValue;
+
+use crate::{deploy::evidence::Fingerprint, json::RawJsonObject};
+
+pub fn fingerprint(auth: Option<&RawValue>, headers: &HeaderMap) -> Fingerprint {
+    let auth = auth.map_or("", RawValue::get);
+    let token = RawJsonObject::read(auth).and_then(|auth| auth.get_non_null("token"));
+    let header = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let authorization = header("authorization");
+    Fingerprint::of(&[
+        token.and_then(subject_of).as_deref().unwrap_or(auth),
+        subject_of(authorization).as_deref().unwrap_or(authorization),
+        header("cookie"),
+        header("x-forwarded-for"),
+    ])
+}
+
+/// The unverified `sub` of a JSON Web Token. It stands for the token, because a client may fetch a new one for each attempt.
+fn subject_of(token: &str) -> Option<String> {
+    let claims = String::from_utf8(BASE64.decode(token.split('.').nth(1)?).ok()?).ok()?;
+    Some(RawJsonObject::read(&claims)?.get_non_null("sub")?.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(auth: &str, cookie: &'static str) -> Fingerprint {
+        let headers = HeaderMap::from_iter([(http::header::COOKIE, cookie.parse().unwrap())]);
+        fingerprint(Some(&RawValue::from_string(auth.to_owned()).unwrap()), &headers)
+    }
+
+    #[test]
+    fn new_token_of_the_same_user_has_the_same_fingerprint() {
+        let token = |user: &str, exp: u32| {
+            format!(r#"{{"token":"e30.{}.c2ln"}}"#, BASE64.encode(format!(r#"{{"sub":"{user}","exp":{exp}}}"#)))
+        };
+        assert_eq!(of(&token("ada", 1), ""), of(&token("ada", 2), ""));
+        assert_ne!(of(&token("ada", 1), ""), of(&token("bob", 1), ""));
+        assert_ne!(of("{}", "login=1"), of("{}", "login=2"));
+        assert_ne!(of(r#"{"token":"a"}"#, ""), of(r#"{"token":"b"}"#, ""));
+    }
+}

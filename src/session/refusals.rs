@@ -1,0 +1,97 @@
+//! Counts refused clients, and delays the refusal of a known user while a deploy is under way.
+//!
+//! If a changed node refuses a [known user](crate::deploy::evidence), its settings may be wrong. A permanent refusal
+//! would lock that user out although the old nodes still serve. The transport is cut instead, so that the client retries. Its
+//! outcome on an old node then shows the [verdict](crate::deploy::verdict) who was wrong.
+
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
+    time::{Duration, Instant},
+};
+
+use moim_raft::command::{PidHash, User};
+use parking_lot::Mutex;
+
+use super::{Sessions, connect_error::ConnectRefusal, pid_hashes};
+use crate::{
+    deploy::evidence::{ConnectCause, Fingerprint},
+    limits::outcomes::{CauseClass, ClientCause, RECENT_WINDOW},
+};
+
+/// Longest delay of a refusal. A client that reaches no other node in this time must learn that it is refused.
+const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(15);
+
+/// The facts by which a node may recognise a refused client.
+#[derive(Debug, Default)]
+pub struct RefusedClient {
+    /// Hash of the `pid` that it has sent.
+    pub pid: Option<PidHash>,
+    /// The user of its token, if the signature is valid.
+    pub signed_user: Option<User>,
+    /// The issuer and audience of that token, if one of them is the cause.
+    pub token_kind: Option<Fingerprint>,
+    pub credentials: Option<Fingerprint>,
+}
+
+#[derive(Default)]
+pub struct RefusalDelay {
+    old_node_may_admit: AtomicBool,
+    /// Time at which each known client was first refused. The table needs no limit, because strangers cannot add to it.
+    first_refusals: Mutex<BTreeMap<PidHash, Instant>>,
+}
+
+impl RefusalDelay {
+    /// Records whether a node that began before this one has other rules or another program.
+    pub fn set_old_node_may_admit(&self, may_admit: bool) {
+        self.old_node_may_admit.store(may_admit, Relaxed);
+    }
+
+    /// Forgets the refusals that are too old for the counts. Call it periodically.
+    pub fn forget_old_refusals(&self) {
+        self.first_refusals.lock().retain(|_, at| at.elapsed() < RECENT_WINDOW);
+    }
+
+    /// Records a refusal, and returns the time since the client's first one. `None` if this is the first.
+    fn record(&self, key: PidHash) -> Option<Duration> {
+        let mut all = self.first_refusals.lock();
+        let earlier = all.get(&key).map(Instant::elapsed);
+        all.entry(key).or_insert_with(Instant::now);
+        earlier
+    }
+}
+
+impl Sessions {
+    /// Counts a refusal, and returns the one that the client gets. A `Cut` is transient, and no evidence against this node.
+    pub fn count_refusal(&self, cause: ClientCause, client: RefusedClient, refusal: ConnectRefusal) -> ConnectRefusal {
+        self.metrics.outcomes.count_refused_client(cause);
+        let RefusedClient { pid, signed_user, token_kind, credentials } = client;
+        let session = pid.and_then(|pid| self.store.read(|state| state.session_of_pid(&pid)));
+        let known_credentials = || {
+            let Fingerprint(number) = credentials.filter(|it| self.evidence.lock().knows_credentials(*it))?;
+            User::new(&format!("client {number:016x}"))
+        };
+        let session_pid = session.as_ref().map(|session| session.pid);
+        let Some(user) = session.map(|session| session.user).or(signed_user).or_else(known_credentials) else {
+            return refusal;
+        };
+        let refused_for = self.refusal_delay.record(session_pid.unwrap_or_else(|| pid_hashes::of_chat(user.as_str())));
+        if session_pid.is_some() && refused_for.is_none() {
+            self.metrics.outcomes.count_refused_session(cause);
+        }
+        let is_evidence = cause.class() != CauseClass::Unrelated && !matches!(refusal, ConnectRefusal::Cut);
+        let mut evidence = self.evidence.lock();
+        evidence.connects.record_refused(
+            &user,
+            is_evidence.then_some(ConnectCause { cause, token_kind }),
+            Instant::now(),
+        );
+        if let Some(kind) = token_kind {
+            evidence.record_refused_token_kind(kind);
+        }
+        let is_delayed = is_evidence
+            && self.refusal_delay.old_node_may_admit.load(Relaxed)
+            && refused_for.unwrap_or_default() < REFUSAL_DELAY_MAX;
+        if is_delayed { ConnectRefusal::Cut } else { refusal }
+    }
+}

@@ -1,0 +1,42 @@
+//! The state by which the client port holds back a renewal that clients would reject.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use rustls::{pki_types::CertificateDer, sign::CertifiedKey};
+
+use super::acceptance::{CertificateFlaw, CertificateSummary};
+
+/// Maximum number of names whose requests are counted. A wildcard allows any number.
+const REQUESTED_NAMES_MAX: usize = 64;
+
+#[derive(Debug)]
+pub struct RenewalGuard {
+    /// The certificate in use.
+    pub accepted: CertificateSummary,
+    /// The certificate in the files, if it is not in use.
+    pub held_back: Option<(Arc<CertifiedKey>, CertificateFlaw)>,
+    /// Number of handshakes that have asked for each name of the accepted certificate.
+    requests: BTreeMap<String, u64>,
+}
+
+impl RenewalGuard {
+    pub fn new(chain: &[CertificateDer<'_>]) -> Self {
+        Self { accepted: CertificateSummary::of(chain), held_back: None, requests: BTreeMap::new() }
+    }
+
+    pub fn count_request(&mut self, name: &str) {
+        if let Some(count) = self.requests.get_mut(name) {
+            *count += 1;
+        } else if self.requests.len() < REQUESTED_NAMES_MAX && self.accepted.is_valid_for(name) {
+            self.requests.insert(name.to_owned(), 1);
+        }
+    }
+
+    /// A renewal may drop names, but not the one that most clients ask for.
+    pub fn flaw_of(&self, next: &CertificateSummary) -> Option<CertificateFlaw> {
+        match self.requests.iter().max_by_key(|(_, count)| **count) {
+            Some((usual, _)) if !next.is_valid_for(usual) => Some(CertificateFlaw::OtherName(usual.clone())),
+            _ => next.flaw_compared_to(&self.accepted, true),
+        }
+    }
+}
