@@ -3,10 +3,12 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
+import { readSettings } from "./changed_settings/table.mjs";
 import { noNodeDrains, testBadDeploy } from "./deploys/bad_deploy.mjs";
 import { addChurn, refusedClients, sendBadEvents } from "./deploys/churn.mjs";
 import { EXIT } from "./deploys/command.mjs";
 import { IN_PLACE, METHODS, RESTART, address, withDeployment } from "./deploys/deployment.mjs";
+import { HARMFUL_VALUES } from "./deploys/harmful_values.mjs";
 import { healthyDeploy } from "./deploys/healthy_deploy.mjs";
 import { metric, serviceOf } from "./deploys/service_report.mjs";
 import { ISSUER } from "./deploys/services.mjs";
@@ -18,6 +20,15 @@ testBadDeploy("a wrong jwt.issuer", IN_PLACE, { repair: true });
 testBadDeploy("the URL of the keys is down", RESTART);
 testBadDeploy("a wrong backend.url", IN_PLACE);
 testBadDeploy("a second node is killed during the first drain or upgrade", RESTART);
+
+test("every setting has a harmful value for the nightly test, or a reason why there is none", () => {
+  assert.deepEqual(
+    Object.keys(HARMFUL_VALUES).sort(),
+    readSettings()
+      .map(({ name }) => name)
+      .sort(),
+  );
+});
 
 test(
   "healthy deploys under churn reach every node, and report it",

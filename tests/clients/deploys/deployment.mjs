@@ -46,7 +46,7 @@ class Deployment {
     this.initialProgram = release ? unpack(release, this.folder) : BIN;
     for (const node of this.nodes) {
       node.install(this.initialProgram);
-      node.configure({ ...this.usualSettings(node), ...(await settings(node)) });
+      node.configure({ ...this.usualSettings(node), ...(await settings(node, this)) });
       node.start();
     }
     await this.cluster.allReady();

@@ -29,8 +29,14 @@ export class SigningKey {
 }
 
 export class Services {
+  /// What the application's clients send: further claims of their tokens, headers, and the text of their messages.
+  claims = {};
+  clientHeaders = { origin: ORIGIN };
+  text = "A line of chat. ".repeat(128);
+
   /// `auth` is "key file", "key URL" or "hook". `backend: false` leaves out the settings that early releases refuse.
-  static async start(folder, { auth = "key file", backend = true }) {
+  /// `customize` may change the services before any client uses them.
+  static async start(folder, { auth = "key file", backend = true, customize }) {
     const services = Object.assign(new Services(), { auth, usesBackend: backend });
     services.key = new SigningKey(folder, "login");
     services.foreignKey = new SigningKey(folder, "foreign");
@@ -38,6 +44,7 @@ export class Services {
     services.keyServer.answer = () => ({ status: 200, body: services.key.jwks });
     services.hook = await Backend.start();
     services.backend = await SignedBackend.start(folder);
+    customize?.(services);
     return services;
   }
 
@@ -59,7 +66,7 @@ export class Services {
 
   /// The `auth` of a client of this user.
   credentials(user) {
-    return this.auth === "hook" ? { name: user } : { token: this.key.sign(user) };
+    return this.auth === "hook" ? { name: user } : { token: this.key.sign(user, this.claims) };
   }
 
   async close() {

@@ -1,10 +1,8 @@
 // Stock clients behind the balancer: residents that stay and chat, and visitors that keep arriving.
 import { Client, unique } from "../harness/client.mjs";
 import { eventually } from "../harness/wait.mjs";
-import { ORIGIN } from "./services.mjs";
 
 export const RESIDENTS = 12;
-export const TEXT = "A line of chat. ".repeat(128);
 const ROOMS = 4;
 const MESSAGE_INTERVAL_MS = 1000;
 const ACK_TIMEOUT_MS = 5000;
@@ -17,7 +15,7 @@ async function chat(client, room) {
   const request = (event, payload) =>
     client.request(event, payload, { timeout: ACK_TIMEOUT_MS }).catch(() => undefined);
   if (!client.joined) client.joined = (await request("join", room))?.ok === true;
-  return client.joined && (await request("message", { room, text: TEXT }))?.ok === true;
+  return client.joined && (await request("message", { room, text: client.text }))?.ok === true;
 }
 
 export class Traffic {
@@ -31,10 +29,10 @@ export class Traffic {
   }
 
   /// A client of a new user on the application's page. It gets new credentials for each connection.
-  connect({ url = this.url, ...options } = {}) {
-    const user = unique("user");
+  connect({ url = this.url, user = unique("user"), ...options } = {}) {
     const auth = (send) => send(this.services.credentials(user));
-    return new Client(url, { user, auth, path: this.path, extraHeaders: { origin: ORIGIN }, ...options });
+    const { clientHeaders: extraHeaders, text } = this.services;
+    return Object.assign(new Client(url, { user, auth, path: this.path, extraHeaders, ...options }), { text });
   }
 
   /// Connects the same number of residents to each of `nodes`. Then visitors begin to arrive.
@@ -89,6 +87,23 @@ export class Traffic {
       },
       { every: 200 },
     );
+  }
+
+  /// Closes all residents, and waits until each of their users has connected anew and written, as after reloading a page.
+  async reloadPages() {
+    this.stop();
+    for (const { client } of this.residents) client.close();
+    for (const { client: former, room } of this.residents) {
+      await eventually(`${former.user} connects and writes`, async () => {
+        const client = this.connect({ user: former.user });
+        try {
+          await client.waitReady(1, { within: ACK_TIMEOUT_MS });
+          return await chat(client, room);
+        } finally {
+          client.close();
+        }
+      });
+    }
   }
 
   /// Waits until `count` more visitors were served.

@@ -260,7 +260,7 @@ test(
 );
 
 test(
-  "a stranger who never stops cannot keep a node with a new key withdrawn",
+  "a stranger who never stops does not withdraw a node with a new key",
   withDeployment({ clients: false }, async ({ deployment, services, traffic }) => {
     const [node, old] = deployment.nodes;
     await eventually("the nodes are old enough", async () => (await deployment.row(old)).uptime >= 2);
@@ -271,11 +271,8 @@ test(
       stayMs: 1000,
       options: () => ({ url: node.url, ...refusedClients(services).signature }),
     });
-    await readiness(deployment, node, 503, /cannot_admit/);
-    await eventually("the node is ready again", async () => (await deployment.row(node)).ready, {
-      within: 2 * PATIENCE,
-      every: 500,
-    });
+    await serviceOf(deployment, node, ({ clients }) => clients.refused.signature >= 50);
+    assert.doesNotMatch(node.log(), /cannot_admit/);
   }),
 );
 
