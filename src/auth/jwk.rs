@@ -9,7 +9,10 @@ use moim_raft::user_file;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{key_file, token_key::TokenKey};
+use super::{
+    key_file::{self, KeySet},
+    token_key::{CURVES, TokenKey},
+};
 
 /// Base 64 with or without padding. RFC 7515 forbids padding, but some programs write it.
 const JWK_BASE64: GeneralPurpose = GeneralPurpose::new(
@@ -17,9 +20,8 @@ const JWK_BASE64: GeneralPurpose = GeneralPurpose::new(
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
-/// Names of all algorithms that this server knows.
-const JWT_ALGORITHMS: [&str; 11] =
-    ["HS256", "HS384", "HS512", "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "EdDSA"];
+/// Beginnings of the names of algorithms and curves that only encrypt (RFC 7518, 4.1; RFC 8037).
+const ENCRYPTION_NAMES: [&str; 9] = ["RSA-OAEP", "RSA1_5", "ECDH", "A128", "A192", "A256", "dir", "X25519", "X448"];
 
 #[derive(Deserialize)]
 struct JwkSet {
@@ -41,10 +43,10 @@ struct Jwk {
     y: Option<String>,
 }
 
-/// Reads a set, an array of keys, a single key, or an object with a certificate for each `kid`. Keys of other kinds or for
-/// other uses are left out, because a set may hold them beside the keys for tokens. So are keys that cannot be used
-/// (RFC 7517, 5): login services add new ones while the others stay valid.
-pub fn parse_jwk_keys(text: &str) -> Result<Vec<TokenKey>, String> {
+/// Reads a set, an array of keys, a single key, or an object with a certificate for each `kid`. Keys for other uses are
+/// left out, because a set may hold them beside the keys for tokens. A signing key that cannot be used causes only a
+/// warning (RFC 7517, 5): login services add new ones while the others stay valid.
+pub fn parse_jwk_keys(text: &str) -> Result<KeySet, String> {
     let json: Value = serde_json::from_str(text).map_err(|error| {
         format!("it looks like JSON, but is invalid at line {}, column {}", error.line(), error.column())
     })?;
@@ -58,26 +60,41 @@ pub fn parse_jwk_keys(text: &str) -> Result<Vec<TokenKey>, String> {
             );
         }
         Value::Object(certificates) if certificates.values().all(is_pem_string) => {
-            return parse_kid_certificate_map(certificates);
+            return parse_kid_certificate_map(&certificates);
         }
         json => vec![json],
     };
-    let (mut usable, mut problem) = (Vec::new(), None);
-    for key in keys {
-        match serde_json::from_value(key).map_err(damaged).and_then(|jwk: Jwk| key_from_jwk(&jwk)) {
-            Ok(key) => usable.extend(key),
-            Err(why) => _ = problem.get_or_insert(why),
+    collect_key_set((1..).zip(keys).map(|(number, key)| {
+        let name = key["kid"].as_str().map_or_else(|| format!("number {number}"), quote);
+        (name, serde_json::from_value(key).map_err(damaged).and_then(|jwk: Jwk| key_from_jwk(&jwk)))
+    }))
+}
+
+/// Collects the entries of a set, each with its name for messages. Fails only if none has a usable key.
+fn collect_key_set<K: IntoIterator<Item = TokenKey>>(
+    entries: impl Iterator<Item = (String, Result<K, String>)>,
+) -> Result<KeySet, String> {
+    let mut set = KeySet::default();
+    let mut first_problem = None;
+    for (name, entry) in entries {
+        match entry {
+            Ok(keys) => set.keys.extend(keys),
+            Err(why) => {
+                set.warnings.push(format!("key {name} cannot be used, so its tokens are refused: {why}"));
+                first_problem.get_or_insert(why);
+            }
         }
     }
-    match problem {
-        Some(why) if usable.is_empty() => return Err(why),
-        Some(why) => tracing::warn!("jwt.keys: one key in a JWKS cannot be used and is ignored: {why}"),
-        None if usable.is_empty() => {
-            return Err("there is no key for HS256, RS256, PS256, ES256 or EdDSA in it".to_owned());
-        }
-        None => {}
+    if set.keys.is_empty() {
+        return Err(first_problem
+            .unwrap_or_else(|| "there is no key for HS256, RS256, PS256, ES256, ES384 or EdDSA in it".to_owned()));
     }
-    Ok(usable)
+    Ok(set)
+}
+
+/// Quotes a name from a JWK for a message.
+fn quote(name: &str) -> String {
+    format!("{:?}", name.chars().take(100).collect::<String>())
 }
 
 fn is_pem_string(value: &Value) -> bool {
@@ -85,13 +102,12 @@ fn is_pem_string(value: &Value) -> bool {
 }
 
 /// Reads `{ "kid": "-----BEGIN CERTIFICATE-----…" }`, as Firebase publishes its keys.
-fn parse_kid_certificate_map(certificates: Map<String, Value>) -> Result<Vec<TokenKey>, String> {
-    let mut all = Vec::new();
-    for (id, certificate) in &certificates {
-        let keys = key_file::parse_pem(&user_file::pem(certificate.as_str().unwrap_or_default().as_bytes())?)?;
-        all.extend(keys.into_iter().map(|key| key.with_key_id(Some(id.clone()))));
-    }
-    if all.is_empty() { Err("there is no key in it".to_owned()) } else { Ok(all) }
+fn parse_kid_certificate_map(certificates: &Map<String, Value>) -> Result<KeySet, String> {
+    collect_key_set(certificates.iter().map(|(id, certificate)| {
+        let pem = user_file::pem(certificate.as_str().unwrap_or_default().as_bytes());
+        let keys = pem.and_then(|pem| key_file::parse_pem(&pem));
+        (quote(id), keys.map(|keys| keys.into_iter().map(|key| key.with_key_id(Some(id.clone())))))
+    }))
 }
 
 /// The name of an algorithm as [`TokenKey::algorithm`] returns it. `Ed25519` is the newer name of `EdDSA` (RFC 9864).
@@ -99,31 +115,36 @@ pub fn canonical_jwt_algorithm(algorithm: &str) -> &str {
     if algorithm == "Ed25519" { "EdDSA" } else { algorithm }
 }
 
-/// Converts a JWK to a key. Returns `None` if the JWK is not for tokens, or its algorithm is not supported.
+/// Converts a JWK to a key. Returns `None` if the JWK is not for signatures.
 fn key_from_jwk(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
     let field = |name: &str, value: &Option<String>| {
         // People paste secrets in the standard alphabet of base 64, whose last two characters differ.
         let bytes = value.as_ref().and_then(|value| JWK_BASE64.decode(value.replace('+', "-").replace('/', "_")).ok());
         bytes.ok_or_else(|| format!("a key in it has no usable \"{name}\""))
     };
-    if jwk.usage.as_ref().is_some_and(|usage| usage != "sig") {
+    let only_encrypts = |name: &String| ENCRYPTION_NAMES.iter().any(|start| name.starts_with(start));
+    if jwk.usage.as_ref().is_some_and(|usage| usage != "sig") || jwk.alg.iter().chain(&jwk.crv).any(only_encrypts) {
         return Ok(None);
     }
-    // The key of an unknown algorithm may have a format that this server cannot read.
-    let is_known = |alg: &String| JWT_ALGORITHMS.contains(&canonical_jwt_algorithm(alg));
-    if !jwk.alg.as_ref().is_none_or(is_known) {
-        return Ok(None);
-    }
+    let unsupported = || {
+        let names = [Some(&jwk.kty), jwk.crv.as_ref(), jwk.alg.as_ref()].into_iter().flatten().map(|name| quote(name));
+        format!(
+            "keys of the kind {} are not supported; sign with RS256, PS256, ES256, ES384 or EdDSA",
+            names.collect::<Vec<_>>().join(", ")
+        )
+    };
     let key = match (jwk.kty.as_str(), jwk.crv.as_deref()) {
         ("oct", _) => TokenKey::secret(&field("k", &jwk.k)?),
         ("RSA", _) => TokenKey::rsa(&field("n", &jwk.n)?, &field("e", &jwk.e)?),
-        ("EC", Some("P-256")) => TokenKey::p256(&[vec![4], field("x", &jwk.x)?, field("y", &jwk.y)?].concat()),
+        ("EC", Some(name)) if let Some(curve) = CURVES.iter().find(|curve| curve.name == name) => {
+            TokenKey::ecdsa(curve, &[vec![4], field("x", &jwk.x)?, field("y", &jwk.y)?].concat())
+        }
         ("OKP", Some("Ed25519")) => TokenKey::ed25519(&field("x", &jwk.x)?),
-        _ => return Ok(None),
+        _ => Err(unsupported()),
     }?;
     let key = match &jwk.alg {
-        Some(algorithm) => key.limited_to(canonical_jwt_algorithm(algorithm)),
-        None => Some(key),
+        Some(algorithm) => key.limited_to(canonical_jwt_algorithm(algorithm)).ok_or_else(unsupported)?,
+        None => key,
     };
-    Ok(key.map(|key| key.with_key_id(jwk.kid.clone())))
+    Ok(Some(key.with_key_id(jwk.kid.clone())))
 }

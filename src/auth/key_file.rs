@@ -16,7 +16,7 @@ use ring::signature::{Ed25519KeyPair, RsaKeyPair};
 
 use super::{
     hmac_secret, jwk,
-    token_key::{PrivateKey, TokenKey, parse_p256_key_pair},
+    token_key::{CURVES, Curve, PrivateKey, TokenKey},
 };
 use crate::tls::certificate::Certificate;
 
@@ -25,24 +25,42 @@ pub use crate::aliases::auth_key_file::*;
 
 const RSA_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.113549.1.1.1");
 const EC_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.2.1");
-const P256_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7");
 const ED25519_OID: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.101.112");
 
 const DAMAGED_KEY_ERROR: &str = "the key in it is truncated or damaged";
-const KEY_TYPE_ERROR: &str = "the key in it is not RSA, P-256 or Ed25519";
+const KEY_TYPE_ERROR: &str = "the key in it is not RSA, P-256, P-384 or Ed25519";
 const SSH_KEY_ERROR: &str = "it contains an SSH key; \"ssh-keygen -e -m PKCS8 -f FILE\" writes its public key as PEM";
 
 /// Returns the keys in a file: one or more.
 ///
 /// # Errors
-/// Describes what is wrong with the file, as the end of a sentence that begins with its name. The text contains nothing
-/// of the file's content.
+/// Describes what is wrong with the file, as the end of a sentence that begins with its name. The text contains no key
+/// material.
 pub fn parse_key_file(content: &[u8]) -> Result<Vec<TokenKey>, String> {
+    parse_key_set(content).map(|set| set.keys)
+}
+
+/// The usable keys of a file or URL.
+#[derive(Default)]
+pub(crate) struct KeySet {
+    pub keys: Vec<TokenKey>,
+    /// A sentence about each signing key of a JWKS that cannot be used.
+    pub warnings: Vec<String>,
+}
+
+impl From<Vec<TokenKey>> for KeySet {
+    fn from(keys: Vec<TokenKey>) -> Self {
+        Self { keys, warnings: Vec::new() }
+    }
+}
+
+/// The same as [`parse_key_file`], with the warnings.
+pub(crate) fn parse_key_set(content: &[u8]) -> Result<KeySet, String> {
     let blocks = user_file::pem(content)?;
     match user_file::text(content) {
         Ok(text) if is_json(&text) => jwk::parse_jwk_keys(user_file::extract_bare_secret(&text)),
-        _ if !blocks.is_empty() => parse_pem(&blocks),
-        text => hmac_secret::parse_hmac_secrets(&text?),
+        _ if !blocks.is_empty() => parse_pem(&blocks).map(KeySet::from),
+        text => hmac_secret::parse_hmac_secrets(&text?).map(KeySet::from),
     }
 }
 
@@ -65,7 +83,9 @@ pub(super) fn parse_pem(text: &str) -> Result<Vec<TokenKey>, String> {
     if blocks.iter().filter(|block| block.tag() == "CERTIFICATE").count() > 1 {
         return Err("it contains several certificates: keep only those whose keys sign tokens, one per file".to_owned());
     }
-    let keys = blocks.iter().filter(|block| block.tag() != "EC PARAMETERS").map(parse_pem_block);
+    let keys = (1..).zip(&blocks).filter(|(_, block)| block.tag() != "EC PARAMETERS").map(|(number, block)| {
+        parse_pem_block(block).map_err(|why| if blocks.len() > 1 { format!("block {number}: {why}") } else { why })
+    });
     let keys: Vec<TokenKey> = keys.collect::<Result<_, _>>()?;
     if keys.is_empty() { Err("there is no key in it".to_owned()) } else { Ok(keys) }
 }
@@ -81,12 +101,10 @@ fn parse_pem_block(block: &Pem) -> Result<TokenKey, String> {
         "RSA PUBLIC KEY" => parse_rsa_public(der).or_else(|why| parse_public_key(der).map_err(|_| why)),
         "PRIVATE KEY" => parse_private_key(der),
         "RSA PRIVATE KEY" => token_key_from_pair(RsaKeyPair::from_der(der).map(PrivateKey::Rsa)),
-        "EC PRIVATE KEY" => {
-            let algorithm = AlgorithmIdentifierRef { oid: EC_OID, parameters: Some(AnyRef::from(&P256_OID)) };
-            let inner = OctetStringRef::new(der).map_err(|_| DAMAGED_KEY_ERROR)?;
-            let pkcs8 = PrivateKeyInfoRef::new(algorithm, inner).to_der().map_err(|_| DAMAGED_KEY_ERROR)?;
-            token_key_from_pair(parse_p256_key_pair(&pkcs8))
-        }
+        "EC PRIVATE KEY" => CURVES
+            .iter()
+            .find_map(|curve| parse_sec1_key(curve, der))
+            .map_or_else(|| Err(format!("{KEY_TYPE_ERROR}, or is damaged")), TokenKey::pair),
         "ENCRYPTED PRIVATE KEY" => Err(ENCRYPTED_KEY_ERROR.to_owned()),
         "CERTIFICATE" => {
             let key = Certificate::from_der(der).and_then(|certificate| certificate.public_key());
@@ -104,7 +122,7 @@ fn parse_public_key(der: &[u8]) -> Result<TokenKey, String> {
     let key = info.subject_public_key.as_bytes().ok_or(DAMAGED_KEY_ERROR)?;
     match info.algorithm.oid {
         RSA_OID => parse_rsa_public(key),
-        EC_OID if info.algorithm.parameters_oid() == Ok(P256_OID) => TokenKey::p256(key),
+        EC_OID => TokenKey::ecdsa(curve_of(&info.algorithm)?, key),
         ED25519_OID => TokenKey::ed25519(key),
         _ => Err(KEY_TYPE_ERROR.to_owned()),
     }
@@ -126,10 +144,21 @@ fn parse_private_key(der: &[u8]) -> Result<TokenKey, String> {
     let info = PrivateKeyInfoRef::from_der(der).map_err(|_| DAMAGED_KEY_ERROR)?;
     match info.algorithm.oid {
         RSA_OID => token_key_from_pair(RsaKeyPair::from_pkcs8(der).map(PrivateKey::Rsa)),
-        EC_OID if info.algorithm.parameters_oid() == Ok(P256_OID) => token_key_from_pair(parse_p256_key_pair(der)),
+        EC_OID => token_key_from_pair(curve_of(&info.algorithm)?.parse_key_pair(der)),
         ED25519_OID => token_key_from_pair(Ed25519KeyPair::from_pkcs8_maybe_unchecked(der).map(PrivateKey::Ed25519)),
         _ => Err(KEY_TYPE_ERROR.to_owned()),
     }
+}
+
+fn curve_of(algorithm: &AlgorithmIdentifierRef) -> Result<&'static Curve, &'static str> {
+    CURVES.iter().find(|curve| algorithm.parameters_oid() == Ok(curve.oid)).ok_or(KEY_TYPE_ERROR)
+}
+
+/// Parses a private key in the form of SEC 1, if it is on this curve. ring reads only PKCS #8.
+fn parse_sec1_key(curve: &'static Curve, der: &[u8]) -> Option<PrivateKey> {
+    let algorithm = AlgorithmIdentifierRef { oid: EC_OID, parameters: Some(AnyRef::from(&curve.oid)) };
+    let pkcs8 = PrivateKeyInfoRef::new(algorithm, OctetStringRef::new(der).ok()?).to_der().ok()?;
+    curve.parse_key_pair(&pkcs8).ok()
 }
 
 fn token_key_from_pair(pair: Result<PrivateKey, ring::error::KeyRejected>) -> Result<TokenKey, String> {

@@ -27,7 +27,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     claims::SignatureCheckedClaims,
-    key_file,
+    key_file::{self, KeySet},
     token::{self, TokenRefusal},
     token_key::{ShortKeyFingerprint, TokenKey},
 };
@@ -92,6 +92,8 @@ struct LastKeyFetch {
 struct KeySource {
     name: String,
     keys: Vec<TokenKey>,
+    /// A warning for each of its other signing keys, which cannot be used.
+    key_warnings: Vec<String>,
     /// Result of the last check, so that each change is applied and logged once.
     version: KeySourceDigest,
     /// Reason why that check found no usable keys; `None` if it found some.
@@ -125,9 +127,12 @@ impl Keyring {
         let has_source = !uris.is_empty() || (0..paths.len()).any(|index| !watcher.is_deleted(index));
         for (index, content) in watcher.contents().iter().enumerate() {
             let (name, is_deleted) = (redacted_path(&watcher.files()[index]), watcher.is_deleted(index));
-            let (keys, failure) = match content.clone().and_then(|content| parse_public_keys(&name, &content)) {
+            let (KeySet { keys, warnings: key_warnings }, failure) = match content
+                .clone()
+                .and_then(|content| parse_public_keys(&name, &content))
+            {
                 Ok(keys) => (keys, None),
-                Err(why) if is_deleted && has_source => (Vec::new(), Some(why)),
+                Err(why) if is_deleted && has_source => (KeySet::default(), Some(why)),
                 Err(why) if is_deleted && paths.len() > 1 => {
                     return Err(format!(
                         "jwt.keys: {name}: {why}. Its other files are missing too: restore the one with the current key"
@@ -135,14 +140,28 @@ impl Keyring {
                 }
                 Err(why) => return Err(format!("jwt.keys: {name}: {why}")),
             };
-            sources.push(KeySource { name, keys, version: KeySourceDigest::of(content), failure, deleted_polls: 0 });
+            sources.push(KeySource {
+                name,
+                keys,
+                key_warnings,
+                version: KeySourceDigest::of(content),
+                failure,
+                deleted_polls: 0,
+            });
         }
         for name in uris {
             let endpoint = JwksEndpoint::new(name, plain_http)
                 .map_err(|why| format!("jwt.keys: {}: {why}", strip_url_query(name)));
             endpoints.push((sources.len(), endpoint?));
             let (version, failure) = (KeySourceDigest::Unreadable(String::new()), Some(String::new()));
-            sources.push(KeySource { name: name.clone(), keys: Vec::new(), version, failure, deleted_polls: 0 });
+            sources.push(KeySource {
+                name: name.clone(),
+                keys: Vec::new(),
+                key_warnings: Vec::new(),
+                version,
+                failure,
+                deleted_polls: 0,
+            });
         }
         let keyring = Self { sources: RwLock::new(sources), watcher, endpoints, ..Self::default() };
         keyring.file_warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
@@ -213,9 +232,11 @@ impl Keyring {
         !self.endpoints.is_empty()
     }
 
-    /// A warning for each file that is missing or broken.
+    /// A warning for each file that is missing or broken, and for each key in a file that cannot be used.
     pub fn file_warnings(&self) -> Vec<String> {
-        self.sources().iter().take(self.file_count()).filter_map(KeySource::file_warning).collect()
+        let sources = self.sources();
+        let files = sources.iter().take(self.file_count());
+        files.flat_map(|file| file.file_warning().into_iter().chain(file.key_warnings.clone())).collect()
     }
 
     /// Waits until a key is removed from its file, or with it.
@@ -347,9 +368,11 @@ impl KeySource {
         let keys = content.and_then(|content| parse_public_keys(name, &content));
         self.failure = keys.as_ref().err().cloned();
         match keys {
-            Ok(keys) => {
+            Ok(KeySet { keys, warnings }) => {
                 tracing::info!("jwt.keys: {name} has changed, and its keys are now in use: {}", keys.len());
+                warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
                 self.keys = keys;
+                self.key_warnings = warnings;
             }
             Err(why) if self.keys.is_empty() => {
                 tracing::error!(
@@ -375,6 +398,7 @@ impl KeySource {
                 self.name
             );
             self.keys.clear();
+            self.key_warnings.clear();
         }
     }
 
@@ -441,8 +465,8 @@ impl KeySourceDigest {
 }
 
 /// Reads the public halves of the keys. A node signs nothing, so it keeps no private half.
-fn parse_public_keys(name: &str, content: &[u8]) -> Result<Vec<TokenKey>, String> {
-    let mut keys = key_file::parse_key_file(content)?;
+fn parse_public_keys(name: &str, content: &[u8]) -> Result<KeySet, String> {
+    let KeySet { mut keys, warnings } = key_file::parse_key_set(content)?;
     if name.contains("://") {
         // Everybody can read what a URL publishes, and could sign tokens with a secret in it.
         keys.retain(|key| !key.is_secret());
@@ -458,5 +482,5 @@ fn parse_public_keys(name: &str, content: &[u8]) -> Result<Vec<TokenKey>, String
              the public key: \"openssl pkey -in FILE -pubout\" writes it"
         );
     }
-    Ok(keys)
+    Ok(KeySet { keys, warnings: warnings.iter().map(|warning| format!("jwt.keys: {name}: {warning}")).collect() })
 }

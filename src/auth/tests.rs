@@ -198,6 +198,13 @@ fn keys_are_read_as_login_services_publish_them() {
         );
     }
     assert_eq!(keys_from_file_text(&by_id)[0].id.as_deref(), Some("a"));
+    let truncated = json!({ "a": certificate, "cut": certificate[..100] }).to_string();
+    let set = key_file::parse_key_set(truncated.as_bytes()).unwrap();
+    assert!(
+        set.keys.len() == 1 && set.warnings.concat().starts_with("key \"cut\" cannot be used"),
+        "{:?}",
+        set.warnings
+    );
     let bytes = [0xfb; 33];
     let secret = keys_from_file_text(&json!({ "kty": "oct", "k": STANDARD.encode(bytes) }).to_string());
     assert_eq!(secret[0].fingerprint(), TokenKey::secret(&bytes).unwrap().fingerprint());

@@ -1,5 +1,6 @@
 //! A key for tokens: its algorithms, signature verification, and signing if the private key is known.
 
+use pkcs8::ObjectIdentifier;
 use ring::{
     digest::{SHA256, digest},
     hmac,
@@ -25,6 +26,43 @@ const RSA_ALGORITHMS: [(&str, &signature::RsaParameters, &dyn signature::RsaEnco
     ("PS512", &signature::RSA_PSS_2048_8192_SHA512, &signature::RSA_PSS_SHA512),
 ];
 
+/// An elliptic curve for ECDSA, with its only algorithm (RFC 7518, 3.4).
+pub struct Curve {
+    /// The `crv` of a JWK.
+    pub(super) name: &'static str,
+    pub(super) oid: ObjectIdentifier,
+    algorithm: &'static str,
+    coordinate_bytes: usize,
+    verification: &'static signature::EcdsaVerificationAlgorithm,
+    signing: &'static signature::EcdsaSigningAlgorithm,
+}
+
+pub(super) static CURVES: [Curve; 2] = [
+    Curve {
+        name: "P-256",
+        oid: ObjectIdentifier::new_unwrap("1.2.840.10045.3.1.7"),
+        algorithm: "ES256",
+        coordinate_bytes: 32,
+        verification: &signature::ECDSA_P256_SHA256_FIXED,
+        signing: &signature::ECDSA_P256_SHA256_FIXED_SIGNING,
+    },
+    Curve {
+        name: "P-384",
+        oid: ObjectIdentifier::new_unwrap("1.3.132.0.34"),
+        algorithm: "ES384",
+        coordinate_bytes: 48,
+        verification: &signature::ECDSA_P384_SHA384_FIXED,
+        signing: &signature::ECDSA_P384_SHA384_FIXED_SIGNING,
+    },
+];
+
+impl Curve {
+    /// Parses a key pair on this curve from PKCS #8.
+    pub(super) fn parse_key_pair(&'static self, pkcs8: &[u8]) -> Result<PrivateKey, ring::error::KeyRejected> {
+        EcdsaKeyPair::from_pkcs8(self.signing, pkcs8, &SystemRandom::new()).map(|pair| PrivateKey::Ecdsa(self, pair))
+    }
+}
+
 /// First 8 bytes of a key's fingerprint, which identify the key of a client's token later.
 pub type ShortKeyFingerprint = u64;
 
@@ -45,15 +83,15 @@ pub struct TokenKey {
 enum VerifyingKey {
     Secret(Vec<u8>),
     Rsa(PublicKeyComponents<Vec<u8>>),
-    /// Uncompressed point.
-    P256(Vec<u8>),
+    /// The curve, and an uncompressed point on it.
+    Ecdsa(&'static Curve, Vec<u8>),
     Ed25519(Vec<u8>),
 }
 
 /// The private half of a key pair.
 pub enum PrivateKey {
     Rsa(RsaKeyPair),
-    P256(EcdsaKeyPair),
+    Ecdsa(&'static Curve, EcdsaKeyPair),
     Ed25519(Ed25519KeyPair),
 }
 
@@ -82,9 +120,15 @@ impl TokenKey {
 
     /// A key on the curve P-256 from its uncompressed point.
     pub fn p256(point: &[u8]) -> Result<Self, String> {
+        Self::ecdsa(&CURVES[0], point)
+    }
+
+    pub(super) fn ecdsa(curve: &'static Curve, point: &[u8]) -> Result<Self, String> {
         match point {
-            [4, coordinates @ ..] if coordinates.len() == 64 => Ok(Self::new(VerifyingKey::P256(point.to_vec()))),
-            _ => Err("the point of the P-256 key is damaged or compressed".to_owned()),
+            [4, coordinates @ ..] if coordinates.len() == 2 * curve.coordinate_bytes => {
+                Ok(Self::new(VerifyingKey::Ecdsa(curve, point.to_vec())))
+            }
+            _ => Err(format!("the point of the {} key is damaged or compressed", curve.name)),
         }
     }
 
@@ -101,7 +145,7 @@ impl TokenKey {
                 let PublicKeyComponents { n, e }: PublicKeyComponents<Vec<u8>> = pair.public().into();
                 Self::rsa(&n, &e)
             }
-            PrivateKey::P256(pair) => Self::p256(pair.public_key().as_ref()),
+            PrivateKey::Ecdsa(curve, pair) => Self::ecdsa(curve, pair.public_key().as_ref()),
             PrivateKey::Ed25519(pair) => Self::ed25519(pair.public_key().as_ref()),
         }?;
         Ok(Self { private: Some(private), ..public })
@@ -132,7 +176,7 @@ impl TokenKey {
         let names: Vec<&'static str> = match &self.public {
             VerifyingKey::Secret(_) => HMAC_ALGORITHMS.iter().map(|(name, _)| *name).collect(),
             VerifyingKey::Rsa(_) => RSA_ALGORITHMS.iter().map(|(name, ..)| *name).collect(),
-            VerifyingKey::P256(_) => vec!["ES256"],
+            VerifyingKey::Ecdsa(curve, _) => vec![curve.algorithm],
             VerifyingKey::Ed25519(_) => vec!["EdDSA"],
         };
         let only = self.only_algorithm;
@@ -164,8 +208,8 @@ impl TokenKey {
             _ if !self.accepts_algorithm(algorithm) => return false,
             VerifyingKey::Secret(secret) => hmac::verify(&hmac_key(algorithm, secret), text, signature),
             VerifyingKey::Rsa(key) => key.verify(rsa_algorithm(algorithm).1, text, signature),
-            VerifyingKey::P256(point) => {
-                UnparsedPublicKey::new(&signature::ECDSA_P256_SHA256_FIXED, point).verify(text, signature)
+            VerifyingKey::Ecdsa(curve, point) => {
+                UnparsedPublicKey::new(curve.verification, point).verify(text, signature)
             }
             VerifyingKey::Ed25519(key) => UnparsedPublicKey::new(&signature::ED25519, key).verify(text, signature),
         };
@@ -183,7 +227,7 @@ impl TokenKey {
                 let signed = pair.sign(rsa_algorithm(self.algorithm()).2, &SystemRandom::new(), text, &mut signature);
                 signed.ok().map(|()| signature)
             }
-            PrivateKey::P256(pair) => {
+            PrivateKey::Ecdsa(_, pair) => {
                 pair.sign(&SystemRandom::new(), text).ok().map(|signature| signature.as_ref().to_vec())
             }
             PrivateKey::Ed25519(pair) => Some(pair.sign(text).as_ref().to_vec()),
@@ -203,7 +247,7 @@ fn key_fingerprint(public: &VerifyingKey) -> Vec<u8> {
             hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, secret), b"fingerprint").as_ref().to_vec()
         }
         VerifyingKey::Rsa(PublicKeyComponents { n, e }) => digest(&SHA256, &[&n[..], e].concat()).as_ref().to_vec(),
-        VerifyingKey::P256(bytes) | VerifyingKey::Ed25519(bytes) => digest(&SHA256, bytes).as_ref().to_vec(),
+        VerifyingKey::Ecdsa(_, bytes) | VerifyingKey::Ed25519(bytes) => digest(&SHA256, bytes).as_ref().to_vec(),
     }
 }
 
@@ -216,10 +260,4 @@ fn rsa_algorithm(
     algorithm: &str,
 ) -> (&'static str, &'static signature::RsaParameters, &'static dyn signature::RsaEncoding) {
     RSA_ALGORITHMS.into_iter().find(|(name, ..)| *name == algorithm).unwrap_or(RSA_ALGORITHMS[0])
-}
-
-/// Parses a P-256 key pair from PKCS #8.
-pub fn parse_p256_key_pair(pkcs8: &[u8]) -> Result<PrivateKey, ring::error::KeyRejected> {
-    EcdsaKeyPair::from_pkcs8(&signature::ECDSA_P256_SHA256_FIXED_SIGNING, pkcs8, &SystemRandom::new())
-        .map(PrivateKey::P256)
 }

@@ -38,7 +38,7 @@ test("keys are read in each form in which other programs write them", { timeout:
     forms.set = JSON.stringify({ keys: [{ kty: "EC", crv: "P-521" }, { ...jwk, alg, use: "sig", kid: "a" }] });
     if (alg === "RS256") Object.assign(forms, { pkcs1: pem(publicKey, "pkcs1"), old: pem(privateKey, "pkcs1") });
     if (alg === "RS256") forms.mislabelled = pem(publicKey, "spki").replaceAll("PUBLIC KEY", "RSA PUBLIC KEY");
-    if (alg === "ES256") forms.sec1 = pem(privateKey, "sec1");
+    if (alg.startsWith("ES")) forms.sec1 = pem(privateKey, "sec1");
     for (const [name, content] of Object.entries(forms)) {
       const { code, text } = moim("token", "check", "--key", file(content), jwt);
       assert.equal(code, 0, `${alg}, ${name}: ${text}`);
@@ -49,6 +49,21 @@ test("keys are read in each form in which other programs write them", { timeout:
     assert.deepEqual([sub, exp - iat], ["ada", 7200]);
     const unable = moim("token", "create", "--key", file(forms.spki), "--user", "ada");
     assert.equal(unable.code, 2, unable.text);
+  }
+});
+
+test("a signing key that cannot be used is named, and a key for encryption is not", () => {
+  const usable = pairs().ES384;
+  const jwk = usable.publicKey.export({ format: "jwk" });
+  const others = [{ kty: "EC", crv: "P-521", alg: "ES512", kid: "large" }, { kty: "OKP", crv: "Ed448" }, { ...jwk, alg: "ECDH-ES" }];
+  const set = file(JSON.stringify({ keys: [jwk, ...others] }));
+  const jwt = token(usable.privateKey, { sub: "ada" }, { alg: "ES384" });
+  for (const args of [["config", "check", "--auth", "jwt", "--jwt-keys", set], ["token", "check", "--key", set, jwt]]) {
+    const { code, text } = moim(...args);
+    const line = text.replaceAll(/\s+/g, " ");
+    assert.equal(code, 0, text);
+    assert.deepEqual(line.match(/(?<=key )("\w+"|number \d)(?= cannot be used)/g), ['"large"', "number 3"], text);
+    assert.match(line, /P-521.*Ed448/);
   }
 });
 

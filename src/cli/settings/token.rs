@@ -13,7 +13,7 @@ use serde_json::json;
 use crate::{
     admin::{Operator, Role},
     auth::{self, ClaimRules, TokenKey, key_file, token},
-    cli::{CliError, cluster::node_membership::parse_node_name, print_stdout},
+    cli::{CliError, cluster::node_membership::parse_node_name, print_error, print_stdout},
     config::value,
 };
 
@@ -23,10 +23,10 @@ const TOKEN_TTL_SECONDS_MAX: u64 = 36_500 * 24 * 60 * 60;
 #[derive(Args)]
 #[command(after_help = "\
 Examples:
-  (umask 077; moim token secret > jwt.secret)
+  (umask 077; set -C; moim token secret > jwt.secret)
   moim serve --auth jwt --jwt-keys jwt.secret
   moim token create --key jwt.secret --user ada --ttl 8h
-  (umask 077; moim token admin --role operate --name ada > ada.token)
+  (umask 077; set -C; moim token admin --role operate --name ada > ada.token)
   tail -1 ada.token >> admin-tokens")]
 pub struct TokenCommand {
     #[command(subcommand)]
@@ -196,8 +196,11 @@ fn random_secret() -> Result<String, CliError> {
 }
 
 fn read_token_keys(path: &Path) -> Result<Vec<TokenKey>, CliError> {
-    let keys = user_file::read(path).and_then(|content| key_file::parse_key_file(&content));
-    keys.map_err(|why| CliError::Usage(format!("--key {}: {why}", user_file::redacted_path(path))))
+    let name = user_file::redacted_path(path);
+    let set = user_file::read(path).and_then(|content| key_file::parse_key_set(&content));
+    let set = set.map_err(|why| CliError::Usage(format!("--key {name}: {why}")))?;
+    set.warnings.iter().for_each(|warning| print_error(&format!("warning: --key {name}: {warning}")));
+    Ok(set.keys)
 }
 
 /// Parses a token's lifetime. The expiry is in whole seconds, and must be small enough that nodes do not take it for

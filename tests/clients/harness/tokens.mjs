@@ -17,6 +17,7 @@ export function pairs() {
   return {
     RS256: generateKeyPairSync("rsa", { modulusLength: 2048 }),
     ES256: generateKeyPairSync("ec", { namedCurve: "P-256" }),
+    ES384: generateKeyPairSync("ec", { namedCurve: "P-384" }),
     EdDSA: generateKeyPairSync("ed25519"),
   };
 }
