@@ -1,7 +1,10 @@
-//! Reads JSON from clients without changing it.
+//! Reads JSON from clients without changing it, and rewrites the values that other parsers reject.
 //!
 //! `serde_json::Value` is not suitable: it rounds large numbers, sorts the names of an object, and rejects a lone
 //! surrogate (half of an emoji, for example).
+//!
+//! JSON is stored as it arrived, and is rewritten on output. This covers what earlier versions have stored, and keeps
+//! the hashes by which every version recognises a retried or imported message.
 
 use std::{borrow::Cow, fmt};
 
@@ -15,9 +18,9 @@ use serde_json::value::RawValue;
 pub const JSON_DEPTH_MAX: usize = 50;
 pub const JSON_TOO_DEEP_MESSAGE: &str =
     "it has more than 50 arrays and objects inside each other, which some clients cannot read";
-/// Longest number that a backend gets unchanged. Jackson rejects more than 1,000 characters.
+/// Longest number that is sent unchanged. Jackson rejects more than 1,000 characters.
 const NUMBER_DIGITS_MAX: usize = 500;
-/// Longest name of a member that a backend gets unchanged. Jackson rejects more than 50,000 characters.
+/// Longest name of a member that is sent unchanged. Jackson rejects more than 50,000 characters.
 const MEMBER_NAME_BYTES_MAX: usize = 10_000;
 /// The largest integer that every JSON library reads exactly.
 pub(crate) const SAFE_INTEGER_MAX: f64 = 9_007_199_254_740_991.0;
@@ -157,57 +160,98 @@ fn replace_code_units(short: &str, is_replaced: impl Fn(u16) -> bool) -> String 
     readable + rest
 }
 
-/// Converts JSON into a form that every parser reads, so that one member's message cannot make a backend refuse a whole
-/// request.
+/// Converts JSON into a form that every parser reads, so that one odd message cannot spoil a page. All other bytes stay
+/// as they are. Returns `None` if the text is not JSON.
 ///
 /// | rejected | by | becomes |
 /// | --- | --- | --- |
-/// | a lone surrogate; a name that begins with U+0000 | PHP | U+FFFD |
-/// | a number beyond a double | Go, Python | `null`, as in `JSON.stringify` |
+/// | a lone surrogate | PHP, jq, RapidJSON | U+FFFD |
+/// | a name that begins with U+0000 | PHP | U+FFFD |
+/// | a number beyond a double | Go, RapidJSON, serde_json | `null`, as in `JSON.stringify` |
 /// | a number of very many digits, or with a huge exponent | Jackson, PostgreSQL | the nearest double |
 /// | a very long name | Jackson | its beginning, and `…` |
-/// | the name `__proto__`, and `prototype` in a `constructor` | Fastify, hapi | the same with a `_` at its end |
+pub(crate) fn readable_json(json: &str) -> Option<Box<RawValue>> {
+    let valid: &RawValue = serde_json::from_str(json).ok()?;
+    match replace_rejected_values(valid.get()) {
+        Cow::Borrowed(_) => Some(valid.to_owned()),
+        Cow::Owned(readable) => RawValue::from_string(readable).ok(),
+    }
+}
+
+/// Minifies JSON for a request to a backend, and replaces the values that parsers reject. Fastify and hapi also reject
+/// the name `__proto__`, and `prototype` in a `constructor`, so these get a `_` at their end.
 pub fn portable_json(json: &str) -> String {
-    replace_rejected_names_and_numbers(&replace_lone_surrogates(json))
+    rename_prototype_members(&replace_rejected_values(&minify_json(json))).into_owned()
 }
 
 /// The same as [`portable_json`], for JSON that a backend has to store before it gets more. Each U+0000 becomes U+FFFD, because
 /// PostgreSQL rejects it.
 pub fn storable_json(json: &str) -> String {
-    replace_rejected_names_and_numbers(&replace_code_units(&minify_json(json), |unit| unit == 0 || is_surrogate(unit)))
+    portable_json(&replace_code_units(&minify_json(json), |unit| unit == 0))
 }
 
-/// Changes the names and the numbers that [`portable_json`] lists, in JSON that is minified.
-fn replace_rejected_names_and_numbers(short: &str) -> String {
-    let (mut portable, mut rest) = (String::with_capacity(short.len()), short);
+/// Replaces the values that [`readable_json`] lists, in valid JSON.
+pub(crate) fn replace_rejected_values(json: &str) -> Cow<'_, str> {
+    replace_tokens(json, |token, after| match token.as_bytes()[0] {
+        b'"' => replace_rejected_string(token, after.trim_ascii_start().starts_with(':')),
+        b'{' | b'}' => None,
+        _ => match token.parse::<f64>() {
+            Ok(value) if value.is_finite() && is_short_number(token) => None,
+            value => Some(serde_json::json!(value.ok()).to_string()),
+        },
+    })
+}
+
+/// Renames the members that [`portable_json`] lists, in JSON that is minified.
+fn rename_prototype_members(short: &str) -> Cow<'_, str> {
     // This stack has an entry for each open object: true if the object is the value of a member `constructor`.
     let mut in_constructor = Vec::new();
-    while let Some(at) = rest.find(|c: char| matches!(c, '"' | '{' | '}' | '-' | '0'..='9')) {
-        portable.push_str(&rest[..at]);
-        rest = &rest[at..];
-        if let Some(string) = rest.strip_prefix('"') {
-            let start = portable.len();
-            rest = push_minified_string(string, &mut portable);
-            if rest.starts_with(':') {
-                rename_rejected_member(&mut portable, start, in_constructor.last() == Some(&true));
-            }
-        } else if let Some(after) = rest.strip_prefix(['{', '}']) {
-            match rest.starts_with('{') {
-                true => in_constructor.push(portable.ends_with(r#""constructor":"#)),
-                false => _ = in_constructor.pop(),
-            }
-            portable.push_str(&rest[..1]);
-            rest = after;
-        } else {
-            let (number, after) = rest.split_at(rest.find([',', ']', '}']).unwrap_or(rest.len()));
-            match number.parse::<f64>() {
-                Ok(value) if value.is_finite() && is_short_number(number) => portable.push_str(number),
-                value => portable.push_str(&serde_json::json!(value.ok()).to_string()),
-            }
-            rest = after;
+    let mut opens_constructor = false;
+    replace_tokens(short, |token, after| {
+        match token {
+            "{" => in_constructor.push(opens_constructor),
+            "}" => _ = in_constructor.pop(),
+            _ => {}
         }
+        opens_constructor = token == r#""constructor""# && after.starts_with(":{");
+        let is_rejected =
+            token == r#""__proto__""# || token == r#""prototype""# && in_constructor.last() == Some(&true);
+        (is_rejected && after.starts_with(':')).then(|| format!("\"{}_\"", strip_quotes(token)))
+    })
+}
+
+/// Calls `replacement` with each string, number and brace of valid JSON, and with the text after it. The JSON is copied
+/// only if a token is replaced.
+fn replace_tokens(json: &str, mut replacement: impl FnMut(&str, &str) -> Option<String>) -> Cow<'_, str> {
+    let mut replaced = String::new();
+    let mut copied = 0;
+    let mut rest = json;
+    while let Some(at) = rest.bytes().position(|byte| matches!(byte, b'"' | b'{' | b'}' | b'-' | b'0'..=b'9')) {
+        let (token, after) = rest[at..].split_at(token_length(&rest[at..]));
+        if let Some(new) = replacement(token, after) {
+            let end = json.len() - after.len();
+            replaced.extend([&json[copied..end - token.len()], &new]);
+            copied = end;
+        }
+        rest = after;
     }
-    portable + rest
+    if copied == 0 { Cow::Borrowed(json) } else { Cow::Owned(replaced + &json[copied..]) }
+}
+
+/// Length of the string, number or brace at the start of `json`.
+fn token_length(json: &str) -> usize {
+    let mut is_escaped = false;
+    let is_closing_quote = |byte| {
+        let is_closing = byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        is_closing
+    };
+    let length = match json.as_bytes()[0] {
+        b'"' => json.bytes().skip(1).position(is_closing_quote).map(|inner| inner + 2),
+        b'{' | b'}' => Some(1),
+        _ => json.bytes().position(|byte| !matches!(byte, b'0'..=b'9' | b'-' | b'+' | b'.' | b'e' | b'E')),
+    };
+    length.unwrap_or(json.len())
 }
 
 /// True if a number has few digits, also when it is written without its exponent.
@@ -217,19 +261,23 @@ fn is_short_number(number: &str) -> bool {
     number.len() <= NUMBER_DIGITS_MAX && exponent.is_ok_and(|it| digits.len().saturating_add(it) <= NUMBER_DIGITS_MAX)
 }
 
-/// Changes the name of a member, which is the string at the end of `json` from `start` on, if some parser rejects it.
-fn rename_rejected_member(json: &mut String, start: usize, is_in_constructor: bool) {
-    const NUL_ESCAPE: &str = r"\u0000";
-    let name = strip_quotes(&json[start..]);
-    if name == "__proto__" || name == "prototype" && is_in_constructor {
-        json.insert(json.len() - 1, '_');
-    } else if name.len() > MEMBER_NAME_BYTES_MAX {
-        // The cut is before the first escape, so that it cannot split one.
-        let kept = &name[..name.floor_char_boundary(MEMBER_NAME_BYTES_MAX)];
-        json.replace_range(start + 1 + kept.find('\\').unwrap_or(kept.len())..json.len() - 1, "…");
-    } else if name.starts_with(NUL_ESCAPE) {
-        json.replace_range(start + 1..=start + NUL_ESCAPE.len(), "\u{fffd}");
+/// The replacement for a JSON string, if some parser rejects it. `is_name` is true for the name of a member.
+fn replace_rejected_string(string: &str, is_name: bool) -> Option<String> {
+    let is_long_name = |string: &str| is_name && strip_quotes(string).len() > MEMBER_NAME_BYTES_MAX;
+    if !is_long_name(string) && !string.contains(r"\u") {
+        return None;
     }
+    let short = minify_json(string);
+    let mut readable = replace_code_units(&short, is_surrogate);
+    if is_name && let Some(rest) = readable.strip_prefix(r#""\u0000"#) {
+        readable = format!("\"\u{fffd}{rest}");
+    }
+    if is_long_name(&readable) {
+        // The cut is before the first escape, so that it cannot split one.
+        let kept = &readable[..readable.floor_char_boundary(1 + MEMBER_NAME_BYTES_MAX)];
+        readable.replace_range(kept.find('\\').unwrap_or(kept.len()).., "…\"");
+    }
+    (readable != short).then_some(readable)
 }
 
 /// Appends a string whose opening quote has just been read. Returns the text after its closing quote.
@@ -299,6 +347,24 @@ mod tests {
             (&format!(r#"{{"é\n{}":1}}"#, "k".repeat(60_000)), r#"{"é…":1}"#),
         ] {
             assert_eq!(portable_json(json), portable);
+        }
+    }
+
+    #[test]
+    fn readable_json_keeps_every_other_byte() {
+        let kept =
+            r#"{ "__proto__": [1.0, -0, 1E+3, true, "\u00e9 \uD83D\uDE00", "\\ud83d", "\\", "1e999", "\u0000"] }"#;
+        assert_eq!(readable_json(kept).unwrap().get(), kept);
+        for (json, readable) in [
+            (r#"[ 1.0, "a\uD83D", 1e999 , "\ude00\ud83d\ude00" ]"#, "[ 1.0, \"a\u{fffd}\", null , \"\u{fffd}😀\" ]"),
+            (r#"{"\u0000a" : -1E999, "\ud83d": "\u0000"}"#, "{\"\u{fffd}a\" : null, \"\u{fffd}\": \"\\u0000\"}"),
+            (r#""\\\ud83d""#, "\"\\\\\u{fffd}\""),
+            ("1e999", "null"),
+        ] {
+            assert_eq!(readable_json(json).unwrap().get(), readable);
+        }
+        for invalid in ["", "NaN", "\"\\é\"", "\"open", "-"] {
+            assert!(readable_json(invalid).is_none(), "{invalid}");
         }
     }
 

@@ -34,7 +34,7 @@ use crate::{
     backend::{
         endpoint::{Endpoint, JsonRequest, RequestFailure},
         failure_streak::FailureStreak,
-        response::{is_app_refusal, refusal_message},
+        response::{is_app_refusal, parse_object, refusal_message},
     },
     config::{Config, backend_urls, comparison::fingerprint},
     json::RawJsonObject,
@@ -311,7 +311,7 @@ impl AuthHookClient {
                 Ok(Ok((identity, response)))
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if is_app_refusal(code, body) => {
-                Ok(Err(refusal_message(&serde_json::from_slice(body).unwrap_or_default())))
+                Ok(Err(refusal_message(&parse_object(body))))
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(AuthHookFailure::Inconclusive(format!(
                 "status {status} with an HTML or text body, probably from a firewall or a CSRF check. To refuse a \

@@ -57,7 +57,7 @@ pub fn parse_ack(status: StatusCode, body: &[u8]) -> ParsedResponse<Box<RawValue
         return Ok(Err(refusal));
     }
     let text = Some(success_text(status, body)?).filter(|text| !text.is_empty()).unwrap_or(r#"{"ok":true}"#);
-    RawValue::from_string(text.to_owned()).map(Ok).map_err(|_| "a response is not JSON".to_owned())
+    json::readable_json(text).map(Ok).ok_or_else(|| "a response is not JSON".to_owned())
 }
 
 fn success_text(status: StatusCode, body: &[u8]) -> Result<&str, String> {
@@ -84,8 +84,7 @@ pub fn describe_status(status: StatusCode) -> String {
 
 /// A refusal has `"ok": false`, or the status 403 of an application. Status 401 is about the signature, not about the user.
 fn parse_refusal(status: StatusCode, body: &[u8]) -> Option<BackendRefusal> {
-    let text = body_text(body).filter(|text| RawJsonObject::read(text).is_some());
-    let json: Value = text.and_then(|text| serde_json::from_str(&json::portable_json(text)).ok()).unwrap_or_default();
+    let json = parse_object(body);
     let is_refusal = match status.as_u16() {
         401 => false,
         403 if is_app_refusal(status, body) => true,
@@ -101,12 +100,18 @@ fn parse_refusal(status: StatusCode, body: &[u8]) -> Option<BackendRefusal> {
     })
 }
 
+/// Parses a body that may quote a client's odd values. Returns `null` unless it is a JSON object.
+pub(crate) fn parse_object(body: &[u8]) -> Value {
+    let json = body_text(body).and_then(json::readable_json);
+    json.and_then(|json| serde_json::from_str(json.get()).ok()).filter(Value::is_object).unwrap_or_default()
+}
+
 /// True if a refusal comes from an application: its body is JSON, empty, or the status in words. Something else may
 /// respond instead of the application's backend, such as a firewall.
 pub fn is_app_refusal(code: StatusCode, body: &[u8]) -> bool {
     let body = body.trim_ascii();
     let words = code.canonical_reason().unwrap_or_default();
-    body.is_empty() || body.eq_ignore_ascii_case(words.as_bytes()) || serde_json::from_slice::<Value>(body).is_ok()
+    body.is_empty() || body.eq_ignore_ascii_case(words.as_bytes()) || serde_json::from_slice::<&RawValue>(body).is_ok()
 }
 
 /// Reason for a refusal: the backend's own `message`, or else a general one.
@@ -149,6 +154,7 @@ mod tests {
         for status in [200, 429] {
             assert_eq!(verdict(status, &format!(r#"{{"ok":false,"error":{error}}}"#)), muted());
         }
+        assert_eq!(verdict(403, r#"{"message":"rude: \ud83d"}"#).unwrap().unwrap_err().message, "rude: \u{fffd}");
         assert_eq!(verdict(403, "").unwrap().unwrap_err().code, "refused");
     }
 }

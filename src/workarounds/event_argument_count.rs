@@ -13,23 +13,28 @@ use socketioxide::{ParserError, handler::Value};
 use socketioxide_core::parser::Parse;
 use socketioxide_parser_common::CommonParser;
 
-/// Reads the arguments of `["name", args…]`. A tuple is several arguments, and any other type is the first one.
+use crate::json::readable_json;
+
+/// Reads the arguments of `["name", args…]`. A tuple is several arguments, and any other type is the first one. Values
+/// that `T` cannot hold, such as a lone surrogate, are replaced as they are for clients.
 ///
 /// # Errors
 /// If an argument has another type, or is missing and cannot be `null`.
 pub fn read<T: DeserializeOwned>(event: &Value) -> Result<T, ParserError> {
     CommonParser.decode_value(&mut event.clone(), true).or_else(|wrong| {
-        match pad_or_truncate_arguments(event, argument_count_of::<T>()) {
-            Some(mut resized) => CommonParser.decode_value(&mut resized, true),
+        match adapt_arguments(event, argument_count_of::<T>()) {
+            Some(mut adapted) => CommonParser.decode_value(&mut adapted, true),
             None => Err(wrong),
         }
     })
 }
 
-/// The event with exactly `count` arguments; `None` if it has that many already.
-fn pad_or_truncate_arguments(event: &Value, count: usize) -> Option<Value> {
+/// The event with exactly `count` readable arguments; `None` if it has those already.
+fn adapt_arguments(event: &Value, count: usize) -> Option<Value> {
     let Value::Str(json, attachments) = event else { return None };
-    let mut parts = serde_json::from_str::<Vec<&RawValue>>(json).ok().filter(|parts| parts.len() != 1 + count)?;
+    let readable = readable_json(json)?;
+    let parts = serde_json::from_str::<Vec<&RawValue>>(readable.get()).ok();
+    let mut parts = parts.filter(|parts| parts.len() != 1 + count || readable.get() != json.as_str())?;
     parts.resize(1 + count, RawValue::NULL);
     Some(Value::Str(serde_json::to_string(&parts).ok()?.into(), attachments.clone()))
 }

@@ -96,7 +96,7 @@ test("what clients send", withCluster({ nodes: 1, settings: SETTINGS }, async ({
     assert.deepEqual(await a.request("cursor", { room: "stage", user: "forged", at: 1 }), { ok: true });
     assert.deepEqual((await b.next("cursor"))[0], { room: "stage", user: a.user, at: 1 });
     assert.deepEqual(await a.request("반응", { room: "stage", half: "\ud83d" }), { ok: true });
-    assert.equal((await b.next("반응"))[0].half, "\ud83d");
+    assert.equal((await b.next("반응"))[0].half, "\ufffd");
     await refusal(await Client.ready(node.url, { user: unique("user") }), "typing", { room: "stage" }, "not_member", /join/);
     // This message comes right after a join that is not carried out yet.
     const c = await Client.ready(node.url, { user: unique("user") });
@@ -119,7 +119,7 @@ test("what clients send", withCluster({ nodes: 1, settings: SETTINGS }, async ({
     const own = { type: "card", replyTo: "42", deep: { a: [1, { b: null }] }, "이름": "값", half: "\ud83d", offset: 1 };
     const forged = { user: "forged", id: "forged", at: 1 };
     const { id, at } = await a.ok("message", { room: "fields", ...own, ...forged, text: "hi", mid: "m1" });
-    const expected = { room: "fields", user: a.user, text: "hi", id, at, mid: "m1", ...own };
+    const expected = { room: "fields", user: a.user, text: "hi", id, at, mid: "m1", ...own, half: "\ufffd" };
     assert.deepEqual((await b.next("message"))[0], expected);
     assert.deepEqual((await b.ok("history", { room: "fields" })).messages, [expected]);
     b.dropTransport();

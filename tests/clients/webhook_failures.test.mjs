@@ -136,11 +136,12 @@ test(
     for (const [sent, expected] of [...RENAMED_KEYS, ...UNCHANGED_KEYS.map((json) => [json, json])]) {
       await step(sent, async () => {
         const content = `"room":"${room}","text":${sent},${sent.slice(1, -1)}`;
+        const forMembers = sent.includes("\\u0000") ? expected : sent;
         async function expectEverywhere(id, { atWebhook, atMember }) {
           const { text, fields } = lastRequest("check");
           assertHas({ text, ...fields }, expected);
           assertHas((await delivered(atWebhook, id)).data, expected);
-          assertHas((await bob.next(atMember, (message) => message.id === id))[0], sent);
+          assertHas((await bob.next(atMember, (message) => message.id === id))[0], forMembers);
         }
         await expectEverywhere((await requestVerbatim(ada, "message", `{${content}}`)).id, {
           atWebhook: "message",

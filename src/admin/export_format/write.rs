@@ -6,9 +6,10 @@ use moim_raft::command::{
     ExportRecord, ExportedMessage, ExportedRoom, Namespace, Position, Room, RoomItem, User, UserItem,
 };
 use serde::Serialize;
+use serde_json::value::RawValue;
 
 use super::{ExportHeader, FORMAT_VERSION, HEADER_TYPE};
-use crate::json::minify_json;
+use crate::json::{minify_json, readable_json};
 
 pub fn write_header(out: &mut impl Write, header: &ExportHeader) -> io::Result<()> {
     let ExportHeader { cluster, position, at, selection } = header;
@@ -130,9 +131,10 @@ impl<W: Write> Line<W> {
         Ok(self)
     }
 
-    /// Writes stored JSON as it is, unless it has line breaks between its values.
+    /// Writes stored JSON as clients get it, but without line breaks between its values.
     fn json(mut self, name: &str, json: Option<&str>) -> io::Result<Self> {
-        match json {
+        let readable = json.and_then(readable_json);
+        match readable.as_deref().map(RawValue::get).or(json) {
             Some(json) if json.contains('\n') || json.contains('\r') => {
                 write!(self.0, ",\"{name}\":{}", minify_json(json))?
             }

@@ -27,6 +27,7 @@ use crate::{
         external::post_message::ExternalMessage,
         wire::{names::UncheckedName, payload::parse_emoji, refusal::ChatRefusal},
     },
+    json::readable_json,
     node::Node,
 };
 
@@ -92,12 +93,11 @@ impl From<EntryWithReactions> for HistoryEntry {
             RoomEntryBody::Deleted { message } => ("deleted", Some(message.to_string())),
         };
         let message_body = entry.what.message();
-        let json = |text: String| RawValue::from_string(text).ok();
         let fields = message_body
             .filter(|message_body| !message_body.fields.is_empty())
-            .and_then(|message_body| json(format!("{{{}}}", message_body.fields)));
+            .and_then(|message_body| readable_json(&format!("{{{}}}", message_body.fields)));
         Self {
-            text: message_body.and_then(|message_body| json(message_body.text.to_owned())),
+            text: message_body.and_then(|message_body| readable_json(message_body.text)),
             fields,
             mid: message_body.and_then(|message_body| message_body.mid).map(str::to_owned),
             id: entry.position.to_string(),

@@ -8,7 +8,10 @@ use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, value::RawValue};
 
-use crate::socketio::{SocketData, SocketRef};
+use crate::{
+    json::replace_rejected_values,
+    socketio::{SocketData, SocketRef},
+};
 
 /// Decides whether a client is admitted.
 pub type AdmissionCheck = Arc<dyn Fn(Handshake) -> BoxFuture<'static, Result<(), Refusal>> + Send + Sync>;
@@ -121,6 +124,6 @@ impl HandshakeAuth {
     }
 
     pub fn read<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
-        serde_json::from_str(self.0.as_deref().map_or("{}", RawValue::get))
+        serde_json::from_str(&replace_rejected_values(self.0.as_deref().map_or("{}", RawValue::get)))
     }
 }

@@ -13,7 +13,7 @@ use socketioxide::{
 use socketioxide_core::parser::Parse;
 use socketioxide_parser_common::CommonParser;
 
-use crate::socketio::PeerAdapter;
+use crate::{json::readable_json, socketio::PeerAdapter};
 
 /// An event of a client, on its way to its handler. Handlers can take it as an argument too, for example one that gets all
 /// events that have no other ([`on_fallback`](crate::SocketRef::on_fallback)).
@@ -34,7 +34,8 @@ impl Event {
 
     /// All arguments of the event. A binary one is an object that names its attachment; [`data`](Self::data) reads its bytes.
     pub fn args(&self) -> Vec<serde_json::Value> {
-        let parts = self.data.as_str().and_then(|json| serde_json::from_str::<Vec<_>>(json).ok());
+        let readable = self.data.as_str().and_then(|json| readable_json(json));
+        let parts = readable.and_then(|json| serde_json::from_str::<Vec<_>>(json.get()).ok());
         parts.into_iter().flatten().skip(1).collect()
     }
 

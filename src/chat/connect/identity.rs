@@ -144,7 +144,7 @@ impl<'a> ConnectRequest<'a> {
         }
         Ok(AuthHookRequest {
             namespace: self.ns.as_str(),
-            auth: json::replace_lone_surrogates(&format!("{{{auth}}}")),
+            auth: json::portable_json(&format!("{{{auth}}}")),
             address,
             headers: &self.first_request.headers,
         })

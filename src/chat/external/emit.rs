@@ -25,6 +25,7 @@ use crate::{
             server_events,
         },
     },
+    json::readable_json,
     peer::{self, JsonText, PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
     protocol::reserved_names,
     session::offsets::EventEncodings,
@@ -59,7 +60,7 @@ pub struct EmitRequest {
     except: Option<EmitExceptions>,
     #[schemars(length(min = 1))]
     event: String,
-    /// Arguments: any JSON, sent on unchanged.
+    /// Arguments: any JSON.
     #[serde(default)]
     args: Vec<Box<RawValue>>,
     /// If true, a busy socket may miss the event. Otherwise the event waits in the socket's queue.
@@ -144,6 +145,7 @@ impl EmitRequest {
     /// Sends the event to the named sockets of all nodes.
     pub async fn send(mut self, chat: &Chat) -> Result<EmitResponse, ChatRefusal> {
         self.check()?;
+        self.args = self.args.into_iter().map(|arg| readable_json(arg.get()).unwrap_or(arg)).collect();
         let excepted = self.except.as_mut().map(|it| (&mut it.rooms, &mut it.users));
         for (rooms, users) in excepted.into_iter().chain([(&mut self.rooms, &mut self.users)]) {
             rooms.iter_mut().for_each(|room| *room = chat.canonical_room(&self.ns, room.clone()));

@@ -7,7 +7,7 @@
 use serde_json::value::RawValue;
 
 use super::payload::join_json_members;
-use crate::json::RawJsonObject;
+use crate::json::{RawJsonObject, replace_rejected_values};
 
 /// Adds `fields`, which are JSON members without braces, to an object of the server. `is_reserved` gets each name in
 /// lower case.
@@ -15,7 +15,8 @@ pub fn with_custom_fields(object: Box<RawValue>, fields: &str, is_reserved: impl
     let Some(base) = object.get().strip_suffix('}').filter(|_| !fields.is_empty()) else { return object };
     let braced = format!("{{{fields}}}");
     let Some(fields) = RawJsonObject::read(&braced) else { return object };
-    match join_json_members(fields.members().filter(|(name, _)| !is_reserved(&folded_name(name)))) {
+    let kept = join_json_members(fields.members().filter(|(name, _)| !is_reserved(&folded_name(name))));
+    match replace_rejected_values(&kept) {
         kept if kept.is_empty() => object,
         kept if base == "{" => RawValue::from_string(format!("{{{kept}}}")).unwrap_or(object),
         kept => RawValue::from_string(format!("{base},{kept}}}")).unwrap_or(object),

@@ -26,11 +26,12 @@ use super::{
     refusal::{ChatRefusal, truncate_client_text},
 };
 use crate::{
+    json::readable_json,
     session::offsets::{EventEncoder, EventEncodings},
     socketio::EncodedEvent,
 };
 
-/// A message as its receivers get it. `text` is the sender's JSON, which is stored and forwarded verbatim.
+/// A message as its receivers get it. `text` is the sender's JSON, except for values that parsers reject.
 #[derive(Serialize)]
 pub struct Message<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -89,7 +90,7 @@ struct MemberCountEvent<'a> {
 #[derive(Serialize)]
 struct RoomDataEvent<'a> {
     room: &'a Room,
-    data: Option<&'a RawValue>,
+    data: Option<Box<RawValue>>,
 }
 
 #[derive(Serialize)]
@@ -141,7 +142,7 @@ impl EventEncoder {
 
     /// Encodes the new data of a room for its receivers.
     pub fn encode_room_data(&self, room: &Room, position: Position, data: Option<&str>) -> EventEncodings {
-        let data = data.and_then(|json| serde_json::from_str(json).ok());
+        let data = data.and_then(readable_json);
         self.encode_logged("moim:room", &to_raw_json(&RoomDataEvent { room, data }), position)
     }
 
@@ -172,12 +173,12 @@ pub fn encode_message(
 ) -> Box<RawValue> {
     let Some(MessageContent { text, fields, mid }) = entry.what.message() else { return to_raw_json(&()) };
     // The text was checked to be JSON before it was proposed. If it is not, an older node had a bug.
-    let Ok(text) = serde_json::from_str::<&RawValue>(text) else { return to_raw_json(&()) };
+    let Some(text) = readable_json(text) else { return to_raw_json(&()) };
     let message = Message {
         ns,
         room: room.as_str(),
         user: entry.user.name(),
-        text,
+        text: &text,
         id: entry.position.to_string(),
         at: entry.at,
         mid,
@@ -195,7 +196,7 @@ pub fn custom_fields_json(fields: &str) -> Box<RawValue> {
 
 /// The data of a room, if it has any.
 pub fn room_data_json(state: &State, ns: &Namespace, room: &Room) -> Option<Box<RawValue>> {
-    RawValue::from_string(state.room_data(ns, room).json?).ok()
+    readable_json(&state.room_data(ns, room).json?)
 }
 
 fn membership_json(room: &Room, user: &User, position: Position) -> Box<RawValue> {

@@ -87,7 +87,7 @@ fn format_event_json(event: &ServerSentEvent) -> String {
 }
 
 fn parse_event_data(event: &ServerSentEvent) -> Value {
-    serde_json::from_str(&json::replace_lone_surrogates(&event.data)).unwrap_or_default()
+    serde_json::from_str(&json::replace_rejected_values(&event.data)).unwrap_or_default()
 }
 
 /// Formats an event as one line: time, type and subject.

@@ -11,7 +11,10 @@ use serde::Serialize;
 use serde_json::{json, value::RawValue};
 
 use super::{Query, QueryResult};
-use crate::chat::{request::EventWorker, wire::server_events};
+use crate::{
+    chat::{request::EventWorker, wire::server_events},
+    json::readable_json,
+};
 
 #[derive(Serialize)]
 struct UsersPage {
@@ -104,9 +107,7 @@ impl EventWorker {
             online,
             nodes: wants_nodes.then(|| node_names_of_user(state, ns, user)),
             seen: profile.as_ref().and_then(|profile| profile.seen).filter(|_| !online),
-            info: profile
-                .and_then(|profile| RawValue::from_string(profile.info).ok())
-                .filter(|info| info.get() != "null"),
+            info: profile.and_then(|profile| readable_json(&profile.info)).filter(|info| info.get() != "null"),
         }
     }
 }

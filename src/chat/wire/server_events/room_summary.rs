@@ -9,6 +9,7 @@ use serde_json::value::RawValue;
 
 use super::to_raw_json;
 use crate::{
+    json::readable_json,
     session::offsets::{EventEncoder, EventEncodings},
     socketio::EncodedEvent,
 };
@@ -33,7 +34,7 @@ impl LastMessage {
         let is_later_text = state.is_edited_after(ns, room, &entry, upto);
         let RoomEntry { position, at, user, what } = entry;
         let content = what.message().filter(|content| content.text.len() <= PREVIEW_BYTES_MAX && !is_later_text);
-        let text = content.and_then(|content| RawValue::from_string(content.text.to_owned()).ok());
+        let text = content.and_then(|content| readable_json(content.text));
         Some(Self { id: position.to_string(), user: Some(user).filter(|user| *user != User::SERVER), at, text })
     }
 }
