@@ -28,7 +28,7 @@ pub(crate) mod gzip;
 mod library_quirks;
 pub mod pending_work_tracker;
 pub mod polling_id;
-mod protocol_mismatch_warnings;
+pub(crate) mod protocol_mismatch_warnings;
 pub mod proxy;
 pub mod rate_limit;
 pub(crate) mod request;

@@ -1,5 +1,6 @@
 //! Warnings about clients and balancers that can never connect, because they speak another version of the protocol, use another
-//! parser, or send a PROXY header that is not expected. Such a client retries forever and shows its developer no reason.
+//! parser, or send a PROXY header that is not expected, and about packets that cannot be parsed. Such a client retries
+//! forever and shows its developer no reason.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -25,6 +26,32 @@ pub(super) fn warn_wrong_socketio_parser(peer: SocketAddr) {
             %peer,
             "a client cannot connect because it uses another parser, such as socket.io-msgpack-parser: remove its \
              `parser` option. Repeats are not logged for an hour"
+        );
+    }
+}
+
+/// The part of a client's packet that cannot be parsed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MalformedPacket {
+    Frame,
+    Protocol,
+    Payload,
+    Auth,
+}
+
+pub(super) fn warn_malformed_packet(part: MalformedPacket, user: &str, peer: SocketAddr) {
+    static MALFORMED_PACKET_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
+    let details = match part {
+        MalformedPacket::Frame => "its connection is closed. Look for text that is not valid UTF-8",
+        MalformedPacket::Protocol => "its connection is closed. It needs a Socket.IO library, not a plain WebSocket",
+        MalformedPacket::Payload => "its connection is closed. Look for invalid JSON, such as NaN or Infinity",
+        MalformedPacket::Auth => "its auth is ignored. Look for invalid JSON, such as NaN or Infinity",
+    };
+    if MALFORMED_PACKET_LOG_THROTTLE.is_due(details) {
+        tracing::warn!(
+            user,
+            %peer,
+            "a client sent a packet that cannot be parsed, so {details}. Repeats are not logged for a minute"
         );
     }
 }

@@ -36,7 +36,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::task::AtomicWaker;
 use parking_lot::{Mutex, MutexGuard};
-use socketioxide::socket::Sid;
+use socketioxide::socket::{DisconnectReason, Sid};
 use tokio::{sync::Notify, time::timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -51,6 +51,7 @@ use super::{
     address_limit::AddressSlot,
     admission::HandshakePermit,
     pending_work_tracker::ClientAppWork,
+    protocol_mismatch_warnings::{MalformedPacket, warn_malformed_packet},
     rate_limit::{ClientRateLimiter, ClientRateLimits},
 };
 use crate::{
@@ -78,6 +79,10 @@ struct TransportInner {
     packet_max: usize,
     /// Length of the packet that has exceeded `packet_max`, or zero.
     oversized_bytes: AtomicU64,
+    /// True once a malformed packet that ends the transport has been reported.
+    is_malformed: AtomicBool,
+    /// True if socketioxide has dropped the WebSocket while it still worked.
+    was_dropped_open: AtomicBool,
     /// True once the client has sent a packet, to this process or to its predecessor.
     has_arrived: AtomicBool,
     /// Counts what the client sends, and limits its rate.
@@ -166,6 +171,8 @@ impl Transport {
             id,
             packet_max,
             oversized_bytes: AtomicU64::new(0),
+            is_malformed: AtomicBool::new(false),
+            was_dropped_open: AtomicBool::new(false),
             has_arrived: AtomicBool::new(false),
             rate_limiter: ClientRateLimiter::new(rates),
             editor: OutboundEditor::default(),
@@ -247,6 +254,33 @@ impl Transport {
     /// Length of the packet that ended the transport, if one did.
     pub(crate) fn oversized_packet_bytes(&self) -> Option<u64> {
         Some(self.0.oversized_bytes.load(Relaxed)).filter(|bytes| *bytes > 0)
+    }
+
+    /// Reports a malformed packet, if that is why socketioxide has ended one of the client's sockets.
+    pub(crate) fn report_if_malformed(&self, reason: DisconnectReason) {
+        match reason {
+            DisconnectReason::PacketParsingError => self.report_malformed_packet(MalformedPacket::Payload),
+            // The connection itself has not failed, so tungstenite has refused a frame.
+            DisconnectReason::TransportError if !self.is_closed() || self.0.was_dropped_open.load(Acquire) => {
+                self.report_malformed_packet(MalformedPacket::Frame)
+            }
+            _ => {}
+        }
+    }
+
+    /// Counts and logs a packet that cannot be parsed. One that ends the transport counts once, although each of the
+    /// client's sockets reports it.
+    pub(crate) fn report_malformed_packet(&self, part: MalformedPacket) {
+        if part != MalformedPacket::Auth && self.0.is_malformed.swap(true, Relaxed) {
+            return;
+        }
+        if let Some(tables) = self.0.registry.upgrade()
+            && let Some(counter) = &tables.lock().malformed_packets
+        {
+            counter.inc();
+        }
+        let state = self.lock();
+        warn_malformed_packet(part, state.user.as_deref().unwrap_or("unknown"), state.peer);
     }
 
     /// Counts packets and bytes that were read. Returns the delay before the next read, if the client sends too fast.

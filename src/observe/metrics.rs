@@ -1,7 +1,8 @@
 //! Metrics of this node, for Prometheus.
 //!
 //! Names of metrics never change, because operators build dashboards on them. Counters and histograms are updated when
-//! something happens. Gauges (sockets, Raft's indexes) are read at each scrape. All metrics exist from the start.
+//! something happens. Gauges (sockets, Raft's indexes) are read at each scrape. All metrics exist from the start,
+//! except `moim_starts_total`.
 
 mod backend;
 mod gauges;
@@ -94,6 +95,7 @@ pub struct Metrics {
     pub backend: BackendMetrics,
     pub(crate) failing_names: IntGauge,
     pub(crate) handshakes_shed: IntCounter,
+    pub(crate) malformed_packets: IntCounter,
     reconnect_gap: HistogramVec,
     connections_refused: IntCounterVec,
     admin_refused: IntCounterVec,
@@ -243,6 +245,8 @@ impl Default for Metrics {
                 "moim_handshakes_shed_total",
                 "Handshakes refused temporarily, because clients arrived faster than the node could admit them.",
             ),
+            malformed_packets: factory
+                .counter("moim_packets_malformed_total", "Client packets that could not be parsed."),
             session_resumed: factory.counter("moim_sessions_resumed_total", "Sessions resumed on this node."),
             replayed: factory
                 .counter("moim_messages_replayed_total", "Room entries replayed to clients that missed them."),
@@ -379,6 +383,9 @@ impl Metrics {
         self.count_store_status_changes(&now.status);
         // Encoding fails only for a metric without a name, and there is none.
         let mut metrics = self.registry.gather();
+        // The number of starts is unknown until the node has rejoined. Prometheus would take a 0 for a reset of the
+        // counter.
+        metrics.retain(|metric| now.starts > 0 || metric.name() != gauges::STARTS_METRIC);
         metrics.extend(process_metrics().unwrap_or_default());
         TextEncoder::new().encode_to_string(&metrics).unwrap_or_default()
     }

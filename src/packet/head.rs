@@ -44,6 +44,12 @@ pub fn is_ack_packet(packet: &[u8]) -> bool {
     SocketIoPacketHead::read(packet).is_ok_and(|head| head.kind == PacketKind::Ack)
 }
 
+/// True if the start of a client's text packet shows that it is neither a Socket.IO packet, nor one of Engine.IO's own.
+pub(crate) fn is_foreign_packet(packet: &[u8]) -> bool {
+    !matches!(packet, [b'1' | b'2' | b'3' | b'5', ..])
+        && SocketIoPacketHead::read(packet) == Err(PacketHeadError::NotSocketIo)
+}
+
 impl<'a> SocketIoPacketHead<'a> {
     /// Parses the head of a packet, from the whole packet or from a prefix of it.
     pub fn read(packet: &'a [u8]) -> Result<Self, PacketHeadError> {

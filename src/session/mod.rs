@@ -122,6 +122,7 @@ pub(crate) struct SessionLimits {
 impl Sessions {
     pub fn new(config: &Config, store: Store, hub: Hub, metrics: Arc<Metrics>) -> Self {
         let rates = ClientRateLimits::new(config.limits.events, config.limits.bytes, metrics.limit_hits.clone());
+        let transports = Transports::new(rates).with_malformed_packet_counter(metrics.malformed_packets.clone());
         Self {
             store,
             hub,
@@ -131,7 +132,7 @@ impl Sessions {
                 replay: ReplayLimit { entries: config.replay.limit, bytes: config.replay.bytes },
                 handshakes: config.limits.handshakes,
             },
-            transports: Transports::new(rates),
+            transports,
             clients: Clients::default(),
             losses: PendingSessionLosses::default(),
             encoder: EventEncoder::default(),

@@ -19,6 +19,7 @@ use super::{
     refusals::RefusedClient,
 };
 use crate::{
+    client::protocol_mismatch_warnings::MalformedPacket,
     limits::{outcomes::ClientCause, usual_handshake::HandshakeProperty},
     socketio::{PeerAdapter, SocketIo, SocketRef, namespaces::is_namespace_pattern, service},
     workarounds::dynamic_namespaces::DynamicNamespaces,
@@ -57,6 +58,11 @@ pub fn register_namespace(
     let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
         let (owner, pattern) = (admitting.clone(), shared_pattern.clone());
         let transports = transports.clone();
+        if auth.0.is_err()
+            && let Some(transport) = service::transport_of_socket(&socket)
+        {
+            transport.report_malformed_packet(MalformedPacket::Auth);
+        }
         async move {
             let connect = pin!(run_connect_middleware(&owner, socket, auth.0.ok(), pattern.as_deref()));
             transports.track_connect(connect).await

@@ -26,7 +26,7 @@ use super::{
     event_name_escapes,
     event_name_escapes::{EventNameRewrite, NAME_SCAN_BYTES},
 };
-use crate::packet::head::{SocketIoPacketHead, is_ack_packet};
+use crate::packet::head::{SocketIoPacketHead, is_ack_packet, is_foreign_packet};
 
 /// Largest payload of a forwarded frame. A multiple of four, so that all fragments of a frame have the same mask.
 pub const FORWARDED_FRAME_BYTES_MAX: usize = 16 << 10;
@@ -70,6 +70,8 @@ pub struct InboundFrameFilter {
     attachments: usize,
     /// True if a binary message has arrived that is not an attachment.
     has_stray_binary: bool,
+    /// True if a text message has arrived that belongs to another protocol.
+    has_foreign_text: bool,
 }
 
 /// Reason for not reading a client's frames any further.
@@ -175,6 +177,11 @@ impl InboundFrameFilter {
         self.has_stray_binary
     }
 
+    /// True if a text message has arrived that belongs to another protocol, as from a plain WebSocket client.
+    pub fn has_foreign_text(&self) -> bool {
+        self.has_foreign_text
+    }
+
     /// The bytes that were read and not forwarded yet.
     pub fn held_bytes(&self) -> &[u8] {
         &self.held
@@ -190,6 +197,7 @@ impl InboundFrameFilter {
         let (mut frame, header) = ClientFrame::parse(bytes)?;
         let is_text = frame.header.opcode == OpCode::Data(Data::Text);
         let (peeked, length) = frame.peek(&bytes[header..]);
+        self.has_foreign_text |= is_text && is_foreign_packet(&peeked[..length]);
         if is_text && is_early(&peeked[..length]) {
             return Err(ReadStopReason::Early);
         }

@@ -48,6 +48,7 @@ impl DisconnectHandler<PeerAdapter, Self> for SocketForwarder {
         remove: fn(Arc<Socket<PeerAdapter>>),
     ) {
         use DisconnectReason::*;
+        self.transport.report_if_malformed(reason);
         let reason = match reason {
             ClientNSDisconnect => EndReason::ClientDisconnect,
             ServerNSDisconnect => EndReason::ServerDisconnect,

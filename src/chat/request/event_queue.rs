@@ -309,6 +309,7 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
         if reason == DisconnectReason::HeartbeatTimeout {
             chat.metrics.outcomes.count_refused_client(ClientCause::PingTimeout);
         }
+        self.transport.report_if_malformed(reason);
         if self.transport.oversized_packet_bytes().is_some() {
             self.acks.witness.record_refusal(&seat.user, "too_large");
         }

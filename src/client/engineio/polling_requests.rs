@@ -16,12 +16,15 @@ use super::{EngineIoRouter, UpgradedWebSocket, empty_response, long_poll, websoc
 use crate::{
     client::{
         gzip::accepts_gzip,
-        protocol_mismatch_warnings,
+        protocol_mismatch_warnings::{self, MalformedPacket},
         proxy::NODE_UPGRADING_HTTP_STATUS,
         request::{ENGINEIO_BAD_REQUEST_ERROR, UNKNOWN_SID_ERROR},
         transport::{PollingError, Transport, connection::Connection},
     },
-    packet::{head::is_ack_packet, polling_body},
+    packet::{
+        head::{is_ack_packet, is_foreign_packet},
+        polling_body,
+    },
     workarounds::{
         connect_tracker::packet_start_for_tracker, event_name_escapes, synthetic_client::engineio_session_uri,
     },
@@ -74,6 +77,9 @@ where
         let connects = &transport.outbound_editor().connects;
         if body.starts_with(b"b") && connects.is_empty() {
             protocol_mismatch_warnings::warn_wrong_socketio_parser(transport.client_address());
+        }
+        if polling_body::body_packets(&body).any(|packet| !packet.starts_with(b"b") && is_foreign_packet(packet)) {
+            transport.report_malformed_packet(MalformedPacket::Protocol);
         }
         if !transport.is_websocket()
             && !polling_body::body_packets(&body)

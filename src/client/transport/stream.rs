@@ -17,7 +17,7 @@ use std::{
     io,
     net::SocketAddr,
     pin::Pin,
-    sync::Arc,
+    sync::{Arc, atomic::Ordering::Release},
     task::{Context, Poll, ready},
 };
 
@@ -208,6 +208,9 @@ impl AsyncWrite for ClientStream {
 
 impl Drop for ClientStream {
     fn drop(&mut self) {
+        if let Some(transport) = self.connection.transport() {
+            transport.0.was_dropped_open.store(!transport.is_closed(), Release);
+        }
         self.connection.cut();
     }
 }

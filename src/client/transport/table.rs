@@ -12,6 +12,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, MutexGuard};
+use prometheus::IntCounter;
 use socketioxide::socket::Sid;
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
@@ -80,6 +81,7 @@ impl Default for PendingSessionQuota {
 pub(super) struct TransportTables {
     last_id: u64,
     opened: [u64; 2],
+    pub malformed_packets: Option<IntCounter>,
     pub all: HashMap<u64, Transport>,
     /// Time of the first packet of each client that is neither admitted nor refused yet.
     pub arrivals: BTreeMap<u64, Instant>,
@@ -91,6 +93,12 @@ pub(super) struct TransportTables {
 impl Transports {
     pub fn new(rates: ClientRateLimits) -> Self {
         Self { rates, ..Self::default() }
+    }
+
+    /// Sets the metric for packets that cannot be parsed.
+    pub(crate) fn with_malformed_packet_counter(self, counter: IntCounter) -> Self {
+        self.lock().malformed_packets = Some(counter);
+        self
     }
 
     /// Opens a transport for a client at `peer`, whose packets may have up to `packet_max` bytes.

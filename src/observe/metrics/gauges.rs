@@ -18,6 +18,7 @@ use crate::{
     tls::expiry::CertificateExpiry,
 };
 
+pub(super) const STARTS_METRIC: &str = "moim_starts_total";
 /// Transports of clients, in the order of [`TransportCounts`].
 const TRANSPORT_LABELS: [&str; 2] = ["websocket", "polling"];
 /// Ports that may have a certificate.
@@ -33,7 +34,7 @@ pub struct GaugeValues {
     pub bus_dropped: u64,
     pub clients: TransportCounts,
     pub store_gauges: StoreGauges,
-    /// Number of times that the node was started.
+    /// Number of times that the node was started, or 0 while that is unknown.
     pub starts: u64,
     /// Time of the last backup, in milliseconds since the Unix epoch.
     pub last_backup_at: Option<u64>,
@@ -138,7 +139,7 @@ impl Gauges {
                 "moim_last_backup_timestamp_seconds",
                 "When the cluster's last backup was stored; 0 before the first.",
             ),
-            starts: factory.counter("moim_starts_total", "Node starts since the data directory was created."),
+            starts: factory.counter(STARTS_METRIC, "Node starts since the data directory was created."),
         }
     }
 

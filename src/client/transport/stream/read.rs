@@ -16,7 +16,7 @@ use tokio::{
 use super::ClientStream;
 use crate::{
     client::{
-        protocol_mismatch_warnings::{warn_if_proxy_header, warn_wrong_socketio_parser},
+        protocol_mismatch_warnings::{MalformedPacket, warn_if_proxy_header, warn_wrong_socketio_parser},
         transport::connection::ConnectionPhase,
     },
     workarounds::inbound_websocket_filter::FilteredInboundBytes,
@@ -136,6 +136,9 @@ impl ClientStream {
         }
         if self.incoming.has_stray_binary() && transport.outbound_editor().connects.is_empty() {
             warn_wrong_socketio_parser(self.connection.peer());
+        }
+        if self.incoming.has_foreign_text() {
+            transport.report_malformed_packet(MalformedPacket::Protocol);
         }
         match forwarding {
             FilteredInboundBytes::Unchanged => None,
