@@ -10,7 +10,12 @@ mod sender;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use moim_raft::{NodeId, Ticket, command::Command, level, state::State};
+use moim_raft::{
+    NodeId, Ticket,
+    command::Command,
+    level,
+    state::{Outbox, State},
+};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
@@ -95,11 +100,16 @@ impl Node {
         self.store.propose(Command::DeclareWebhook(own.cloned()), Ticket::fire_and_forget());
     }
 
+    /// The outbox, and the age of its oldest event.
+    pub(crate) fn webhook_backlog(&self) -> (Outbox, Duration) {
+        let (outbox, oldest) = self.store.read(|state| (state.outbox().clone(), state.oldest_outbox_event()));
+        (outbox, Duration::from_millis(oldest.map_or(0, |event| self.store.time().saturating_sub(event.at))))
+    }
+
     /// Updates the metrics and the warning. Call it periodically.
     pub(crate) fn report_webhook_backlog(&self) {
         static DROP_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
-        let (outbox, oldest) = self.store.read(|state| (state.outbox().clone(), state.oldest_outbox_event()));
-        let age = Duration::from_millis(oldest.map_or(0, |event| self.store.time().saturating_sub(event.at)));
+        let (outbox, age) = self.webhook_backlog();
         let dropped = self
             .webhook
             .dropped

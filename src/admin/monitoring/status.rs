@@ -246,6 +246,9 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
         node.sessions.metrics.record_totals(state);
         node.sessions.metrics.record_pending_fall(state);
     });
+    // The periodic report begins only when the node has started.
+    let (outbox, age) = node.webhook_backlog();
+    node.sessions.metrics.backend.record_backlog(&outbox, age, 0);
     let mut text = node.sessions.metrics.encode_text(&GaugeValues {
         status: node.store.status(),
         stall: node.store.progress().stall,
