@@ -54,6 +54,17 @@ test(
       assert.deepEqual(await texts("array"), ["c", "a", "b", "ok"]);
     });
 
+    await step("a newest-first file keeps the order of equal times", async () => {
+      const csv =
+        "user,text,time\nbob,4,2024-05-01 09:31\nada,3,2024-05-01 09:31\nbob,2,2024-05-01 09:30\nada,1,2024-05-01 09:30\n";
+      assert.match(await run("newest-first", csv, ["--time-zone=UTC", "--dry-run"]), /from the bottom up/);
+      await run("newest-first", csv, ["--time-zone=UTC"]);
+      assert.match(await run("newest-first", csv, ["--time-zone=UTC"]), /skipped 4/);
+      assert.deepEqual(await texts("newest-first"), ["1", "2", "3", "4"]);
+      const mixed = lines(...[5, 5, 3, 4, 2].map((minute) => ({ time: AT + minute * 60_000 })));
+      assert.match(await run("mixed", mixed), /only partly newest first/);
+    });
+
     await step("a missing or null text is empty, unless every line lacks the field", async () => {
       const pictures = [{ text: undefined, Room: "elsewhere" }, { text: null }, {}];
       for (const [room, input, flags] of [

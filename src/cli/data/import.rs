@@ -24,6 +24,7 @@ mod extra_fields;
 mod field_map;
 mod json_stream;
 mod lines;
+mod newest_first;
 mod objects;
 mod own_export;
 mod record;
@@ -43,6 +44,7 @@ use self::{
     bad_lines::BadLines,
     batches::Batcher,
     extra_fields::ExtraFields,
+    newest_first::FileOrder,
     objects::Objects,
     own_export::{CheckedExport, ExportImporter, ExportOptions},
     record::{Location, Record},
@@ -119,7 +121,7 @@ impl ImportCommand {
             let why = "--allow-expired, --skip-existing and --replace apply only to files written by \"moim export\"";
             return Err(CliError::Usage(why.to_owned()));
         }
-        let (records, totals) = self.source.read(objects)?;
+        let (records, order, totals) = self.source.read(objects)?;
         let (records, warning) = records.into_sorted().map_err(sort_error)?;
         if let Some(warning) = warning {
             print_error(&format!("warning: {warning}"));
@@ -127,6 +129,7 @@ impl ImportCommand {
         if self.dry_run {
             return dry_run::check(&mut admin, records).await;
         }
+        let records = order.order_ties(records, SORT_BUFFER_BYTES).map_err(sort_error)?;
         let rooms = pluralize(totals.rooms, "room");
         let ImportCounts { imported, skipped, out_of_order, .. } = send(&mut admin, records, totals).await?;
         let imported = pluralize(imported, "message");
@@ -158,10 +161,11 @@ impl ImportCommand {
 
 impl ImportSource {
     /// Reads all messages, and reports each bad line.
-    fn read(&self, mut objects: Objects) -> Result<(RecordSort, RoomTotals), CliError> {
+    fn read(&self, mut objects: Objects) -> Result<(RecordSort, FileOrder, RoomTotals), CliError> {
         let (mut records, mut counter) = (RecordSort::new(SORT_BUFFER_BYTES), RoomCounter::new());
         let mut parser = RecordParser::new(&self.options, objects.is_csv());
         let mut extra_fields = ExtraFields::default();
+        let mut order = FileOrder::default();
         let mut location = Location::default();
         let (mut bad_lines, mut progress) = (BadLines::default(), Progress::delayed());
         while !bad_lines.are_too_many()
@@ -171,6 +175,7 @@ impl ImportSource {
             match text.and_then(|text| parser.parse(location, &text)) {
                 Ok(record) => {
                     extra_fields.add(record.fields.as_deref().unwrap_or_default());
+                    order.add(&record);
                     counter.add(&record.room).map_err(sort_error)?;
                     records.push(record.bytes(), record).map_err(sort_error)?;
                 }
@@ -186,10 +191,11 @@ impl ImportSource {
             return Err(CliError::Usage(format!("nothing was imported; {why}")));
         }
         parser.into_warnings().lines().for_each(|warning| print_error(&warning));
+        order.notices().for_each(print_error);
         if let Some(notice) = extra_fields.notice() {
             print_error(&notice);
         }
-        Ok((records, counter.finish().map_err(sort_error)?))
+        Ok((records, order, counter.finish().map_err(sort_error)?))
     }
 
     fn read_error(&self, error: io::Error) -> CliError {

@@ -1,0 +1,150 @@
+//! Keeps the order of messages with equal times in a file that lists the newest message first.
+//!
+//! The direction of a file is known only at its end, when most of its messages are in sorted runs already. So they are
+//! sorted a second time.
+
+use std::{
+    cmp::{Ordering, Reverse},
+    collections::HashMap,
+    io,
+};
+
+use moim_raft::state::RoomName;
+
+use super::{external_sort::ExternalSort, record::Record};
+
+/// Number of rooms whose own direction is kept in memory. Those of a larger file may get the direction of the whole
+/// file.
+const RECENT_ROOMS_MAX: usize = 10_000;
+/// Messages are newest first if their times fall more than this many times as often as they rise. Exports that were
+/// joined have a few rises, and a file without any order has as many rises as falls.
+const FALLS_PER_RISE_MIN: u64 = 3;
+
+/// Counts how the time of each message compares with that of the previous one in its room.
+#[derive(Clone, Copy, Default)]
+struct Steps {
+    rises: u64,
+    falls: u64,
+    ties: u64,
+}
+
+impl Steps {
+    fn add(&mut self, step: Ordering) {
+        match step {
+            Ordering::Greater => self.rises += 1,
+            Ordering::Less => self.falls += 1,
+            Ordering::Equal => self.ties += 1,
+        }
+    }
+
+    fn is_newest_first(self) -> bool {
+        self.falls > self.rises * FALLS_PER_RISE_MIN
+    }
+}
+
+/// The direction of a file, and of each of its rooms.
+#[derive(Default)]
+pub struct FileOrder {
+    /// The last time and the steps of each room.
+    rooms: HashMap<RoomName, (u64, Steps)>,
+    file: Steps,
+    has_forgotten_rooms: bool,
+}
+
+impl FileOrder {
+    pub fn add(&mut self, record: &Record) {
+        if let Some((last_micros, steps)) = self.rooms.get_mut(&record.room) {
+            let step = record.micros.cmp(last_micros);
+            *last_micros = record.micros;
+            steps.add(step);
+            return self.file.add(step);
+        }
+        if self.rooms.len() == RECENT_ROOMS_MAX {
+            self.rooms.clear();
+            self.has_forgotten_rooms = true;
+        }
+        self.rooms.insert(record.room.clone(), (record.micros, Steps::default()));
+    }
+
+    /// The steps that decide a room's direction: its own, unless all its times are equal.
+    fn steps_of(&self, room: &RoomName) -> Steps {
+        let own = self.rooms.get(room).map(|(_, steps)| *steps);
+        own.filter(|steps| steps.rises + steps.falls > 0).unwrap_or(self.file)
+    }
+
+    /// The steps that decide for each room with ties.
+    fn steps_of_ties(&self) -> impl Iterator<Item = Steps> {
+        let known = self.rooms.iter().filter(|(_, (_, steps))| steps.ties > 0).map(|(room, _)| self.steps_of(room));
+        known.chain((self.has_forgotten_rooms && self.file.ties > 0).then_some(self.file))
+    }
+
+    /// Tells the operator how ties are ordered, unless all rooms are clearly oldest first.
+    pub fn notices(&self) -> impl Iterator<Item = &'static str> {
+        let reversed = self.steps_of_ties().any(Steps::is_newest_first).then_some(
+            "in rooms that the file lists newest first, messages with equal times are imported from the bottom up",
+        );
+        let unclear =
+            self.steps_of_ties().any(|steps| steps.falls > steps.rises && !steps.is_newest_first()).then_some(
+                "warning: a room is only partly newest first, so its messages with equal times keep the file's order",
+            );
+        reversed.into_iter().chain(unclear)
+    }
+
+    /// Takes the file's sorted records, whose ties are in the order of their lines, and reverses the ties of each room
+    /// that is newest first.
+    pub fn order_ties(
+        &self,
+        records: impl Iterator<Item = io::Result<Record>> + 'static,
+        bytes_max: usize,
+    ) -> io::Result<Box<dyn Iterator<Item = io::Result<Record>>>> {
+        if !self.steps_of_ties().any(Steps::is_newest_first) {
+            return Ok(Box::new(records));
+        }
+        let mut sort = ExternalSort::new(bytes_max);
+        for record in records {
+            let record = record?;
+            let reversed = self.steps_of(&record.room).is_newest_first().then(|| Reverse(record.location()));
+            sort.push(record.bytes(), (record.room.clone(), record.micros, reversed, record))?;
+        }
+        Ok(Box::new(sort.into_sorted()?.map(|item| item.map(|(.., record)| record))))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use moim_raft::command::{Namespace, Room, User};
+
+    use super::*;
+
+    /// The lines of a file in the order of their import. Each line is a room and a time.
+    fn imported_lines(file: &[(&str, u64)], bytes_max: usize) -> Vec<u64> {
+        let mut order = FileOrder::default();
+        let mut records = Vec::new();
+        for (line, &(room, micros)) in (1..).zip(file) {
+            let room = (Namespace::new("/").unwrap(), Room::new(room).unwrap());
+            let record =
+                Record { room, micros, line, index: 0, id: None, user: User::SERVER, text: "1".into(), fields: None };
+            order.add(&record);
+            records.push(record);
+        }
+        records.sort();
+        order.order_ties(records.into_iter().map(Ok), bytes_max).unwrap().map(|it| it.unwrap().line).collect()
+    }
+
+    #[test]
+    fn ties_are_reversed_only_if_the_times_within_rooms_fall() {
+        for (file, expected) in [
+            (&[("a", 2), ("a", 2), ("a", 1), ("a", 1)][..], &[4, 3, 2, 1][..]),
+            (&[("a", 2), ("b", 2), ("a", 2), ("b", 2), ("a", 1)], &[5, 3, 1, 4, 2]),
+            (&[("a", 2), ("a", 1), ("a", 1), ("b", 9), ("b", 9)], &[3, 2, 1, 5, 4]),
+            (&[("a", 1), ("a", 1), ("a", 2), ("a", 2)], &[1, 2, 3, 4]),
+            (&[("a", 1), ("a", 1), ("a", 2), ("b", 2), ("b", 1), ("b", 1)], &[1, 2, 3, 6, 5, 4]),
+            (&[("a", 9), ("a", 9), ("b", 1), ("b", 1)], &[1, 2, 3, 4]),
+            (&[("a", 3), ("a", 3), ("a", 1), ("a", 4), ("a", 2)], &[3, 5, 1, 2, 4]),
+        ] {
+            for bytes_max in [1, 100_000] {
+                assert_eq!(imported_lines(file, bytes_max), expected, "{file:?}");
+            }
+        }
+    }
+}
