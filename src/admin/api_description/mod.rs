@@ -2,4 +2,5 @@
 
 pub mod openapi;
 mod openapi_parameters;
+mod released_names;
 pub mod route;

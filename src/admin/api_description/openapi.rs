@@ -14,7 +14,7 @@ use schemars::{
 };
 use serde_json::{Map, Value, json};
 
-use super::{openapi_parameters::openapi_parameters, route::Route};
+use super::{openapi_parameters::openapi_parameters, released_names::restore_released_names, route::Route};
 use crate::{
     admin::common::{
         handler_schemas::{ContentSpec, HandlerResponse},
@@ -121,6 +121,8 @@ pub fn build_openapi_document(routes: &[Route]) -> Value {
         let methods = paths.entry(route.path).or_insert_with(|| json!({}));
         methods[route.method.as_str().to_ascii_lowercase()] = operation;
     }
+    let mut schemas = response_schemas.take_definitions(true);
+    restore_released_names(&mut paths, &mut schemas);
     let errors: Map<String, Value> =
         OPENAPI_COMMON_ERRORS.iter().map(|error| (error.status.to_owned(), error.response())).collect();
     let about = "Every node serves the whole cluster on its admin port. Every read returns `applied`, the minimum log \
@@ -131,7 +133,7 @@ pub fn build_openapi_document(routes: &[Route]) -> Value {
         "info": { "title": "moim", "version": env!("CARGO_PKG_VERSION"), "description": about, "license": openapi_license() },
         "paths": paths,
         "components": {
-            "schemas": response_schemas.take_definitions(true),
+            "schemas": schemas,
             "responses": errors,
             "securitySchemes": { "token": { "type": "http", "scheme": "bearer" } },
         },

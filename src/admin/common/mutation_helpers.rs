@@ -62,7 +62,7 @@ pub fn sender_detail(user: Option<&str>) -> String {
 
 /// Response to a successful change: `{ ok: true, … }`.
 #[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Done")]
+#[schemars(rename = "{T}Result")]
 pub struct MutationResponse<T = EmptyResponseData> {
     /// Always true: an error has another form.
     ok: bool,

@@ -244,7 +244,7 @@ pub type AdminReadResult<T> = Result<AdminReadResponse<T>, AdminFailure>;
 
 /// The response to a read.
 #[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Answer")]
+#[schemars(rename = "{T}Response")]
 pub struct AdminReadResponse<T> {
     /// Log index that the data is at least as new as.
     pub applied: u64,

@@ -1,0 +1,131 @@
+//! The names under which releases have published the schemas of responses.
+//!
+//! Generated clients name their types after the schemas, so a name must keep its meaning. These names were once
+//! numbered in the order of the routes. A new schema is named after its Rust type instead, and needs no row here.
+
+use serde_json::{Map, Value};
+
+const REFERENCE_PREFIX: &str = "#/components/schemas/";
+
+/// Each name, and the id of an operation that responds with its schema.
+const RELEASED_NAMES: [(&str, &str); 44] = [
+    ("Answer", "get_cluster"),
+    ("Answer2", "get_cluster_history"),
+    ("Answer3", "get_gaps"),
+    ("Answer4", "get_namespaces"),
+    ("Answer5", "get_rooms"),
+    ("Answer6", "get_rooms_room"),
+    ("Answer7", "get_rooms_room_messages"),
+    ("Answer8", "get_rooms_room_messages_id"),
+    ("Answer9", "get_rooms_room_messages_id_offline"),
+    ("Answer10", "get_sids"),
+    ("Answer11", "get_sids_sid"),
+    ("Answer12", "get_users"),
+    ("Answer13", "get_users_user"),
+    ("Answer14", "get_users_user_rooms"),
+    ("Answer15", "get_users_user_unread"),
+    ("Answer16", "get_users_user_blocks"),
+    ("Answer17", "get_bans"),
+    ("Answer18", "get_state"),
+    ("Answer19", "get_state_hash"),
+    ("Answer20", "get_compact"),
+    ("Answer21", "get_webhook"),
+    ("Answer22", "get_nodes"),
+    ("Answer23", "get_nodes_name"),
+    ("Done", "delete_rooms_room"),
+    ("Done2", "post_rooms_room_messages"),
+    ("Done3", "post_rooms_room_messages_id"),
+    ("Done4", "post_drain"),
+    ("Done5", "delete_rooms_room_messages_id_reactions"),
+    ("Done6", "post_direct"),
+    ("Done7", "post_import"),
+    ("Done8", "post_import_records"),
+    ("Done9", "delete_users_user"),
+    ("Done10", "post_users_user_disconnect"),
+    ("Done11", "post_users_user_ban"),
+    ("Done12", "post_users_user_join"),
+    ("Done13", "post_users_user_leave"),
+    ("Done14", "post_emit"),
+    ("Done15", "post_retention_apply"),
+    ("Done16", "post_snapshot"),
+    ("Done17", "post_compact"),
+    ("Done18", "post_webhook_skip"),
+    ("Done19", "post_nodes"),
+    ("Done20", "post_nodes_name_upgrade"),
+    ("Done21", "post_nodes_name_check"),
+];
+
+/// Renames the schemas of responses, and the operations' references to them. No other schema refers to one of these.
+pub fn restore_released_names(paths: &mut Map<String, Value>, schemas: &mut Map<String, Value>) {
+    let operations = paths.values_mut().filter_map(Value::as_object_mut).flat_map(Map::values_mut);
+    let mut references: Vec<(Value, &mut Value)> = operations
+        .filter_map(|operation| {
+            let id = operation["operationId"].clone();
+            Some((id, operation.pointer_mut("/responses/200/content/application~1json/schema/$ref")?))
+        })
+        .collect();
+    for (name, operation) in RELEASED_NAMES {
+        let Some(generated) = references.iter().find(|(id, _)| id == operation).map(|(_, it)| (*it).clone()) else {
+            continue;
+        };
+        if let Some(schema) = generated.as_str().and_then(|it| schemas.remove(it.strip_prefix(REFERENCE_PREFIX)?)) {
+            schemas.insert(name.to_owned(), schema);
+        }
+        for (_, reference) in references.iter_mut().filter(|(_, reference)| **reference == generated) {
+            **reference = format!("{REFERENCE_PREFIX}{name}").into();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use schemars::JsonSchema;
+
+    use super::*;
+    use crate::{
+        admin::{
+            api_description::{
+                openapi::build_openapi_document,
+                route::{Route, read_route},
+            },
+            common::{
+                handler_schemas::get_route_with_schemas,
+                request_response::{AdminReadRequest, AdminReadResponse},
+            },
+            routes::ROUTES,
+        },
+        auth::operators::Role,
+    };
+
+    #[test]
+    fn only_released_names_are_numbered() {
+        let document = build_openapi_document(ROUTES);
+        let schemas = document["components"]["schemas"].as_object().unwrap();
+        for name in schemas.keys().filter(|name| name.ends_with(|c: char| c.is_ascii_digit())) {
+            let is_released = RELEASED_NAMES.iter().any(|(released, _)| released == name);
+            assert!(is_released, "two types share the name of {name}: give the new one another");
+        }
+        for (name, operation) in RELEASED_NAMES {
+            assert!(schemas.contains_key(name), "{operation} has lost its schema {name}");
+        }
+    }
+
+    #[test]
+    fn new_route_gets_a_real_name_and_changes_no_other() {
+        #[derive(serde::Serialize, JsonSchema)]
+        struct Weather {
+            degrees: u8,
+        }
+        let route = read_route(Role::Read, "/v1/weather", &[], "The weather.", || {
+            async fn weather(read: AdminReadRequest) -> AdminReadResponse<Weather> {
+                read.read_state(|_| Weather { degrees: 20 })
+            }
+            get_route_with_schemas(weather)
+        });
+        let present = ROUTES.iter().map(|route| Route { method: route.method.clone(), ..*route });
+        let mut document = build_openapi_document(&[route].into_iter().chain(present).collect::<Vec<_>>());
+        assert!(document["paths"].as_object_mut().unwrap().remove("/v1/weather").is_some());
+        assert!(document["components"]["schemas"].as_object_mut().unwrap().remove("WeatherResponse").is_some());
+        assert!(document == build_openapi_document(ROUTES));
+    }
+}
