@@ -11,7 +11,11 @@ use moim_raft::{
 use super::status::format_duration;
 use crate::cli::{
     CliError,
-    data::{backup::describe_backup_contents, folder_owner, restore::warn_of_unknown_name},
+    data::{
+        backup::describe_backup_contents,
+        folder_owner,
+        restore::{undone_changes_warning, warn_of_unknown_name},
+    },
     format_table, print_stdout,
 };
 
@@ -72,6 +76,7 @@ impl RecoverClusterCommand {
             ));
         }
         let others = format_node_names(&node.others.iter().collect::<Vec<_>>());
+        let (_, newest_entry_at) = node.last;
         let recovered = node.recover().await?;
         print_stdout(&format!(
             "This node is now the only member of the new cluster {}, with {}.\nStart it as before. Clients get new \
@@ -80,7 +85,8 @@ impl RecoverClusterCommand {
             describe_backup_contents(&recovered.counts),
         ));
         print_stdout(&format!(
-            "Empty the data directories of {others} before you start them, so that they join this cluster.\n"
+            "Empty the data directories of {others} before you start them, so that they join this cluster.\n\n{}",
+            undone_changes_warning(newest_entry_at)
         ));
         Ok(())
     }
@@ -98,8 +104,8 @@ fn describe_surviving_node(node: &SurvivingNode, up: &[OldClusterPeer]) -> Strin
     };
     let rows: Vec<_> = node.others.iter().map(row).collect();
     format!(
-        "{}'s newest entry in cluster {} is number {index}, from {age} ago.\nMessages that the others acknowledged \
-         after that are lost.\n{}",
+        "{}'s newest entry in cluster {} is number {index}, from {age} ago.\nMessages, bans and other changes that \
+         the others acknowledged after that are lost.\n{}",
         node.me.name,
         node.cluster,
         format_table(["OTHER NODE", "ROLE", "UP", "PEER"], &rows)

@@ -38,7 +38,6 @@ keeps running.
 Examples:
   moim backup chat.backup --admin 127.0.0.1:3101
   moim backup --keep 7 /mnt/backups                   a new file in that directory
-  moim backup - | gzip > chat.backup.gz
   moim restore chat.backup --data /var/lib/moim/node  create a new cluster from it")]
 pub struct BackupCommand {
     /// File to write, or - for standard output; an earlier backup of that name is replaced once the new one is

@@ -42,7 +42,6 @@ reactions, read marks, blocks and bans. The chat keeps running. Use \"moim impor
 
 Examples:
   moim export chat.jsonl
-  moim export - | gzip > chat.jsonl.gz
   moim export ada.jsonl --user ada
   moim export lobby.jsonl --room lobby --from chat.backup")]
 pub struct ExportCommand {
@@ -70,7 +69,7 @@ impl ExportCommand {
         let write_error = |error: io::Error| format!("cannot write {name}: {error}");
         if self.file.extension().is_some_and(|extension| extension == "gz") {
             return Err(CliError::Usage(
-                "moim does not compress exports; run \"moim export - | gzip > FILE\"".to_owned(),
+                "moim does not compress exports; leave out .gz, and run gzip on the file afterwards".to_owned(),
             ));
         }
         let output = Output::open(&self.file, refuse_non_export).map_err(write_error).map_err(CliError::Usage)?;

@@ -9,6 +9,7 @@ use clap::Args;
 use moim_raft::{
     backup::{Backup, RestoredBackup},
     cluster::clock::wall_clock,
+    command::Stamp,
     resolver,
 };
 
@@ -17,11 +18,14 @@ use super::{
     file_argument::{input_name, open_input, refuse_compressed, temporary_file},
     folder_owner,
 };
-use crate::cli::{CliError, cluster::status::format_duration, print_error, print_stdout, terminal::output};
+use crate::cli::{
+    CliError, chat::listing::format_utc, cluster::status::format_duration, print_error, print_stdout, terminal::output,
+};
 
 #[derive(Args)]
 #[command(after_help = "\
-Start the other nodes with empty data directories, and they join this one.
+Start the other nodes with empty data directories, and they join this one. Bans, removals and deletions since the \
+backup are undone, so repeat them before clients return.
 
 Examples:
   gzip -dc chat.backup.gz | moim restore - --data /var/lib/moim/node
@@ -47,17 +51,22 @@ impl RestoreCommand {
         folder_owner::chown_data_folder(&self.data)?;
         let (about, data) = (&restored.about, self.data.display());
         let argument = output::shell_quote(&data.to_string());
+        let last_change_at = about.clock.min(about.made_at);
+        // A node without a quorum may have missed everything since its last change.
+        let state_at = if about.is_stale() { last_change_at } else { about.made_at };
         #[expect(clippy::disallowed_methods, reason = "the age is only shown")]
-        let age = wall_clock().saturating_sub(about.made_at) / 1000;
+        let age = wall_clock().saturating_sub(state_at) / 1000;
         print_stdout(&format!(
-            "{data} contains {} from cluster {}, as they were {} ago.\nIt is the first node of the new cluster {}. \
-             Start it with\n\n  moim serve --data {argument} …\n\nand the others with empty directories, so that they \
-             join it. Clients get new sessions, in the same rooms.\n{}",
+            "{data} contains {} from cluster {}, as they were {} ago, at {}.\nIt is the first node of the new \
+             cluster {}. Start it with\n\n  moim serve --data {argument} …\n\nand the others with empty directories, \
+             so that they join it. Clients get new sessions, in the same rooms.\n{}\n{}",
             describe_backup_contents(&about.counts),
             about.cluster,
             format_duration(age),
+            format_utc(state_at as i64),
             restored.cluster,
             stale_backup_warning(about),
+            undone_changes_warning(last_change_at),
         ));
         Ok(())
     }
@@ -65,6 +74,17 @@ impl RestoreCommand {
     async fn restore(&self) -> Result<RestoredBackup, CliError> {
         Ok(open_backup(&self.file)?.restore(&self.data, &self.join).await?)
     }
+}
+
+/// Describes what a cluster loses by returning to its state at this time, and how to make up for it.
+pub fn undone_changes_warning(since: Stamp) -> String {
+    format!(
+        "Every later change is undone: later bans and blocks are lifted, removed members are back in their rooms, and \
+         deleted messages, rooms and users return.\nKeep clients away until you have repeated these actions. The \
+         audit log of each old node lists them, except users' own blocks and deletions:\n\n  \
+         journalctl --unit moim --since '{}' | grep moim::audit\n",
+        format_utc(since as i64)
+    )
 }
 
 /// Opens a backup that is a file or a stream.

@@ -200,7 +200,7 @@ test("the package's unit in a real systemd", { skip }, async (t) => {
     assert.match(ok(step("install.md", "moim-backup.timer")), /^moim-000001-/m);
     ok("cp /var/lib/moim-backups/*.backup /root/chat.backup");
     ok("systemctl stop moim-b moim-c");
-    ok(step("backup.md", "systemctl stop"));
+    ok(step("backup.md", "systemctl stop moim"));
     ok(step("backup.md", "moim restore"));
     await ready("10.0.0.1:3000");
   });

@@ -3,6 +3,7 @@ import assert from "node:assert/strict";
 import { readdirSync, readFileSync } from "node:fs";
 import { join } from "node:path";
 import { Client } from "../../harness/client.mjs";
+import { http } from "../../harness/http.mjs";
 import { leaks } from "../../harness/secrets.mjs";
 import { eventually } from "../../harness/wait.mjs";
 import { ROUTER, readdress } from "../network.mjs";
@@ -101,8 +102,10 @@ async function restoreBackup(site) {
     /^chat\.backup contains 1 room, 1 membership, 2 messages, 0 bans/m,
   );
   const lost = await ada.ok("message", { room, text: "too late" });
+  await site.machines.a.run("moim user ban eve");
 
-  await page.next("systemctl stop");
+  await page.next("systemctl stop haproxy");
+  await page.next("systemctl stop moim");
   assert.match(await page.next("moim restore"), /contains 1 room, 1 membership, 2 messages, 0 bans/);
   assert.equal(await site.machines.a.run("find /var/lib/moim ! -user moim"), "");
   await site.ready("a");
@@ -118,6 +121,9 @@ async function restoreBackup(site) {
   await page.next("systemctl start");
   await checkRebuiltCluster(site, page);
   assert.deepEqual(await texts(await site.client("b", ADA)), ["hello", "kept", "after it"]);
+  await assert.rejects(http(80, "/", { host: ROUTER }), "no client gets in before the ban is repeated");
+  assert.deepEqual((await site.admin("a", "/v1/bans")).bans, []);
+  await page.next("systemctl start haproxy");
   await assertRoomIsPrivate(site);
   await page.next("rm -rf");
   page.assertFinished();
