@@ -3,7 +3,7 @@
 import test from "node:test";
 import assert from "node:assert/strict";
 import { execFileSync, spawnSync } from "node:child_process";
-import { copyFileSync, mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { dirname, join } from "node:path";
 import { fileURLToPath, pathToFileURL } from "node:url";
@@ -37,15 +37,15 @@ function commit() {
   git("-c", "commit.gpgsign=false", "commit", "--quiet", "--no-verify", "--message", "The files as they are");
 }
 
-/// Builds a project in `folder` and returns its program. Versions and profile are those of this repository, so that cargo takes
-/// from `target` what it has compiled already.
+/// Builds a project in `folder` and returns its program. Like any application, it lacks moim's lock file, and gets the
+/// newest dependencies. The profile is that of this repository, so that cargo reuses from `target` those that have not
+/// changed.
 function build(folder, { dependency, program }) {
   const manifest = join(folder, "Cargo.toml");
   const line = dependency.replace("URL of this repository", pathToFileURL(REPOSITORY).href);
   writeFileSync(manifest, `[package]\nname = "outside"\nedition = "2024"\n\n[dependencies]\n${line}`);
   mkdirSync(join(folder, "src"));
   writeFileSync(join(folder, "src", "main.rs"), program);
-  copyFileSync(join(ROOT, "Cargo.lock"), join(folder, "Cargo.lock"));
   // -vv makes cargo print the compiler's warnings in dependencies, too.
   const args = ["build", "-vv", "--message-format=json", "--manifest-path", manifest, "--target-dir", join(ROOT, "target")];
   const env = { ...process.env, CARGO_PROFILE_DEV_DEBUG: "line-tables-only" };
