@@ -38,8 +38,7 @@
 //! | reach rooms and users from a game loop or an HTTP route | [`Server::cluster`] |
 //! | emit from a game loop or an HTTP route, with `io` | [`Cluster::io`] |
 //! | serve your own [`axum`] routes on the same port | [`Server::serve`] |
-//! | read the settings from the environment, like `moim serve` | [`Config::from_env`] |
-//! | use the settings of a [`backend`] too | [`FullConfig`] |
+//! | read the settings from the environment, like `moim serve` | [`FullConfig`] |
 //! | test your handlers on one node or several, with free ports and a temporary folder | [`TestCluster`] |
 //! | write moim's log with a subscriber of your own | [`TRACE_FILTER`]: `EnvFilter::new(format!("{TRACE_FILTER},info"))` |
 //!

@@ -1,10 +1,13 @@
 # Three nodes and HAProxy on one machine, for Docker Compose. Build the image "moim" as the Dockerfile says. Then, in this folder:
 #
 #   mkdir -m 700 secrets secrets/nodes
-#   docker run --rm moim token secret > secrets/nodes/cluster.secret
-#   docker run --rm moim token secret > secrets/nodes/jwt.secret
-#   docker run --rm moim token admin --role operate --name admin > secrets/admin.token
-#   tail -1 secrets/admin.token > secrets/nodes/operators
+#   (
+#     set -C
+#     docker run --rm moim token secret > secrets/nodes/cluster.secret
+#     docker run --rm moim token secret > secrets/nodes/jwt.secret
+#     docker run --rm moim token admin --role operate --name admin > secrets/admin.token
+#     tail -1 secrets/admin.token > secrets/nodes/operators
+#   )
 #   chmod -R a+rX secrets/nodes
 #   docker compose up --wait
 #

@@ -1,7 +1,7 @@
 # Three nodes in Kubernetes. Make their secrets once, and name the image below:
 #
 #   (
-#     umask 077
+#     umask 077; set -C
 #     moim token secret > cluster.secret
 #     moim token secret > jwt.secret
 #     moim token admin --role operate --name admin > admin.token

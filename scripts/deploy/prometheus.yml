@@ -3,8 +3,8 @@
 #
 # The nodes listen with --admin 10.0.0.1:3100 and --admin-tokens-file /etc/moim/operators. The first command writes the token for
 # Prometheus, and beneath it the line for "operators":
-#   (umask 077; moim token admin --role metrics --name prometheus > prometheus.token)
-#   (umask 027; head -1 prometheus.token > /etc/prometheus/moim.token)
+#   (umask 077; set -C; moim token admin --role metrics --name prometheus > prometheus.token)
+#   (umask 027; set -C; head -1 prometheus.token > /etc/prometheus/moim.token)
 #   chgrp prometheus /etc/prometheus/moim.token
 #   tail -1 prometheus.token >> /etc/moim/operators        on each node
 

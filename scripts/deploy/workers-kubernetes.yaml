@@ -5,7 +5,7 @@
 # folder with the other secrets, and name your image and host below:
 #
 #   (
-#     umask 077
+#     umask 077; set -C
 #     moim token admin --role worker --name app > app.token
 #     tail -1 app.token >> operators
 #     head -1 app.token | tr -d '\n' > token

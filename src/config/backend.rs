@@ -51,7 +51,8 @@ impl FullConfig {
             if self.backend.secret_file.is_empty() {
                 return Err(format!(
                     "requests to {name} are signed: give all nodes the same --backend-secret-file, and share the \
-                     secret with your backend. \"(umask 077; moim token secret > backend.secret)\" generates one"
+                     secret with your backend. \"(umask 077; set -C; moim token secret > backend.secret)\" \
+                     generates one"
                 ));
             }
         }

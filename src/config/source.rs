@@ -102,7 +102,7 @@ impl Settings {
         collect_toml_values("", table.get_ref(), &mut found);
         for (name, value, offset) in found.into_iter().filter(|(name, ..)| is_wanted(name)) {
             let key = keys::find_full(&name).map_err(|near| {
-                Problem::new(format!("{}: unknown setting \"{name}\"; did you mean \"{near}\"?", at(offset)))
+                Problem::new(format!("{}: unknown setting \"{name}\"; {}", at(offset), unknown_name_hint(&name, &near)))
             })?;
             let text = toml_value_to_flag_text(key, value)
                 .map_err(|why| Problem::new(format!("{}: {name}: {why}", at(offset))))?;
@@ -279,6 +279,14 @@ fn toml_value_to_flag_text(key: &FullKey, value: &TomlValue<'_>) -> Result<Strin
         DeValue::Integer(number) if number.radix() == 10 => Ok(number.as_str().replace('_', "")),
         DeValue::Boolean(on) if key.is_switch() => Ok(on.to_string()),
         other => Err(format!("expected {}, found {}", key.kind, other.type_str())),
+    }
+}
+
+/// Hint for a name that is no setting. `near` is the most similar one.
+fn unknown_name_hint(name: &str, near: &str) -> String {
+    match name.split_once('.').filter(|(_, rest)| keys::find_full(rest).is_ok()) {
+        Some((_, meant)) => format!("did you mean \"{meant}\"? Its line must be above the first [section] header"),
+        None => format!("did you mean \"{near}\"?"),
     }
 }
 

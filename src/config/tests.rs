@@ -131,6 +131,7 @@ fn unknown_key_error_has_its_location_and_a_suggestion() {
     assert!(error.starts_with("moim.toml:1:"), "{error}");
     assert!(wrong("AUTH = \"open\"").contains("did you mean \"auth\"?"));
     assert!(wrong("expect = true").contains("expected N, found boolean"));
+    assert!(wrong("[workers]\nhistory.ttl = \"1d\"").contains("\"history.ttl\"? Its line must be above the first"));
     assert!(wrong("[log]\nlevel = \"debug\"").contains("did you mean \"log.filter\"?"));
 }
 

@@ -152,7 +152,7 @@ impl Config {
         rule(
             self.auth != Some(Auth::Jwt) || !self.jwt.keys.is_empty(),
             "--auth jwt needs the keys that tokens are signed with: give their files with --jwt-keys. \"(umask 077; \
-             moim token secret > jwt.secret)\" generates one"
+             set -C; moim token secret > jwt.secret)\" generates one"
                 .into(),
         )?;
         if self.auth == Some(Auth::Hook) {

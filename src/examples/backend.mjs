@@ -2,7 +2,7 @@
 // messages. backend.py is the same program in Python. The guide is src/docs/extend/backend.md in moim's repository.
 //
 //   npm install standardwebhooks
-//   (umask 077; moim token secret > backend.secret)
+//   (umask 077; set -C; moim token secret > backend.secret)
 //   node backend.mjs                      # listens on HOST and PORT, or else on 127.0.0.1:4000
 import { readFileSync } from "node:fs";
 import { createServer } from "node:http";

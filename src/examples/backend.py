@@ -4,7 +4,7 @@ It masks a word, keeps everybody but ada out of the room "staff", and lets users
 backend.mjs is the same program in JavaScript. The guide is src/docs/extend/backend.md in moim's repository.
 
     pip install standardwebhooks
-    (umask 077; moim token secret > backend.secret)
+    (umask 077; set -C; moim token secret > backend.secret)
     python3 backend.py                    # listens on HOST and PORT, or else on 127.0.0.1:4000
 """
 

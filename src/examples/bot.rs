@@ -12,7 +12,7 @@
 
 use std::time::Duration;
 
-use moim::{Config, Handlers, Namespace, Server};
+use moim::{Builder, FullConfig, Handlers, Namespace};
 use serde_json::{Value, json};
 
 const ROOM: &str = "help";
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 async fn main() -> Result<(), moim::Error> {
     let handlers = Handlers::default();
     tokio::spawn(run_bot(handlers.cluster().namespace("/")));
-    let server = Server::builder(Config::from_env()?).handlers(handlers).build()?;
+    let server = Builder::from(FullConfig::from_env()?).handlers(handlers).build()?;
     println!("The chat is at http://{}", server.addresses().client);
     server.run().await
 }

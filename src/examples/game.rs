@@ -17,7 +17,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use moim::{AckSender, CallError, Config, Data, Handlers, Namespace, Server, SocketRef};
+use moim::{AckSender, Builder, CallError, Data, FullConfig, Handlers, Namespace, SocketRef};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
@@ -43,7 +43,7 @@ struct Answer {
 async fn main() -> Result<(), moim::Error> {
     let handlers = Handlers::default().on("/quiz", on_connect).event("/quiz", "answer", on_answer);
     tokio::spawn(run_referee(handlers.cluster().namespace("/quiz")));
-    let server = Server::builder(Config::from_env()?).handlers(handlers).build()?;
+    let server = Builder::from(FullConfig::from_env()?).handlers(handlers).build()?;
     println!("The quiz is at http://{}/quiz", server.addresses().client);
     server.run().await
 }

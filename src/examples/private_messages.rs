@@ -11,7 +11,9 @@
 //! ada.emit("private message", { to: "bob", text: "hi", mid: crypto.randomUUID() }, console.log); // { ok: true, id: … }
 //! ```
 
-use moim::{AckSender, CallError, Config, Data, Event, Handlers, Namespace, Server, SocketRef, handlers::Published};
+use moim::{
+    AckSender, Builder, CallError, Data, Event, FullConfig, Handlers, Namespace, SocketRef, handlers::Published,
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -33,7 +35,7 @@ async fn main() -> Result<(), moim::Error> {
         "private message",
         on_private_message,
     );
-    let server = Server::builder(Config::from_env()?).handlers(handlers).build()?;
+    let server = Builder::from(FullConfig::from_env()?).handlers(handlers).build()?;
     println!("Users connect to http://{}", server.addresses().client);
     server.run().await
 }

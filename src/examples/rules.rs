@@ -10,7 +10,7 @@
 //! // { ok: false, error: { code: "refused", message: "only editors write here", … } }
 //! ```
 
-use moim::{Ability, Config, Event, Handlers, Server, SocketRef};
+use moim::{Ability, Builder, Event, FullConfig, Handlers, SocketRef};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -20,8 +20,9 @@ const RUDE_WORDS: [&str; 2] = ["darn", "heck"];
 #[tokio::main]
 async fn main() -> Result<(), moim::Error> {
     let handlers = Handlers::default().middleware("/", check_event);
-    let config = Config { can: Ability::ALL.to_vec(), ..Config::from_env()? };
-    let server = Server::builder(config).handlers(handlers).build()?;
+    let mut config = FullConfig::from_env()?;
+    config.can = Ability::ALL.to_vec();
+    let server = Builder::from(config).handlers(handlers).build()?;
     println!("The chat is at http://{}", server.addresses().client);
     server.run().await
 }

@@ -12,7 +12,8 @@ impl Config {
     /// Reads the settings from the environment: the `MOIM_…` variables override the file that `MOIM_CONFIG` names.
     ///
     /// # Errors
-    /// Names the variable or the line that cannot be used, and the nearest known name.
+    /// Names the variable or the line that cannot be used, and the nearest known name. Settings that only a
+    /// [`FullConfig`] has, such as `history.grace`, are errors too.
     pub fn from_env() -> Result<Self, Error> {
         Ok(FullConfig::from_env()?.into_base()?)
     }

@@ -67,8 +67,8 @@ pub struct Addresses {
 }
 
 impl Server {
-    /// Starts building a server with these settings. [`Config::default`] is a single node, [`Config::from_env`] reads
-    /// the `MOIM_…` variables. Both still need to set how users are authenticated: [`Config::auth`].
+    /// Starts building a server with these settings. [`Config::default`] is a single node, which still needs
+    /// [`Config::auth`]. To take all settings from the environment, see [`FullConfig`].
     pub fn builder(config: Config) -> Builder {
         FullConfig::from(config).into()
     }

@@ -111,7 +111,7 @@ test("the files for containers, Kubernetes, Prometheus and Grafana fit moim", { 
     });
 
     await step("each stop is given more time than a drain may take", () => {
-      const byDefault = seconds(execFileSync(BIN, ["config", "init"], { encoding: "utf8" }).match(/^# deadline = "(.*)"$/m)[1]);
+      const byDefault = seconds(execFileSync(BIN, ["config", "init"], { encoding: "utf8" }).match(/^# drain\.deadline = "(.*)"$/m)[1]);
       const deadline = seconds(read("../../src/docs/operate/install.md").match(/^drain.deadline = "(.*)"/m)[1]);
       assert.equal(seconds(read("compose.yaml").match(/MOIM_DRAIN_DEADLINE: (.*)/)[1]), deadline);
       assert.equal(seconds(read("kubernetes.yaml").match(/--drain-deadline=(.*)/)[1]), deadline);

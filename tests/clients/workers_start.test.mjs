@@ -13,6 +13,7 @@ import { promisify } from "node:util";
 import { Server } from "socket.io";
 import { isReady, moim, stop } from "../../src/workers/npm/index.js";
 import { moim as cli } from "./harness/cli.mjs";
+import { Client } from "./harness/client.mjs";
 import { BIN, Cluster } from "./harness/cluster.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
@@ -350,6 +351,24 @@ test(
         await warningsOf(node, server(), (io) => (io.engine.opts.pingTimeout = 7)),
         /pingTimeout .* 7, but the nodes have 20000.* ping\.timeout/,
       );
+    });
+
+    await scenario("the advice is a value that the nodes accept", async () => {
+      assertWarnings(
+        await warningsOf(node, server({ maxHttpBufferSize: 5e8, pingTimeout: 0 })),
+        /maxHttpBufferSize .* change it to 16777216, and set limits\.packet on the nodes to 16777216B/,
+        /pingTimeout .* change it to 20000$/m,
+      );
+      await cli(["config", "check", "--auth", "open", "--limits-packet", "16777216B"]);
+    });
+
+    await scenario("a packet that cannot be parsed is counted for workers too", async () => {
+      await app.start("start", { attach: { path: "/live" } });
+      const client = new Client(node.url, { path: "/live" });
+      await eventually("the client is connected", () => client.socket.connected);
+      client.manager.engine.write('2["measured",NaN]');
+      await node.logged(/cannot be parsed.*NaN/);
+      assert.match((await http(node.admin, "/metrics")).text, /^moim_packets_malformed_total 1$/m);
     });
 
     await scenario("each option without a setting is named", async () => {

@@ -31,12 +31,23 @@ fn short_help_is_short_and_long_help_has_every_setting() {
 
 #[test]
 fn words_of_other_servers_get_a_tip() {
-    for (args, tip) in
-        [(&["start"][..], "'moim dev'"), (&["stop"], "SIGTERM"), (&["serve", "--port", "1"], "'--client'")]
-    {
+    for (args, tip) in [
+        (&["start"][..], "'moim dev'"),
+        (&["stop"], "SIGTERM"),
+        (&["serve", "--port", "1"], "'--client'"),
+        (&["dev", "--auth", "jwt"], "MOIM_AUTH"),
+        (&["dev", "--auth=jwt"], "MOIM_AUTH"),
+        (&["dev", "--client", "4000"], "chooses client itself"),
+    ] {
         let text = moim(args);
         assert!(text.contains(tip) && !text.contains("similar"), "{text}");
     }
+}
+
+#[test]
+fn dev_names_variables_instead_of_flags_that_it_lacks() {
+    let text = printed(moim_command(&["dev"]).env("MOIM_AUTH", "jwt"));
+    assert!(text.contains("MOIM_JWT_KEYS") && !text.contains("--"), "{text}");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::{
 };
 
 #[derive(Args)]
-#[command(after_help = "Examples:\n  moim config init > moim.toml\n  moim config check --config moim.toml")]
+#[command(after_help = "Examples:\n  moim config init >> moim.toml\n  moim config check --config moim.toml")]
 pub struct ConfigCommand {
     #[command(subcommand)]
     what: ConfigSubcommand,
@@ -64,19 +64,19 @@ impl ConfigCommand {
     }
 }
 
-/// Writes every default, commented out, under its section. The table of keys begins with those that have no section,
-/// because TOML needs them first.
+/// Writes every default, commented out. The keys are dotted as in the manual, because a table header would claim each
+/// line that is pasted below it.
 fn default_config_toml() -> String {
     let mut text =
         String::from("# moim's settings with their defaults. Flags and MOIM_ variables override this file.\n");
     let mut section = "";
     for key in FULL_KEYS {
-        let (of, name) = key.name.split_once('.').unwrap_or(("", key.name));
+        let of = key.name.split_once('.').map_or("", |(of, _)| of);
         if of != section {
             section = of;
-            text += &format!("\n[{section}]\n");
+            text.push('\n');
         }
-        text += &format!("# {}\n# {name} = {}\n", key.help, setting_default_as_toml(key));
+        text += &format!("# {}\n# {} = {}\n", key.help, key.name, setting_default_as_toml(key));
     }
     text
 }
@@ -99,13 +99,11 @@ mod tests {
 
     #[test]
     fn generated_config_file_lists_every_default() {
-        let file: String =
-            default_config_toml().lines().skip(1).map(|line| line.strip_prefix("# ").unwrap_or(line)).fold(
-                String::new(),
-                |text, line| {
-                    if line.starts_with('[') || line.contains(" = ") { text + line + "\n" } else { text }
-                },
-            );
+        let file: String = default_config_toml()
+            .lines()
+            .skip(1)
+            .map(|line| line.strip_prefix("# ").unwrap_or(line))
+            .fold(String::new(), |text, line| if line.contains(" = ") { text + line + "\n" } else { text });
         let (config, _) = Settings::default().file("moim.toml", &file).expect("valid").explain_full().expect("checked");
         let default = FullConfig::default();
         for key in FULL_KEYS.iter().filter(|key| !key.default.is_empty()) {

@@ -2,6 +2,8 @@
 //!
 //! Each node applies these rules itself, so they also hold for a file that was edited since the cluster's start.
 
+use std::cmp::Reverse;
+
 use clap::ValueEnum;
 
 use crate::config::{
@@ -44,6 +46,24 @@ impl DevMode {
             .collect();
         settings.full_flags(defaults)
     }
+}
+
+/// Tip for a flag of `moim serve` that was given to `moim dev`.
+pub fn dev_tip_for_flag(flag: &str) -> Option<String> {
+    let key = FULL_KEYS.iter().find(|key| flag.strip_prefix("--") == Some(&key.flag()))?;
+    Some(if key.has_role(Role::SetByDev) {
+        format!("'moim dev' chooses {} itself; see --data, --nodes and --port", key.name)
+    } else {
+        format!("'moim dev' takes this setting from {}, or from the file given with --config", key.variable())
+    })
+}
+
+/// Rewrites the flags in a message as the variables that `moim dev` takes instead: `MOIM_JWT_KEYS` for `--jwt-keys`.
+pub(super) fn rewrite_flags_as_variables(text: &str) -> String {
+    let mut keys: Vec<_> = FULL_KEYS.iter().filter(|key| !key.has_role(Role::SetByDev)).collect();
+    // The longest come first, because one flag may begin another.
+    keys.sort_by_key(|key| Reverse(key.name.len()));
+    keys.iter().fold(text.to_owned(), |text, key| text.replace(&format!("--{}", key.flag()), &key.variable()))
 }
 
 fn refuse_reserved(settings: &Settings) -> Result<(), Problem> {

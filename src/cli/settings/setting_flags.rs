@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, FromArgMatches, parser::ValueSource};
 
+use super::dev_settings::rewrite_flags_as_variables;
 use crate::{
     cli::{CliError, DevMode},
     config::{
@@ -60,11 +61,16 @@ impl SettingsArgs {
     /// Returns settings with which a node can start. `moim serve` and `moim config check` both use this.
     pub fn node_config(self) -> Result<(FullConfig, ExplicitDefaults), CliError> {
         let is_missing = self.file.as_ref().is_some_and(|file| !file.exists());
+        let is_dev = self.dev.is_some();
+        let to_error = |problem: Problem, is_file_missing| {
+            let why = if is_dev { rewrite_flags_as_variables(&problem.to_string()) } else { problem.to_string() };
+            if is_file_missing { CliError::FileMissing(why) } else { CliError::Usage(why) }
+        };
         let unread = self.unread_file_warning().map(|warning| format!("; {warning}")).unwrap_or_default();
         let (defaults, config) = self
             .merge_sources()
             .and_then(|settings| Ok((settings.explicit_defaults(), settings.explain_full()?.0)))
-            .map_err(|problem| settings_problem_to_error(problem, is_missing))?;
+            .map_err(|problem| to_error(problem, is_missing))?;
         if config.auth.is_none() && config.has_chat() {
             return Err(CliError::Usage(format!(
                 "choose how to authenticate users: --auth open trusts every client (for development), --auth jwt \
@@ -72,7 +78,7 @@ impl SettingsArgs {
             )));
         }
         crate::node::check_config_and_files(&config)
-            .map_err(|problem| settings_problem_to_error(problem, config.names_missing_file()))?;
+            .map_err(|problem| to_error(problem, config.names_missing_file()))?;
         Ok((config, defaults))
     }
 
@@ -87,10 +93,6 @@ impl SettingsArgs {
 /// An empty variable counts as not set, like those of all settings.
 fn file_from_environment() -> Option<PathBuf> {
     std::env::var_os("MOIM_CONFIG").filter(|name| !name.is_empty()).map(PathBuf::from)
-}
-
-fn settings_problem_to_error(problem: Problem, is_file_missing: bool) -> CliError {
-    if is_file_missing { CliError::FileMissing(problem.to_string()) } else { problem.into() }
 }
 
 impl Args for SettingsArgs {

@@ -2,10 +2,10 @@
 
 use clap::{
     Error,
-    error::{ContextKind, ContextValue},
+    error::{ContextKind, ContextValue, ErrorKind},
 };
 
-use crate::config::keys;
+use crate::{cli::settings::dev_settings::dev_tip_for_flag, config::keys};
 
 /// Replaces clap's suggestion if there is a better tip. `command` is the program's first argument.
 pub fn with_tip(mut error: Error, command: &str) -> Error {
@@ -19,6 +19,9 @@ pub fn with_tip(mut error: Error, command: &str) -> Error {
         "serve" | "config" => invalid(ContextKind::InvalidArg)
             .and_then(|flag| keys::flag_for_synonym(&flag))
             .map(|flag| format!("did you mean '{flag}'?")),
+        "dev" if error.kind() == ErrorKind::UnknownArgument => {
+            invalid(ContextKind::InvalidArg).and_then(|flag| dev_tip_for_flag(&flag))
+        }
         _ => None,
     };
     if let Some(tip) = tip {

@@ -72,8 +72,8 @@ impl Secret {
     pub fn check_strength(&self) -> Result<()> {
         if self.accepted_values().iter().any(|secret| is_certificate_or_public_key(secret)) {
             return Err(Error::refused(
-                "the cluster's secret is a certificate or a public key, which is not secret. \"(umask 077; moim token \
-                 secret > FILE)\" generates a secret for every node's --cluster-secret-file",
+                "the cluster's secret is a certificate or a public key, which is not secret. \"(umask 077; set -C; \
+                 moim token secret > FILE)\" generates a secret for every node's --cluster-secret-file",
             ));
         }
         let shortest = self.accepted_values().iter().map(Vec::len).min().unwrap_or_default();
@@ -82,7 +82,7 @@ impl Secret {
         }
         Err(Error::refused(format!(
             "the cluster's secret has {shortest} characters and can be guessed; a new cluster requires at least \
-             {SECRET_LENGTH_MIN}. \"(umask 077; moim token secret > FILE)\" generates one for every node's \
+             {SECRET_LENGTH_MIN}. \"(umask 077; set -C; moim token secret > FILE)\" generates one for every node's \
              --cluster-secret-file"
         )))
     }

@@ -10,11 +10,15 @@ const DEFAULT_PATH = "/socket.io";
 /** What is known about released nodes, which send no settings. @type {NodeSettings} */
 const RELEASED_NODE_SETTINGS = { path: DEFAULT_PATH };
 
+/** Values that the nodes accept, and whether the nearest one can replace any other. */
+const PACKET_SIZES = { unit: "B", min: 2 ** 10, max: 2 ** 24, clamps: true };
+const DURATIONS = { unit: "ms", min: 1, max: 2 ** 31 - 1, clamps: false };
+
 /** Options that a setting of the nodes replaces, with the defaults of Engine.IO. */
 const REPLACED_OPTIONS = [
-  { option: "maxHttpBufferSize", byDefault: 1e6, setting: "limits.packet", field: "packet_bytes", unit: "B" },
-  { option: "pingInterval", byDefault: 25_000, setting: "ping.interval", field: "ping_interval_ms", unit: "ms" },
-  { option: "pingTimeout", byDefault: 20_000, setting: "ping.timeout", field: "ping_timeout_ms", unit: "ms" },
+  { option: "maxHttpBufferSize", byDefault: 1e6, setting: "limits.packet", field: "packet_bytes", ...PACKET_SIZES },
+  { option: "pingInterval", byDefault: 25_000, setting: "ping.interval", field: "ping_interval_ms", ...DURATIONS },
+  { option: "pingTimeout", byDefault: 20_000, setting: "ping.timeout", field: "ping_timeout_ms", ...DURATIONS },
 ];
 
 /** @param {number} byDefault */
@@ -97,14 +101,21 @@ function* compareOptions(io, given, path, nodes) {
         : `Set path = "${path || "/"}" on the nodes`;
     yield `the program has the path ${path}/, but the nodes serve only the path ${nodes.path}/. ${advice}`;
   }
-  for (const { option, byDefault, setting, field, unit } of REPLACED_OPTIONS) {
+  for (const { option, byDefault, setting, field, unit, min, max, clamps } of REPLACED_OPTIONS) {
     const value = Number(options[option] ?? byDefault);
-    if (value === (nodes[field] ?? byDefault)) continue;
-    const difference = nodes[field] === undefined ? "" : `it is ${value}, but the nodes have ${nodes[field]}, so `;
-    yield (
-      `the option ${option} has no effect in a worker: ` +
-      `${difference}set ${setting} on the nodes to ${value}${unit}${difference && ", or change the option to match"}`
-    );
+    const present = nodes[field] ?? byDefault;
+    if (value === present) continue;
+    const clamped = Math.min(Math.max(Math.round(value), min), max);
+    const nearest = clamped === value || (clamps && !Number.isNaN(clamped)) ? clamped : present;
+    const set = `set ${setting} on the nodes to ${nearest}${unit}`;
+    let advice = set;
+    if (nearest !== value) {
+      advice = `it is ${value}, which the nodes cannot use, so change it to ${nearest}`;
+      if (nearest !== present) advice += `, and ${set}`;
+    } else if (nodes[field] !== undefined) {
+      advice = `it is ${value}, but the nodes have ${present}, so ${set}, or change the option to match`;
+    }
+    yield `the option ${option} has no effect in a worker: ${advice}`;
   }
   for (const [option, [matters, advice]] of Object.entries(IGNORED_OPTIONS)) {
     if ((options[option] ?? null) !== null && matters(options[option]))
