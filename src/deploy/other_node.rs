@@ -25,22 +25,16 @@ pub struct OtherNode {
     pub has_worker: bool,
     /// `None` if its version reports nothing.
     pub service: Option<ServiceStatus>,
-    pub baseline: Baseline,
+    /// `None` if its version reports none.
+    pub baseline: Option<Baseline>,
+    /// True if it is known to have other rules, although its version may compute their fingerprint differently.
+    pub has_other_settings: bool,
 }
 
 /// The facts with which a changed node compares itself.
-#[derive(Clone, Debug)]
-pub enum Baseline {
-    Reported(ReportedBaseline),
-    /// The node's version reports none.
-    Unknown {
-        has_other_settings: bool,
-    },
-}
-
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub struct ReportedBaseline {
+pub struct Baseline {
     /// The known users whom the node has recently refused to admit.
     pub refused_users: BTreeSet<User>,
     /// The users whose last message it has recently refused.
@@ -55,24 +49,11 @@ pub struct ReportedBaseline {
     pub shares_name: bool,
 }
 
-impl Default for Baseline {
-    fn default() -> Self {
-        Self::Reported(ReportedBaseline::default())
-    }
-}
-
 impl OtherNode {
     /// `None` if the report is too old by now.
     pub fn after_missed_report(&self) -> Option<Self> {
         let stale = Self { missed_reports: self.missed_reports + 1, ..self.clone() };
         (self.missed_reports < MISSED_REPORTS_MAX).then_some(stale)
-    }
-
-    pub fn reported_baseline(&self) -> Option<&ReportedBaseline> {
-        match &self.baseline {
-            Baseline::Reported(baseline) => Some(baseline),
-            Baseline::Unknown { .. } => None,
-        }
     }
 
     /// True if the node has a problem for which new clients should go elsewhere.

@@ -21,7 +21,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     evidence::{ConnectCause, Evidence, MessageCause, RefusedUsers},
-    other_node::{Baseline, OtherNode, ReportedBaseline},
+    other_node::{Baseline, OtherNode},
 };
 use crate::{
     limits::{
@@ -34,7 +34,7 @@ use crate::{
 
 /// Number of known users that a verdict needs. One may be an outdated bot.
 const KNOWN_USERS_MIN: usize = 2;
-/// Number of writers, handshakes or clients that a verdict needs.
+/// Number of writers or handshakes that a verdict needs.
 const REFUSALS_MIN: usize = 3;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -112,11 +112,11 @@ impl Judge {
         if are_all && !others.iter().any(|other| other.may_decide_otherwise(own)) {
             self.old_deploys.clear();
             self.unnamed_acquittals = 0;
-            self.inherited.take_if(|inherited| inherited.until == Proof::Admission && inherited.rules == own.rules);
+            self.inherited.take_if(|inherited| inherited.until == Proof::Admission);
             evidence.connects.restart();
             handshakes.end();
         }
-        let baselines = others.iter().filter_map(OtherNode::reported_baseline);
+        let baselines = others.iter().filter_map(|other| other.baseline.as_ref());
         evidence.admitted_elsewhere = baselines.flat_map(|other| &other.admitted_credentials).copied().collect();
         let old = others.iter().filter(|other| other.is_older && other.may_decide_otherwise(own));
         self.old_deploys.extend(old.map(deploy_of));
@@ -136,7 +136,7 @@ impl Judge {
     fn usual_handshake<'a>(&self, own: &ServiceStatus, others: &'a [OtherNode]) -> Option<&'a UsualHandshake> {
         let old = self.old_nodes(own, others);
         let busiest = old.iter().max_by_key(|old| old.sockets)?;
-        let handshake = busiest.reported_baseline()?.handshake.as_ref()?;
+        let handshake = busiest.baseline.as_ref()?.handshake.as_ref()?;
         (old.iter().map(|old| old.sockets).sum::<usize>() >= KNOWN_USERS_MIN).then_some(handshake)
     }
 
@@ -173,13 +173,12 @@ impl Judge {
         if old.is_empty() {
             return None;
         }
-        let baselines = || old.iter().filter_map(|old| old.reported_baseline());
+        let baselines = || old.iter().filter_map(|old| old.baseline.as_ref());
         own.evidence.connects.acquit(|user, ConnectCause { token_kind, .. }| {
-            let refuses_kind =
-                |old: &ReportedBaseline| token_kind.is_some_and(|kind| old.refused_token_kinds.contains(&kind));
+            let refuses_kind = |old: &Baseline| token_kind.is_some_and(|kind| old.refused_token_kinds.contains(&kind));
             baselines().any(|old| old.refused_users.contains(user) || refuses_kind(old))
         });
-        let unnamed = old.iter().filter(|old| old.reported_baseline().is_none()).filter_map(|old| old.service.as_ref());
+        let unnamed = old.iter().filter(|old| old.baseline.is_none()).filter_map(|old| old.service.as_ref());
         let unnamed: u64 = unnamed.map(|old| old.recent.sessions.refused_count()).sum();
         self.unnamed_acquittals = self.unnamed_acquittals.max(unnamed as usize);
 
@@ -198,7 +197,7 @@ impl Judge {
     /// Needs no old node, because the backend's credentials are not among a node's rules.
     fn judge_messages(&self, own: &mut OwnNode, others: &[OtherNode]) -> Option<Verdict> {
         let older: Vec<_> = others.iter().filter(|other| other.is_older).collect();
-        let baselines = || older.iter().filter_map(|older| older.reported_baseline());
+        let baselines = || older.iter().filter_map(|older| older.baseline.as_ref());
         let has_failing_backend = |other: &&OtherNode| other.has_problem(problem_kind::BACKEND);
         let is_outage = own.has_reached_backend || older.iter().any(has_failing_backend);
         own.evidence.messages.acquit(|user, cause| match cause {
@@ -234,8 +233,7 @@ impl Judge {
 /// Judges a changed node that has admitted no user by its unanswered CONNECTs. Beside an old node whose version does not report
 /// its usual handshake, every handshake counts too, but only if their settings differ.
 fn judge_early_refusals(own: &OwnNode, old: &[&OtherNode]) -> Option<Verdict> {
-    let counts_handshakes =
-        old.iter().any(|old| matches!(old.baseline, Baseline::Unknown { has_other_settings: true }));
+    let counts_handshakes = old.iter().any(|old| old.baseline.is_none() && old.has_other_settings);
     let is_handshake = |label: &str| {
         label == cause::PATH || ClientCause::from_label(label).is_some_and(|it| it.class() == CauseClass::Connection)
     };
@@ -249,7 +247,7 @@ fn judge_early_refusals(own: &OwnNode, old: &[&OtherNode]) -> Option<Verdict> {
 fn judge_certificate(own: &OwnNode, others: &[OtherNode]) -> Option<Verdict> {
     let older = others.iter().filter(|other| other.is_older && !other.is_faulty());
     let flaws = older
-        .filter_map(OtherNode::reported_baseline)
+        .filter_map(|other| other.baseline.as_ref())
         .filter_map(|older| Some(own.certificate?.flaw_compared_to(older.certificate.as_ref()?, older.shares_name)));
     // A single older node that serves with such a certificate shows that the change is intended.
     flaws.collect::<Option<Vec<_>>>()?.pop().map(Verdict::HasWorseCertificate)

@@ -17,7 +17,7 @@ use crate::{
     auth::AuthMode,
     config::comparison,
     deploy::{
-        other_node::{OtherNode, ReportedBaseline},
+        other_node::{Baseline, OtherNode},
         verdict::{InheritedVerdict, Judge, OwnNode, Verdict},
         withdrawal::{describe_withdrawal, withdrawal_cause},
     },
@@ -94,10 +94,10 @@ impl Node {
     }
 
     /// The facts with which a changed node compares itself.
-    pub(crate) fn baseline(&self) -> ReportedBaseline {
+    pub(crate) fn baseline(&self) -> Baseline {
         let handshake = self.usual_handshake();
         let evidence = self.sessions.evidence.lock();
-        ReportedBaseline {
+        Baseline {
             refused_users: evidence.connects.recently_refused(),
             refused_writers: evidence.messages.recently_refused(),
             refused_token_kinds: evidence.refused_token_kinds.clone(),
@@ -133,7 +133,7 @@ impl Node {
         self.service.is_only_member.store(members.is_empty(), Relaxed);
         let others: Vec<_> = members.into_iter().flatten().collect();
         if let Some(own) = self.client_tls.as_ref().and_then(PortTls::summary) {
-            let mut certificates = others.iter().filter_map(|other| other.reported_baseline()?.certificate.as_ref());
+            let mut certificates = others.iter().filter_map(|other| other.baseline.as_ref()?.certificate.as_ref());
             self.service.shares_name.fetch_or(certificates.any(|other| other.shares_name_with(&own)), Relaxed);
         }
         let own = self.service_status();

@@ -69,7 +69,7 @@ impl Sessions {
         let session = pid.and_then(|pid| self.store.read(|state| state.session_of_pid(&pid)));
         let known_credentials = || {
             let Fingerprint(number) = credentials.filter(|it| self.evidence.lock().knows_credentials(*it))?;
-            User::new(&format!("client {number:016x}"))
+            User::new(format!("client {number:016x}"))
         };
         let session_pid = session.as_ref().map(|session| session.pid);
         let Some(user) = session.map(|session| session.user).or(signed_user).or_else(known_credentials) else {

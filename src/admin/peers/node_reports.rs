@@ -12,7 +12,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use crate::{
-    deploy::other_node::{Baseline, OtherNode, ReportedBaseline},
+    deploy::other_node::{Baseline, OtherNode},
     node::{Node, settings_check::limits_warning, upgrade::UpgradeClientImpact},
     observe::{
         health::Cause, metrics::PortCertificateExpiry, process_usage::process_usage, recent_messages::MessageTraffic,
@@ -69,7 +69,7 @@ pub struct NodeStatusReport {
     pub last_backup: Option<Stamp>,
     /// `None` from a node whose version does not report it.
     #[serde(default)]
-    baseline: Option<ReportedBaseline>,
+    baseline: Option<Baseline>,
     /// Only the last release without a `baseline` reports this. It has the same fingerprint for the same rules.
     #[serde(default, skip_serializing)]
     restrictions: Option<IgnoredAny>,
@@ -124,13 +124,10 @@ impl NodeStatusReport {
 
     /// This report, as the node `own` compares itself with it.
     pub fn as_other_node(&self, id: NodeId, own: &Node) -> OtherNode {
-        let unknown = || {
-            let own = own.service_status();
-            let has_other_settings = match (&self.service, self.restrictions) {
-                (Some(service), Some(_)) => service.rules != own.rules,
-                _ => own.differs_from_peers == Some(true),
-            };
-            Baseline::Unknown { has_other_settings }
+        let own_service = own.service_status();
+        let has_other_settings = match &self.service {
+            Some(service) if self.restrictions.is_some() => service.rules != own_service.rules,
+            _ => own_service.differs_from_peers == Some(true),
         };
         OtherNode {
             id,
@@ -140,7 +137,8 @@ impl NodeStatusReport {
             sockets: self.sockets,
             has_worker: self.workers.as_ref().is_some_and(WorkersStatus::has_ready_worker),
             service: self.service.clone(),
-            baseline: self.baseline.clone().map_or_else(unknown, Baseline::Reported),
+            baseline: self.baseline.clone(),
+            has_other_settings,
         }
     }
 

@@ -13,18 +13,19 @@ pub struct Denial {
     /// `None` if the client was not judged, for example because it has gone.
     pub cause: Option<ClientCause>,
     /// The facts that its token has shown.
-    pub client: RefusedClient,
+    pub client: Box<RefusedClient>,
     pub refusal: ConnectRefusal,
 }
 
 impl Denial {
     pub fn new(cause: ClientCause, refusal: ConnectRefusal) -> Self {
-        Self { cause: Some(cause), client: RefusedClient::default(), refusal }
+        Self { cause: Some(cause), client: Box::default(), refusal }
     }
 
     /// Names the user whose validly signed token the client has sent.
-    pub fn with_signed_user(self, signed_user: Option<User>) -> Self {
-        Self { client: RefusedClient { signed_user, ..self.client }, ..self }
+    pub fn with_signed_user(mut self, user: Option<User>) -> Self {
+        self.client.signed_user = user;
+        self
     }
 }
 
@@ -35,7 +36,7 @@ impl From<ConnectRefusal> for Denial {
             ConnectRefusal::NotAdmitted(..) => Some(ClientCause::Application),
             _ => None,
         };
-        Self { cause, client: RefusedClient::default(), refusal }
+        Self { cause, client: Box::default(), refusal }
     }
 }
 
@@ -46,7 +47,7 @@ impl Chat {
         connect.transport.settle_arrival();
         self.sessions.count_refusal(
             cause,
-            RefusedClient { pid, credentials: Some(connect.credentials), ..client },
+            RefusedClient { pid, credentials: Some(connect.credentials), ..*client },
             refusal,
         )
     }

@@ -128,7 +128,7 @@ impl<'a> ConnectRequest<'a> {
         let Some(SignedToken { user, kind }) = signed else { return Err(token_denial(why)) };
         let token_kind = (why.cause() != ClientCause::Claim).then(|| Fingerprint::of(&[&kind]));
         let client = RefusedClient { signed_user: Some(user), token_kind, ..Default::default() };
-        Err(Denial { client, ..token_denial(why) })
+        Err(Denial { client: Box::new(client), ..token_denial(why) })
     }
 
     /// Builds the request to the application's backend about this client.

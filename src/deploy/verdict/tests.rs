@@ -122,10 +122,8 @@ impl VerdictRunner {
             sockets: sockets(report),
             has_worker: report["has_worker"] == true,
             service: Some(parse(report)),
-            baseline: match report["released_with_other_settings"].as_bool() {
-                Some(has_other_settings) => Baseline::Unknown { has_other_settings },
-                None => Baseline::Reported(parse(report)),
-            },
+            baseline: report["released_with_other_settings"].is_null().then(|| parse(report)),
+            has_other_settings: report["released_with_other_settings"] == true,
             ..OtherNode::default()
         };
         let responding = [&self.reports["a"], &self.reports["b"]].into_iter().filter(|report| report["down"] != true);
@@ -212,7 +210,7 @@ fn strangers_never_cause_a_verdict() {
     let everybody = users(&["*20"]);
     let bot = User::new("bot").unwrap();
     let other_application = Fingerprint(1);
-    let visitors: Vec<_> = (0..1000).map(|nth| User::new(&format!("visitor{nth}")).unwrap()).collect();
+    let visitors: Vec<_> = (0..1000).map(|nth| User::new(format!("visitor{nth}")).unwrap()).collect();
     for seed in 1..=200_u64 {
         let mut state = seed;
         let mut random = |below: u64| {
