@@ -8,8 +8,8 @@
 # Minutes on a machine with two cores:
 #
 #   store     22   random faults for 10 minutes, each failpoint in both roles, 100 power cuts (as root), long random histories
-#   clients   76   stock clients during random faults for 10 minutes; all features together under overlapping faults for
-#                  6 minutes; every bad deploy, and a hundred healthy ones; a client in Rust
+#   clients  150   stock clients during random faults for 10 minutes; all features together under overlapping faults for
+#                  6 minutes; every bad deploy and harmful setting, and a hundred healthy deploys; a client in Rust
 #                  (which needs libssl-dev and pkg-config), a project outside the checkout, the Debian package, also in a real systemd
 #                  (as root)
 #   kubernetes 20  rollouts, scaling and a restore on a real control plane (as root; fetched with micromamba)

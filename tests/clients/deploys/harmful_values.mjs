@@ -85,7 +85,7 @@ export const HARMFUL_VALUES = {
   "peer-tls.ca": { value: (given) => otherAuthority(given).cert },
   "peer-tls.names": { value: ["other.example"] },
   "jwt.keys": { value: ({ services }) => [services.foreignKey.file] },
-  "jwt.plain-http": { fixture: { auth: "key URL" }, value: false },
+  "jwt.plain-http": "a node does not start with a key URL that needs it",
   "jwt.issuer": { value: ["https://login.exampel"] },
   "jwt.audience": { value: ["chat"] },
   "jwt.leeway": "it concerns only tokens that are about to expire",
