@@ -6,7 +6,6 @@ import { eventually } from "../harness/wait.mjs";
 import { EXIT } from "./command.mjs";
 import { withDeployment } from "./deployment.mjs";
 import { ROWS } from "./rows.mjs";
-import { RESIDENTS } from "./traffic.mjs";
 
 /// The lists of restarted and other nodes in an error. They have every node's name, and say nothing about the cause.
 const NODE_LISTS = /(Restarted|Not restarted)[^:.]*: [^.]*\./g;
@@ -34,7 +33,7 @@ async function deployAndStop(row, given) {
     `the error does not match ${cause}\n${command.transcript}`,
   );
   await noNodeDrains(deployment);
-  await traffic.served(RESIDENTS / 2 + 1);
+  await traffic.served(traffic.residents.length / 2 + 1);
   const untouched = await deployment.untouchedSince(before);
   const running = deployment.nodes.filter((node) => node.supervised);
   const wanted = command.code === EXIT.refused ? running.length : (row.untouched?.[method] ?? 1);

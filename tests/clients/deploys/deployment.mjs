@@ -159,7 +159,8 @@ class Deployment {
 }
 
 /// A test body that gets a running `deployment`, its `services` and its `traffic`. `clients: false` leaves the traffic to the test.
-/// `release` names the released version with which the nodes start. `auth` and `backend` are options of `Services`.
+/// `release` names the released version with which the nodes start. `auth`, `backend` and `customize` are options of
+/// `Services`. `residents` is the number of clients that stay.
 export function withDeployment({ clients = true, ...options }, body) {
   return withCluster({ start: false, encrypted: true }, async (given) => {
     const { cluster, cleanup } = given;
@@ -172,7 +173,7 @@ export function withDeployment({ clients = true, ...options }, body) {
     cleanup(() => balancer.close());
     const traffic = new Traffic(balancer.url, services, deployment.nodes[0].settings.path);
     try {
-      if (clients) await traffic.start(cluster.nodes);
+      if (clients) await traffic.start(cluster.nodes, options.residents);
       await body({ ...given, deployment, services, traffic });
     } finally {
       traffic.stop();

@@ -86,6 +86,8 @@ export const ROWS = {
     cause: /no_worker/,
   },
   "rights.rooms that exclude the clients' rooms": {
+    // A verdict needs three members, and the balancer returns only some of a node's clients to it.
+    fixture: { residents: 30 },
     settings: () => ({ "rights.rooms": ["lobby"] }),
     cause: /forbidden/,
   },

@@ -2,7 +2,6 @@
 import { Client, unique } from "../harness/client.mjs";
 import { eventually } from "../harness/wait.mjs";
 
-export const RESIDENTS = 12;
 const ROOMS = 4;
 const MESSAGE_INTERVAL_MS = 1000;
 const ACK_TIMEOUT_MS = 5000;
@@ -36,15 +35,15 @@ export class Traffic {
   }
 
   /// Connects the same number of residents to each of `nodes`. Then visitors begin to arrive.
-  async start(nodes) {
+  async start(nodes, residents = 12) {
     const residentsOn = (node) => this.residents.filter(({ client }) => client.last.node === node).length;
     await eventually("the residents are spread evenly", async () => {
       const nth = this.residents.length;
       const client = this.connect(nth % 4 === 3 ? STOCK_DELAYS : {});
       const { node } = await client.waitReady();
-      if (residentsOn(node) < RESIDENTS / nodes.length) this.residents.push({ client, room: `room${nth % ROOMS}` });
+      if (residentsOn(node) < residents / nodes.length) this.residents.push({ client, room: `room${nth % ROOMS}` });
       else client.close();
-      return this.residents.length === RESIDENTS;
+      return this.residents.length === residents;
     });
     for (const { client, room } of this.residents)
       this.repeat(MESSAGE_INTERVAL_MS, () => client.socket.connected && chat(client, room));
@@ -54,7 +53,7 @@ export class Traffic {
       options: (nth) => (nth % 4 === 3 ? STOCK_TRANSPORTS : {}),
       onReady: async (client) => (await chat(client, client.user)) && this.visitorsServed++,
     });
-    await this.served(RESIDENTS);
+    await this.served(residents);
     await this.visited(6);
   }
 
@@ -76,7 +75,7 @@ export class Traffic {
   /// Waits until at least `count` residents are connected and get an ok ack for a new message.
   async served(count) {
     await eventually(
-      `${count} of ${RESIDENTS} residents are served`,
+      `${count} of ${this.residents.length} residents are served`,
       async () => {
         const results = await Promise.all(
           this.residents.map(({ client, room }) => client.socket.connected && chat(client, room)),
