@@ -351,9 +351,9 @@ test(
 
     await step("moim upgrade names the settings before it begins", async () => {
       const key = new SigningKey(cluster.folder, "login");
-      const { stderr } = await node
-        .reload({ auth: "jwt", can: ["react"], "session.ttl": "5m", "jwt.keys": [key.file] })
-        .exits(EXIT.done);
+      node.configure({ auth: "jwt", can: ["react"], "session.ttl": "5m", "jwt.keys": [key.file] });
+      // The clients have no tokens.
+      const { stderr } = await node.run(["upgrade", "--allow-refusals"]).exits(EXIT.done);
       assert.match(stderr, new RegExp(`^${node.name}: clients reconnect, because auth and can change`, "m"));
     });
   }),
