@@ -83,7 +83,7 @@ struct TransportInner {
     is_malformed: AtomicBool,
     /// True if socketioxide has dropped the WebSocket while it still worked.
     was_dropped_open: AtomicBool,
-    /// True once the client has sent a packet, to this process or to its predecessor.
+    /// True once the client has sent a CONNECT, to this process or to its predecessor.
     has_arrived: AtomicBool,
     /// Counts what the client sends, and limits its rate.
     rate_limiter: ClientRateLimiter,

@@ -42,7 +42,7 @@ pub enum Verdict {
     RefusesUsers(RefusedUsers<ConnectCause>),
     /// The node turns away every handshake with a property that most clients of the old nodes have.
     RefusesHandshakes(HandshakeProperty),
-    /// The node has admitted no user, and has turned clients away before it could tell who they are.
+    /// The node has admitted no user, and has turned away clients that it could not identify.
     AdmitsNobody {
         refused: u64,
         cause: String,
@@ -230,14 +230,17 @@ impl Judge {
     }
 }
 
-/// Judges a changed node that has admitted no user by its unanswered CONNECTs. Beside an old node whose version does not report
-/// its usual handshake, every handshake counts too, but only if their settings differ.
+/// Judges a changed node that has admitted no user by its unanswered CONNECTs.
+///
+/// An old node without a baseline cannot tell which clients are its users. Beside such a node every refusal counts too, but only
+/// if the settings change together with the version.
 fn judge_early_refusals(own: &OwnNode, old: &[&OtherNode]) -> Option<Verdict> {
-    let counts_handshakes = old.iter().any(|old| old.baseline.is_none() && old.has_other_settings);
-    let is_handshake = |label: &str| {
-        label == cause::PATH || ClientCause::from_label(label).is_some_and(|it| it.class() == CauseClass::Connection)
+    let lacks_baseline = old.iter().any(|old| old.baseline.is_none() && old.has_other_settings);
+    let is_lasting = |label: &str| match ClientCause::from_label(label) {
+        Some(cause) => !matches!(cause.class(), CauseClass::Unrelated | CauseClass::NoResponse),
+        None => label == cause::PATH,
     };
-    let refused = own.clients.refused.iter().filter(|(label, _)| counts_handshakes && is_handshake(label));
+    let refused = own.clients.refused.iter().filter(|(label, _)| lacks_baseline && is_lasting(label));
     let unanswered = own.service.recent.clients.refused.get_key_value(cause::NO_REPLY);
     let (cause, refused) = refused.chain(unanswered).max_by_key(|(_, count)| **count)?;
     (*refused >= REFUSALS_MIN as u64).then(|| Verdict::AdmitsNobody { refused: *refused, cause: cause.clone() })

@@ -83,7 +83,7 @@ pub(super) struct TransportTables {
     opened: [u64; 2],
     pub malformed_packets: Option<IntCounter>,
     pub all: HashMap<u64, Transport>,
-    /// Time of the first packet of each client that is neither admitted nor refused yet.
+    /// Time of the first CONNECT of each client that is neither admitted nor refused yet.
     pub arrivals: BTreeMap<u64, Instant>,
     /// Sessions that began with long-polling, by the secret id that later requests name. The value begins with
     /// socketioxide's internal id.
