@@ -72,7 +72,7 @@ pub struct Identity {
 /// A token whose signature is valid, although its claims may not be.
 pub(crate) struct SignedToken {
     pub user: User,
-    /// Its issuer and audience.
+    /// The token's issuer and audience.
     pub kind: String,
 }
 

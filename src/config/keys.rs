@@ -34,17 +34,17 @@ pub type FullKey = Key<FullConfig>;
 /// A way in which other code treats a setting. Each setting is first either a `Rule` or `NoRule`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// It can decide whether a client or an event is accepted, so a node with another value counts as changed in a deploy.
+    /// The setting can decide whether a client or an event is accepted. A node with another value counts as changed.
     Rule,
-    /// It differs from node to node, or never decides that.
+    /// The setting differs from node to node, or never decides whether a client or an event is accepted.
     NoRule,
-    /// Nodes broadcast its text, and warn if they differ. It must not hold a secret, as a URL may.
+    /// Nodes broadcast the value, and warn if theirs differs. The value must not hold a secret, as a URL may.
     Broadcast,
     /// An empty value is refused, because the default allows more than a value does.
     PermissiveDefault,
-    /// `moim dev` chooses it for each node, or could not reach the nodes with it.
+    /// `moim dev` chooses the value for each node, or could not reach the nodes if the setting were given.
     SetByDev,
-    /// The cluster has one value of it.
+    /// The whole cluster shares one value of the setting.
     ClusterLimit(Limit),
 }
 

@@ -28,7 +28,7 @@ pub struct Evidence {
     pub messages: UserOutcomes<MessageCause>,
     /// The credentials of the last admitted clients that cannot recover, the oldest first.
     pub admitted_credentials: VecDeque<Fingerprint>,
-    /// Those that the other nodes report.
+    /// The credentials that the other nodes have admitted.
     pub admitted_elsewhere: BTreeSet<Fingerprint>,
     /// The kinds of tokens that this process has refused.
     pub refused_token_kinds: BTreeSet<Fingerprint>,

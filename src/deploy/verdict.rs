@@ -194,7 +194,7 @@ impl Judge {
         judge_early_refusals(own, old).or_else(|| self.inherited_verdict(own, Proof::Admission))
     }
 
-    /// Needs no old node, because the backend's credentials are not among a node's rules.
+    /// Judges the node by its users' messages. An unchanged node is judged too, because its rules omit the backend's credentials.
     fn judge_messages(&self, own: &mut OwnNode, others: &[OtherNode]) -> Option<Verdict> {
         let older: Vec<_> = others.iter().filter(|other| other.is_older).collect();
         let baselines = || older.iter().filter_map(|older| older.baseline.as_ref());

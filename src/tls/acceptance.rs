@@ -38,7 +38,7 @@ pub struct CertificateSummary {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum CertificateFlaw {
-    /// Holds a name of the accepted certificate.
+    /// The certificate lacks this name, which the accepted one has.
     OtherName(String),
     SelfSigned,
     MissingChain,

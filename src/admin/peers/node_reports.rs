@@ -70,7 +70,7 @@ pub struct NodeStatusReport {
     /// `None` from a node whose version does not report it.
     #[serde(default)]
     baseline: Option<Baseline>,
-    /// Only the last release without a `baseline` reports this. It has the same fingerprint for the same rules.
+    /// A marker of the last release without a `baseline`, whose fingerprint of the rules is comparable with ours.
     #[serde(default, skip_serializing)]
     restrictions: Option<IgnoredAny>,
     /// The voters that did not respond to this node's last probe.

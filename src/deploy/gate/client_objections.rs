@@ -71,7 +71,7 @@ fn verdict(now: &Cluster, node: &Member) -> Option<Objection> {
         None if node.problems.is_empty() => node.withdrawal.as_ref()?,
         None => return None,
     };
-    // Without a serving node, no acquittal can come, and the refused users have nowhere to go.
+    // The grace period needs a serving node, because only such a node can admit the refused users or acquit this one.
     let grace = if now.nodes.iter().any(Member::is_serving) { VERDICT_GRACE } else { Duration::ZERO };
     Some(refusal(format!("{}/verdict", node.id), format!("on {}, {why}", node.name), grace))
 }

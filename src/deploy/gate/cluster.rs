@@ -32,15 +32,15 @@ pub struct Member {
 /// A node's ability to take over the work of another one. The texts are its own reasons.
 #[derive(Clone, PartialEq, Eq)]
 pub enum Condition {
-    /// It is ready, or has only withdrawn.
+    /// The node is ready, or has only withdrawn.
     Operational,
-    /// It is operational, but has not applied the latest entries.
+    /// The node is operational, but has not applied the latest entries.
     Behind,
     Stalled(String),
     Unready(String),
     Draining(String),
     Unresponsive,
-    /// It does not respond, and the cluster has declared it down.
+    /// The node does not respond, and the cluster has declared it down.
     Down,
 }
 

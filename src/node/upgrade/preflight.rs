@@ -138,7 +138,7 @@ pub async fn plan_deploy(node: &Node, in_place: bool) -> Result<FullNodePlan, Up
     Ok(plan)
 }
 
-/// This is no refusal of the node itself, because only the command knows whether the change is intended.
+/// The reason why clients would reject the next certificate. The command refuses it, because only it knows the intent.
 fn certificate_flaw(node: &Node, next: &FullConfig) -> Option<String> {
     let next = next.tls.open("tls").ok()??;
     Some(node.client_tls.as_ref()?.flaw_of(&next.certificates())?.to_string())
