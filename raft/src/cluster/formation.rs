@@ -2,7 +2,7 @@
 //!
 //! Each node that is in no cluster polls the addresses that it was given. If it finds a formed cluster, it adopts that
 //! cluster's id and requests to join. If enough empty nodes see each other, the one with the lowest id becomes the
-//! *founder*.
+//! *founder*. A node refuses a founder that its own list leaves out, so that surplus nodes join as learners.
 //!
 //! # Why there are never two clusters
 //!
@@ -20,6 +20,7 @@
 //! it holds, and it holds one. So at most one of two proposals that share a node is settled. Two proposals that share
 //! no node need N ≥ 2 × `expect` of N known nodes. A founder then continues only when it sees all N, so both would have
 //! chosen the same lowest ids. None of this protects nodes that were given different lists, each without the others.
+//! A refusal in step 2 stores nothing, so it can only keep a proposal from being settled.
 //!
 //! Crashes: every step is on disk before another node learns of it. A founder that stopped before step 3 sends the same
 //! cluster id again; after step 3 it returns [`FormationOutcome::Found`] again until Raft has been initialised. A
@@ -37,11 +38,14 @@ mod next_step;
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
+use parking_lot::Mutex;
 use tokio::{sync::watch, time::sleep};
 
 pub(crate) use self::claimed_address::AddressClaimMonitor;
 pub use self::join_to_other_cluster::{ForeignClusterStatus, OwnClusterFacts};
-use self::next_step::{FormationProbeResults, FormationStep, next_formation_step, waiting_for_founder_message};
+use self::next_step::{
+    FormationProbeResults, FormationStep, ListedNodes, next_formation_step, waiting_for_founder_message,
+};
 use super::clock::wall_clock;
 use crate::{
     disk::identity::{ClusterBinding, ClusterId, FoundingMembers, Identity, new_cluster_id},
@@ -71,6 +75,8 @@ pub struct Formation {
     peers: Arc<Peers>,
     consensus: Arc<dyn Consensus>,
     expected_voters: usize,
+    /// `None` until [`Formation::run`] is called.
+    listed_nodes: Mutex<Option<ListedNodes>>,
     waiting: watch::Sender<String>,
     foreign_cluster: watch::Sender<ForeignClusterStatus>,
     /// True while the node must not start, because `--join` may lead to another cluster.
@@ -86,6 +92,7 @@ impl Formation {
             peers,
             consensus,
             expected_voters: expect.max(1),
+            listed_nodes: Mutex::default(),
             waiting,
             foreign_cluster,
             is_join_unchecked: watch::Sender::new(false),
@@ -111,6 +118,7 @@ impl Formation {
         if join.is_empty() && !self.local.identity().is_settled() {
             self.check_may_form(&self.local.identity())?;
         }
+        *self.listed_nodes.lock() = Some(ListedNodes::unprobed(join));
         loop {
             match self.run_round(join).await {
                 Ok(Some(outcome)) => {
@@ -144,6 +152,7 @@ impl Formation {
             }
             return Ok(None);
         }
+        *self.listed_nodes.lock() = Some(ListedNodes::probed(join, &seen));
         match next_formation_step(&self.probe_response(), &seen) {
             FormationStep::Join { cluster } => self.join_existing_cluster(&before, cluster, &seen).await,
             FormationStep::Propose { members } => self.form_new_cluster(members).await,
@@ -311,17 +320,24 @@ impl Formation {
         if !ids.is_sorted_by(|a, b| a < b) || ids.first() != Some(&from) || !ids.contains(&me) {
             return Err(Error::refused("the member ids must be sorted, start with the founder and include this node"));
         }
+        let is_allowed =
+            self.listed_nodes.lock().as_ref().is_some_and(|listed| listed.allows_founder(cluster, members));
         let mut identity = self.local.identity();
         self.check_may_form(&identity)?;
         match identity.cluster_binding() {
-            ClusterBinding::Nowhere => {}
-            // A founder may give up its own proposal, because nobody else could settle it. This one's id is not the
-            // lowest any more.
-            ClusterBinding::Proposed { founder, .. } if *founder == from || *founder == me => {}
-            ClusterBinding::Proposed { cluster, founder, .. } => {
+            ClusterBinding::Proposed { founder, .. } if *founder == from => {}
+            ClusterBinding::Proposed { cluster, founder, .. } if *founder != me => {
                 return Err(Error::refused(format!("has agreed to cluster {cluster} of node {founder:016x}")));
             }
             ClusterBinding::Settled { cluster, .. } => return Err(Error::refused(format!("is in cluster {cluster}"))),
+            // A founder may give up its own proposal, because nobody else could settle it. This one's id is not the
+            // lowest any more.
+            ClusterBinding::Nowhere | ClusterBinding::Proposed { .. } if is_allowed => {}
+            ClusterBinding::Nowhere | ClusterBinding::Proposed { .. } => {
+                return Err(Error::refused(
+                    "waits for the nodes in its own --join, which does not lead to the founder",
+                ));
+            }
         }
         identity.set_cluster_binding(ClusterBinding::Proposed {
             cluster: cluster.clone(),

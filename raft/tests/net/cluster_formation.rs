@@ -254,9 +254,12 @@ async fn a_bound_node_accepts_no_other_founder() {
     assert_eq!(members, [setups[0].id, setups[2].id, setups[4].id]);
 }
 
+/// Address of a founder that does not run.
+const OTHER_FOUNDER_ADDRESS: &str = "127.0.0.1:1";
+
 /// Binds the node to the cluster of another founder, of which only this message exists.
 async fn bind_to_other_founder(of: &FormingNode, cluster: &str) {
-    let peer = |name: &str| Peer { name: name.into(), addr: "127.0.0.1:1".into() };
+    let peer = |name: &str| Peer { name: name.into(), addr: OTHER_FOUNDER_ADDRESS.into() };
     let members = vec![(1, peer("founder")), (of.node.id, peer("this")), (NodeId::MAX, peer("third"))];
     let from = RemoteNode { node: 1, name: "founder".into(), cluster: None, lane: Lane::Call, process: None };
     let request = CallRequest::Form { cluster: cluster.into(), members };
@@ -272,6 +275,7 @@ async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
     let second = FormingNode::start(&setups[1], &join, 3).await;
     let third = FormingNode::start(&setups[2], &join, 3).await;
     third.node.app.delay_ms.store(500, Ordering::SeqCst);
+    let join = [join, vec![OTHER_FOUNDER_ADDRESS.to_owned()]].concat();
     let founder = FormingNode::start(&setups[0], &join, 3).await;
     wait_until(|| {
         matches!(third.cluster_binding(), ClusterBinding::Proposed { .. })
@@ -346,6 +350,24 @@ async fn with_surplus_nodes_the_lowest_ids_form_and_the_others_join() {
     let joined: BTreeSet<NodeId> =
         nodes.iter().flat_map(|forming| forming.node.app.joined.lock().unwrap().clone()).collect();
     assert!(setups[3..].iter().all(|setup| joined.contains(&setup.id)));
+}
+
+/// Five pods share a list of three. The two others have the lowest ids, and are there before the last listed one.
+#[tokio::test]
+async fn nodes_that_no_list_names_do_not_found_the_cluster() {
+    let temp = temp_folder::temp_dir();
+    let setups = make_node_setups(&temp, 5);
+    let join = node_setup_addresses(&setups[2..].iter().collect::<Vec<_>>());
+    let mut nodes = Vec::new();
+    for setup in &setups[..4] {
+        nodes.push(FormingNode::start(setup, &join, 3).await);
+    }
+    for extra in &nodes[..2] {
+        extra.wait_for_status("does not lead to the founder").await;
+    }
+    nodes.push(FormingNode::start(&setups[4], &join, 3).await);
+    let (_, members) = assert_one_cluster_formed(&mut nodes).await;
+    assert_eq!(members, setups[2..].iter().map(|setup| setup.id).collect::<Vec<_>>());
 }
 
 /// Four nodes form a cluster of three, and any of them is killed and restarted at any moment.

@@ -17,6 +17,41 @@ pub(super) struct FormationProbeResults {
     pub(super) missing: Vec<String>,
 }
 
+/// The nodes to which this node's `join` leads, as of its last round.
+pub(super) struct ListedNodes {
+    addresses: Vec<String>,
+    ids: BTreeSet<NodeId>,
+    /// Clusters to which a listed node has agreed.
+    proposals: BTreeSet<ClusterId>,
+    /// Number of nodes, including this one and those that have not responded.
+    count: usize,
+}
+
+impl ListedNodes {
+    /// The state before the first round, in which each address may be another node.
+    pub(super) fn unprobed(join: &[String]) -> Self {
+        Self { count: join.len() + 1, ..Self::probed(join, &FormationProbeResults::default()) }
+    }
+
+    pub(super) fn probed(join: &[String], seen: &FormationProbeResults) -> Self {
+        Self {
+            addresses: join.to_vec(),
+            ids: seen.nodes.keys().copied().collect(),
+            proposals: seen.nodes.values().filter_map(|node| node.cluster.clone()).collect(),
+            count: seen.nodes.len() + seen.missing.len() + 1,
+        }
+    }
+
+    /// True if this node may agree to the first of `members` as its founder. If the listed nodes are enough for a cluster, they
+    /// are meant to be its voters, so another founder is refused. That ends when one of them has agreed to it, because they can no
+    /// longer form a cluster without it.
+    pub(super) fn allows_founder(&self, cluster: &ClusterId, members: &FoundingMembers) -> bool {
+        let is_listed =
+            members.first().is_some_and(|(id, peer)| self.ids.contains(id) || self.addresses.contains(&peer.addr));
+        is_listed || self.count < members.len() || self.proposals.contains(cluster)
+    }
+}
+
 /// The next step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FormationStep {
@@ -304,5 +339,24 @@ mod tests {
             formation_step_for_probes(barred(1), [formed_probe_response(2, "one")], 0),
             FormationStep::Join { cluster: "one".to_owned() }
         );
+    }
+
+    #[test]
+    fn unlisted_founder_is_allowed_only_if_the_listed_nodes_cannot_do_without_it() {
+        let members: FoundingMembers = [1, 2, 3].map(|id| (id, unformed_probe_response(id, 3).peer)).to_vec();
+        let cluster = "one".to_owned();
+        let allows = |others: &[ProbeResponse], missing: usize| {
+            let nodes = others.iter().map(|node| (node.node, node.clone())).collect();
+            let seen = FormationProbeResults { nodes, missing: vec![String::new(); missing] };
+            ListedNodes::probed(&[], &seen).allows_founder(&cluster, &members)
+        };
+        assert!(!allows(&[unformed_probe_response(3, 3)], 1), "the missing node may still start");
+        assert!(allows(&[unformed_probe_response(3, 3)], 0), "two nodes are too few");
+        assert!(allows(&[unformed_probe_response(1, 3)], 1), "the founder is listed");
+        let bound = ProbeResponse { cluster: Some(cluster.clone()), ..unformed_probe_response(3, 3) };
+        assert!(allows(&[bound], 1), "an earlier version agrees to any founder");
+        let before_first_round = |join: [&str; 2]| ListedNodes::unprobed(&join.map(str::to_owned));
+        assert!(!before_first_round(["b:1", "c:1"]).allows_founder(&cluster, &members));
+        assert!(before_first_round(["127.0.0.1:1", "c:1"]).allows_founder(&cluster, &members));
     }
 }
