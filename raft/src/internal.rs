@@ -3,13 +3,19 @@
 //! A new item that only the server needs is `pub(crate)`, or in a private module, and is exported here. A method gets a function of
 //! the same name, because a public method would become part of its type's API.
 
-use futures_util::future::BoxFuture;
+use std::net::IpAddr;
+
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, LocalBoxFuture},
+};
 use tokio::net::TcpListener;
 
 use crate::{
     Feeds, NodeId, Result, Store, StoreConfig,
-    backup::{ExportSelection, ExportSource},
+    backup::{ExportSelection, ExportSource, SurvivingNode},
     command::{ExportRecord, Namespace, Room},
+    resolver,
     state::State,
 };
 pub use crate::{
@@ -55,4 +61,14 @@ pub fn write_records(
     write: &mut dyn FnMut(ExportRecord) -> Result<()>,
 ) -> Result<u64> {
     source.write_records(selection, write)
+}
+
+pub fn check_no_learner_has_leader(node: &SurvivingNode) -> LocalBoxFuture<'_, Result<()>> {
+    node.check_no_learner_has_leader().boxed_local()
+}
+
+/// The IP addresses of `HOST:PORT`; none if it has no port or cannot be resolved.
+pub async fn resolve_all(address: &str) -> Vec<IpAddr> {
+    let Ok((host, _)) = resolver::host_and_port(address) else { return Vec::new() };
+    host.current_addresses().await
 }

@@ -3,7 +3,8 @@
 //!
 //! Invariants:
 //!
-//! - Nothing changes in the folder while another voter responds.
+//! - Nothing changes in the folder while another voter responds, or a learner has a leader. Votes may have moved since this
+//!   node stopped.
 //! - The new cluster has every entry of the log, whether this node knew it to be committed or not: the lost majority may have
 //!   acknowledged it.
 //! - The old files are only read, until the new node is complete. The log is applied to a copy, because an entry that
@@ -28,7 +29,7 @@ use super::{
     rows_to_back_up::{BackupCounts, DurableRows},
 };
 use crate::{
-    cluster::clock::wall_clock,
+    cluster::{clock::wall_clock, limits::LOST_CLUSTER_TIMEOUT},
     codec::{self, EnvelopeKind},
     command::{Batch, Command, Stamp},
     disk::{
@@ -45,7 +46,7 @@ use crate::{
     keys,
     level::KNOWN,
     machine::StateMachine,
-    net::connect::handshake::{ListenerAtAddress, identify_listener_at_address},
+    net::connect::handshake::{ListenerAtAddress, identify_listener_at_address, reports_majority},
     observe::MetricsObserverHandle,
     propose::Proposals,
     raft::{EncodedBatch, LogId, NodeId, Peer, StoredMembership},
@@ -177,10 +178,25 @@ impl SurvivingNode {
             .await
     }
 
+    /// Refuses if a node that this one knew as a learner is in a cluster with a majority.
+    pub(crate) async fn check_no_learner_has_leader(&self) -> Result<()> {
+        let learners = self.others.iter().filter(|other| !other.voter);
+        let probes = learners.map(async |other| reports_majority(&other.peer.addr, other.id).await.then_some(other));
+        let Some(OldClusterPeer { peer, .. }) = join_all(probes).await.into_iter().flatten().next() else {
+            return Ok(());
+        };
+        Err(Error::refused(format!(
+            "{peer} has had a leader within the last {} s, so the cluster is not lost, and a recovery would split it. \
+             Start this node with a running node in --join instead",
+            LOST_CLUSTER_TIMEOUT.as_secs()
+        )))
+    }
+
     /// Makes the folder that of the first node of a new cluster. Call it only if no other voter can ever come back.
     ///
     /// # Errors
-    /// `Refused` while another voter responds, or its name cannot be resolved. The folder is unchanged after any error.
+    /// `Refused` while another voter responds, or its name cannot be resolved, or a learner has a leader. The folder is
+    /// unchanged after any error.
     pub fn recover(self) -> LocalBoxFuture<'static, Result<RecoveredCluster>> {
         async move {
             for (voter, listener) in self.probe_others().await.into_iter().filter(|(other, _)| other.voter) {
@@ -191,6 +207,7 @@ impl SurvivingNode {
                     return Err(unresolved_node_refusal(&voter.peer.addr));
                 }
             }
+            self.check_no_learner_has_leader().await?;
             let NodeFiles { identity, log, snapshots, mut checkpoints, initial_state: before, .. } = self.files;
             let folder = identity.folder();
             let size =

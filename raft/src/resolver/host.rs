@@ -120,6 +120,18 @@ impl Host {
         }
     }
 
+    /// Looks the name up, and returns the addresses that [`Host::connect`] would dial for a [`Remote::Unverified`].
+    pub(crate) async fn current_addresses(&self) -> Vec<IpAddr> {
+        if !self.0.state.borrow().was_looked_up() {
+            self.wait_for_first_lookup().await;
+        } else if let Some(began) = self.begin_lookup() {
+            self.wait_for_lookup(began, LOOKUP_HEAD_START.saturating_sub(began.elapsed())).await;
+        }
+        let mut addresses = if self.is_unknown_name() { Vec::new() } else { self.sorted_addresses() };
+        addresses.dedup();
+        addresses
+    }
+
     /// True if a name server has responded that the name has no address.
     pub fn is_unknown_name(&self) -> bool {
         self.0.state.borrow().is_unknown_name()

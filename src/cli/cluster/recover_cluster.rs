@@ -6,6 +6,7 @@ use clap::Args;
 use moim_raft::{
     backup::{OldClusterPeer, SurvivingNode},
     cluster::clock::wall_clock,
+    internal::check_no_learner_has_leader,
 };
 
 use super::status::format_duration;
@@ -68,6 +69,7 @@ impl RecoverClusterCommand {
                 format_node_names(&voters)
             )));
         }
+        check_no_learner_has_leader(&node).await.map_err(|refused| CliError::Unsafe(refused.why().to_owned()))?;
         if !self.force {
             return Err(CliError::Unsafe(
                 "nothing was changed. If a majority of the voters can ever come back, start them instead, and nothing \

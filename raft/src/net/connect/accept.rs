@@ -5,9 +5,9 @@ use tokio::{net::TcpStream, time::timeout};
 use super::{
     duplicate_id::check_not_cloned_node,
     handshake::{
-        HANDSHAKE_TIMEOUT, HandshakeProofInputs, RemoteNode, check_hellos_compatible, is_same_cluster, make_hello,
-        receive_handshake_step, receive_hello, refuse_plain_if_tls_expected, remote_from_hello, send_handshake_step,
-        unexpected_handshake_error,
+        COMMAND_NODE_ID, HANDSHAKE_TIMEOUT, HandshakeProofInputs, RemoteNode, check_hellos_compatible, is_same_cluster,
+        make_hello, receive_handshake_step, receive_hello, refuse_plain_if_tls_expected, remote_from_hello,
+        send_handshake_step, unexpected_handshake_error,
     },
     recovered_cluster_notice,
 };
@@ -57,6 +57,11 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     let theirs = receive_hello(stream).await?;
     let mine = make_hello(local, theirs.lane, None)?;
     send_handshake_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
+    if theirs.node == COMMAND_NODE_ID {
+        let why = recovered_cluster_notice::command_refusal(local);
+        send_handshake_step(stream, &HandshakeStep::Refuse(why.clone())).await?;
+        return Err(Error::unavailable(why));
+    }
     let HandshakeStep::Proof(proof) = receive_handshake_step(stream).await? else {
         return Err(unexpected_handshake_error());
     };

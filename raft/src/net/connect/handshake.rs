@@ -32,7 +32,7 @@ use hmac::{Hmac, Mac};
 use sha2::Sha256;
 use tokio::{io::AsyncWriteExt, time::timeout};
 
-use super::recovered_cluster_notice;
+use super::recovered_cluster_notice::{self, REFUSAL_HAS_MAJORITY_SUFFIX};
 use crate::{
     disk::identity::{ClusterId, ProcessToken},
     error::{Error, Result},
@@ -55,6 +55,8 @@ use crate::{
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest frame that is accepted from an unauthenticated peer.
 const HELLO_BYTES_MAX: usize = 4096;
+/// Node id in the hello of a command, which proves nothing and gets no connection.
+pub(super) const COMMAND_NODE_ID: NodeId = 0;
 
 /// The node at the other end. Its claims are proved as far as knowing the secret proves them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -138,12 +140,26 @@ pub(crate) enum ListenerAtAddress {
 /// Exchanges hellos to find out who listens at an address, and disconnects. Nothing is proved, and the cluster's secret
 /// is not needed.
 pub(crate) async fn identify_listener_at_address(addr: &str) -> ListenerAtAddress {
+    greet_listener(addr).await.map_or_else(|other| other, |(node, _)| ListenerAtAddress::Node(node))
+}
+
+/// True if the node `id` listens at this address, and says that its cluster has a majority. Versions before level 20 do not say.
+pub(crate) async fn reports_majority(addr: &str, id: NodeId) -> bool {
+    let Ok((node, mut stream)) = greet_listener(addr).await else { return false };
+    // An earlier version would wait for a proof.
+    _ = stream.shutdown().await;
+    let refusal = timeout(HANDSHAKE_TIMEOUT, receive_handshake_step(&mut stream)).await;
+    node.node == id && matches!(refusal, Ok(Err(Error::Refused(why))) if why.ends_with(REFUSAL_HAS_MAJORITY_SUFFIX))
+}
+
+/// Exchanges hellos as a command. The error says what is at the address instead of a node.
+async fn greet_listener(addr: &str) -> std::result::Result<(RemoteNode, PeerStream), ListenerAtAddress> {
     resolver::wait_for_first_lookup(addr).await;
     let stream = match timeout(HANDSHAKE_TIMEOUT, resolver::connect(addr)).await {
         Ok(Ok(stream)) => stream,
-        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return ListenerAtAddress::Nobody,
-        Ok(Err(_)) | Err(_) if resolver::is_unresolved(addr) => return ListenerAtAddress::Unresolved,
-        Ok(Err(_)) | Err(_) => return ListenerAtAddress::Unreachable,
+        Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => return Err(ListenerAtAddress::Nobody),
+        Ok(Err(_)) | Err(_) if resolver::is_unresolved(addr) => return Err(ListenerAtAddress::Unresolved),
+        Ok(Err(_)) | Err(_) => return Err(ListenerAtAddress::Unreachable),
     };
     let exchange = timeout(HANDSHAKE_TIMEOUT, async {
         let mut stream = PeerStream::Plain(stream);
@@ -151,16 +167,16 @@ pub(crate) async fn identify_listener_at_address(addr: &str) -> ListenerAtAddres
         getrandom::fill(&mut nonce).map_err(Error::fatal)?;
         let (lane, name, levels) = (Lane::Call, "a command".to_owned(), level::KNOWN);
         let (cluster, wanted, level) = (None, None, None);
-        let mine = Hello { lane, cluster, settled: false, node: 0, name, wanted, levels, level, nonce };
+        let mine = Hello { lane, cluster, settled: false, node: COMMAND_NODE_ID, name, wanted, levels, level, nonce };
         PeerPreamble::send(&mut stream).await?;
         send_handshake_step(&mut stream, &HandshakeStep::Hello(mine)).await?;
         PeerPreamble::read(&mut stream).await?.check_version_overlap()?;
-        receive_hello(&mut stream).await.map(|theirs| remote_from_hello(theirs, lane))
+        receive_hello(&mut stream).await.map(|theirs| (remote_from_hello(theirs, lane), stream))
     });
     match exchange.await {
-        Ok(Ok(node)) => ListenerAtAddress::Node(node),
-        Ok(Err(_)) => ListenerAtAddress::Nobody,
-        Err(_) => ListenerAtAddress::Silent,
+        Ok(Ok(greeted)) => Ok(greeted),
+        Ok(Err(_)) => Err(ListenerAtAddress::Nobody),
+        Err(_) => Err(ListenerAtAddress::Silent),
     }
 }
 

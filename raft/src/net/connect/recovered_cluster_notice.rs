@@ -52,6 +52,12 @@ pub(super) fn explain_cluster_mismatch(local: &LocalNode, theirs: &Hello, why: &
     format!("{why}{}", if has_majority { REFUSAL_HAS_MAJORITY_SUFFIX } else { "" })
 }
 
+/// The refusal that follows this node's hello to a command. `moim node recover` learns from it that the cluster was not lost.
+pub(super) fn command_refusal(local: &LocalNode) -> String {
+    let has_majority = local.cluster_view().is_some_and(|view| view.has_quorum());
+    format!("a command is no node of a cluster{}", if has_majority { REFUSAL_HAS_MAJORITY_SUFFIX } else { "" })
+}
+
 /// Applies the table above on a node of the old cluster. Returns the reason for which the connection ends.
 pub(super) fn yield_to_successor_cluster(local: &LocalNode, successor: &Hello, is_alone: bool) -> Error {
     let old = local.cluster().unwrap_or_default();
