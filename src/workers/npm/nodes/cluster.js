@@ -1,4 +1,5 @@
-// Keeps one link to every node. It dials the configured addresses, and those that the nodes list.
+// Keeps one link to every node. It dials the configured addresses, and those that the nodes list. A configured name may
+// stand for several nodes.
 "use strict";
 
 const http = require("node:http");
@@ -6,7 +7,7 @@ const https = require("node:https");
 const { text } = require("node:stream/consumers");
 const { sleep, until } = require("../common/wait");
 const { Link } = require("./link");
-const { Resolver } = require("./resolver");
+const { Resolver, lookupReturning } = require("./resolver");
 
 /** @import { LinkListener, NodeStatus } from "./link" */
 /** @typedef {{ claim(node: string): boolean, onStatus(): void, onClose(): void }} ClusterObserver */
@@ -80,7 +81,10 @@ class Cluster {
   /** @param {ClusterObserver} observer */
   connect(observer) {
     this.#observer = observer;
-    for (const origin of this.#settings.nodes) void this.#maintain(origin);
+    for (const origin of this.#settings.nodes) {
+      void this.#maintain(origin);
+      void this.#searchAddresses(origin);
+    }
     return this.#untilLinked();
   }
 
@@ -94,7 +98,9 @@ class Cluster {
   update(link, status) {
     link.status = status;
     this.#nodes = status.nodes;
-    this.#listed = new Map(status.nodes.map((node) => [`${new URL(link.origin).protocol}//${node.address}`, node]));
+    // A live node comes last, because it may have taken over the address of a stopped one.
+    const nodes = [...status.nodes].sort((a, b) => Number(a.live) - Number(b.live));
+    this.#listed = new Map(nodes.map((node) => [`${new URL(link.origin).protocol}//${node.address}`, node]));
     for (const origin of this.#listed.keys()) void this.#maintain(origin);
     this.#observer.onStatus();
   }
@@ -124,8 +130,10 @@ class Cluster {
     this.#dialled.set(origin, undefined);
     let node;
     let failingSince;
+    let wasListed = false;
     while (!this.#isClosed && (this.#settings.nodes.includes(origin) || this.#listed.has(origin))) {
-      node = this.#listed.get(origin)?.id ?? node;
+      wasListed ||= this.#listed.has(origin);
+      node = this.#listed.get(origin)?.id ?? this.#nodeLinkedThrough(origin) ?? node;
       try {
         if (!this.#links.get(node)?.socket) {
           const lookup = await this.#resolver.resolve(origin, Boolean(this.#links.get(node)?.isPaused));
@@ -142,12 +150,47 @@ class Cluster {
           this.#links.size === 0
             ? ". To run the program without a node, as in a unit test, set MOIM_ENABLED=false"
             : "";
-        if (!this.#isClosed && performance.now() - failingSince > MISSING_NODE_MS)
+        const hasLeftCluster = wasListed && !this.#listed.has(origin) && this.bestConnected;
+        if (!this.#isClosed && !hasLeftCluster && performance.now() - failingSince > MISSING_NODE_MS)
           this.#settings.warn(`${error.message}. The worker keeps trying${advice}`);
       }
       await sleep(this.#links.get(node)?.isPaused ? RESUME_DELAY_MS : REDIAL_DELAY_MS, undefined, { ref: false });
     }
     this.#dialled.delete(origin);
+  }
+
+  /** @param {string} origin */
+  #nodeLinkedThrough(origin) {
+    return [...this.#links].find(([, link]) => link.origin === origin && link.socket)?.[0];
+  }
+
+  /**
+   * Dials each address of a name that has several, while a node lacks a link. The first one that accepts may be frozen
+   * or not in the cluster yet, and nodes that share one configuration advertise no address of their own.
+   * @param {string} origin
+   */
+  async #searchAddresses(origin) {
+    /** The node that was last reached at each address. @type {Map<string, string>} */
+    const nodeAt = new Map();
+    const pending = new Set();
+    const dialAt = async (/** @type {import("node:dns").LookupAddress} */ entry) => {
+      pending.add(entry.address);
+      try {
+        nodeAt.set(entry.address, this.#adopt(origin, await dial(origin, lookupReturning([entry]), this.#settings)));
+      } catch {
+        // `#maintain` reports the errors of the name, and of each listed node.
+      }
+      pending.delete(entry.address);
+    };
+    while (!this.#isClosed) {
+      await sleep(REDIAL_DELAY_MS, undefined, { ref: false });
+      if (this.bestConnected && this.liveNodesWithout((link) => link.socket).length === 0) continue;
+      const addresses = await this.#resolver.addressesOf(origin, true).catch(() => []);
+      if (!addresses) return;
+      if (this.#isClosed || addresses.length < 2) continue;
+      for (const entry of addresses)
+        if (!pending.has(entry.address) && !this.#links.get(nodeAt.get(entry.address))?.socket) void dialAt(entry);
+    }
   }
 
   /** @param {string} origin @param {Awaited<ReturnType<typeof dial>>} connection */

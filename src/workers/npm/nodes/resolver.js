@@ -52,6 +52,15 @@ class Resolver {
    * @returns {Promise<import("node:net").LookupFunction | undefined>}
    */
   async resolve(origin, isUrgent) {
+    const addresses = await this.addressesOf(origin, isUrgent);
+    return addresses && lookupReturning(addresses);
+  }
+
+  /**
+   * The addresses of an origin's name, or undefined if it has an IP address.
+   * @param {string} origin @param {boolean} isUrgent
+   */
+  async addressesOf(origin, isUrgent) {
     const host = new URL(origin).hostname.replace(/^\[|\]$/g, "");
     if (isIP(host)) return undefined;
     if (!this.#names.has(host)) this.#names.set(host, { failures: 0, dueAt: 0 });
@@ -65,8 +74,7 @@ class Resolver {
       throw new Error(`cannot reach ${origin}, because the DNS resolver has no address for it (${error}). ${ADVICE}`);
     if (name.failures > 0)
       this.#warn(`the DNS resolver has no address for ${host} (${error}), so the worker dials the last one`);
-    return (_, { all }, callback) =>
-      setImmediate(() => (all ? callback(null, addresses) : callback(null, addresses[0].address, addresses[0].family)));
+    return addresses;
   }
 
   /** Drops the look-ups that have not begun. */
@@ -97,6 +105,12 @@ class Resolver {
   }
 }
 
+/** @param {dns.LookupAddress[]} addresses @returns {import("node:net").LookupFunction} */
+function lookupReturning(addresses) {
+  return (_, { all }, callback) =>
+    setImmediate(() => (all ? callback(null, addresses) : callback(null, addresses[0].address, addresses[0].family)));
+}
+
 /** Resolves a name as `net.connect` does. @param {string} host @returns {Promise<dns.LookupAddress[]>} */
 function lookUpAll(host) {
   return new Promise((resolve, reject) => {
@@ -117,3 +131,4 @@ function backoffMs(tookMs, failures) {
 }
 
 exports.Resolver = Resolver;
+exports.lookupReturning = lookupReturning;
