@@ -80,8 +80,23 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: { type: RuntimeDefault }
-      # Two nodes on one machine would be lost together.
       topologySpreadConstraints:
+        # Two voters on one machine would be lost together, so a voter waits until a machine without one is available.
+        # With fewer than three machines, delete this first constraint.
+        - maxSkew: 1
+          minDomains: 3
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector: &voters
+            matchLabels: { app.kubernetes.io/name: moim }
+            matchExpressions:
+              - { key: apps.kubernetes.io/pod-index, operator: In, values: ["0", "1", "2"] }
+        # If every machine has a zone label, DoNotSchedule turns this preference into a rule.
+        - maxSkew: 1
+          topologyKey: topology.kubernetes.io/zone
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: *voters
+        # Further pods are learners, which may share a machine.
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: ScheduleAnyway

@@ -1,4 +1,4 @@
-// The real etcd, API server and controller manager, on the loopback interface of a sandbox.
+// The real etcd, API server, controller manager and scheduler, on the loopback interface of a sandbox.
 import { once } from "node:events";
 import { mkdirSync, readFileSync, writeFileSync } from "node:fs";
 import { request } from "node:https";
@@ -23,6 +23,9 @@ const CONTROLLERS = [
   "serviceaccount",
   "pvc-protection",
 ];
+
+/// The scheduler's checks of volumes are left out, because no claim is ever bound.
+const VOLUME_PLUGINS = ["VolumeBinding", "VolumeZone", "VolumeRestrictions", "NodeVolumeLimits"];
 
 export const KUBECONFIG = `${STATE}/kubeconfig`;
 export const NAMESPACE = "chat";
@@ -49,6 +52,26 @@ export async function api(method, path, body) {
 
 export const list = async (path) => (await api("GET", path)).items;
 
+/// Registers a machine that is ready for pods.
+export async function addMachine(name, zone) {
+  const labels = { "kubernetes.io/hostname": name, "topology.kubernetes.io/zone": zone };
+  const status = { capacity: { cpu: "16", memory: "64Gi", pods: "110" } };
+  await api("POST", "/api/v1/nodes", { metadata: { name, labels }, status });
+  // A new machine is tainted as not ready, and no controller removes that here.
+  await api("PATCH", `/api/v1/nodes/${name}`, { spec: { taints: null } });
+}
+
+function writeSchedulerSettings() {
+  const settings = {
+    apiVersion: "kubescheduler.config.k8s.io/v1",
+    kind: "KubeSchedulerConfiguration",
+    clientConnection: { kubeconfig: KUBECONFIG },
+    leaderElection: { leaderElect: false },
+    profiles: [{ plugins: { multiPoint: { disabled: VOLUME_PLUGINS.map((name) => ({ name })) } } }],
+  };
+  writeFileSync(`${STATE}/scheduler.json`, JSON.stringify(settings));
+}
+
 function writeCredentials() {
   mkdirSync(STATE);
   writeFileSync(`${STATE}/tokens.csv`, `${TOKEN},admin,1,system:masters\n`);
@@ -65,7 +88,7 @@ function writeCredentials() {
 }
 
 /// Starts the control plane with its logs in `folder`, and creates a namespace that admits only restricted pods.
-export async function startControlPlane({ folder, network, featureGates = "" }) {
+export async function startControlPlane({ folder, network, featureGates = "", hasScheduler = false }) {
   const start = (program, args) => spawnGuarded(program, args, { cwd: STATE, logFile: join(folder, `${program}.log`) });
   const patiently = { within: 300_000, every: 500 };
   const etcd = "http://127.0.0.1:2379";
@@ -102,6 +125,10 @@ export async function startControlPlane({ folder, network, featureGates = "" }) 
     "--secure-port=0",
     `--feature-gates=${featureGates}`,
   ]);
+  if (hasScheduler) {
+    writeSchedulerSettings();
+    start("kube-scheduler", ["--config=scheduler.json", "--secure-port=0"]);
+  }
   const labels = {
     "pod-security.kubernetes.io/enforce": "restricted",
     "pod-security.kubernetes.io/warn": "restricted",

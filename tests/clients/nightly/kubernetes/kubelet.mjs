@@ -1,8 +1,9 @@
-// Stand-in for the scheduler, and for the kubelets of three machines. It polls the API server, and runs each pod with a `PodWorker`.
+// Stand-in for the kubelets of three machines in three zones, and for the scheduler unless the real one runs. It polls the API
+// server, and runs each pod with a `PodWorker`.
 import { join } from "node:path";
 import { sleep } from "../../harness/wait.mjs";
 import { Container } from "./container.mjs";
-import { CORE, api, list } from "./control_plane.mjs";
+import { CORE, addMachine, api, list } from "./control_plane.mjs";
 import { PodWorker } from "./pod_worker.mjs";
 import { DnsCache, ServiceProxy, readyEndpoints } from "./services.mjs";
 
@@ -15,10 +16,11 @@ export class Kubelet {
   mayStart = () => true;
   #proxy = new ServiceProxy();
   #workers = new Map();
+  #started = new Set();
 
   /// `images` maps tags to binaries, and any other tag means `latest`. The pods' logs go into `folder`.
-  constructor({ folder, network, images }) {
-    Object.assign(this, { folder, network, images });
+  constructor({ folder, network, images, hasScheduler }) {
+    Object.assign(this, { folder, network, images, hasScheduler });
   }
 
   get pods() {
@@ -31,7 +33,7 @@ export class Kubelet {
 
   /// Runs until the sandbox ends.
   async run() {
-    for (const name of MACHINES) await api("POST", "/api/v1/nodes", { metadata: { name } });
+    for (const [index, name] of MACHINES.entries()) await addMachine(name, `zone-${index}`);
     await this.#proxy.start();
     for (;;) {
       for (const pod of await list(`${CORE}/pods`)) await this.#sync(pod);
@@ -42,7 +44,8 @@ export class Kubelet {
   }
 
   async #sync(pod) {
-    if (!pod.spec.nodeName) await this.#schedule(pod);
+    if (!pod.spec.nodeName && !this.hasScheduler) await this.#schedule(pod);
+    if (pod.spec.nodeName && !this.#started.has(pod.metadata.uid)) await this.#start(pod);
     const worker = this.#workers.get(pod.metadata.uid);
     if (!worker) return;
     const exists = await worker.sync(pod, { mayStart: this.mayStart(worker) });
@@ -50,9 +53,16 @@ export class Kubelet {
   }
 
   async #schedule(pod) {
-    const { name, uid, labels } = pod.metadata;
+    const { name, labels } = pod.metadata;
     const machine = Number(labels["apps.kubernetes.io/pod-index"] ?? 0) % MACHINES.length;
     await api("POST", `${CORE}/pods/${name}/binding`, { metadata: { name }, target: { name: MACHINES[machine] } });
+    pod.spec.nodeName = MACHINES[machine];
+  }
+
+  async #start(pod) {
+    const { name, uid } = pod.metadata;
+    const machine = MACHINES.indexOf(pod.spec.nodeName);
+    this.#started.add(uid);
     const container = new Container(pod, {
       link: await this.network.attach(),
       logFile: join(this.folder, `${name}.log`),

@@ -1,6 +1,6 @@
 // The files for Kubernetes on a real control plane, with real nodes and stock clients. scripts/nightly.sh fetches the programs.
 //
-// The stand-ins leave out resources, topology and lost machines; the built image, seccomp, real disks and updates of mounted Secrets;
+// The stand-ins leave out resources, the zones of volumes and lost machines; the built image, seccomp, real disks and updates of mounted Secrets;
 // an Ingress and DNS TTLs (a scenario freezes a cache instead); and `kubectl logs` and `port-forward`.
 //
 // A failed scenario keeps `trial.log`, which lists the commands and each pod's state changes. To run one from the repository root:
@@ -18,7 +18,17 @@ import { skipWithoutRelease, unpack } from "../../harness/releases.mjs";
 import { runInSandbox } from "../../hosts/sandbox.mjs";
 import { RELEASE, SCENARIOS } from "./scenarios.mjs";
 
-const PROGRAMS = ["etcd", "kube-apiserver", "kube-controller-manager", "kubectl", "unshare", "nsenter", "ip", "git"];
+const PROGRAMS = [
+  "etcd",
+  "kube-apiserver",
+  "kube-controller-manager",
+  "kube-scheduler",
+  "kubectl",
+  "unshare",
+  "nsenter",
+  "ip",
+  "git",
+];
 const skip = process.getuid() === 0 ? skipWithout(...PROGRAMS) : "needs root";
 
 // The manifest's times are not shortened, so a scenario mostly waits, and several fit on two cores with a release build.

@@ -4,6 +4,7 @@ import { fileURLToPath } from "node:url";
 import { codeTitled } from "../../harness/manual.mjs";
 import { run } from "../../hosts/command.mjs";
 import { connect, everyoneIsServed, finishChat, startChat, startVisitors } from "./clients.mjs";
+import { NAMESPACE, addMachine, list } from "./control_plane.mjs";
 import {
   addArgument,
   editManifest,
@@ -237,10 +238,50 @@ async function scale(kubelet) {
   const chat = await installAndChat();
   for (const replicas of [5, 3]) await shell(`kubectl scale statefulset/moim --replicas=${replicas}`).then(allReady);
   await rollOut(kubelet, RESTART);
-  await assert.rejects(moim("status --check-all"), /moim-3/);
+  await until("stopped learners pass the check", () => moim("status --check-all").then(() => true));
   for (const name of ["moim-3", "moim-4"]) await moim(`node remove ${name}`);
   await clusterIsHealthy();
   return finishChat(chat);
+}
+
+/// The machines of the three voters, once each has one.
+function votersMachines(namespace = NAMESPACE) {
+  return until("all voters are scheduled", async () => {
+    const voters = (await list(`/api/v1/namespaces/${namespace}/pods`)).filter(({ metadata }) =>
+      /^moim-[012]$/.test(metadata.name),
+    );
+    const machines = voters.flatMap(({ spec }) => spec.nodeName ?? []);
+    return machines.length === 3 && machines;
+  });
+}
+
+async function spreadVoters(kubelet) {
+  const assertSeparate = (places) => assert.equal(new Set(places).size, 3, `the voters are on ${places}`);
+  const chat = await installAndChat();
+  const machines = await votersMachines();
+  assertSeparate(machines);
+
+  await shell(`kubectl drain ${machines[0]}`);
+  const { status } = await until("the scheduler has decided on the evicted voter", async () => {
+    const pods = await list(`/api/v1/namespaces/${NAMESPACE}/pods`);
+    const pod = pods.find(({ metadata }) => metadata.name === "moim-0");
+    return pod.status.conditions.find(({ type }) => type === "PodScheduled");
+  });
+  assert.equal(status, "False", "the voter waits for its machine");
+  await shell(`kubectl uncordon ${machines[0]}`).then(allAvailable);
+
+  await shell("kubectl scale statefulset/moim --replicas=4").then(allReady);
+  await rollOut(kubelet, RESTART);
+  assertSeparate(await votersMachines());
+  const figures = await finishChat(chat);
+
+  // The kubelet runs no pods of other namespaces. By chance, about one install in three would use all zones.
+  for (const zone of [0, 1, 2]) for (const rack of "ab") await addMachine(`machine-${zone}${rack}`, `zone-${zone}`);
+  for (let nth = 0; nth < 8; nth++) {
+    await shell(`kubectl create namespace zones-${nth} && ${APPLY} --namespace zones-${nth}`);
+    assertSeparate((await votersMachines(`zones-${nth}`)).map((machine) => machine.match(/\d/)[0]));
+  }
+  return figures;
 }
 
 async function losePods(kubelet) {
@@ -309,6 +350,10 @@ async function validate() {
 /// `run` gets the kubelet, and may return figures for the report. The longest scenarios come first.
 export const SCENARIOS = {
   "a changed setting reaches every pod, and can be undone": { run: changeSetting },
+  "the real scheduler keeps voters on separate machines and in separate zones": {
+    run: spreadVoters,
+    hasScheduler: true,
+  },
   "a wrong issuer stops at two pods of a quiet cluster": { run: badDeploy(wrongIssuer, { hasVisitors: false }) },
   "a mistyped path stops at two pods of a quiet cluster": { run: badDeploy(wrongPath, { hasVisitors: false }) },
   "a wrong issuer stops at one pod": { run: badDeploy(wrongIssuer, { hasVisitors: true }) },

@@ -12,9 +12,10 @@ export async function runTrial({ folder, scenario: name, images }) {
   await run("mount", ["-t", "tmpfs", "tmpfs", "/run"]);
   const network = new Network(scenario.family);
   await network.start();
-  await startControlPlane({ folder, network, featureGates: scenario.featureGates });
+  const { featureGates, hasScheduler } = scenario;
+  await startControlPlane({ folder, network, featureGates, hasScheduler });
   prepareShell(images.latest);
-  const kubelet = new Kubelet({ folder, network, images });
+  const kubelet = new Kubelet({ folder, network, images, hasScheduler });
   try {
     return { failures: [], figures: await Promise.race([kubelet.run(), scenario.run(kubelet)]) };
   } catch (error) {
