@@ -17,6 +17,14 @@ groups:
         annotations:
           summary: The moim node {{ $labels.instance }} is not responding
           description: A three-node cluster tolerates one failure. Bring the node back or replace it before another one fails.
+      # The nodes count their voters themselves, so this also fires if service discovery has dropped the dead target.
+      - alert: MoimVoterMissing
+        expr: min by (job) ((moim_raft_voters > 0) - moim_raft_live_voters) > 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: moim is missing {{ $value }} of its voters
+          description: Another failure may end the quorum, however many learners run. "moim status" says which voter to start or replace.
       - alert: MoimNodeNotReady
         expr: moim_ready == 0
         for: 5m

@@ -94,6 +94,7 @@ pub struct Metrics {
     pub outcomes: OutcomeCounters,
     pub backend: BackendMetrics,
     pub(crate) failing_names: IntGauge,
+    pub(crate) live_voters: IntGauge,
     pub(crate) handshakes_shed: IntCounter,
     pub(crate) malformed_packets: IntCounter,
     reconnect_gap: HistogramVec,
@@ -206,6 +207,7 @@ impl Default for Metrics {
             limit_hits,
             outcomes,
             backend: BackendMetrics::new(&factory),
+            live_voters: factory.gauge("moim_raft_live_voters", "Voters that are up and respond to this node."),
             failing_names: factory
                 .gauge("moim_name_lookups_failing", "Host names whose DNS lookups are slow or failing."),
             reconnect_gap: gap,

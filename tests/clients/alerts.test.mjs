@@ -35,6 +35,10 @@ const backlog = (age, bytes) => ({
   moim_webhook_backlog_limit_bytes: always(100),
 });
 const workers = (ready, others) => ({ "moim_workers phase=ready": ready, ...others });
+const voters = (instance, all, live) => ({
+  [`moim_raft_voters instance=${instance}`]: always(all),
+  [`moim_raft_live_voters instance=${instance}`]: live,
+});
 const BESIDE_TWO_WORKERS = { moim_ready: always(1), "moim_workers phase=ready instance=b": always(2) };
 /// The cases of an alert that depends on one series.
 const onSeries = (series, fires, quiet) => ({ fires: [{ [series]: fires }], quiet: [{ [series]: quiet }] });
@@ -66,6 +70,10 @@ const CASES = {
     quiet: [{ moim_raft_leader: briefly(0, 1) }],
   },
   MoimNodeDown: onSeries("up", always(0), briefly(0, 1)),
+  MoimVoterMissing: {
+    fires: [voters("a", 3, always(2)), { ...voters("a", 3, always(2)), ...voters("joining", 0, always(0)) }],
+    quiet: [voters("a", 3, briefly(2, 3)), { ...voters("a", 3, always(3)), ...voters("cut-off", 3, always(0)) }],
+  },
   MoimNodeNotReady: onSeries("moim_ready", always(0), briefly(0, 1)),
   MoimNodeHasProblem: onSeries("moim_problem kind=keys", always(1), briefly(1, 0)),
   MoimNodeStalled: onSeries("moim_stall_seconds cause=disk", always(3), briefly(3, 0)),

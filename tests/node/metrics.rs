@@ -38,6 +38,8 @@ const EXPECTED_METRIC_TYPES: [(&str, &str); 30] = [
     ("moim_bus_frames_dropped_total", "counter"),
     ("moim_raft_term", "gauge"),
     ("moim_raft_leader", "gauge"),
+    ("moim_raft_voters", "gauge"),
+    ("moim_raft_live_voters", "gauge"),
     ("moim_raft_committed_index", "gauge"),
     ("moim_raft_applied_index", "gauge"),
     ("moim_raft_lag_entries", "gauge"),

@@ -7,5 +7,6 @@ pub mod deploy_summary;
 pub mod status;
 #[doc(hidden)]
 pub mod status_types;
+mod voter_warnings;
 mod worker_metrics;
 mod worker_warnings;

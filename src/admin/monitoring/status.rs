@@ -16,6 +16,7 @@ use super::{
     chat_summary::ChatSummary,
     deploy_summary::DeploySummary,
     status_types::{ClusterStatus, DivergedStatus, DrainHolder, LastBackupStatus, NodeStart, NodeStatus, StallStatus},
+    voter_warnings::add_voter_warnings,
     worker_metrics::encode_worker_metrics,
     worker_warnings::add_worker_warnings,
 };
@@ -73,6 +74,7 @@ pub async fn cluster_status(
             add_starts(node, &read.node.store, now);
             warn_of_crash_loops(node, &starts);
         }
+        add_voter_warnings(&mut cluster.nodes);
         add_worker_warnings(&mut cluster.nodes);
         ClusterStatus { deploy, chat, last_backup, not_member, ..cluster }
     })
@@ -249,8 +251,10 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     // The periodic report begins only when the node has started.
     let (outbox, age) = node.webhook_backlog();
     node.sessions.metrics.backend.record_backlog(&outbox, age, 0);
+    let status = node.store.status();
+    node.sessions.metrics.live_voters.set(count_live_voters(&node.store, &status) as i64);
     let mut text = node.sessions.metrics.encode_text(&GaugeValues {
-        status: node.store.status(),
+        status,
         stall: node.store.progress().stall,
         sockets: node.sessions.clients.seat_count(),
         ready: node.health.check_ready().is_ok(),
@@ -264,6 +268,12 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
     });
     text.extend(node.workers.status().map(|workers| encode_worker_metrics(&workers)));
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
+}
+
+/// Counts the voters that respond to this node and were not declared down. The declaration alone needs a quorum.
+fn count_live_voters(store: &Store, status: &StoreStatus) -> usize {
+    let responding = status.voters.iter().filter(|id| **id == status.node || store.responds(**id));
+    responding.filter(|id| store.read(|state| state.node(**id)).is_some_and(|node| node.live)).count()
 }
 
 /// `GET /livez`

@@ -74,6 +74,7 @@ pub(super) struct Gauges {
     diverged: IntGauge,
     term: IntGauge,
     leader: IntGauge,
+    voters: IntGauge,
     committed: IntGauge,
     applied: IntGauge,
     lag: IntGauge,
@@ -127,6 +128,7 @@ impl Gauges {
             ready: factory.gauge("moim_ready", "1 while /readyz succeeds, otherwise 0."),
             term: factory.gauge("moim_raft_term", "Current Raft term."),
             leader: factory.gauge("moim_raft_leader", "1 on the leader."),
+            voters: factory.gauge("moim_raft_voters", "Voters in the cluster; 0 until the node has joined."),
             committed: factory.gauge("moim_raft_committed_index", "Last log index known to be committed."),
             applied: factory.gauge("moim_raft_applied_index", "Last log index applied."),
             lag: factory.gauge("moim_raft_lag_entries", "Entries committed but not yet applied."),
@@ -187,6 +189,7 @@ impl Gauges {
         set(&self.ready, u64::from(*ready));
         set(&self.term, status.term);
         set(&self.leader, u64::from(health::recently_seen_leader(status) == Some(status.node)));
+        set(&self.voters, status.voters.len() as u64);
         set(&self.committed, status.committed);
         set(&self.applied, status.applied);
         set(&self.lag, status.committed.saturating_sub(status.applied));
