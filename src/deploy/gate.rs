@@ -143,6 +143,7 @@ impl Gate {
 
     /// Judges the status `now`. `at` is the time since any fixed moment.
     pub fn judge(&mut self, now: &Cluster, step: Step, at: Duration) -> Decision {
+        let now = &self.without_down_learners(now, step);
         self.history.observe(now);
         let mut objections = match &self.only_node {
             // The node itself refuses an upgrade that the cluster cannot afford.
@@ -177,5 +178,15 @@ impl Gate {
                 may_be_intended: stopping.iter().all(|objection| objection.kind == ObjectionKind::Refusal),
             },
         }
+    }
+
+    /// Leaves out the learners that are down, unless this deploy may be the cause.
+    fn without_down_learners(&mut self, now: &Cluster, step: Step) -> Cluster {
+        let is_ignored = |node: &Member| node.is_down_learner() && !self.history.is_touched(node, step);
+        let (ignored, nodes): (Vec<_>, Vec<_>) = now.nodes.iter().cloned().partition(is_ignored);
+        for node in ignored {
+            self.history.forget(&node.id);
+        }
+        Cluster { nodes }
     }
 }

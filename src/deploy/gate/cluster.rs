@@ -55,6 +55,11 @@ impl Member {
         matches!(self.condition, Condition::Operational | Condition::Behind)
     }
 
+    /// True for a learner that the cluster has declared down. It has neither a vote nor clients.
+    pub fn is_down_learner(&self) -> bool {
+        !self.is_voter && self.condition == Condition::Down
+    }
+
     /// True if the node would serve a client that another one has refused.
     pub fn is_serving(&self) -> bool {
         self.is_operational() && self.service.as_ref().is_none_or(ServiceStatus::can_admit)

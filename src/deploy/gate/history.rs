@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::cluster::{Cluster, Member};
+use super::{
+    Step,
+    cluster::{Cluster, Member},
+};
 
 pub struct History {
     /// The cluster at the beginning.
@@ -14,7 +17,10 @@ pub struct History {
 }
 
 impl History {
-    pub fn new(before: Option<Cluster>) -> Self {
+    pub fn new(mut before: Option<Cluster>) -> Self {
+        if let Some(before) = &mut before {
+            before.nodes.retain(|node| !node.is_down_learner());
+        }
         let nodes = before.iter().flat_map(|before| &before.nodes);
         let old_processes = nodes.map(|node| (node.id.clone(), node.clone())).collect();
         Self { before, old_processes, restarted: BTreeMap::new() }
@@ -27,6 +33,14 @@ impl History {
             if let Some(old) = self.old_processes.get_mut(&node.id).filter(is_newer) {
                 old.clone_from(node);
             }
+        }
+    }
+
+    /// Forgets a node that takes no further part in the deploy. If it returns, it counts as a new one.
+    pub fn forget(&mut self, id: &str) {
+        self.old_processes.remove(id);
+        if let Some(before) = &mut self.before {
+            before.nodes.retain(|node| node.id != id);
         }
     }
 
@@ -57,6 +71,11 @@ impl History {
 
     pub fn is_restarted(&self, node: &Member) -> bool {
         self.restarted.contains_key(&node.id)
+    }
+
+    /// True if the deploy has restarted the node, or is about to.
+    pub fn is_touched(&self, node: &Member, step: Step) -> bool {
+        self.is_restarted(node) || step.node == Some(&node.id)
     }
 
     /// The incarnation that a node has unless it has started again without the deploy.

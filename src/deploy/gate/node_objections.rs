@@ -15,6 +15,8 @@ use crate::observe::service::{ServiceProblem, problem_kind};
 const TRANSIENT_GRACE: Duration = Duration::from_secs(10);
 /// Grace period of a node that the cluster has declared down. The responding node may not know of its return yet.
 const DOWN_GRACE: Duration = Duration::from_millis(500);
+/// Time for which a deploy waits for a learner that does not respond, before it continues without it.
+const SILENT_LEARNER_GRACE: Duration = Duration::from_secs(1);
 /// Grace period of a problem that the next request may end.
 const PROBLEM_GRACE: Duration = Duration::from_secs(2);
 /// Grace period of a problem that only the node's own retry ends. It covers the first fetch of keys.
@@ -22,7 +24,7 @@ const RETRIED_PROBLEM_GRACE: Duration = Duration::from_secs(6);
 
 pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
     let mut found: Vec<_> = now.nodes.iter().flat_map(|node| find_for_node(history, now, &node.id, step)).collect();
-    for gone in history.nodes_at_beginning().iter().filter(|node| now.node_by_id(&node.id).is_none()) {
+    for gone in history.nodes_at_beginning().iter().filter(|node| node.is_voter && now.node_by_id(&node.id).is_none()) {
         found.push(fault(gone, "gone", format!("{} has left the cluster", gone.name), TRANSIENT_GRACE));
     }
     if !now.nodes.iter().any(|node| node.is_leader) {
@@ -40,7 +42,11 @@ pub fn find_for_node(history: &History, now: &Cluster, id: &str, step: Step) -> 
         let grace = if is_retried { RETRIED_PROBLEM_GRACE } else { PROBLEM_GRACE };
         fault(node, kind, format!("{}: {why}", node.name), grace)
     });
-    unplanned_restart(history, node).into_iter().chain(unavailability(now, node, step)).chain(problems).collect()
+    unplanned_restart(history, node)
+        .into_iter()
+        .chain(unavailability(history, now, node, step))
+        .chain(problems)
+        .collect()
 }
 
 fn fault(node: &Member, topic: &str, why: String, grace: Duration) -> Objection {
@@ -53,7 +59,7 @@ fn unplanned_restart(history: &History, node: &Member) -> Option<Objection> {
 }
 
 /// Objects to a node that could not take over the work of the next one.
-fn unavailability(now: &Cluster, node: &Member, step: Step) -> Option<Objection> {
+fn unavailability(history: &History, now: &Cluster, node: &Member, step: Step) -> Option<Objection> {
     let name = &node.name;
     let is_drained = matches!(step.phase, Phase::Draining | Phase::BeforeStop) && step.node == Some(&node.id);
     let why = match &node.condition {
@@ -74,6 +80,9 @@ fn unavailability(now: &Cluster, node: &Member, step: Step) -> Option<Objection>
     };
     Some(match node.condition {
         Condition::Down => fault(node, "down", why, DOWN_GRACE),
+        Condition::Unresponsive if !node.is_voter && !history.is_touched(node, step) => {
+            Objection { kind: ObjectionKind::Doubt, ..fault(node, "silent", why, SILENT_LEARNER_GRACE) }
+        }
         _ => fault(node, "unavailable", why, TRANSIENT_GRACE),
     })
 }
