@@ -3,7 +3,7 @@
 
 mod connector;
 
-use std::{error::Error, fmt, io, iter, time::Duration};
+use std::{error::Error, fmt, io, iter, net::IpAddr, time::Duration};
 
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header, uri::Scheme};
@@ -53,7 +53,12 @@ impl HttpClient {
     /// # Errors
     /// If `uri` is an `https://` address and there are no certificates.
     pub fn without_proxy(uri: &Uri, tls: Option<ClientConfig>) -> Result<Self, String> {
-        Ok(Self::with_proxy(tls.map_or_else(|| system_tls_config(uri), Ok)?, None))
+        Self::for_ip(uri, None, tls)
+    }
+
+    /// Like [`HttpClient::without_proxy`], but dials `ip` if that is given. TLS still verifies the host of `uri`.
+    pub(crate) fn for_ip(uri: &Uri, ip: Option<IpAddr>, tls: Option<ClientConfig>) -> Result<Self, String> {
+        Ok(Self::new(tls.map_or_else(|| system_tls_config(uri), Ok)?, TcpConnector { ip }, None))
     }
 
     /// Makes a client with the certificates and the proxy of this machine.
@@ -65,21 +70,21 @@ impl HttpClient {
         let proxy = proxy.and_then(|proxy| proxy.intercept(uri));
         let dialed = proxy.as_ref().map_or(uri, |proxy| proxy.uri()).host().map(resolver::host);
         let tunnel = proxy.map(|proxy| {
-            let tunnel = Tunnel::new(proxy.uri().clone(), TcpConnector);
+            let tunnel = Tunnel::new(proxy.uri().clone(), TcpConnector::default());
             match proxy.basic_auth() {
                 Some(login) => tunnel.with_auth(login.clone()),
                 None => tunnel,
             }
         });
-        Ok(Self { host: dialed, ..Self::with_proxy(system_tls_config(uri)?, tunnel) })
+        Ok(Self { host: dialed, ..Self::new(system_tls_config(uri)?, TcpConnector::default(), tunnel) })
     }
 
-    fn with_proxy(tls: ClientConfig, tunnel: Option<Tunnel<TcpConnector>>) -> Self {
+    fn new(tls: ClientConfig, direct: TcpConnector, tunnel: Option<Tunnel<TcpConnector>>) -> Self {
         let mut builder = Client::builder(TokioExecutor::new());
         builder.pool_timer(TokioTimer::new()).pool_idle_timeout(HTTP_POOL_IDLE_TIMEOUT);
         let connector = || HttpsConnectorBuilder::new().with_tls_config(tls.clone()).https_or_http().enable_http1();
         Self {
-            direct: builder.build(connector().wrap_connector(TcpConnector)),
+            direct: builder.build(connector().wrap_connector(direct)),
             proxied: tunnel.map(|tunnel| builder.build(connector().wrap_connector(tunnel))),
             host: None,
         }

@@ -21,13 +21,15 @@ pub use self::{
     cluster_poller::{ClusterPoller, STATUS_POLL_INTERVAL},
     cluster_status::{
         CAUGHT_UP_LAG_ENTRIES_MAX, ClusterStatus, NO_LEADER_TABLE_NOTE, NodeStatus, UpgradeClientImpact,
-        describe_upgrade_outcome, no_quorum_reason, node_readiness,
+        describe_upgrade_outcome, is_stopped_learner, no_quorum_reason, node_readiness,
     },
 };
 use super::{
     CliError,
     http_request::{
-        DownloadTimeouts, HttpRequestOptions, download_body, fetch_http_response, fetch_http_with_options,
+        DownloadTimeouts, HttpRequestOptions, download_body,
+        endpoint::{Endpoint, Failover},
+        fetch_http_with_options,
         server_sent_events::{self, ServerSentEvent},
         start_download,
     },
@@ -57,23 +59,23 @@ const NEEDS_RESTART_ERROR_CODE: &str = "needs_restart";
 /// Client of a cluster's admin ports: the addresses of its nodes, and the token.
 #[derive(Clone)]
 pub struct AdminClient {
-    addresses: Vec<String>,
+    addresses: Vec<Endpoint>,
     /// Value of the `Authorization` header.
     authorization: Option<HeaderValue>,
 }
 
 /// The response of one node.
-struct AdminResponse<'a> {
+struct AdminResponse {
     status: StatusCode,
     body: Bytes,
     /// Address of the node that has responded.
-    address: &'a str,
+    address: Endpoint,
 }
 
 /// Formats the addresses as another command takes them after `--admin`.
 impl fmt::Display for AdminClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.addresses.join(","))
+        f.write_str(&self.given_addresses().collect::<Vec<_>>().join(","))
     }
 }
 
@@ -85,28 +87,39 @@ impl AdminClient {
 
     /// Returns a client for nodes that require no token.
     pub fn for_addresses(addresses: Vec<String>) -> Self {
-        Self { addresses, authorization: None }
+        Self::new(&addresses, None)
+    }
+
+    fn new(addresses: &[String], authorization: Option<HeaderValue>) -> Self {
+        Self { addresses: addresses.iter().map(|address| address.as_str().into()).collect(), authorization }
     }
 
     /// Returns a client with the same token for one address.
-    pub fn at_address(&self, address: &str) -> Self {
-        Self { addresses: vec![address.to_owned()], authorization: self.authorization.clone() }
+    pub fn at_address(&self, address: &Endpoint) -> Self {
+        Self { addresses: vec![address.clone()], authorization: self.authorization.clone() }
+    }
+
+    fn given_addresses(&self) -> impl Iterator<Item = &str> {
+        self.addresses.iter().map(|endpoint| endpoint.address.as_str())
     }
 
     /// Scheme for the addresses that nodes report, which are host and port only. If one given address uses TLS, the
     /// others are assumed to use it too.
     fn url_scheme(&self) -> &'static str {
-        if self.addresses.iter().any(|address| address.starts_with("https://")) { "https://" } else { "" }
+        if self.given_addresses().any(|address| address.starts_with("https://")) { "https://" } else { "" }
     }
 
-    /// True if the client has only one address, so a response can only come from there.
-    pub fn has_one_address(&self) -> bool {
-        self.addresses.len() == 1
+    /// True if a response can come from only one node. That node may have both an IPv4 and an IPv6 address.
+    pub async fn leads_to_one_node(&self) -> bool {
+        let [only] = &self.addresses[..] else { return false };
+        let ips = only.resolve().await.into_iter().filter_map(|endpoint| endpoint.ip);
+        let (v4, v6): (Vec<_>, Vec<_>) = ips.partition(|ip| ip.is_ipv4());
+        v4.len() <= 1 && v6.len() <= 1
     }
 
     /// True if each address of the client is among these.
     pub fn has_only_addresses_of(&self, cluster: &[String]) -> bool {
-        self.addresses.iter().all(|address| cluster.contains(address))
+        self.addresses.iter().all(|endpoint| cluster.contains(&endpoint.address))
     }
 
     pub async fn cluster_status(&self) -> Result<ClusterStatus, CliError> {
@@ -114,12 +127,14 @@ impl AdminClient {
     }
 
     /// Reads the status from the first member of a cluster, or else from the first node that responds.
-    pub async fn status_and_responder<T: DeserializeOwned>(&self) -> Result<(T, &str), CliError> {
+    pub async fn status_and_responder<T: DeserializeOwned>(&self) -> Result<(T, Endpoint), CliError> {
         let first = self.request(Method::GET, STATUS_PATH).await?;
-        let responder = first.address;
+        let responder = first.address.clone();
         if is_status_of_non_member(&first.body) {
-            for address in self.addresses.iter().skip_while(|address| *address != responder).skip(1) {
-                if let Ok(response) = self.at_address(address).request(Method::GET, STATUS_PATH).await
+            let mut nodes = Failover::new(&self.addresses[self.position_of(&responder)..], ADMIN_REQUEST_TIMEOUT);
+            while let Some(address) = nodes.next(&mut Vec::new()).await {
+                if address != responder
+                    && let Ok(response) = self.at_address(&address).request(Method::GET, STATUS_PATH).await
                     && response.status == StatusCode::OK
                     && !is_status_of_non_member(&response.body)
                 {
@@ -128,6 +143,11 @@ impl AdminClient {
             }
         }
         Ok((Self::read_json_response(STATUS_PATH, first)?, responder))
+    }
+
+    /// Index of the address through which a node has responded.
+    fn position_of(&self, responder: &Endpoint) -> usize {
+        self.given_addresses().position(|address| address == responder.address).unwrap_or_default()
     }
 
     /// Reads JSON from the first node that serves the request.
@@ -154,7 +174,7 @@ impl AdminClient {
 
     fn read_json_response<T: DeserializeOwned>(
         path: &str,
-        AdminResponse { status, body, address }: AdminResponse<'_>,
+        AdminResponse { status, body, address }: AdminResponse,
     ) -> Result<T, CliError> {
         if !status.is_success() {
             return Err(CliError::failed(format!(
@@ -191,7 +211,7 @@ impl AdminClient {
     /// Sends a deletion that a node makes in many steps. It goes to a node that has just responded, because a frozen one
     /// would cost the long timeout.
     pub async fn delete_in_steps<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
-        let node = self.at_address(self.status_and_responder::<ClusterStatus>().await?.1);
+        let node = self.at_address(&self.status_and_responder::<ClusterStatus>().await?.1);
         let response = node.send_with_failover(Method::DELETE, path, Bytes::new(), DELETION_TIMEOUT).await;
         match response {
             Ok(AdminResponse { status: status @ StatusCode::SERVICE_UNAVAILABLE, body, .. }) => {
@@ -253,10 +273,9 @@ impl AdminClient {
             let response = self.send_with_failover(method.clone(), path, body.clone(), MEMBERSHIP_CHANGE_TIMEOUT).await;
             let is_transient =
                 matches!(response, Err(_) | Ok(AdminResponse { status: StatusCode::SERVICE_UNAVAILABLE, .. }));
-            let responder =
-                response.as_ref().ok().and_then(|response| self.addresses.iter().position(|it| it == response.address));
+            let responder = response.as_ref().map_or(0, |response| self.position_of(&response.address));
             let result = response.and_then(|response| Self::read_change_response(&method, path, response));
-            self.addresses.rotate_left(responder.unwrap_or_default() + usize::from(is_transient));
+            self.addresses.rotate_left(responder + usize::from(is_transient));
             if !is_transient || tokio::time::Instant::now() >= deadline {
                 return result;
             }
@@ -267,7 +286,7 @@ impl AdminClient {
     fn read_change_response<T: DeserializeOwned>(
         method: &Method,
         path: &str,
-        AdminResponse { status, body, address }: AdminResponse<'_>,
+        AdminResponse { status, body, address }: AdminResponse,
     ) -> Result<T, CliError> {
         if status == StatusCode::NOT_FOUND {
             return Err(CliError::Usage(
@@ -280,7 +299,7 @@ impl AdminClient {
         })
     }
 
-    async fn request(&self, method: Method, path: &str) -> Result<AdminResponse<'_>, CliError> {
+    async fn request(&self, method: Method, path: &str) -> Result<AdminResponse, CliError> {
         self.send_with_failover(method, path, Bytes::new(), ADMIN_REQUEST_TIMEOUT).await
     }
 
@@ -292,11 +311,12 @@ impl AdminClient {
         path: &str,
         body: Bytes,
         timeout: Duration,
-    ) -> Result<AdminResponse<'_>, CliError> {
+    ) -> Result<AdminResponse, CliError> {
         let (mut tried, mut has_response) = (Vec::new(), false);
         let extra = HttpRequestOptions { body, authorization: self.authorization.clone() };
-        for address in &self.addresses {
-            match fetch_http_with_options(method.clone(), address, path, extra.clone(), timeout).await {
+        let mut nodes = Failover::new(&self.addresses, ADMIN_REQUEST_TIMEOUT);
+        while let Some(address) = nodes.next(&mut tried).await {
+            match fetch_http_with_options(method.clone(), &address, path, extra.clone(), timeout).await {
                 Ok((status, body)) if may_fail_over(&method, status, &body) => {
                     has_response = true;
                     tried.push(format!(
@@ -323,27 +343,34 @@ impl AdminClient {
     ) -> Result<usize, CliError> {
         let (mut tried, mut has_response) = (Vec::new(), false);
         for number in (first..).take(self.addresses.len()) {
-            let (address, path) = (&self.addresses[number % self.addresses.len()], format!("{path}&after={last_id}"));
-            let on_event = |event: &ServerSentEvent| {
-                if !event.id.is_empty() {
-                    last_id.clone_from(&event.id);
+            let index = number % self.addresses.len();
+            let mut nodes = Failover::new(&self.addresses[index..=index], ADMIN_REQUEST_TIMEOUT);
+            while let Some(address) = nodes.next(&mut tried).await {
+                let path = format!("{path}&after={last_id}");
+                let on_event = |event: &ServerSentEvent| {
+                    if !event.id.is_empty() {
+                        last_id.clone_from(&event.id);
+                    }
+                    on_event(event);
+                };
+                let read = async {
+                    match start_download(&address, &path, self.authorization.clone(), EVENT_STREAM_HEAD_TIMEOUT).await?
+                    {
+                        Ok(response) => server_sent_events::read_event_stream(response, on_event).await.map(|()| None),
+                        Err((status, body)) => Ok(Some((status, describe_http_error(status, &body)))),
+                    }
+                };
+                match read.await {
+                    Ok(None) => return Ok(number),
+                    Ok(Some((StatusCode::SERVICE_UNAVAILABLE, why))) => {
+                        has_response = true;
+                        tried.push(format!("{address} responds with {why}"));
+                    }
+                    Ok(Some((_, refused))) => {
+                        return Err(CliError::Usage(format!("{address} responds with {refused}")));
+                    }
+                    Err(why) => tried.push(format!("{address}: {why}")),
                 }
-                on_event(event);
-            };
-            let read = async {
-                match start_download(address, &path, self.authorization.clone(), EVENT_STREAM_HEAD_TIMEOUT).await? {
-                    Ok(response) => server_sent_events::read_event_stream(response, on_event).await.map(|()| None),
-                    Err((status, body)) => Ok(Some((status, describe_http_error(status, &body)))),
-                }
-            };
-            match read.await {
-                Ok(None) => return Ok(number),
-                Ok(Some((StatusCode::SERVICE_UNAVAILABLE, why))) => {
-                    has_response = true;
-                    tried.push(format!("{address} responds with {why}"));
-                }
-                Ok(Some((_, refused))) => return Err(CliError::Usage(format!("{address} responds with {refused}"))),
-                Err(why) => tried.push(format!("{address}: {why}")),
             }
         }
         Err(all_nodes_failed_error(&tried, has_response))
@@ -354,7 +381,7 @@ impl AdminClient {
         let reported = cluster.nodes.iter().filter_map(|node| node.admin.as_deref());
         let others = reported
             .filter(|address| is_unique_admin_address(cluster, address))
-            .map(|address| format!("{}{address}", self.url_scheme()))
+            .map(|address| Endpoint::from(format!("{}{address}", self.url_scheme()).as_str()))
             .filter(|address| !self.addresses.contains(address));
         Self {
             addresses: self.addresses.iter().cloned().chain(others).collect(),
@@ -368,11 +395,12 @@ impl AdminClient {
         path: &str,
         timeouts: DownloadTimeouts,
         mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
-    ) -> Result<&str, CliError> {
+    ) -> Result<Endpoint, CliError> {
         let (mut begun, mut tried) = (false, Vec::new());
-        for address in &self.addresses {
+        let mut nodes = Failover::new(&self.addresses, LIVENESS_PROBE_TIMEOUT);
+        while let Some(address) = nodes.next(&mut tried).await {
             // A frozen node would otherwise cost the long timeout of the download's head.
-            if let Err(why) = fetch_http_response(Method::GET, address, "/livez", LIVENESS_PROBE_TIMEOUT).await {
+            if let Err(why) = address.probe(LIVENESS_PROBE_TIMEOUT).await {
                 tried.push(why);
                 continue;
             }
@@ -380,7 +408,7 @@ impl AdminClient {
                 begun = true;
                 on_chunk(bytes)
             };
-            match download_body(address, path, self.authorization.clone(), timeouts, write_chunk).await {
+            match download_body(&address, path, self.authorization.clone(), timeouts, write_chunk).await {
                 Ok((StatusCode::OK, _)) => return Ok(address),
                 // Another node may have a quorum, or more capacity.
                 Ok((status, body)) => {
@@ -483,8 +511,7 @@ mod tests {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let [dying, hanging, healthy] = [bind().await, bind().await, bind().await];
         let addresses = [&dying, &hanging, &healthy].map(|node| node.local_addr().unwrap().to_string()).to_vec();
-        let (admin, mut last_id, mut seen) =
-            (AdminClient { addresses, authorization: None }, "1".to_owned(), Vec::new());
+        let (admin, mut last_id, mut seen) = (AdminClient::for_addresses(addresses), "1".to_owned(), Vec::new());
         let read = admin.stream_events(0, "/v1/events?type=", &mut last_id, |event| seen.push(event.data.clone()));
         let all = async {
             tokio::join!(
@@ -501,17 +528,20 @@ mod tests {
     #[test]
     fn reported_addresses_that_lead_to_one_node_follow_the_given_ones() {
         let addresses = ["127.0.0.1:1", "127.0.0.1:2"].map(str::to_string).to_vec();
-        let admin = AdminClient { addresses, authorization: None };
+        let admin = AdminClient::for_addresses(addresses);
         let nodes = |a: &str, b: &str| {
             let nodes = serde_json::json!([{ "name": "a", "admin": a }, { "name": "b", "admin": b }]);
             serde_json::from_value::<ClusterStatus>(serde_json::json!({ "nodes": nodes })).expect("a response")
         };
         let named = nodes("127.0.0.1:1", "127.0.0.1:3");
-        assert_eq!(admin.with_discovered_nodes(&named).addresses, ["127.0.0.1:1", "127.0.0.1:2", "127.0.0.1:3"]);
+        assert_eq!(admin.with_discovered_nodes(&named).to_string(), "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3");
         let unnamed = nodes("0.0.0.0:3100", "0.0.0.0:3101");
         assert_eq!(admin.with_discovered_nodes(&unnamed).addresses, admin.addresses, "what was given is all there is");
-        let secure = AdminClient { addresses: vec!["https://node1:3100".to_owned()], authorization: None };
-        assert_eq!(secure.with_discovered_nodes(&named).addresses[1..], ["https://127.0.0.1:1", "https://127.0.0.1:3"]);
+        let secure = AdminClient::for_address("https://node1:3100".to_owned());
+        assert_eq!(
+            secure.with_discovered_nodes(&named).to_string(),
+            "https://node1:3100,https://127.0.0.1:1,https://127.0.0.1:3"
+        );
         let loopback = nodes("127.0.0.1:3100", "127.0.0.1:3100");
         assert_eq!(admin.with_discovered_nodes(&loopback).addresses, admin.addresses, "each on its own machine");
     }

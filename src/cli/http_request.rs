@@ -1,5 +1,6 @@
 //! Single HTTP requests to a node. Each has its own connection, a timeout, and a limit on the size of the response.
 
+pub mod endpoint;
 pub mod server_sent_events;
 pub mod trusted_certs;
 
@@ -12,6 +13,7 @@ use hyper::body::Incoming;
 use moim_raft::resolver;
 use tokio::time::timeout;
 
+use self::endpoint::Endpoint;
 use crate::http_client::{HttpClient, read_whole_response, status_and_body};
 
 /// Size limit of a response. A longer one is an error: nothing that the commands request comes near this size.
@@ -25,7 +27,7 @@ pub async fn fetch_http_response(
     path: &str,
     duration: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    fetch_http_with_options(method, address, path, HttpRequestOptions::default(), duration).await
+    fetch_http_with_options(method, &address.into(), path, HttpRequestOptions::default(), duration).await
 }
 
 /// Optional parts of a request.
@@ -40,18 +42,18 @@ pub struct HttpRequestOptions {
 /// Like `fetch_http_response`, with a body and a token.
 pub async fn fetch_http_with_options(
     method: Method,
-    address: &str,
+    node: &Endpoint,
     path: &str,
     options: HttpRequestOptions,
     duration: Duration,
 ) -> Result<(StatusCode, Bytes), String> {
-    wait_for_first_lookup(address).await;
-    let exchange = async { read_status_and_body(start_http_request(method, address, path, options).await?).await };
-    let late = |_| match resolver::is_unresolved(without_scheme(address)) {
+    wait_for_first_lookup(&node.address).await;
+    let exchange = async { read_status_and_body(start_http_request(method, node, path, options).await?).await };
+    let late = |_| match resolver::is_unresolved(without_scheme(&node.address)) {
         true => Err("its name resolution has timed out; check DNS".to_owned()),
         false => Err(format!("no response within {} ms", duration.as_millis())),
     };
-    timeout(duration, exchange).await.unwrap_or_else(late).map_err(|why| format!("{address}: {why}"))
+    timeout(duration, exchange).await.unwrap_or_else(late).map_err(|why| format!("{node}: {why}"))
 }
 
 /// Timeouts of a download: for the head of the response, and for each further chunk.
@@ -64,14 +66,14 @@ pub struct DownloadTimeouts {
 /// Streams a response of any length to `on_chunk`. If the status is not 200, `on_chunk` is not called, and the whole
 /// body is returned.
 pub async fn download_body(
-    address: &str,
+    node: &Endpoint,
     path: &str,
     authorization: Option<HeaderValue>,
     timeouts: DownloadTimeouts,
     mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
 ) -> Result<(StatusCode, Bytes), String> {
     let exchange = async {
-        let mut body = match start_download(address, path, authorization, timeouts.head).await? {
+        let mut body = match start_download(node, path, authorization, timeouts.head).await? {
             Ok(response) => response.into_body(),
             Err(refusal) => return Ok(refusal),
         };
@@ -83,21 +85,21 @@ pub async fn download_body(
         }
         Ok((StatusCode::OK, Bytes::new()))
     };
-    exchange.await.map_err(|why: String| format!("{address}: {why}"))
+    exchange.await.map_err(|why: String| format!("{node}: {why}"))
 }
 
 /// Sends a `GET` whose response may have any length. Returns that response once its head has arrived, if the status is
 /// 200. For any other status, the inner error has the status and the whole body.
 pub async fn start_download(
-    address: &str,
+    node: &Endpoint,
     path: &str,
     authorization: Option<HeaderValue>,
     head_timeout: Duration,
 ) -> Result<Result<Response<Incoming>, (StatusCode, Bytes)>, String> {
-    wait_for_first_lookup(address).await;
+    wait_for_first_lookup(&node.address).await;
     let options = HttpRequestOptions { body: Bytes::new(), authorization };
     let exchange = async {
-        let response = start_http_request(Method::GET, address, path, options).await?;
+        let response = start_http_request(Method::GET, node, path, options).await?;
         match response.status() {
             StatusCode::OK => Ok(Ok(response)),
             _ => read_status_and_body(response).await.map(Err),
@@ -122,7 +124,7 @@ async fn read_status_and_body(response: Response<Incoming>) -> Result<(StatusCod
 /// Sends a request on a connection of its own, and returns the response as soon as its head has arrived.
 async fn start_http_request(
     method: Method,
-    address: &str,
+    Endpoint { address, ip }: &Endpoint,
     path: &str,
     options: HttpRequestOptions,
 ) -> Result<Response<Incoming>, String> {
@@ -131,13 +133,13 @@ async fn start_http_request(
     let request = request.header(header::CONTENT_TYPE, "application/json").body(Full::new(options.body));
     let mut request = request.map_err(|error| error.to_string())?;
     request.headers_mut().extend(options.authorization.map(|value| (header::AUTHORIZATION, value)));
-    HttpClient::without_proxy(request.uri(), trusted_certs::cli_tls_config())?.send(request).await.map_err(|error| {
-        match () {
+    HttpClient::for_ip(request.uri(), *ip, trusted_certs::cli_tls_config())?.send(request).await.map_err(
+        |error| match () {
             () if error.is_tls_handshake_failure() => format!("{error}; use --admin-ca FILE to trust its certificate"),
             () if error.is_non_http_response() => {
                 "it does not respond in plain HTTP: a port with TLS needs https:// before its address".to_owned()
             }
             () => error.to_string(),
-        }
-    })
+        },
+    )
 }

@@ -3,6 +3,7 @@
 use std::{
     error::Error,
     fmt, io,
+    net::IpAddr,
     task::{Context, Poll},
 };
 
@@ -12,8 +13,11 @@ use hyper_util::rt::TokioIo;
 use moim_raft::resolver::{self, Remote};
 use tokio::net::TcpStream;
 
-#[derive(Clone, Copy)]
-pub(super) struct TcpConnector;
+#[derive(Clone, Copy, Default)]
+pub(super) struct TcpConnector {
+    /// The address to dial in place of those of the URL's host.
+    pub ip: Option<IpAddr>,
+}
 
 /// Failure of a lookup or of TCP. Its type tells it from the failure of a TLS handshake, which is a bare `io::Error`.
 #[derive(Debug)]
@@ -29,14 +33,19 @@ impl tower::Service<Uri> for TcpConnector {
     }
 
     fn call(&mut self, uri: Uri) -> Self::Future {
-        async move { connect(&uri).await.map(TokioIo::new).map_err(ConnectError) }.boxed()
+        let ip = self.ip;
+        async move { connect(&uri, ip).await.map(TokioIo::new).map_err(ConnectError) }.boxed()
     }
 }
 
-async fn connect(uri: &Uri) -> io::Result<TcpStream> {
+async fn connect(uri: &Uri, ip: Option<IpAddr>) -> io::Result<TcpStream> {
     let host = uri.host().ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "the URL has no host"))?;
     let default_port = if uri.scheme() == Some(&Scheme::HTTPS) { 443 } else { 80 };
-    resolver::host(host).connect(uri.port_u16().unwrap_or(default_port), Remote::Unverified).await
+    let port = uri.port_u16().unwrap_or(default_port);
+    match ip {
+        Some(ip) => TcpStream::connect((ip, port)).await,
+        None => resolver::host(host).connect(port, Remote::Unverified).await,
+    }
 }
 
 impl fmt::Display for ConnectError {

@@ -109,7 +109,7 @@ impl AdminConnectionArgs {
         if let (None, Some(file)) = (&authorization, token_file) {
             authorization = Some(bearer_header(&read_local_token(&file)?)?);
         }
-        Ok(AdminClient { addresses, authorization })
+        Ok(AdminClient::new(&addresses, authorization))
     }
 
     /// A flag wins over a variable, and addresses win over a settings file.

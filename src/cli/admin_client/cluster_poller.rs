@@ -8,7 +8,7 @@ use http::Method;
 use serde::de::IgnoredAny;
 
 use super::{AdminClient, ClusterStatus};
-use crate::cli::CliError;
+use crate::cli::{CliError, http_request::endpoint::Endpoint};
 
 pub const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -18,9 +18,9 @@ pub struct ClusterPoller {
     /// Every address at which a node may respond.
     candidates: Vec<String>,
     /// The address that has responded last.
-    responder: String,
+    responder: Endpoint,
     /// The last address whose node has passed on whole reports. It is tried first.
-    complete_responder: Option<String>,
+    complete_responder: Option<Endpoint>,
     latest: ClusterStatus,
 }
 
@@ -28,8 +28,7 @@ impl ClusterPoller {
     /// Reads the first status.
     pub async fn open(given: AdminClient) -> Result<Self, CliError> {
         let (latest, responder) = given.status_and_responder().await?;
-        let mut poller =
-            Self { responder: responder.to_owned(), complete_responder: None, candidates: Vec::new(), given, latest };
+        let mut poller = Self { responder, complete_responder: None, candidates: Vec::new(), given, latest };
         poller.add_reported_addresses();
         Ok(poller)
     }
@@ -91,7 +90,7 @@ impl ClusterPoller {
     /// because a node that listens on every address cannot name its host.
     pub fn expect_address(&mut self, address: &str) {
         let (scheme, port) = (self.given.url_scheme(), address.rsplit_once(':').map_or("", |(_, port)| port));
-        let hosts = self.given.addresses.iter().filter_map(|given| given.rsplit_once(':'));
+        let hosts = self.given.given_addresses().filter_map(|given| given.rsplit_once(':'));
         let mut all: Vec<_> = hosts.map(|(host, _)| format!("{host}:{port}")).collect();
         if !address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
             all.push(format!("{scheme}{address}"));
@@ -106,8 +105,8 @@ impl ClusterPoller {
     }
 
     fn add_reported_addresses(&mut self) {
-        for address in self.given.with_discovered_nodes(&self.latest).addresses {
-            self.add_with_tls_too(address);
+        for endpoint in self.given.with_discovered_nodes(&self.latest).addresses {
+            self.add_with_tls_too(endpoint.address);
         }
     }
 
@@ -119,7 +118,7 @@ impl ClusterPoller {
         }
     }
 
-    async fn read(&self, address: &str) -> Result<ClusterStatus, CliError> {
+    async fn read(&self, address: &Endpoint) -> Result<ClusterStatus, CliError> {
         let cluster = self.given.at_address(address).cluster_status().await?;
         match cluster.cluster == self.latest.cluster {
             true => Ok(cluster),
@@ -128,16 +127,31 @@ impl ClusterPoller {
     }
 
     /// Requests the status at all addresses but one at once, and returns the first that is wanted.
-    async fn find(&self, except: &str, is_wanted: impl Fn(&ClusterStatus) -> bool) -> Option<(String, ClusterStatus)> {
-        let others = self.candidates.iter().filter(|address| *address != except);
-        let mut responses: FuturesUnordered<_> =
-            others.map(|address| async move { (address.clone(), self.read(address).await) }).collect();
-        while let Some((address, response)) = responses.next().await {
-            if let Some(cluster) = response.ok().filter(&is_wanted) {
-                return Some((address, cluster));
+    async fn find(
+        &self,
+        except: &Endpoint,
+        is_wanted: impl Fn(&ClusterStatus) -> bool,
+    ) -> Option<(Endpoint, ClusterStatus)> {
+        let mut lookups = FuturesUnordered::new();
+        for address in &self.candidates {
+            lookups.push(async move { Endpoint::from(address.as_str()).resolve().await });
+        }
+        let mut responses = FuturesUnordered::new();
+        loop {
+            tokio::select! {
+                Some(nodes) = lookups.next() => {
+                    for node in nodes.into_iter().filter(|node| node != except) {
+                        responses.push(async move { self.read(&node).await.map(|cluster| (node, cluster)) });
+                    }
+                }
+                Some(response) = responses.next() => {
+                    if let Some(found) = response.ok().filter(|(_, cluster)| is_wanted(cluster)) {
+                        return Some(found);
+                    }
+                }
+                else => return None,
             }
         }
-        None
     }
 }
 

@@ -55,6 +55,11 @@ pub fn node_readiness(node: &NodeStatus) -> Result<(), String> {
     }
 }
 
+/// True for a learner that does not respond. The cluster needs nothing of it, so a deploy continues without it.
+pub fn is_stopped_learner(node: &NodeStatus) -> bool {
+    !node.is_voter() && node.ready.is_none()
+}
+
 /// Describes the effect of an upgrade in place on a node's clients.
 pub fn describe_upgrade_outcome(
     UpgradeClientImpact { kept, closed, changed, silence_ms, .. }: &UpgradeClientImpact,

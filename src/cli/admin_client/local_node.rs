@@ -100,8 +100,7 @@ impl LocalNode {
             }
             Listener::Default => {
                 // Another node may have the default address, so the name decides.
-                let default =
-                    AdminClient { addresses: vec![default_admin_address().to_string()], authorization: own_token };
+                let default = AdminClient::new(&[default_admin_address().to_string()], own_token);
                 if default.cluster_status().await.is_ok_and(|status| status.node == self.config.name) {
                     return default.to_string();
                 }

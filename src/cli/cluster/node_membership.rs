@@ -18,8 +18,11 @@ use crate::{
     admin::status_types::{ListedNode, NodeList},
     cli::{
         CliError,
-        admin_client::{AdminClient, AdminConnectionArgs, ClusterPoller, NO_LEADER_TABLE_NOTE},
-        deploy::drain::{request_drain, wait_until_drained},
+        admin_client::{AdminClient, AdminConnectionArgs, ClusterPoller, NO_LEADER_TABLE_NOTE, NodeStatus},
+        deploy::{
+            drain::{request_drain, wait_until_drained},
+            upgrade::warn_if_removal_irreversible,
+        },
         format_table, print_stdout, print_wrapped,
     },
     config::value,
@@ -75,7 +78,7 @@ enum NodeSubcommand {
         #[command(flatten)]
         admin: AdminConnectionArgs,
     },
-    /// Transfer a node's vote to another node, and permanently remove the old one
+    /// Drain a voter, transfer its vote to a learner, and remove it permanently
     Replace {
         /// Node that loses its vote: name or id
         #[arg(value_parser = parse_node_name)]
@@ -266,8 +269,9 @@ async fn promote_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
 
 async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), CliError> {
     let before = fetch_node_list(admin).await?;
-    let changed = request_promotion(admin, json!({ "name": by, "replace": old })).await?;
-    let is_old = |node: &&ListedNode| node.id != changed.id && (node.id == old || node.name == old);
+    let request = request_promotion(admin, json!({ "name": by, "replace": old }));
+    let changed = retire_node(admin, find_replaced_voter(&before, old, by), request).await?;
+    let is_old = |node: &&ListedNode| node.id != changed.id && is_called(node, old);
     let gone = before.nodes.iter().find(is_old).map(|node| node.id.clone()).unwrap_or_default();
     print_wrapped(&format!(
         "{} (id {}) is now a voter in place of {old}, which was removed for good: {}.\n",
@@ -278,20 +282,26 @@ async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), Cl
     Ok(())
 }
 
+fn is_called(node: &ListedNode, name_or_id: &str) -> bool {
+    node.id == name_or_id || node.name == name_or_id
+}
+
+/// Finds the voter `old`, unless the leader is bound to refuse its replacement because `by` is no running learner.
+fn find_replaced_voter<'a>(nodes: &'a NodeList, old: &str, by: &str) -> Option<&'a ListedNode> {
+    let has_learner =
+        nodes.nodes.iter().any(|node| is_called(node, by) && node.role != VOTER_ROLE && node.up != Some(false));
+    nodes.nodes.iter().find(|node| has_learner && is_called(node, old) && node.role == VOTER_ROLE)
+}
+
 async fn request_promotion(admin: &AdminClient, wanted: Value) -> Result<NodeChangeResponse, CliError> {
     admin.send_change_request(Method::POST, "/v1/nodes", Some(&wanted)).await
 }
 
 async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
     let before = fetch_node_list(admin).await?;
-    let drained = drain_node_and_wait(admin, name).await;
-    let removed =
-        admin.send_change_request::<NodeChangeResponse>(Method::DELETE, &format!("/v1/nodes/{name}"), None).await;
-    if removed.is_err() && drained {
-        // The node stays, so it takes clients again. If that fails too, `moim status` shows that it is drained.
-        _ = admin.post(&format!("/v1/nodes/{name}/undrain")).await;
-    }
-    let removed = removed?;
+    let path = format!("/v1/nodes/{name}");
+    let request = admin.send_change_request(Method::DELETE, &path, None);
+    let removed = retire_node(admin, before.nodes.iter().find(|node| is_called(node, name)), request).await?;
     print_wrapped(&format!(
         "{} (id {}) was removed for good: {}.\nIf its process is still running, it will exit. With an empty data \
          directory the machine can come back as a new node.\n",
@@ -302,18 +312,38 @@ async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
     Ok(())
 }
 
+/// Sends a `request` that removes `node`. Before that, warns if the format level rises, and drains the node.
+async fn retire_node(
+    admin: &AdminClient,
+    node: Option<&ListedNode>,
+    request: impl Future<Output = Result<NodeChangeResponse, CliError>>,
+) -> Result<NodeChangeResponse, CliError> {
+    let Some(ListedNode { id, .. }) = node else { return request.await };
+    let mut poller = ClusterPoller::open(admin.clone()).await?;
+    // A node of an earlier version may not know the levels of the others.
+    poller.prefer_newer_version().await;
+    let Some(node) = poller.latest().node_by_id(id).cloned() else { return request.await };
+    warn_if_removal_irreversible(poller.latest(), id).await;
+    let is_drained = drain_node_and_wait(admin, &mut poller, &node).await;
+    let response = request.await;
+    if response.is_err() && is_drained {
+        // The node stays, so it takes clients again. If that fails too, `moim status` shows that it is drained.
+        _ = admin.post(&format!("/v1/nodes/{}/undrain", node.name)).await;
+    }
+    response
+}
+
 /// Moves the clients of a node to the others, as before a restart. Returns true if the drain began. A node that is down
 /// has no clients. One that cannot be drained is removed anyway, and its clients recover.
-async fn drain_node_and_wait(admin: &AdminClient, name: &str) -> bool {
-    let Ok(mut poller) = ClusterPoller::open(admin.clone()).await else { return false };
-    let Some(node) = poller.latest().nodes.iter().find(|node| node.name == name).cloned() else { return false };
+async fn drain_node_and_wait(admin: &AdminClient, poller: &mut ClusterPoller, node: &NodeStatus) -> bool {
+    let name = &node.name;
     let Some(first @ 1..) = node.sockets else { return false };
     if let Err(why) = request_drain(admin, name).await {
         print_wrapped(&format!("The {first} clients of {name} could not be moved first: {why}\n"));
         return false;
     }
     print_wrapped(&format!("Moving {first} clients of {name} to the others.\n"));
-    if let Err(why) = wait_until_drained(&mut poller, &node, None).await {
+    if let Err(why) = wait_until_drained(poller, node, None).await {
         print_wrapped(&format!("Its remaining clients could not be moved first: {why}\n"));
     }
     true

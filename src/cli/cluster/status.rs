@@ -1,5 +1,6 @@
 //! `moim status`: shows the nodes of a cluster, as one of them sees them.
 
+mod level_holders;
 pub mod worker_stops;
 mod worker_table;
 
@@ -58,7 +59,7 @@ pub struct StatusCommand {
     /// Succeed silently if there is a quorum
     #[arg(long, conflicts_with_all = ["json", "watch"])]
     check: bool,
-    /// Succeed silently if every node is ready, caught up and serving its clients
+    /// Succeed if every node is ready, caught up and serving its clients; a stopped learner only causes a warning
     #[arg(long, conflicts_with_all = ["json", "watch"])]
     check_all: bool,
     /// With --check-all: report only problems that are new since this saved --json output
@@ -181,6 +182,7 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
     if let Some(warning) = cluster.chat.as_ref().and_then(|chat| chat.pending_fall_warning()) {
         text += &format!("warning: {warning}\n");
     }
+    text.extend(level_holders::describe_level_holders(cluster));
     if let Some(backup) = &cluster.last_backup {
         text += &format!("last backup {} ago\n", format_duration(backup.ago / 1000));
     }

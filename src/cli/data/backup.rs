@@ -20,7 +20,7 @@ use super::file_argument::{Output, STANDARD_STREAM_ARGUMENT, output_name};
 use crate::cli::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs},
-    http_request::DownloadTimeouts,
+    http_request::{DownloadTimeouts, endpoint::Endpoint},
     pluralize, print_error,
 };
 
@@ -113,7 +113,12 @@ fn refuse_non_backup(file: &Path) -> io::Result<()> {
 }
 
 /// Writes a backup into a file that messages call `name`. Returns the address of the node.
-pub async fn download_backup(admin: &AdminClient, stale: bool, mut out: &File, name: &str) -> Result<String, CliError> {
+pub async fn download_backup(
+    admin: &AdminClient,
+    stale: bool,
+    mut out: &File,
+    name: &str,
+) -> Result<Endpoint, CliError> {
     let mut progress = DownloadProgressLine::begin();
     // Versions that do not know the parameter refuse it.
     let path = if stale { "/v1/backup?stale=true" } else { "/v1/backup" };
@@ -121,7 +126,7 @@ pub async fn download_backup(admin: &AdminClient, stale: bool, mut out: &File, n
         progress.add_bytes(chunk.len());
         out.write_all(chunk).map_err(|error| format!("cannot write {name}: {error}"))
     });
-    let from = from.await.map(str::to_owned);
+    let from = from.await;
     progress.clear();
     from
 }

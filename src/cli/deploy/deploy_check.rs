@@ -12,8 +12,9 @@ use super::rolling_restart::{ClientMoves, can_spare_voter};
 use crate::{
     cli::{
         CliError,
-        admin_client::{ClusterPoller, ClusterStatus, STATUS_POLL_INTERVAL},
-        pluralize,
+        admin_client::{ClusterPoller, ClusterStatus, STATUS_POLL_INTERVAL, is_stopped_learner},
+        pluralize, print_error,
+        terminal::output::sanitize_for_terminal,
     },
     deploy::gate::{Decision, GATE_TIMEOUT, Gate, Phase, Step, StepMoves, cluster::Cluster},
     observe::service::problem_kind,
@@ -55,9 +56,11 @@ pub async fn check_all_nodes(
         gate.judge(&cluster, Step { moves, ..Step::of_cluster(Phase::End) }, at)
     };
     let Some(why) = wait_for_gate(&mut poller, GATE_TIMEOUT, judge).await? else {
+        warn_of_stopped_learners(poller.latest());
         return missing_votes(poller.latest()).map_or(Ok(()), |why| Err(CliError::failed(why)));
     };
-    let lacks = if poller.latest().nodes.iter().all(|node| node.ready == Some(true)) { "well" } else { "ready" };
+    let are_ready = poller.latest().nodes.iter().all(|node| node.ready == Some(true) || is_stopped_learner(node));
+    let lacks = if are_ready { "well" } else { "ready" };
     Err(CliError::failed(format!("not every node is {lacks} ({why})")))
 }
 
@@ -72,17 +75,31 @@ async fn wait_for_links(poller: &mut ClusterPoller) -> Result<(), CliError> {
     wait_for_gate(poller, LINK_TIMEOUT, judge).await.map(drop)
 }
 
+/// One sentence for each learner that a deploy leaves out.
+pub fn stopped_learner_warnings(cluster: &ClusterStatus) -> impl Iterator<Item = String> {
+    cluster.nodes.iter().filter(|node| is_stopped_learner(node)).map(|node| {
+        format!("the learner {0} is not running. If it is gone for good, run \"moim node remove {0}\"", node.name)
+    })
+}
+
+pub fn warn_of_stopped_learners(cluster: &ClusterStatus) {
+    for warning in stopped_learner_warnings(cluster) {
+        print_error(&sanitize_for_terminal(format!("warning: {warning}")));
+    }
+}
+
 /// Describes a cluster that has enough nodes to spare one, but too few voters.
 pub fn missing_votes(cluster: &ClusterStatus) -> Option<String> {
-    let (voters, learners): (Vec<_>, Vec<_>) = cluster.nodes.iter().partition(|node| node.is_voter());
-    if can_spare_voter(voters.len()) || !can_spare_voter(cluster.nodes.len()) {
+    let nodes = cluster.nodes.iter().filter(|node| !is_stopped_learner(node));
+    let (voters, learners): (Vec<_>, Vec<_>) = nodes.partition(|node| node.is_voter());
+    let count = voters.len() + learners.len();
+    if can_spare_voter(voters.len()) || !can_spare_voter(count) {
         return None;
     }
     let needed = learners.iter().zip(voters.len()..).take_while(|(_, voters)| !can_spare_voter(*voters));
     let commands: Vec<_> = needed.map(|(node, _)| format!("\"moim node promote {}\"", node.name)).collect();
     Some(format!(
-        "the cluster has {} nodes but only {}, so stopping a voter blocks all writes: run {}",
-        cluster.nodes.len(),
+        "the cluster has {count} nodes but only {}, so stopping a voter blocks all writes: run {}",
         pluralize(voters.len() as u64, "voter"),
         commands.join(" and ")
     ))

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use tokio::time::sleep;
 
-use super::drain_progress::DrainProgress;
+use super::{deploy_check::warn_of_stopped_learners, drain_progress::DrainProgress};
 use crate::cli::{
     CliError,
     admin_client::{
@@ -54,6 +54,7 @@ impl DrainCommand {
         let admin = self.admin.open_client_for_change().await?;
         let mut poller = ClusterPoller::open(admin.clone()).await?;
         let node = find_node(poller.latest(), name)?.clone();
+        warn_of_stopped_learners(poller.latest());
         request_drain(&admin, name).await?;
         print_wrapped(&format!(
             "{name} is draining: its clients are moving to the other nodes. \"moim undrain {name}\" puts it back into \

@@ -31,11 +31,13 @@ use self::{
     restart_one_node::CurrentStep,
     unrecovered::UnrecoveredCursor,
 };
-use super::deploy_check::{missing_votes, wait_for_gate};
+use super::deploy_check::{missing_votes, stopped_learner_warnings, wait_for_gate};
 use crate::{
     cli::{
         CliError,
-        admin_client::{AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus},
+        admin_client::{
+            AdminClient, AdminConnectionArgs, ClusterPoller, ClusterStatus, NodeStatus, is_stopped_learner,
+        },
         dev::running_dev_clusters,
         print_error, print_progress, print_stdout,
         terminal::stop_signal::catch_stop_signal,
@@ -255,6 +257,9 @@ impl Deploy {
             }
             cursor = step.end_cursor();
         }
+        for warning in stopped_learner_warnings(self.poller.latest()).filter(|warning| !plan.has_warning(warning)) {
+            self.say(&format!("warning: {warning}"));
+        }
         Ok(())
     }
 }
@@ -271,7 +276,7 @@ async fn wait_until_deploy_may_begin(poller: &mut ClusterPoller) -> Result<(), C
 ///
 /// Nodes that admit nobody come first, and then those that a stopped deploy has left with other rules than the oldest node. So no
 /// clients are moved to a node that is still wrong. The leader is the last of the others: each transfer of leadership makes
-/// writers wait, and this order needs only one.
+/// writers wait, and this order needs only one. Stopped learners are left out.
 fn next_node_to_restart<'a>(before: &'a ClusterStatus, now: &ClusterStatus, done: &[String]) -> Option<&'a NodeStatus> {
     let oldest_rules = before.nodes.iter().max_by_key(|node| node.uptime).and_then(NodeStatus::rules);
     let order = |node: &&NodeStatus| {
@@ -279,7 +284,10 @@ fn next_node_to_restart<'a>(before: &'a ClusterStatus, now: &ClusterStatus, done
         let has_old_rules = oldest_rules.is_none() || node.rules() == oldest_rules;
         (can_admit, has_old_rules, now.node_by_id(&node.id).is_some_and(|now| now.leader))
     };
-    before.nodes.iter().filter(|node| !done.contains(&node.id)).min_by_key(order)
+    let is_running = |node: &&NodeStatus| {
+        !is_stopped_learner(node) && now.node_by_id(&node.id).is_some_and(|now| !is_stopped_learner(now))
+    };
+    before.nodes.iter().filter(|node| !done.contains(&node.id)).filter(is_running).min_by_key(order)
 }
 
 /// True if the other voters are still a majority while one voter restarts.
@@ -310,7 +318,8 @@ mod tests {
     use super::*;
 
     fn sample_status_with_leader(leader: &str) -> ClusterStatus {
-        let nodes = ["a", "b", "c"].map(|id| json!({ "id": id, "leader": id == leader, "uptime": 9, "service": {} }));
+        let nodes = ["a", "b", "c"]
+            .map(|id| json!({ "id": id, "leader": id == leader, "ready": true, "uptime": 9, "service": {} }));
         serde_json::from_value(json!({ "nodes": nodes })).expect("a response")
     }
 
@@ -336,5 +345,15 @@ mod tests {
         assert_eq!(next(&before, "c", &[]).as_deref(), Some("c"));
         before.nodes[0].service.as_mut().expect("a report").withdrawn = true;
         assert_eq!(next(&before, "a", &[]).as_deref(), Some("a"));
+    }
+
+    #[test]
+    fn learner_that_has_stopped_before_or_during_the_deploy_is_left_out() {
+        let running = sample_status_with_leader("a");
+        let mut stopped = running.clone();
+        stopped.nodes[1].ready = None;
+        let next = |before, now| next_node_to_restart(before, now, &[]).map(|node| node.id.clone());
+        assert_eq!(next(&stopped, &running).as_deref(), Some("c"));
+        assert_eq!(next(&running, &stopped).as_deref(), Some("c"));
     }
 }

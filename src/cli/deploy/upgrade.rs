@@ -6,7 +6,7 @@ use clap::Args;
 use moim_raft::level::{KNOWN, Level};
 use tokio::time::sleep;
 
-use super::deploy_check::UpgradeGate;
+use super::deploy_check::{UpgradeGate, warn_of_stopped_learners};
 use crate::{
     cli::{
         CliError,
@@ -50,11 +50,12 @@ pub struct UpgradeCommand {
 impl UpgradeCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let admin = self.admin.open_client_for_change().await?;
-        let has_one_address = admin.has_one_address();
+        let has_one_address = admin.leads_to_one_node().await;
         let mut poller = ClusterPoller::open(admin).await?;
         let node = choose_node_to_upgrade(poller.latest(), self.node.as_deref(), has_one_address)?.clone();
         // A node of an earlier version may not know the levels of the others.
         poller.prefer_newer_version().await;
+        warn_of_stopped_learners(poller.latest());
         let mut gate = UpgradeGate::new(poller.latest(), &node.id, self.allow_refusals);
         if let Some(why) = gate.check_before(&mut poller).await? {
             return Err(CliError::Unsafe(format!(
@@ -231,15 +232,25 @@ pub async fn warn_if_upgrade_irreversible(
     next_level: Option<Level>,
     warn: impl Fn(&str),
 ) {
-    if let Some(warning) = no_rollback_warning(cluster, id, next_level) {
+    if let Some(warning) = no_rollback_warning(cluster, id, next_level, "runs the new one") {
         warn(&warning);
+        sleep(IRREVERSIBLE_WARNING_DELAY).await;
+    }
+}
+
+/// Warns if no rollback is possible once the node with this id is removed, and leaves a moment to stop.
+pub async fn warn_if_removal_irreversible(cluster: &ClusterStatus, id: &str) {
+    let others = cluster.nodes.iter().filter(|node| node.id != id);
+    let next_level = others.filter_map(|node| node.max_level).min();
+    if let Some(warning) = next_level.and_then(|next| no_rollback_warning(cluster, id, Some(next), "is removed")) {
+        print_error(&warning);
         sleep(IRREVERSIBLE_WARNING_DELAY).await;
     }
 }
 
 /// Warning before the last node of an upgrade. The others can roll back to the older version as long as one node runs
 /// it. When all run the newer one, the cluster's level rises, and the older version no longer understands the data.
-fn no_rollback_warning(cluster: &ClusterStatus, id: &str, next_level: Option<Level>) -> Option<String> {
+fn no_rollback_warning(cluster: &ClusterStatus, id: &str, next_level: Option<Level>, change: &str) -> Option<String> {
     let level = cluster.level?;
     let (last, others): (Vec<&NodeStatus>, Vec<&NodeStatus>) = cluster.nodes.iter().partition(|node| node.id == id);
     // A program that is not known is assumed to be the one that runs this command.
@@ -247,7 +258,7 @@ fn no_rollback_warning(cluster: &ClusterStatus, id: &str, next_level: Option<Lev
     let NodeStatus { name, max_level, .. } = last.first()?;
     ((*max_level)? <= level && level < next).then(|| {
         format!(
-            "{name}: the last node with the older version. Once it runs the new one, no node can go back to the older \
+            "{name}: the last node with the older version. Once it {change}, no node can go back to the older \
              one (level {level} becomes {next}). Press Ctrl-C to cancel"
         )
     })
@@ -294,7 +305,7 @@ mod tests {
         let mut cluster = sample_cluster_status();
         cluster.nodes.truncate(1);
         (cluster.level, cluster.nodes[0].max_level) = (Some(6), Some(6));
-        let warns = |next_level| no_rollback_warning(&cluster, "a", next_level).is_some();
+        let warns = |next_level| no_rollback_warning(&cluster, "a", next_level, "restarts").is_some();
         assert_eq!([warns(None), warns(Some(7)), warns(Some(6))], [true, true, false]);
     }
 
@@ -306,7 +317,7 @@ mod tests {
             for (node, max_level) in cluster.nodes.iter_mut().zip(max_levels) {
                 node.max_level = max_level;
             }
-            no_rollback_warning(&cluster, "c", None)
+            no_rollback_warning(&cluster, "c", None, "restarts")
         };
         let text = warning(2, [Some(3), Some(4), Some(2)]).expect("a warning");
         assert!(text.contains("no node can go back") && text.contains("level 2 becomes 3"), "{text}");

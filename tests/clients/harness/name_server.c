@@ -1,7 +1,7 @@
 // A stand-in for the system's resolver, for LD_PRELOAD. It resolves the names in .moim.test from the files in the folder that
 // NAME_SERVER_FOLDER names, and passes all others on.
 //
-//   NAME    holds the address of that name
+//   NAME    holds the addresses of that name, separated by spaces
 //   hang    look-ups wait while it exists
 //   delay   look-ups take one millisecond for each of its bytes
 //   fail    look-ups fail while it exists
@@ -18,7 +18,7 @@
 #include <time.h>
 #include <unistd.h>
 
-enum { POLL_INTERVAL_US = 10000 };
+enum { POLL_INTERVAL_US = 10000, ADDRESSES_BYTES_MAX = 256 };
 
 // Tells the programs of one process apart, because an upgrade in place keeps the pid.
 static struct timespec loaded;
@@ -47,10 +47,10 @@ static void record(const char *name, const char *what) {
   close(fd);
 }
 
-static int read_address(const char *name, char address[static INET_ADDRSTRLEN]) {
+static int read_addresses(const char *name, char addresses[static ADDRESSES_BYTES_MAX]) {
   int fd = open_file(name, O_RDONLY);
   if (fd < 0) return EAI_NONAME;
-  ssize_t length = read(fd, address, INET_ADDRSTRLEN - 1);
+  ssize_t length = read(fd, addresses, ADDRESSES_BYTES_MAX - 1);
   close(fd);
   return length > 0 ? 0 : EAI_NONAME;
 }
@@ -63,8 +63,13 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
   for (long waited_us = 0; file_size("hang") >= 0 || waited_us < file_size("delay") * 1000; waited_us += POLL_INTERVAL_US) {
     usleep(POLL_INTERVAL_US);
   }
-  char address[INET_ADDRSTRLEN] = "";
-  int error = file_size("fail") >= 0 ? EAI_AGAIN : read_address(name, address);
+  char addresses[ADDRESSES_BYTES_MAX] = "";
+  int error = file_size("fail") >= 0 ? EAI_AGAIN : read_addresses(name, addresses);
   record(name, error ? "failed" : "resolved");
-  return error ? error : original(address, service, hints, found);
+  // The lists are chained, which glibc can free as one.
+  for (char *rest = addresses; !error && rest;) {
+    error = original(strsep(&rest, " "), service, hints, found);
+    while (!error && *found) found = &(*found)->ai_next;
+  }
+  return error;
 }

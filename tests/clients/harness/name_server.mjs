@@ -21,7 +21,7 @@ export class NameServer {
     return names;
   }
 
-  /// Gives a host an address, or another one. Returns its full name.
+  /// Gives a host an address, or several separated by spaces. Returns its full name.
   register(host, address = "127.0.0.1") {
     const name = `${host}.moim.test`;
     this.write(name, address);

@@ -9,8 +9,8 @@ use super::RestartMethods;
 use crate::{
     cli::{
         CliError,
-        admin_client::{ClusterPoller, ClusterStatus, NodeStatus},
-        deploy::upgrade::check_certificate,
+        admin_client::{ClusterPoller, ClusterStatus, NodeStatus, is_stopped_learner},
+        deploy::{deploy_check::stopped_learner_warnings, upgrade::check_certificate},
         http_request::trusted_certs::cli_tls_config,
         terminal::output::{pluralize, sanitize_for_terminal},
     },
@@ -58,7 +58,7 @@ impl DeployPlan {
         allows_refusals: bool,
     ) -> Result<Self, CliError> {
         let (cluster, mut plans) = (poller.latest(), Vec::new());
-        for NodeStatus { name, .. } in &cluster.nodes {
+        for NodeStatus { name, .. } in running_nodes(cluster) {
             let plan = match poller.client().request_plan(cluster, name, methods.in_place).await {
                 Err(CliError::Unsafe(why)) => {
                     return Err(CliError::Unsafe(format!("{name}: {why}. No node was restarted")));
@@ -80,7 +80,7 @@ impl DeployPlan {
         Ok(Self::new(cluster, plans, methods.in_place))
     }
 
-    /// `plans` are in the order of the cluster's nodes.
+    /// `plans` are in the order of [`running_nodes`].
     fn new(cluster: &ClusterStatus, plans: Vec<FullNodePlan>, in_place: bool) -> Self {
         let planned = |(node, next): (&NodeStatus, FullNodePlan)| PlannedNode {
             id: node.id.clone(),
@@ -90,7 +90,7 @@ impl DeployPlan {
             warnings: next.warnings,
             limits: next.limits,
         };
-        let nodes: Vec<_> = cluster.nodes.iter().zip(plans).map(planned).collect();
+        let nodes: Vec<_> = running_nodes(cluster).zip(plans).map(planned).collect();
         let warnings = [
             level_warning(cluster, &nodes),
             mixed_versions_warning(&nodes),
@@ -99,7 +99,11 @@ impl DeployPlan {
         ];
         let limits = nodes.iter().filter_map(|node| Some((node.id.as_str(), node.limits.as_ref()?))).collect();
         let warnings = warnings.into_iter().flatten().chain(config_warnings(&nodes)).chain(forecast_limits(&limits));
-        Self { in_place, warnings: warnings.collect(), nodes }
+        Self { in_place, warnings: warnings.chain(stopped_learner_warnings(cluster)).collect(), nodes }
+    }
+
+    pub fn has_warning(&self, warning: &str) -> bool {
+        self.warnings.iter().any(|known| known == warning)
     }
 
     /// The highest format level of a node's next program, if that is known.
@@ -129,9 +133,15 @@ impl DeployPlan {
     }
 }
 
+fn running_nodes(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
+    cluster.nodes.iter().filter(|node| !is_stopped_learner(node))
+}
+
 /// Warns if the cluster's level rises. A program that is not known is assumed to be the one that runs this command.
 fn level_warning(cluster: &ClusterStatus, nodes: &[PlannedNode]) -> Option<String> {
-    let (level, next) = (cluster.level?, nodes.iter().map(|node| node.next.max_level.unwrap_or(KNOWN.max)).min()?);
+    let level = cluster.level?;
+    let stopped = cluster.nodes.iter().filter(|node| is_stopped_learner(node)).filter_map(|node| node.max_level);
+    let next = nodes.iter().map(|node| node.next.max_level.unwrap_or(KNOWN.max)).chain(stopped).min()?;
     let condition = match nodes.iter().all(|node| node.next.max_level.is_some()) {
         true => String::new(),
         false => format!("if the new binary is {}, ", crate::VERSION),
@@ -240,7 +250,7 @@ mod tests {
         let plans: Vec<FullNodePlan> = serde_json::from_value(plans).expect("plans");
         let nodes: Vec<_> = ["a", "b", "c"][..plans.len()]
             .iter()
-            .map(|name| json!({ "name": name, "version": "1", "service": {} }))
+            .map(|name| json!({ "name": name, "role": "voter", "version": "1", "service": {} }))
             .collect();
         let cluster = serde_json::from_value(json!({ "level": level, "nodes": nodes })).expect("a response");
         DeployPlan::new(&cluster, plans, true).to_string()

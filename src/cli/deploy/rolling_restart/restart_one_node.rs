@@ -7,6 +7,7 @@ use tokio::time::sleep;
 use super::{
     Deploy, check_spare_voter,
     client_moves::{ClientMoves, MoveCursor},
+    next_node_to_restart,
     plan::DeployPlan,
     report::NodeRestartReport,
     shell_command::{run_shell_command, shell_command_for},
@@ -146,13 +147,12 @@ impl Deploy {
         self.wait_for_return(&step.node).await
     }
 
-    /// Waits until the node is ready in a later incarnation. The gate is not asked, because nothing is left to prevent.
+    /// Waits until the node is ready in a later incarnation. Its role may differ, because a spare can take its vote. The gate is
+    /// not asked, because nothing is left to prevent.
     async fn wait_for_return(&mut self, before: &NodeStatus) -> Result<(), CliError> {
         let is_back = |now: &NodeStatus| {
             now.is_operational()
                 && now.lag.is_some_and(|lag| lag < CAUGHT_UP_LAG_ENTRIES_MAX)
-                // A learner may have become a voter meanwhile.
-                && (now.role == before.role || now.is_voter())
                 && now.incarnation > before.incarnation
         };
         let began = Instant::now();
@@ -182,7 +182,7 @@ impl Deploy {
             let are_back = moves.away() == 0 && moves.moved >= expected;
             Ok(began.elapsed() >= if are_back { watch } else { watch.max(LATE_RETURN_TIMEOUT) })
         };
-        let is_last = self.done.len() == self.before.nodes.len();
+        let is_last = next_node_to_restart(&self.before, self.poller.latest(), &self.done).is_none();
         self.pass_gate(step, if is_last { Phase::End } else { Phase::Watch }, is_done).await
     }
 
