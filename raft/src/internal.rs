@@ -15,20 +15,50 @@ use crate::{
     Feeds, NodeId, Result, Store, StoreConfig,
     backup::{ExportSelection, ExportSource, SurvivingNode},
     command::{ExportRecord, Namespace, Room},
+    raft::Peer,
     resolver,
-    state::State,
+    state::{Node, State},
 };
 pub use crate::{
-    command::limit_schedule::{LimitKey, LimitSchedule, LimitSettings, PendingFall},
+    command::{
+        availability::Availability,
+        limit_schedule::{LimitKey, LimitSchedule, LimitSettings, PendingFall},
+    },
+    resolver::all_addresses::all_addresses,
     shell::shell_quote,
+    store::open::StoreOptions,
 };
 
-pub fn open_with_limit_settings(
+pub fn open_with_options(
     config: StoreConfig,
-    explicit: LimitSettings,
+    options: StoreOptions,
     listener: TcpListener,
 ) -> BoxFuture<'static, Result<(Store, Feeds)>> {
-    Store::open_with_limit_settings(config, explicit, listener)
+    Store::open_with_options(config, options, listener)
+}
+
+pub fn own_peer(store: &Store) -> &Peer {
+    store.own_peer()
+}
+
+pub fn declare_leaving(store: &Store) -> BoxFuture<'_, ()> {
+    store.declare_leaving()
+}
+
+pub fn wait_for_vote_transfer(store: &Store) -> BoxFuture<'_, ()> {
+    store.wait_for_vote_transfer()
+}
+
+pub fn is_vote_transfer_pending(store: &Store) -> bool {
+    store.is_vote_transfer_pending()
+}
+
+pub fn no_vote_reason(store: &Store) -> Option<String> {
+    store.no_vote_reason()
+}
+
+pub fn forgotten_nodes(store: &Store) -> Vec<Node> {
+    store.forgotten_nodes()
 }
 
 pub fn limits_at_start(store: &Store) -> Option<&LimitSchedule> {

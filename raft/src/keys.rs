@@ -7,7 +7,7 @@
 //!
 //! | table | key | value |
 //! | --- | --- | --- |
-//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, their grace period, that of each node, [`crate::command::PendingFall`], level, drain token, last deploy ([`crate::state::Deploy`]) and whether it was ended, last trimmed entry of all emptied rooms, last deletion of a room, end of the leaves that have no user event, size of all broadcasts, last request for a compaction and first deletion since, backfill of the user namespaces, totals of rooms and users, [`crate::state::Outbox`] |
+//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, their grace period, that of each node, [`crate::command::PendingFall`], level, each node's [`crate::command::Availability`], drain token, last deploy ([`crate::state::Deploy`]) and whether it was ended, last trimmed entry of all emptied rooms, last deletion of a room, end of the leaves that have no user event, size of all broadcasts, last request for a compaction and first deletion since, backfill of the user namespaces, totals of rooms and users, [`crate::state::Outbox`] |
 //! | nodes | node | [`crate::state::Node`] |
 //! | declared limits | node | an incarnation and its [`crate::command::ExplicitLimits`] |
 //! | sessions | sid | [`crate::state::Session`] |

@@ -209,6 +209,10 @@ features! {
 
     /// A limit of the history falls only after a grace period.
     HISTORY_GRACE = 19;
+
+    /// Nodes declare their availability. A voter that leaves or fails trades roles with a spare, and a silent learner is
+    /// forgotten.
+    VOTE_TRANSFER = 20;
 }
 
 /// A range of levels, both ends included.

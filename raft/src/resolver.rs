@@ -7,6 +7,7 @@
 //! - A host has at most one pending lookup, because the C library cannot cancel one.
 //! - Each connection begins a lookup, and also dials what that one finds. So it follows a host to a new address.
 
+pub(crate) mod all_addresses;
 mod host;
 mod lookup_state;
 #[cfg(test)]

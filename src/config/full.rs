@@ -29,6 +29,8 @@ pub struct FullConfig {
     pub text_type: TextType,
     /// The `history.grace` setting: the time for which the cluster delays a lower limit of the history.
     pub history_grace: Duration,
+    /// The `node.take-votes` setting: whether this node takes the vote of a voter that stops or fails.
+    pub take_votes: bool,
     pub backend: Backend,
     pub webhook: Webhook,
     pub workers: Workers,
@@ -76,7 +78,8 @@ impl FullConfig {
 
     /// Checks the relations between settings.
     pub(crate) fn check(&self) -> Result<(), Problem> {
-        self.base.check()?;
+        self.check_take_votes()?;
+        self.base.check(self.take_votes)?;
         self.check_backend_settings().and_then(|()| self.check_worker_settings()).map_err(Problem::new)
     }
 

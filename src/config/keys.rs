@@ -247,7 +247,10 @@ keys! { in_config {
     "session.ttl" = "120s", session.ttl as duration "TIME", Stay, NoRule: "How long a disconnected session is kept";
     "node.timeout" = "5s", node.timeout as duration "TIME", Stay, NoRule: "Time until an unresponsive node is declared down; a killed node takes a third of this";
     "node.isolation" = "10s", node.isolation as duration "TIME", Stay, NoRule: "Time until a node without a leader disconnects its clients";
-    "node.replace-after" = "10m", node.replace_after as duration "TIME", Stay, NoRule: "Time until an empty node may replace a dead one automatically";
+    "node.replace-after" = "10m", node.replace_after as duration "TIME", Stay, NoRule: "Time until an empty node may replace a dead one of the same name, and until a silent learner is forgotten";
+} only_in_full_config {
+    "node.take-votes" = "false", take_votes as switch "true|false", Stay, NoRule + SetByDev: "Take the vote of a voter that stops or fails, so that machines can be replaced; requires join and history.grace";
+} in_config {
     "drain.delay" = "1s", drain.delay as duration "TIME", Stay, NoRule: "Time for the load balancer to notice a drain before clients move; extended while it polls /readyz every 2s or less";
     "drain.window" = "10s", drain.window as duration "TIME", Stay, NoRule: "Minimum time over which clients are moved; extended while other nodes have a connection backlog";
     "drain.deadline" = "30s", drain.deadline as duration "TIME", Stay, NoRule: "Maximum time from SIGTERM to exit";
@@ -371,6 +374,7 @@ pub(super) fn default_config() -> FullConfig {
         path: String::new(),
         text_type: TextType::Any,
         history_grace: zero,
+        take_votes: false,
         backend: Default::default(),
         webhook: Default::default(),
         workers: Default::default(),

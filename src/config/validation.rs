@@ -2,7 +2,7 @@
 
 use moim_raft::propose::TEXT_BYTES_MAX;
 
-use super::{Auth, Config, ExplicitDefaults, Problem, backend_urls, keys::KEYS, value};
+use super::{Auth, Config, ExplicitDefaults, FullConfig, Problem, backend_urls, keys::KEYS, value};
 use crate::{client, protocol::reserved_names, socketio::namespaces::ServedNamespaces};
 
 /// Size of a message with a few sentences and fields. A history with fewer bytes for each message may not reach its size.
@@ -83,8 +83,9 @@ impl Config {
     }
 
     /// Checks the relations between settings, which would otherwise cause an error much later.
-    pub(crate) fn check(&self) -> Result<(), Problem> {
-        self.check_addresses()?;
+    /// `derives_peer_address` is true if the node finds its own address.
+    pub(crate) fn check(&self, derives_peer_address: bool) -> Result<(), Problem> {
+        self.check_addresses(derives_peer_address)?;
         self.check_expected_nodes()?;
         self.check_authentication()?;
         self.check_timeouts()?;
@@ -97,7 +98,7 @@ impl Config {
         self.check_relayed_events()
     }
 
-    fn check_addresses(&self) -> Result<(), Problem> {
+    fn check_addresses(&self, derives_peer_address: bool) -> Result<(), Problem> {
         let addresses = [("client", self.client), ("admin", self.admin), ("peer", self.peer)];
         for (i, (a, left)) in addresses.iter().enumerate() {
             for (b, right) in &addresses[i + 1..] {
@@ -125,7 +126,7 @@ impl Config {
             ),
         )?;
         rule(
-            !self.peer.ip().is_unspecified() || self.advertise_peer.is_some(),
+            !self.peer.ip().is_unspecified() || self.advertise_peer.is_some() || derives_peer_address,
             format!(
                 "--peer {} is not an address that other nodes can connect to; set one with --advertise-peer",
                 self.peer
@@ -323,6 +324,33 @@ impl Config {
                 "relay: \"{}\" is reserved by moim or Socket.IO; choose another name",
                 taken.map_or("", |name| name)
             ),
+        )
+    }
+}
+
+impl FullConfig {
+    /// A group of replaceable machines must never form a cluster: after losing all of them, it would serve an empty chat.
+    pub(super) fn check_take_votes(&self) -> Result<(), Problem> {
+        if !self.take_votes {
+            return Ok(());
+        }
+        rule(
+            !self.join.is_empty(),
+            "node.take-votes needs --join, because such a node never forms a cluster. Start the first node without \
+             node.take-votes, and let the others join it"
+                .into(),
+        )?;
+        rule(
+            self.expect.is_none(),
+            "node.take-votes cannot be combined with --expect, because new machines could form a second, empty \
+             cluster: remove --expect. Only the nodes that form the cluster need it, at their first start"
+                .into(),
+        )?;
+        rule(
+            !self.history_grace.is_zero(),
+            "node.take-votes needs history.grace, or a mistyped history limit would delete messages as soon as the new \
+             nodes have all votes: set it to 1d"
+                .into(),
         )
     }
 }

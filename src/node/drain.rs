@@ -7,7 +7,7 @@
 //!           ─▶ clients closed one by one at the `pace`, each after its handlers have returned and its acks are written: first the
 //!              WebSockets that this node proxies, then those that another node proxies, because that may be restarted next
 //!           ─▶ the losses are in the log
-//!           ─▶ if the node stops: the application's remaining handlers and requests are finished
+//!           ─▶ if the node stops: the application's remaining handlers and requests are finished, and a spare takes its vote
 //! ```
 //!
 //! A drain that an operator requests is refused when another node has the cluster's one drain token, or when the quorum
@@ -19,15 +19,16 @@ use std::{
     collections::HashSet,
     iter,
     pin::pin,
-    sync::{Arc, OnceLock},
+    sync::{Arc, Once, OnceLock},
     time::Duration,
 };
 
-use futures_util::StreamExt;
+use futures_util::{StreamExt, future::join};
 use moim_raft::{
     Store,
     cluster::{limits::READY_WITHOUT_LEADER_TIMEOUT, majority},
     command::{Command, Refusal, Reply},
+    internal,
 };
 use tokio::{
     sync::Mutex,
@@ -41,7 +42,7 @@ use crate::{
     chat::Chat,
     client::{BalancerProbes, Proxy, Transport, accept::listener::AppRouteRequestTracker, proxy::ProxiedWebSocket},
     config,
-    observe::health::{self, NodeHealth},
+    observe::health::NodeHealth,
     session::{
         Sessions,
         graceful_close::{DRAIN_NOTICE_PERIOD, SOCKET_FLUSH_TIMEOUT},
@@ -73,6 +74,7 @@ pub struct Drainer {
     pub(crate) closing: Mutex<()>,
     /// Time at which the node was told to stop. Only that drain has a deadline.
     pub(crate) stop_began: OnceLock<Instant>,
+    pub(crate) quorum_warning: Once,
 }
 
 /// A connection that a drain closes.
@@ -174,26 +176,19 @@ impl Drainer {
     pub async fn drain_for_shutdown(&self) {
         self.stop_began.get_or_init(Instant::now);
         self.sessions.told_to_stop.cancel();
-        let missing = self.store().voters_missing_for_stop().join(", ");
-        let has_quorum = health::recently_seen_leader(&self.store().status()).is_some();
-        if has_quorum && !missing.is_empty() {
-            tracing::warn!(
-                "stopping this node loses the quorum, because other voters are down or stalled: {missing}. Messages \
-                 are refused until a majority is running again. Run \"moim status --check-all\" before each step of a \
-                 rollout"
-            );
-        }
-        if !self.health.is_draining() {
-            self.health.set_draining(true);
-            if tokio::time::timeout(
-                DRAIN_TOKEN_TIMEOUT,
-                self.store().propose_and_wait(Command::TakeDrain { force: false }),
-            )
-            .await
-            .is_err()
-            {
-                tracing::warn!("the request for the drain token timed out, so this node stops without it");
+        let was_draining = self.health.is_draining();
+        self.health.set_draining(true);
+        let take_token = async {
+            if !was_draining {
+                _ = self.store().propose_and_wait(Command::TakeDrain { force: false }).await;
             }
+        };
+        let announced = join(internal::declare_leaving(self.store()), take_token);
+        if tokio::time::timeout(DRAIN_TOKEN_TIMEOUT, announced).await.is_err() {
+            tracing::warn!("the request for the drain token timed out, so this node stops without it");
+        }
+        if !internal::is_vote_transfer_pending(self.store()) {
+            self.warn_if_stop_ends_quorum();
         }
         tokio::select! {
             biased;
@@ -210,6 +205,39 @@ impl Drainer {
         if let Some(hooks) = &self.chat.hooks {
             hooks.queued.wait_for_current_jobs().await;
         }
+    }
+
+    /// Keeps a stopping voter running while a spare can still take its vote, for at most `within`.
+    pub(crate) async fn hand_over_vote(&self, within: Duration) {
+        if tokio::time::timeout(within, internal::wait_for_vote_transfer(self.store())).await.is_err()
+            && internal::is_vote_transfer_pending(self.store())
+        {
+            tracing::warn!(
+                "no other node has taken this voter's vote within drain.deadline. Keep its data directory until \
+                 \"moim status\" shows it as a learner"
+            );
+        }
+        self.warn_if_stop_ends_quorum();
+    }
+
+    /// Warns once if the other voters are no majority. Those that stop at the same time count as missing.
+    fn warn_if_stop_ends_quorum(&self) {
+        let missing = self.store().voters_missing_for_stop().join(", ");
+        if self.had_quorum_at_stop() && !missing.is_empty() {
+            self.quorum_warning.call_once(|| {
+                tracing::warn!(
+                    "stopping this node loses the quorum, because other voters are down, stalled or stopping: \
+                     {missing}. Messages are refused until a majority of the voters is running again, so keep their \
+                     data directories. Run \"moim status --check-all\" before each step of a rollout, or set \
+                     node.take-votes on nodes that replace others"
+                );
+            });
+        }
+    }
+
+    fn had_quorum_at_stop(&self) -> bool {
+        let since_stop = self.stop_began.get().map_or(Duration::ZERO, Instant::elapsed);
+        self.health.time_since_leader_contact().is_some_and(|silent| silent < since_stop + READY_WITHOUT_LEADER_TIMEOUT)
     }
 
     /// Waits for the disconnect handlers of the clients that have gone, and then for all other handlers that run.

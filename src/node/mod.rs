@@ -25,6 +25,7 @@ mod event_maintenance;
 mod last_backup;
 pub(crate) mod loaded_settings;
 mod name_resolution;
+pub(crate) mod peer_address;
 pub(crate) mod ports;
 pub(crate) mod retention;
 mod service_monitor;

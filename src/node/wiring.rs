@@ -86,6 +86,7 @@ impl Node {
             routes: Default::default(),
             closing: Default::default(),
             stop_began: Default::default(),
+            quorum_warning: std::sync::Once::new(),
         };
         let started_at = health.started_at();
         Self {
@@ -235,6 +236,7 @@ fn new_proxy(sessions: Arc<Sessions>, owners: Owners, for_work: Duration) -> Pro
 pub(crate) fn store_config(
     config: &Config,
     defaults: &ExplicitDefaults,
+    peer_address: String,
     secret: Secret,
     certificates: moim_raft::Certificates,
 ) -> moim_raft::StoreConfig {
@@ -245,7 +247,7 @@ pub(crate) fn store_config(
             name: config.name.clone(),
             client: config.client.to_string(),
             admin: config.admin_address(),
-            peer: config.peer_address(),
+            peer: peer_address,
             version: crate::VERSION.to_owned(),
         },
         join: config.join.clone(),

@@ -11,7 +11,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use moim_raft::{NodeId, Store, StoreStatus, cluster::limits::READY_WITHOUT_LEADER_TIMEOUT};
+use moim_raft::{NodeId, Store, StoreStatus, cluster::limits::READY_WITHOUT_LEADER_TIMEOUT, internal};
 use parking_lot::Mutex;
 
 pub(crate) use self::decision::Cause;
@@ -148,8 +148,6 @@ impl NodeHealth {
     fn verdict(&self, full: Option<String>) -> Verdict {
         let NodeHealthInner { store, was_ready, .. } = &*self.0;
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
-        let live_nodes =
-            || store.read(|state| state.nodes().iter().filter(|node| node.live).map(|node| node.id).collect());
         let withdrawal = self.0.withdrawal.lock().clone();
         let verdict = decide(&Sample {
             status: store.status(),
@@ -162,7 +160,7 @@ impl NodeHealth {
             is_draining: self.is_draining(),
             drain_refuses_clients: is_set(&self.0.rejects_clients),
             is_catching_up: is_set(&self.0.catching_up),
-            live_nodes: (!is_set(was_ready)).then(live_nodes),
+            no_vote: if is_set(was_ready) { None } else { internal::no_vote_reason(store) },
             withdrawal,
             full,
         });

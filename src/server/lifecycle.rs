@@ -212,7 +212,7 @@ impl RunningNode {
     }
 }
 
-/// Moves all clients to other nodes and pauses the webhook, within `drain.deadline`.
+/// Moves all clients and the vote to other nodes, and pauses the webhook, within `drain.deadline`.
 async fn drain_with_deadline(node: &Node) -> JobGuard {
     let began = Instant::now();
     if timeout(node.config.drain.deadline, node.drain.drain_for_shutdown()).await.is_err() {
@@ -225,5 +225,7 @@ async fn drain_with_deadline(node: &Node) -> JobGuard {
             ),
         }
     }
-    node.webhook.pause(node.config.drain.deadline.saturating_sub(began.elapsed())).await
+    let left = node.config.drain.deadline.saturating_sub(began.elapsed());
+    let (webhook_pause, ()) = tokio::join!(node.webhook.pause(left), node.drain.hand_over_vote(left));
+    webhook_pause
 }

@@ -8,7 +8,7 @@ use std::net::TcpListener;
 
 use moim_raft::{
     Error, Feeds, Result, Store, StoreConfig,
-    internal::{self, LimitSettings},
+    internal::{self, StoreOptions},
 };
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio_util::task::AbortOnDropHandle;
@@ -32,7 +32,7 @@ impl StoreRuntime {
     /// The errors of [`Store::open`]. `Unavailable` if the system gives no further threads.
     pub async fn open_store(
         config: StoreConfig,
-        limits: LimitSettings,
+        options: StoreOptions,
         listener: TcpListener,
     ) -> Result<(Self, Store, Feeds)> {
         let built =
@@ -45,8 +45,7 @@ impl StoreRuntime {
             let _entered = handle.enter();
             ports::into_tokio_listener(listener)?
         };
-        let opened =
-            AbortOnDropHandle::new(handle.spawn(internal::open_with_limit_settings(config, limits, listener))).await;
+        let opened = AbortOnDropHandle::new(handle.spawn(internal::open_with_options(config, options, listener))).await;
         let (store, feeds) = opened.map_err(Error::fatal)??;
         Ok((runtime, store, feeds))
     }

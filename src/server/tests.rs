@@ -22,7 +22,13 @@ async fn client_that_never_takes_its_seat_is_cut() {
     let data = folder.path().join("data");
     let config = Config { name: "node1".to_owned(), data, peer: any, expect: Some(1), ..Config::default() };
     let port = ports::bind_configured_port("peer", config.peer).and_then(ports::into_tokio_listener).expect("a port");
-    let config_of_store = wiring::store_config(&config, &Default::default(), Secret::default(), Default::default());
+    let config_of_store = wiring::store_config(
+        &config,
+        &Default::default(),
+        config.peer_address(),
+        Secret::default(),
+        Default::default(),
+    );
     let (store, feeds) = Store::open(config_of_store, port).await.expect("an empty folder");
     let (config, handlers) = (config.into(), Handlers::default());
     let node = Node::new(wiring::NodeParts {

@@ -23,6 +23,7 @@ use crate::{
     state::{
         MemberEventCounts, Outbox, Predecessor, RoomChanges, RoomData, RoomRecord, Session, Shifts,
         cluster::{
+            availability::AVAILABILITY_ROW,
             limit_schedule::{DECLARED_GRACE_ROW, PENDING_FALL_ROW},
             totals::TOTALS_ROW,
         },
@@ -84,7 +85,7 @@ const PER_ROOM_TABLES: [Table; 8] = [
     Table::ImportKeys,
 ];
 /// Rows of the table `meta` that are about nodes and their sessions.
-const NODE_META_KEYS: [&str; 10] = [
+const NODE_META_KEYS: [&str; 11] = [
     "drain",
     "expected",
     "broadcasts",
@@ -95,6 +96,7 @@ const NODE_META_KEYS: [&str; 10] = [
     TOTALS_ROW,
     DECLARED_GRACE_ROW,
     PENDING_FALL_ROW,
+    AVAILABILITY_ROW,
 ];
 
 /// Contents of a backup, and the number of sessions that it leaves out. They are stored, so a change needs a new format

@@ -5,7 +5,7 @@
 
 mod window;
 
-use std::{sync::Arc, time::Duration};
+use std::{iter, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::FuturesOrdered};
@@ -16,6 +16,7 @@ use self::window::BatchWindow;
 use super::{
     clock::{self, Clock},
     leader_client::LeaderClient,
+    members::OwnVote,
     raft_handle::{RaftHandle, map_write_error},
     rollback::{RollbackCheck, Start},
 };
@@ -50,6 +51,7 @@ pub(crate) struct BatchSender {
     pub proposals: Arc<Proposals>,
     pub replica: Arc<Replica>,
     pub rollback: Arc<RollbackCheck>,
+    pub own_vote: Arc<OwnVote>,
     /// Tracks writes to the data folder, so that the store waits for them before it unlocks the folder.
     pub tasks: TaskTracker,
     pub node_info: crate::command::NodeInfo,
@@ -103,9 +105,10 @@ impl BatchSender {
         let incarnation = self.next_incarnation().await?;
         self.proposals.begin_incarnation(incarnation);
         tracing::info!(incarnation, "this node is starting in its cluster");
-        let started = vec![self.start_command(is_cold)];
-        let first =
-            self.proposals.start_batch(self.local.node(), incarnation, 1, started, vec![Ticket::fire_and_forget()]);
+        let commands: Vec<_> =
+            iter::once(self.start_command(is_cold)).chain(self.own_vote.first_declaration()).collect();
+        let tickets = commands.iter().map(|_| Ticket::fire_and_forget()).collect();
+        let first = self.proposals.start_batch(self.local.node(), incarnation, 1, commands, tickets);
         if self.send_until_applied(&first).await?.over {
             return Ok(());
         }

@@ -30,6 +30,11 @@ impl<T: Eq + Hash> ConditionTimer<T> {
         self.0.get(condition).is_some_and(|since| now.saturating_duration_since(*since) >= time)
     }
 
+    /// Time since which the condition has held at every check; zero if it did not hold at the last one.
+    pub fn held_for(&self, condition: &T, now: Instant) -> Duration {
+        self.0.get(condition).map_or(Duration::ZERO, |since| now.saturating_duration_since(*since))
+    }
+
     /// Conditions that have held for at least `time`.
     pub fn held_at_least(&self, time: Duration, now: Instant) -> Vec<T>
     where

@@ -193,22 +193,37 @@ impl Formation {
             let others = members.iter().filter(|(id, _)| *id != self.local.node());
             addrs.extend(others.map(|(_, peer)| peer.addr.clone()));
         }
-        let responses = join_all(addrs.iter().map(|addr| async move {
-            match self.peers.call_addr(addr, &CallRequest::Probe, FORMATION_REQUEST_TIMEOUT).await {
-                Ok(CallResponse::Probe(probed)) => Ok(probed),
-                Ok(_) => Err(format!("{addr} sent a mismatched response")),
-                Err(Error::Unavailable(why) | Error::Refused(why) | Error::Fatal(why)) => Err(why),
-            }
-        }));
         let mut seen = FormationProbeResults::default();
-        for response in responses.await {
-            match response {
-                Ok(probed) if probed.node == self.local.node() => {} // This is ourselves.
-                Ok(probed) => drop(seen.nodes.insert(probed.node, probed)),
+        for responses in join_all(addrs.iter().map(|addr| self.probe_address(addr))).await {
+            match responses {
+                Ok(nodes) => seen.nodes.extend(nodes.into_iter().map(|probed| (probed.node, probed))),
                 Err(why) => seen.missing.push(why),
             }
         }
+        seen.nodes.remove(&self.local.node());
         seen
+    }
+
+    /// Probes the nodes behind an address. A name counts as missing only if none of its addresses responds, because one node
+    /// may have several.
+    async fn probe_address(&self, addr: &str) -> std::result::Result<Vec<ProbeResponse>, String> {
+        let mut nodes = Vec::new();
+        let mut failure = None;
+        let mut refusal = None;
+        for response in self.peers.call_each_address(addr, &CallRequest::Probe, FORMATION_REQUEST_TIMEOUT).await {
+            match response {
+                Ok(CallResponse::Probe(probed)) => nodes.push(probed),
+                Ok(_) => failure = Some(format!("{addr} sent a mismatched response")),
+                Err(Error::Refused(why)) => refusal = Some(why),
+                Err(Error::Unavailable(why) | Error::Fatal(why)) => failure = Some(why),
+            }
+        }
+        // This node's own response must not hide that the others refuse its secret.
+        match (refusal, failure) {
+            (Some(why), _) if nodes.iter().all(|probed| probed.node == self.local.node()) => Err(why),
+            (_, Some(why)) if nodes.is_empty() => Err(why),
+            _ => Ok(nodes),
+        }
     }
 
     /// Adopts the cluster's id, then sends a join request to each of its nodes until the leader has added this one.

@@ -14,7 +14,8 @@
 //! - Leadership is transferred to fit nodes only, whoever requests it: a drain, an operator, a membership change. The
 //!   old leader checks that, because openraft lets a node take over even when its elections are switched off.
 //! - A leader that becomes unfit transfers leadership. So does one whose disk is full (`space`), but that one is not
-//!   unfit: all others may be as full.
+//!   unfit: all others may be as full. So does one that has lost its vote, because openraft lets it lead on. That one may
+//!   have had to campaign, to commit its own demotion.
 //! - A cluster is never left without a node that may lead. A node with a wrong clock leads if the logs of all others
 //!   are shorter, until another has caught up.
 
@@ -29,7 +30,7 @@ use super::{
     raft_handle::RaftHandle,
 };
 use crate::{
-    command::NodeId,
+    command::{Availability, NodeId},
     error::{Error, Result},
     machine::Replica,
     net::LocalNode,
@@ -121,6 +122,9 @@ impl Leadership {
             self.set_transfer_expiry(leads && unfit.is_none_or(|why| why.may_campaign(true)));
             let (why, pause) = match unfit {
                 Some(why) => (Some(why.to_string()), UNFIT_LEADER_RETRY_DELAY),
+                None if leads && !self.consensus.is_voter(self.local.node()) => {
+                    (Some("it is no longer a voter".to_owned()), UNFIT_LEADER_RETRY_DELAY)
+                }
                 None => (self.consensus.space.full_reason(), FULL_DISK_LEADER_RETRY_DELAY),
             };
             if let Some(why) = why
@@ -147,7 +151,7 @@ impl Leadership {
     /// Transfers leadership to the fit voter that has most of the log, if this node leads. If there is no such voter,
     /// this node stays the leader.
     pub async fn transfer_leadership(&self) {
-        if self.consensus.voters().len() <= 1 {
+        if self.consensus.is_only_voter() {
             return;
         }
         if let Some(to) = self.wait_for_successor(|| self.best_successor()).await {
@@ -220,12 +224,16 @@ impl Leadership {
         self.local.peer_liveness(node).is_gone_after(self.consensus.last_response_of(node).map(|at| at.elapsed()))
     }
 
-    /// The fit voter that can best take over. If several are equally good, it is the one with the next higher id.
+    /// The fit voter that can best take over, if possible one that is not shutting down. If several are equally good, it is the one with the next higher id.
     fn best_successor(&self) -> Option<NodeId> {
         let (me, lags) = (self.local.node(), self.consensus.replication_lags());
         let voters = self.consensus.voters().into_iter().map(|(id, _)| id);
         let able = voters.filter(|id| *id != me && self.is_up(*id) && self.unfit_reason(*id).is_none());
-        first_in_succession_order(me, able.map(|id| (id, lags.get(&id).copied())))
+        let availabilities = self.replica.read(|state| state.availabilities());
+        let (leaving, staying): (Vec<_>, Vec<_>) =
+            able.partition(|id| availabilities.get(id) == Some(&Availability::Leaving));
+        let best = if staying.is_empty() { leaving } else { staying };
+        first_in_succession_order(me, best.into_iter().map(|id| (id, lags.get(&id).copied())))
     }
 }
 

@@ -14,7 +14,8 @@
 //!         DEAD_NODE_TIMEOUT             a silent learner is removed if a voter with its name is up
 //!  4 s    WRONG_CLOCK_CAMPAIGN_DELAY    a node with a wrong clock may stand for election
 //!  5 s    FOLLOWER_LOG_HOLD_TIMEOUT     the log is not kept for the node any more
-//! 10 s    LOST_CLUSTER_TIMEOUT          a cluster without a quorum yields to the one that was recovered from it
+//! 10 s    LOST_CLUSTER_TIMEOUT          a cluster without a quorum yields to the one that was recovered from it; a stopping
+//!                                      voter waits no longer for a spare; a node assumes that it may have been forgotten
 //! ```
 //!
 //! The timeouts of elections and of links grow with the measured round trip and sync time: see `latency`.
@@ -86,6 +87,8 @@ pub const CAUGHT_UP_LAG_MAX: u64 = 1000;
 /// A learner has to stay near the end of the log for this long before it is promoted: catching up briefly between two
 /// bursts is not enough.
 pub const LEARNER_PROMOTION_DELAY: Duration = Duration::from_secs(3);
+/// Votes move only in a cluster with this many voters. A smaller one has no quorum once a voter has failed.
+pub(crate) const TRANSFER_VOTERS_MIN: usize = 3;
 
 /// Longest time from the last message of a leader to the first vote for another.
 const ELECTION_DELAY_MAX: Duration = ELECTION_TIMEOUT.saturating_mul(4);

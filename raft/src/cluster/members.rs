@@ -10,18 +10,35 @@
 //! - A removed voter keeps voting until Raft does not need it any more. Only then do the others expel it (see
 //!   [`crate::net::LocalNode`]).
 //!
+//! # Moving votes
+//!
+//! A node that takes votes declares itself a *spare* while it is healthy, and every node declares when it shuts down
+//! (`own_vote`). The leader then swaps a voter that is leaving or down with a spare, in one joint change
+//! (`next_step::vote_transfer`). The former voter stays a member, as a learner. A stopping voter waits for its swap, and a new
+//! spare is ready only once it could take a vote (`local_view`). `model` checks these rules together.
+//!
+//! A learner that stays unreachable is *forgotten*: it leaves Raft's configuration, but keeps its id and may join again.
+//!
 //! [`Command::Removed`]: crate::command::Command::Removed
 
+mod local_view;
+#[cfg(test)]
+mod model;
 mod next_step;
+mod own_vote;
 #[cfg(test)]
 mod tests;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use openraft::{ChangeMembers, Precondition};
 use parking_lot::Mutex;
 use tokio::{
-    sync::{oneshot, watch},
+    sync::watch,
     time::{Instant, timeout},
 };
 
@@ -29,6 +46,7 @@ use self::next_step::{
     MemberStatus, MembershipStep, MembershipView, check_node_name_free, learner_no_vote_reason, lost_log_entry_remark,
     next_membership_step, plan_membership_change,
 };
+pub(crate) use self::own_vote::OwnVote;
 use super::{
     condition_timer::{ConditionTimer, time_since_node_contact},
     leader_client::LeaderClient,
@@ -39,6 +57,7 @@ use super::{
 use crate::{
     command::{Command, NodeId},
     error::{Error, Result},
+    level,
     machine::Replica,
     net::{
         CallRequest, CallResponse, FollowerAcks, FromLeader, Member, MembershipChange, NODE_REMOVED_MESSAGE,
@@ -46,6 +65,7 @@ use crate::{
     },
     propose::{Proposals, Ticket},
     raft::{LogId, Peer},
+    state::State,
     tick::next_tick,
 };
 
@@ -71,6 +91,9 @@ pub(crate) struct MembershipManager {
     pub leader: LeaderClient,
     pub acked: Arc<FollowerAcks>,
     pub replace_after: Duration,
+    pub node_timeout: Duration,
+    /// The `node.take-votes` setting.
+    pub takes_votes: bool,
     /// Number of voters that this node is configured to expect. `None` if it only joins.
     pub expect: Option<u64>,
     pub state: MembershipChangeState,
@@ -81,17 +104,21 @@ pub(crate) struct MembershipManager {
 pub(crate) struct MembershipChangeState {
     /// Held while a change is made.
     pub lock: tokio::sync::Mutex<()>,
-    leading: Mutex<Option<LeaderCatchUpTracker>>,
+    leading: Mutex<Option<LeaderTracker>>,
     /// Reason why this node is still a learner; empty for a voter.
     pub learner_note: watch::Sender<String>,
 }
 
 /// State of a leader. It is dropped when the node stops leading.
-struct LeaderCatchUpTracker {
+struct LeaderTracker {
     term: u64,
     since: Instant,
     /// Nodes that are near the end of the log.
     near_log_end: ConditionTimer<NodeId>,
+    /// Members that are not up. Unlike their silence, this never counts from before they were admitted.
+    down: ConditionTimer<NodeId>,
+    /// Members that respond neither to heartbeats nor to probes.
+    unreachable: ConditionTimer<NodeId>,
 }
 
 impl MembershipManager {
@@ -100,7 +127,7 @@ impl MembershipManager {
         loop {
             next_tick(MEMBERSHIP_CHECK_INTERVAL).await;
             let now = Instant::now();
-            self.track_lag(now);
+            self.track_members(now);
             let leads = self.consensus.leading_term().is_some();
             if polled.is_none_or(|at| now.duration_since(at) >= LEARNER_REASON_POLL_INTERVAL) {
                 self.raise_expected_voters();
@@ -151,13 +178,13 @@ impl MembershipManager {
         let Ok(_guard) = timeout(MEMBERSHIP_LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return Ok(FromLeader::Leader(Err("another change is under way; try again when it is done".to_owned())));
         };
-        self.track_lag(Instant::now());
+        self.track_members(Instant::now());
         let Some(since) = self.leading_since() else { return Ok(FromLeader::not_leader()) };
         // A new leader has no responses of the other nodes yet, nor has it seen whether a learner keeps up.
         let gives_a_vote = !matches!(change, MembershipChange::Remove { .. });
         let knows_after = if gives_a_vote { LEARNER_PROMOTION_DELAY + NODE_UP_TIMEOUT } else { NODE_UP_TIMEOUT };
         tokio::time::sleep_until(since + knows_after).await;
-        self.track_lag(Instant::now());
+        self.track_members(Instant::now());
         let Some((view, config_id)) = self.view_if_leader() else { return Ok(FromLeader::not_leader()) };
         if view.expected_voters.is_none() {
             // The expected number must be stored before the first change, which could alter it.
@@ -194,7 +221,7 @@ impl MembershipManager {
         let Ok(_guard) = timeout(MEMBERSHIP_LOCK_TIMEOUT, self.state.lock.lock()).await else {
             return FromLeader::Leader(Err("another change is under way".to_owned()));
         };
-        self.track_lag(Instant::now());
+        self.track_members(Instant::now());
         let Some((view, config_id)) = self.view_if_leader() else {
             return FromLeader::not_leader();
         };
@@ -255,7 +282,7 @@ impl MembershipManager {
 
     /// Lists all members. Only the leader can do that.
     pub fn list(&self) -> FromLeader<Vec<Member>> {
-        self.track_lag(Instant::now());
+        self.track_members(Instant::now());
         let Some((view, _)) = self.view_if_leader() else {
             return FromLeader::not_leader();
         };
@@ -277,21 +304,34 @@ impl MembershipManager {
         FromLeader::Leader(self.consensus.members().into_iter().filter_map(member).collect())
     }
 
-    /// Updates which nodes are near the end of the log, if this node leads.
-    fn track_lag(&self, now: Instant) {
+    /// Updates which members are near the end of the log, down or unreachable, if this node leads.
+    fn track_members(&self, now: Instant) {
         let mut leading = self.state.leading.lock();
         let Some(term) = self.consensus.leading_term() else {
             *leading = None;
             return;
         };
         let before = leading.take().filter(|leading| leading.term == term);
-        let now_leading = leading.insert(before.unwrap_or(LeaderCatchUpTracker {
+        let now_leading = leading.insert(before.unwrap_or(LeaderTracker {
             term,
             since: now,
             near_log_end: ConditionTimer::default(),
+            down: ConditionTimer::default(),
+            unreachable: ConditionTimer::default(),
         }));
         let near = self.consensus.replication_lags().into_iter().filter(|(_, lag)| *lag < CAUGHT_UP_LAG_MAX);
         now_leading.near_log_end.set_holding(near.map(|(id, _)| id), now);
+        let responses = self.consensus.last_responses(term).unwrap_or_default();
+        let members = self.consensus.members();
+        let others = members.iter().map(|(id, _)| *id).filter(|id| *id != self.node);
+        let responds = |id: &NodeId| is_recent(responses.get(id).copied(), now);
+        let fails_probes = |id: &NodeId| self.consensus.probes.of(*id).is_some_and(|probed| !probed.responds());
+        now_leading.down.set_holding(others.clone().filter(|id| !responds(id) || self.is_stalled(*id)), now);
+        now_leading.unreachable.set_holding(others.filter(|id| !responds(id) && fails_probes(id)), now);
+    }
+
+    fn is_stalled(&self, id: NodeId) -> bool {
+        self.consensus.probes.report_of(id).is_some_and(|report| report.stall.is_some())
     }
 
     fn leading_since(&self) -> Option<Instant> {
@@ -304,45 +344,54 @@ impl MembershipManager {
         let (leading, now) = (leading.as_ref()?, Instant::now());
         let responses = self.consensus.last_responses(leading.term)?;
         let (configs, config_id) = self.consensus.voter_sets();
-        let (live, removed, expected, draining) = self.replica.read(|state| {
-            let live: BTreeSet<NodeId> = state.nodes().iter().filter(|node| node.live).map(|node| node.id).collect();
-            (live, state.removed_nodes(), state.expected_voters(), state.drain_token().map(|held| held.node))
-        });
         let lags = self.consensus.replication_lags();
-        let seen = |(id, peer): (NodeId, Peer)| {
-            let me = id == self.node;
-            let last_response = responses.get(&id).copied();
-            let responds = last_response.is_some_and(|at| now.saturating_duration_since(at) < NODE_UP_TIMEOUT);
-            let is_stalled = self.consensus.probes.report_of(id).is_some_and(|report| report.stall.is_some());
-            let seen = MemberStatus {
-                name: peer.name,
-                lag: if me { Some(0) } else { lags.get(&id).copied() },
-                caught_up: me || leading.near_log_end.has_held_for(&id, LEARNER_PROMOTION_DELAY, now),
-                // A node that has not responded to this leader yet may have been dead for long.
-                up: me || (responds && !is_stalled),
-                silent_for: if me {
-                    Duration::ZERO
-                } else {
-                    time_since_node_contact(last_response, leading.since, now)
-                },
-                started: live.contains(&id),
+        let members = self.consensus.members();
+        let view = self.replica.read(|state| {
+            let availabilities = state.availabilities();
+            let seen = |(id, peer): (NodeId, Peer)| {
+                let me = id == self.node;
+                let last_response = responses.get(&id).copied();
+                let seen = MemberStatus {
+                    name: peer.name,
+                    lag: if me { Some(0) } else { lags.get(&id).copied() },
+                    caught_up: me || leading.near_log_end.has_held_for(&id, LEARNER_PROMOTION_DELAY, now),
+                    // A node that has not responded to this leader yet may have been dead for long.
+                    up: me || (is_recent(last_response, now) && !self.is_stalled(id)),
+                    silent_for: if me {
+                        Duration::ZERO
+                    } else {
+                        time_since_node_contact(last_response, leading.since, now)
+                    },
+                    down_for: leading.down.held_for(&id, now),
+                    unreachable_for: leading.unreachable.held_for(&id, now),
+                    started: state.node(id).is_some_and(|node| node.live),
+                    availability: availabilities.get(&id).copied(),
+                };
+                (id, seen)
             };
-            (id, seen)
-        };
-        let members = self.consensus.members().into_iter().map(seen).collect();
-        let replace_after = self.replace_after;
-        Some((
+            let members: BTreeMap<_, _> = members.into_iter().map(seen).collect();
             MembershipView {
                 me: self.node,
+                may_forget: self.may_forget(state, configs.iter().flatten().copied()),
                 voter_sets: configs,
+                forgotten: state.nodes().iter().map(|node| node.id).filter(|id| !members.contains_key(id)).collect(),
                 members,
-                removed,
-                expected_voters: expected,
-                draining,
-                replace_after,
-            },
-            config_id,
-        ))
+                removed: state.removed_nodes(),
+                expected_voters: state.expected_voters(),
+                draining: state.drain_token().map(|held| held.node),
+                replace_after: self.replace_after,
+                node_timeout: self.node_timeout,
+            }
+        });
+        Some((view, config_id))
+    }
+
+    /// True if learners may be forgotten. One of an older version holds the cluster's level, and with it the way back to that
+    /// version. Only a cluster in which votes move gives that up without an operator.
+    fn may_forget(&self, state: &State, voters: impl Iterator<Item = NodeId>) -> bool {
+        let level_of_voters = level::common(voters.map(|id| state.node(id).map(|node| node.info.levels)));
+        let has_opted_in = self.takes_votes || state.has_node_that_takes_votes();
+        level_of_voters >= Some(level::VOTE_TRANSFER) && (has_opted_in || level_of_voters == state.level())
     }
 
     async fn execute_step(&self, view: &MembershipView, config_id: Option<LogId>, step: MembershipStep) -> Result<()> {
@@ -359,8 +408,8 @@ impl MembershipManager {
             MembershipStep::UpdatePeer(id, ref peer) => ChangeMembers::SetNodes([(id, peer.clone())].into()),
             MembershipStep::Promote(id) => ChangeMembers::AddVoterIds(one(id)),
             MembershipStep::Remove(id) if view.is_voter(id) => ChangeMembers::RemoveVoters(one(id)),
-            MembershipStep::Remove(id) => ChangeMembers::RemoveNodes(one(id)),
-            MembershipStep::Replace { old, new } => {
+            MembershipStep::Remove(id) | MembershipStep::Forget(id) => ChangeMembers::RemoveNodes(one(id)),
+            MembershipStep::Replace { old, new } | MembershipStep::Swap { old, new } => {
                 ChangeMembers::Batch(vec![ChangeMembers::RemoveVoters(one(old)), ChangeMembers::AddVoterIds(one(new))])
             }
         };
@@ -369,10 +418,12 @@ impl MembershipManager {
         {
             self.propose_and_wait(Command::Removed { node: id }).await?;
         }
-        tracing::info!(?step, "changing the cluster membership");
+        log_step(view, &step);
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: config_id };
-        // `false`: a voter that is removed also leaves the cluster. Learners are not affected.
-        let changed = self.consensus.raft.change_membership_if(change, false, [unchanged]);
+        // A joint configuration does not tell a swap from a removal. Its outgoing voter stays, and leaves in a later step if it
+        // was removed.
+        let keeps_outgoing_voter = matches!(step, MembershipStep::Swap { .. } | MembershipStep::LeaveJoint);
+        let changed = self.consensus.raft.change_membership_if(change, keeps_outgoing_voter, [unchanged]);
         match timeout(MEMBERSHIP_STEP_TIMEOUT, changed).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(e)) => Err(map_write_error(e)),
@@ -381,9 +432,7 @@ impl MembershipManager {
     }
 
     async fn propose_and_wait(&self, command: Command) -> Result<()> {
-        let (sender, receiver) = oneshot::channel();
-        self.proposals.push(command, Ticket::new(move |outcome| _ = sender.send(outcome.map(|_| ()))));
-        receiver.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
+        self.proposals.push_and_wait(command).await.map(drop)
     }
 
     /// Raises the cluster's expected number of voters if this node expects more, so that an operator can grow the
@@ -401,7 +450,7 @@ impl MembershipManager {
 
     /// Fetches from the leader the reason why this node has no vote yet.
     async fn fetch_no_vote_reason(&self) {
-        if self.consensus.voters().iter().any(|(id, _)| *id == self.node) {
+        if self.consensus.is_voter(self.node) {
             return self.set_no_vote_reason("");
         }
         if let Ok(members) = self.list_via_leader(MEMBER_LIST_TIMEOUT).await {
@@ -421,5 +470,22 @@ impl MembershipManager {
             }
             new
         });
+    }
+}
+
+fn is_recent(last_response: Option<Instant>, now: Instant) -> bool {
+    last_response.is_some_and(|at| now.saturating_duration_since(at) < NODE_UP_TIMEOUT)
+}
+
+fn log_step(view: &MembershipView, step: &MembershipStep) {
+    match *step {
+        MembershipStep::Swap { old, new } => {
+            tracing::info!("moving the vote of {} to {}", view.member_name(old), view.member_name(new));
+        }
+        MembershipStep::Forget(id) => {
+            let name = view.member_name(id);
+            tracing::info!("forgetting the learner {name}, which has been unreachable for node.replace-after");
+        }
+        _ => tracing::info!(?step, "changing the cluster membership"),
     }
 }

@@ -3,7 +3,7 @@
 //! | module | |
 //! | --- | --- |
 //! | [`formation`] | empty nodes find each other and become one cluster, or join one |
-//! | `members` | voters, learners, and nodes that were removed permanently |
+//! | `members` | voters, learners, the transfer of votes, and nodes that were forgotten or removed |
 //! | `leadership` | which nodes may lead, and leadership transfer |
 //! | [`progress`] | whether a node has stalled, and gives up its leadership and its clients |
 //! | `probes` | each node polls the others for their progress |

@@ -153,6 +153,10 @@ impl RaftHandle {
         self.member_by_id(id).map_or_else(|| format!("node {id:016x}"), |peer| peer.name)
     }
 
+    pub fn is_voter(&self, id: NodeId) -> bool {
+        self.stored_membership().membership().voter_ids().any(|voter| voter == id)
+    }
+
     pub fn is_only_voter(&self) -> bool {
         self.stored_membership().membership().voter_ids().eq([self.node])
     }

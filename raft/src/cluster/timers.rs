@@ -160,6 +160,7 @@ impl ClusterTimers {
             self.raise_feature_level();
             if leading.down_declarations.is_empty() {
                 self.declare_nodes_down(leading, now);
+                self.clean_up_after_absent_nodes(leading);
             }
             let lost = self.replica.read(|state| state.lost_sessions());
             self.declare_users_offline(leading, &lost, now);
@@ -228,6 +229,22 @@ impl ClusterTimers {
                 let down = Command::Down { node: node.id, incarnation: node.incarnation };
                 self.proposals.push(down, leading.down_declarations.new_ticket());
             }
+        }
+    }
+
+    /// Releases the drain token of a learner that is down, and deletes the declarations of forgotten nodes. Neither may ever
+    /// return to do that itself.
+    fn clean_up_after_absent_nodes(&self, leading: &LeaderTimers) {
+        let commands = self.replica.read(|state| {
+            let ended = |id| state.node(id).filter(|node| !node.live).map(|node| (node.id, node.incarnation));
+            let holder = state.drain_token().map(|held| held.node).filter(|id| !self.consensus.is_voter(*id));
+            let undrain = holder.and_then(ended).map(|(node, incarnation)| Command::Undrain { node, incarnation });
+            let forgotten = state.nodes_with_declarations().filter(|id| self.consensus.member_by_id(*id).is_none());
+            let forget = forgotten.filter_map(ended).map(|(node, incarnation)| Command::Forget { node, incarnation });
+            undrain.into_iter().chain(forget).collect::<Vec<_>>()
+        });
+        for command in commands.into_iter().filter(|command| self.proposals.cluster_supports(command.level())) {
+            self.proposals.push(command, leading.down_declarations.new_ticket());
         }
     }
 

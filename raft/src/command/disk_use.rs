@@ -38,7 +38,8 @@ impl Command {
             | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy | Shift { .. } | Compact | DiskFull
             | ForgetMids(_) | Offline(_) | Keep(_) | Lost(_) | Expire(_) | Close(_) | TakeEnds(_) | ForgetEnds(_)
             | Disconnect { .. } | Ban { .. } | Unban { .. } | Revoke { .. } | DeclareLimits(_) | ChangeLimits { .. }
-            | DeclareWebhook(_) | AckWebhook(_) | SkipWebhookEvent(_) | DeclareGrace(_) | ScheduleLimits { .. } => DiskUse::Neutral,
+            | DeclareWebhook(_) | AckWebhook(_) | SkipWebhookEvent(_) | DeclareGrace(_) | ScheduleLimits { .. }
+            | DeclareAvailability(_) | Forget { .. } => DiskUse::Neutral,
 
             Open { .. } | Resume { .. } | Returned { .. } | Note { .. } | Describe { .. } | EnsureProfile(_) | AwaitEnd(_)
             | Join { .. } | Rejoin { .. } | Leave { .. } | Enter { .. } | UndoEnter { .. } | Exit { .. } | Grant { .. }

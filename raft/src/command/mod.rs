@@ -4,6 +4,7 @@
 //! hashes and times are already inside a command, because `apply` has neither clock nor random numbers. Enums here
 //! are stored in the log, so variants may only be added at their end.
 
+pub(crate) mod availability;
 mod cluster_event;
 mod disk_use;
 mod effect;
@@ -23,6 +24,7 @@ mod worker;
 
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::availability::Availability;
 pub(crate) use self::cluster_event::NODE_EVENT_TYPES;
 #[doc(hidden)]
 pub use self::export_record::{
@@ -290,6 +292,11 @@ pub enum Command {
     DeclareGrace(Option<u64>),
     /// Replaces the limits, their grace period and the pending fall, with fencing: only if the cluster still has `seen`.
     ScheduleLimits { seen: Box<LimitSchedule>, next: Box<LimitSchedule> },
+    /// Stores whether the proposing incarnation can take or keep a vote.
+    DeclareAvailability(Availability),
+    /// Deletes the declarations of a node that has left Raft's configuration, with fencing: only if this was its last
+    /// incarnation. Unlike after [`Command::Removed`], the node may join again.
+    Forget { node: NodeId, incarnation: Incarnation },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
@@ -345,6 +352,7 @@ impl Command {
             Self::SetLimits(_) | Self::SetLevel(_) | Self::SetExpected { .. } => priority(BASE, 0),
             Self::DeclareLimits(_) | Self::ChangeLimits { .. } => priority(DECLARED_LIMITS, 0),
             Self::DeclareGrace(_) | Self::ScheduleLimits { .. } => priority(HISTORY_GRACE, 0),
+            Self::DeclareAvailability(_) | Self::Forget { .. } => priority(VOTE_TRANSFER, 0),
             Self::TakeDrain { .. } | Self::EndDrain { .. } => priority(BASE, 0),
             Self::Undrain { .. } => priority(FENCED_UNDRAIN, 0),
             Self::Compact => priority(COMPACTION, 0),

@@ -9,6 +9,7 @@
 //! write those of a released level: a change of their bytes needs a new variant and a new level.
 
 mod access_samples;
+mod availability_samples;
 mod backend_samples;
 mod chat_samples;
 mod export_samples;

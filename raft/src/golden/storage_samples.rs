@@ -152,6 +152,7 @@ fn sample_commands() -> Vec<Command> {
     .chain(super::history_samples::sample_import_id_commands())
     .chain([super::export_samples::sample_record_import_command()])
     .chain(super::history_samples::sample_grace_commands())
+    .chain(super::availability_samples::sample_availability_commands())
     .collect()
 }
 

@@ -23,7 +23,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::{Notify, watch},
+    sync::{Notify, oneshot, watch},
     time::Instant,
 };
 
@@ -32,10 +32,10 @@ pub(crate) use self::ticket::PendingTicketCounter;
 pub use self::{queue::TEXT_BYTES_MAX, ticket::Ticket};
 use crate::{
     command::{Batch, Command, Incarnation},
-    error::Error,
+    error::{Error, Result},
     level::{self, Level},
     observe::{MetricsObserverHandle, Observation},
-    state::{BatchOutcome, BatchSkipReason},
+    state::{AppliedCommand, BatchOutcome, BatchSkipReason},
 };
 
 #[doc(hidden)]
@@ -132,6 +132,13 @@ impl Proposals {
         }
         drop(queue);
         self.arrived.notify_one();
+    }
+
+    /// Queues a command, and waits until this node has played it.
+    pub(crate) async fn push_and_wait(&self, command: Command) -> Result<AppliedCommand> {
+        let (sender, receiver) = oneshot::channel();
+        self.push(command, Ticket::with_result_channel(sender));
+        receiver.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
     }
 
     /// Number of commands that wait for the next batch.

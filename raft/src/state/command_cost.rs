@@ -110,6 +110,6 @@ fn requesting_session(command: &Command) -> Option<&SessionEpoch> {
         Started(_) | ColdStarted { .. } | Down { .. } | Removed { .. } | SetLimits(_) | DeclareLimits(_) | ChangeLimits { .. }
         | SetLevel(_) | SetExpected { .. } | TakeDrain { .. } | EndDrain { .. } | Undrain { .. } | ProxyDrained(_) | EndDeploy
         | Shift { .. } | Compact | DiskFull | Sweep(_) | ForgetMids(_) | Noop | DeclareWebhook(_) | AckWebhook(_)
-        | SkipWebhookEvent(_) | DeclareGrace(_) | ScheduleLimits { .. } => None,
+        | SkipWebhookEvent(_) | DeclareGrace(_) | ScheduleLimits { .. } | DeclareAvailability(_) | Forget { .. } => None,
     }
 }

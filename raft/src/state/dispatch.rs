@@ -66,6 +66,8 @@ impl State {
             Command::ChangeLimits { seen, limits } => self.change_limits(seen, limits),
             Command::DeclareGrace(grace_ms) => self.declare_grace(by.node, *grace_ms),
             Command::ScheduleLimits { seen, next } => self.schedule_limits(seen, next),
+            Command::DeclareAvailability(availability) => self.declare_availability(by, *availability),
+            Command::Forget { node, incarnation } => self.forget_node(*node, *incarnation),
             Command::TakeDrain { force } => self.acquire_drain_token(by, *force, effects),
             Command::EndDrain { node } => self.release_drain_token(*node, Incarnation::MAX, effects),
             Command::Undrain { node, incarnation } => self.release_drain_token(*node, *incarnation, effects),

@@ -1,8 +1,9 @@
 //! The first steps of a node after its start: it finds its cluster, catches up, and then sends its proposals to the
-//! leader.
+//! leader. It joins again if the cluster may have forgotten it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     sync::Arc,
     time::Duration,
 };
@@ -14,6 +15,7 @@ use crate::{
     cluster::{
         batch_sender::BatchSender,
         formation::{Formation, FormationOutcome},
+        limits::LOST_CLUSTER_TIMEOUT,
         majority,
     },
     error::{Error, Result},
@@ -23,6 +25,8 @@ use crate::{
 
 /// Delay between two attempts to catch up.
 const CATCH_UP_RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Interval at which an isolated node asks to be admitted again.
+const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of a liveness probe of another voter.
 const VOTER_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -32,7 +36,7 @@ impl Store {
         let why = match self.is_removed() {
             true => sender.wait_for_expulsion().await,
             false => match self.form_or_join_cluster(&formation, &join).await {
-                Ok(outcome) => self.run_in_cluster(&outcome, &sender).await,
+                Ok(outcome) => self.run_in_cluster(&outcome, &join, &sender).await,
                 Err(e) => e,
             },
         };
@@ -42,13 +46,38 @@ impl Store {
     }
 
     /// Sends this node's proposals, and reacts to claims of its address.
-    async fn run_in_cluster(&self, outcome: &FormationOutcome, sender: &BatchSender) -> Error {
+    async fn run_in_cluster(&self, outcome: &FormationOutcome, join: &[String], sender: &BatchSender) -> Error {
         let is_founder = matches!(outcome, FormationOutcome::Found { .. });
         self.0.address_claims.check_before_start(is_founder).await;
         tokio::select! {
             why = sender.run() => why,
             never = self.0.address_claims.run(is_founder) => match never {},
+            never = self.rejoin_while_isolated(join) => match never {},
         }
+    }
+
+    /// Asks to be admitted again while no leader is heard. The leader sends nothing to a node that it has forgotten, and a
+    /// node that was cut off for that long may not even know that it has lost its vote.
+    async fn rejoin_while_isolated(&self, join: &[String]) -> Infallible {
+        let delay = LOST_CLUSTER_TIMEOUT.min(self.0.members.replace_after);
+        loop {
+            tokio::time::sleep(REJOIN_INTERVAL).await;
+            if self.0.last_contact.borrow().is_some_and(|at| at.elapsed() >= delay) {
+                // A former leader that is cut off would admit itself, so every other address gets the request.
+                join_all(self.other_addresses(join).iter().map(|addr| self.request_admission(addr))).await;
+            }
+        }
+    }
+
+    /// The addresses of the other members and those of `join`.
+    fn other_addresses(&self, join: &[String]) -> BTreeSet<String> {
+        let others = self.0.consensus.members().into_iter().filter(|(id, _)| *id != self.node());
+        others.map(|(_, other)| other.addr).chain(join.iter().cloned()).collect()
+    }
+
+    async fn request_admission(&self, addr: &str) -> Vec<Result<CallResponse>> {
+        let request = CallRequest::Join { id: self.node(), peer: self.0.local.peer.clone() };
+        self.0.peers.call_each_address(addr, &request, LIST_MEMBERS_TIMEOUT).await
     }
 
     async fn form_or_join_cluster(&self, formation: &Formation, join: &[String]) -> Result<FormationOutcome> {
@@ -148,16 +177,13 @@ impl Store {
         if let FromLeader::Leader(admitted) = self.0.members.admit_learner(me, peer.clone()).await {
             return admitted.map_err(Error::refused);
         }
-        let others = self.0.consensus.members().into_iter().filter(|(id, _)| *id != me).map(|(_, other)| other.addr);
-        let addrs: BTreeSet<String> = others.chain(join.iter().cloned()).collect();
-        let request = CallRequest::Join { id: me, peer: peer.clone() };
-        for addr in addrs {
-            match self.0.peers.call_addr(&addr, &request, LIST_MEMBERS_TIMEOUT).await {
-                Ok(CallResponse::Join(FromLeader::Leader(admitted))) => {
-                    return admitted.map_err(Error::refused);
+        for addr in self.other_addresses(join) {
+            for response in self.request_admission(&addr).await {
+                match response {
+                    Ok(CallResponse::Join(FromLeader::Leader(admitted))) => return admitted.map_err(Error::refused),
+                    Ok(_) => {}
+                    Err(e) => _ = refusals.insert(format!("; {}", e.why())),
                 }
-                Ok(_) => {}
-                Err(e) => _ = refusals.insert(format!("; {}", e.why())),
             }
         }
         let refusals: String = refusals.into_iter().collect();

@@ -6,13 +6,14 @@ mod events;
 mod gauges;
 pub(crate) mod node_files;
 mod on_demand_snapshot;
-mod open;
+pub(crate) mod open;
 mod periodic_checkpoint;
 mod progress;
 mod task_tracker;
 #[cfg(test)]
 mod tests;
 mod tunnels;
+mod votes;
 
 use std::{
     collections::BTreeSet,
@@ -43,7 +44,7 @@ use crate::{
         formation::{AddressClaimMonitor, ForeignClusterStatus},
         leader_client::LeaderClient,
         leadership::Leadership,
-        members::MembershipManager,
+        members::{MembershipManager, OwnVote},
         progress::ProgressMonitor,
         raft_handle::RaftHandle,
     },
@@ -95,7 +96,8 @@ pub struct StoreConfig {
     pub limits: Limits,
     /// A node that is silent for this long is declared down.
     pub node_timeout: Duration,
-    /// An empty node may replace a dead one automatically once that one has been silent for this long.
+    /// An empty node may replace a dead one automatically once that one has been silent for this long. A silent learner is
+    /// forgotten after the same time.
     pub replace_after: Duration,
     /// Lifetime of a session without a transport.
     pub session_ttl: Duration,
@@ -189,6 +191,7 @@ struct StoreInner {
     leader: LeaderClient,
     leadership: Arc<Leadership>,
     members: Arc<MembershipManager>,
+    own_vote: Arc<OwnVote>,
     peers: Arc<Peers>,
     progress: Arc<ProgressMonitor>,
     replica: Arc<Replica>,
@@ -228,9 +231,7 @@ impl Store {
 
     /// Proposes a command and waits until this node has played it.
     pub async fn propose_and_wait(&self, command: Command) -> Result<AppliedCommand> {
-        let (sender, receiver) = oneshot::channel();
-        self.propose(command, Ticket::with_result_channel(sender));
-        receiver.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
+        self.0.proposals.push_and_wait(command).await
     }
 
     /// Waits while this node's checkpoints are behind. A bulk writer calls it before each command, or apply would have to

@@ -17,7 +17,7 @@ use super::{Feeds, Store, StoreConfig, node_files::NodeFiles, task_tracker::Stor
 use crate::{
     cluster::{
         formation::AddressClaimMonitor,
-        limits::LOST_CLUSTER_TIMEOUT,
+        limits::{LOST_CLUSTER_TIMEOUT, TRANSFER_VOTERS_MIN},
         raft_handle::{self, RaftHandle},
         rollback,
     },
@@ -40,6 +40,25 @@ use crate::{
     raft::{NodeId, Peer},
 };
 
+/// The settings that [`StoreConfig`] has no field for, because a new field would break the programs that name all of them.
+#[derive(Default)]
+pub struct StoreOptions {
+    /// The limits that this node was given. `None` if it enforces [`StoreConfig::limits`] whenever it leads.
+    pub limits: Option<LimitSettings>,
+    /// True if this node takes the vote of a voter that stops or fails.
+    pub takes_votes: bool,
+}
+
+impl StoreOptions {
+    /// Number of voters that a node with these settings expects. `None` if it only joins.
+    fn expected_voters(&self, config: &StoreConfig) -> Option<usize> {
+        if self.takes_votes {
+            return Some(TRANSFER_VOTERS_MIN);
+        }
+        (config.expect != usize::MAX).then_some(config.expect)
+    }
+}
+
 impl Store {
     /// Opens the data folder and starts the node. It serves its peers on `listener`, forms or finds its cluster,
     /// catches up with it, and starts its incarnation.
@@ -50,7 +69,7 @@ impl Store {
     /// `Refused` for a folder that is damaged or foreign; `Unavailable` while another process uses it; `Fatal` when the disk
     /// fails.
     pub fn open(config: StoreConfig, listener: TcpListener) -> BoxFuture<'static, Result<(Self, Feeds)>> {
-        Self::open_node(config, None, listener)
+        Self::open_with_options(config, StoreOptions::default(), listener)
     }
 
     /// The same as [`Store::open`], but [`StoreConfig::limits`] applies only to a new cluster. After that, a limit rises
@@ -60,21 +79,14 @@ impl Store {
         explicit: ExplicitLimits,
         listener: TcpListener,
     ) -> BoxFuture<'static, Result<(Self, Feeds)>> {
-        Self::open_with_limit_settings(config, LimitSettings { limits: explicit, grace_ms: None }, listener)
+        let limits = Some(LimitSettings { limits: explicit, grace_ms: None });
+        Self::open_with_options(config, StoreOptions { limits, takes_votes: false }, listener)
     }
 
-    /// The same as [`Store::open_with_explicit_limits`], with a grace period for the limits of the history.
-    pub(crate) fn open_with_limit_settings(
+    /// The same as [`Store::open`], with all settings.
+    pub(crate) fn open_with_options(
         config: StoreConfig,
-        explicit: LimitSettings,
-        listener: TcpListener,
-    ) -> BoxFuture<'static, Result<(Self, Feeds)>> {
-        Self::open_node(config, Some(explicit), listener)
-    }
-
-    fn open_node(
-        config: StoreConfig,
-        explicit: Option<LimitSettings>,
+        options: StoreOptions,
         listener: TcpListener,
     ) -> BoxFuture<'static, Result<(Self, Feeds)>> {
         let caller_runtime = Handle::try_current().ok();
@@ -91,7 +103,7 @@ impl Store {
             let start = Box::pin(async move {
                 let core = StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token())
                     .await?;
-                Ok(core.spawn_node_tasks(config, explicit, stored_claim, listener, tasks, plays))
+                Ok(core.spawn_node_tasks(config, options, stored_claim, listener, tasks, plays))
             });
             health.catch_damage(start).await
         }

@@ -8,14 +8,16 @@ use axum::{
     response::{IntoResponse, Response},
 };
 use http::{StatusCode, header};
-use moim_raft::{NodeId, Store, StoreStatus, raft::Peer, state};
+use moim_raft::{NodeId, Store, StoreStatus, internal, raft::Peer, state};
 use schemars::JsonSchema;
 use serde::Serialize;
 
 use super::{
     chat_summary::ChatSummary,
     deploy_summary::DeploySummary,
-    status_types::{ClusterStatus, DivergedStatus, DrainHolder, LastBackupStatus, NodeStart, NodeStatus, StallStatus},
+    status_types::{
+        ClusterStatus, DivergedStatus, DrainHolder, ForgottenNode, LastBackupStatus, NodeStart, NodeStatus, StallStatus,
+    },
     voter_warnings::add_voter_warnings,
     worker_metrics::encode_worker_metrics,
     worker_warnings::add_worker_warnings,
@@ -54,7 +56,7 @@ pub async fn cluster_status(
 ) -> AdminReadResponse<ClusterStatus> {
     let not_member = Requirement::Membership.unmet_reason(&read.node);
     let status = read.node.store.status();
-    let this_node = Peer { name: read.node.config.name.clone(), addr: read.node.config.peer_address() };
+    let this_node = internal::own_peer(&read.node.store).clone();
     let members = cluster_peers_by_id(&status, this_node);
     let reports = node_reports::fetch_node_reports(&read.node, members.keys().copied()).await;
     // The state is read last, so that no node's own report is newer than the rows around it.
@@ -66,6 +68,7 @@ pub async fn cluster_status(
     let starts = read.node.store.events().node_starts_since(now.saturating_sub(window));
     let chat = Some(read.node.store.read(|state| ChatSummary::of(state, now)));
     let last_backup = read.node.last_backup.get().map(|at| LastBackupStatus { at, ago: now.saturating_sub(at) });
+    let forgotten = ForgottenNode::list(&read.node.store);
     seen.map(|(nodes, drain, position, deploy)| {
         let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
         for node in &mut cluster.nodes {
@@ -76,7 +79,7 @@ pub async fn cluster_status(
         }
         add_voter_warnings(&mut cluster.nodes);
         add_worker_warnings(&mut cluster.nodes);
-        ClusterStatus { deploy, chat, last_backup, not_member, ..cluster }
+        ClusterStatus { deploy, chat, last_backup, not_member, forgotten, ..cluster }
     })
 }
 

@@ -10,6 +10,9 @@ use http::StatusCode;
 use moim_raft::{
     Error, Member, MembershipChange, NodeId,
     cluster::limits::{NODE_UP_TIMEOUT, READY_WITHOUT_LEADER_TIMEOUT},
+    internal,
+    raft::Peer,
+    state,
 };
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -202,9 +205,22 @@ pub async fn remove_node(
     PathNameExtractor(name): PathNameExtractor,
 ) -> Result<MutationResponse<NodeChangeResponse>, AdminFailure> {
     let members = fetch_members_from_leader(&node).await?;
-    let gone = find_cluster_member(&members, &name, |_| true)?;
+    let forgotten = forgotten_members(&node);
+    let gone = match find_cluster_member(&members, &name, |_| true) {
+        Err(e) if e.status == StatusCode::NOT_FOUND => find_cluster_member(&forgotten, &name, |_| true)?,
+        found => found?,
+    };
     change_cluster_membership(&node, &MembershipChange::Remove { node: gone.node }).await?;
     Ok(MutationResponse::new(NodeChangeResponse::of(gone, None)))
+}
+
+/// The forgotten nodes, as the learners that they were.
+fn forgotten_members(node: &Node) -> Vec<Member> {
+    let as_member = |forgotten: state::Node| {
+        let peer = Peer { name: forgotten.info.name, addr: forgotten.info.peer };
+        Member { node: forgotten.id, peer, voter: false, lag: None, silent_ms: u64::MAX, note: None }
+    };
+    internal::forgotten_nodes(&node.store).into_iter().map(as_member).collect()
 }
 
 async fn change_cluster_membership(node: &Node, change: &MembershipChange) -> Result<(), AdminFailure> {
@@ -272,8 +288,6 @@ fn ambiguous_node_name_error(why: String) -> AdminFailure {
 
 #[cfg(test)]
 mod tests {
-    use moim_raft::raft::Peer;
-
     use super::*;
 
     fn test_cluster_member(node: NodeId, name: &str, voter: bool) -> Member {

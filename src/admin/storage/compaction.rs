@@ -14,6 +14,7 @@ use crate::{
             mutation_helpers::{MutationResponse, propose_and_await_play},
             request_response::{AdminFailure, AdminReadRequest, AdminReadResponse},
         },
+        monitoring::status_types::ForgottenNode,
         peers::node_reports::fetch_node_reports,
     },
     node::Node,
@@ -35,6 +36,9 @@ pub struct CompactionReport {
     #[serde(skip_serializing_if = "Option::is_none")]
     warning: Option<&'static str>,
     nodes: Vec<NodeCompaction>,
+    /// The last 10 forgotten learners. Their disks keep deleted data until they return. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    forgotten: Vec<ForgottenNode>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -100,5 +104,6 @@ async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position)
     let warning = node.store.read(|state| state.outbox().has_deferred_compaction).then_some(
         "deleted texts may remain, in events that the webhook had not received; compact again after their delivery",
     );
-    CompactionReport { position, warning, done: nodes.iter().all(|it| it.state == CompactionState::Done), nodes }
+    let done = nodes.iter().all(|it| it.state == CompactionState::Done);
+    CompactionReport { position, warning, done, nodes, forgotten: ForgottenNode::list(&node.store) }
 }

@@ -15,6 +15,7 @@ use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::{
+    admin::status_types::ForgottenNode,
     cli::{
         CliError,
         admin_client::{
@@ -183,6 +184,9 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
         text += &format!("warning: {warning}\n");
     }
     text.extend(level_holders::describe_level_holders(cluster));
+    if let Some(names) = ForgottenNode::names(&cluster.forgotten) {
+        text += &format!("forgotten learners, which may return: {names}\n");
+    }
     if let Some(backup) = &cluster.last_backup {
         text += &format!("last backup {} ago\n", format_duration(backup.ago / 1000));
     }

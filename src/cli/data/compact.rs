@@ -7,6 +7,7 @@ use http::Method;
 use serde::Deserialize;
 use tokio::time::sleep;
 
+use crate::admin::status_types::ForgottenNode;
 use crate::cli::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs},
@@ -32,6 +33,8 @@ struct CompactionReport {
     done: bool,
     warning: Option<String>,
     nodes: Vec<NodeCompaction>,
+    #[serde(default)]
+    forgotten: Vec<ForgottenNode>,
 }
 
 #[derive(Deserialize)]
@@ -76,6 +79,13 @@ impl CompactCommand {
             [node.name.clone(), state].map(sanitize_for_terminal)
         };
         print_stdout(&format_table(["NODE", "COMPACTION"], &report.nodes.iter().map(row).collect::<Vec<_>>()));
+        if let Some(names) = ForgottenNode::names(&report.forgotten) {
+            print_wrapped(&format!(
+                "The forgotten nodes {} were not compacted. If their disks still exist, erase them, or start the nodes \
+                 again.\n",
+                sanitize_for_terminal(names)
+            ));
+        }
         if !report.done {
             return Err(CliError::failed(format!(
                 "deleted data may still be on {}. A node compacts automatically as soon as it can; check with \"moim \

@@ -7,23 +7,21 @@
 //!   balancers send clients until they notice it, and the node can still serve them.
 //! - A node that cannot serve for a lasting reason also releases its clients, unless the other nodes are no better.
 //! - A node that admits nobody [withdraws](crate::observe::service): it is not ready for balancers, but keeps its clients and its vote.
-//! - A rolling replacement of machines reads "ready" as "the next one may be stopped". So a new node without a vote is
-//!   not ready while the loss of one more voter would cost the quorum. This check ends once the node has been ready.
+//! - A rolling replacement of machines reads "ready" as "the next one may be stopped". So a new node is not ready
+//!   until the cluster can afford that. This check ends once the node has been ready.
 //! - A node that was cut off is not ready before it has everything that was committed meanwhile. The others may have
 //!   declared it down, and then it has to start again.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::time::Duration;
 
 use moim_raft::{
-    NodeId, StoreStatus,
+    StoreStatus,
     cluster::{
         clock::CLOCK_SKEW_MAX_MS,
         divergence::DIVERGENCE_ADVICE,
         limits::{CAUGHT_UP_LAG_MAX, READY_WITHOUT_LEADER_TIMEOUT},
-        majority,
         progress::{Progress, ServiceLevel, StallCause},
     },
-    raft::Peer,
 };
 
 /// Everything that the decision depends on, at one moment.
@@ -39,8 +37,8 @@ pub struct Sample {
     pub is_draining: bool,
     pub drain_refuses_clients: bool,
     pub is_catching_up: bool,
-    /// The live nodes, until this node has been ready once.
-    pub live_nodes: Option<BTreeSet<NodeId>>,
+    /// Reason why the cluster cannot afford to lose a voter yet, until this node has been ready once.
+    pub no_vote: Option<String>,
     /// Reason why the node has withdrawn.
     pub withdrawal: Option<String>,
     /// Reason why the node has no capacity for another connection.
@@ -178,10 +176,8 @@ impl Sample {
         if lag > CAUGHT_UP_LAG_MAX {
             add(Cause::Behind, format!("{lag} committed entries are not applied yet"));
         }
-        if let Some(live) = &self.live_nodes
-            && let Some(why) = not_ready_without_vote(status.node, &status.voters, &status.peers, live)
-        {
-            add(Cause::NoVote, why);
+        if let Some(why) = &self.no_vote {
+            add(Cause::NoVote, why.clone());
         }
         if let Some(why) = &self.withdrawal {
             add(Cause::CannotAdmit, why.clone());
@@ -231,31 +227,6 @@ impl Sample {
 }
 
 const RECOVERING_TEXT: &str = "this node had stalled, and is ready again once it has made progress for a while";
-
-/// Reason why a new node without a vote is not ready: another voter has its name and is being replaced, or the cluster
-/// would lose its quorum if one more live voter stopped.
-fn not_ready_without_vote(
-    node: NodeId,
-    voters: &BTreeSet<NodeId>,
-    peers: &[(NodeId, Peer)],
-    live: &BTreeSet<NodeId>,
-) -> Option<String> {
-    if voters.contains(&node) || voters.is_empty() {
-        return None;
-    }
-    let name = |id: NodeId| peers.iter().find(|(other, _)| *other == id).map(|(_, peer)| &peer.name);
-    let replaced = voters.iter().find(|voter| name(node).is_some() && name(**voter) == name(node));
-    let up = voters.intersection(live).count();
-    let is_last = up < voters.len() && up <= majority(voters.len());
-    (replaced.is_some() || is_last).then(|| {
-        format!(
-            "this new node is not a voter yet, and {up} of {} voters are running: if one more is stopped now, the \
-             cluster becomes unavailable. Wait until this node is a voter, or have it replace the lost one (moim node \
-             replace)",
-            voters.len()
-        )
-    })
-}
 
 fn not_ready_starting_text(why: &str) -> String {
     match why.is_empty() {

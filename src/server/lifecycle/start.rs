@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use futures_util::{FutureExt, future::BoxFuture};
-use moim_raft::{Feeds, Result, disk::address_file, resolver};
+use moim_raft::{Feeds, Result, disk::address_file, internal::StoreOptions, resolver};
 use sd_notify::NotifyState;
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_util::{
@@ -24,6 +24,7 @@ use crate::{
     node::{
         Node,
         loaded_settings::{LoadedSettings, TlsOfPorts},
+        peer_address::advertised_peer_address,
         ports,
         upgrade::{self, InPlaceUpgradeState, InheritedState},
         wiring::{NodeParts, store_config},
@@ -55,8 +56,10 @@ impl NodeLauncher {
         resolver::add_known_addresses(&known_addresses);
 
         let peer_certificates = tls.peer.as_ref().map(PeerTls::certificates).unwrap_or_default();
-        let config_of_store = store_config(&config, &defaults, secret, peer_certificates);
-        let opening = StoreRuntime::open_store(config_of_store, config.limit_settings(&defaults), ports.peer);
+        let peer_address = advertised_peer_address(&config).await?;
+        let config_of_store = store_config(&config, &defaults, peer_address, secret, peer_certificates);
+        let options = StoreOptions { limits: Some(config.limit_settings(&defaults)), takes_votes: config.take_votes };
+        let opening = StoreRuntime::open_store(config_of_store, options, ports.peer);
         let (store_runtime, store, Feeds { plays, bus, tunnels }) =
             systemd::extend_systemd_timeout_while(opening).await?;
         // The store is open by now, so a node that was refused has logged only the reason.

@@ -2,11 +2,12 @@
 //! so that each case is one test.
 //!
 //! Invariants: each decision is one step, made on one view, and there is no other step while Raft's configuration is
-//! joint; after each step a majority of the remaining voters is up; a dead node is replaced only after `replace_after`,
+//! joint; after each step a majority of the remaining voters is up; a dead voter is removed only after `replace_after`,
 //! or at an operator's request.
 
 #[cfg(test)]
 mod tests;
+mod vote_transfer;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,6 +19,7 @@ use crate::{
         limits::{CAUGHT_UP_LAG_MAX, DEAD_NODE_TIMEOUT, LEARNER_PROMOTION_DELAY, NODE_UP_TIMEOUT},
         majority,
     },
+    command::Availability,
     net::MembershipChange,
     raft::{NodeId, Peer},
 };
@@ -33,11 +35,16 @@ pub(super) struct MembershipView {
     pub members: BTreeMap<NodeId, MemberStatus>,
     /// Ids that may never be used again. Those of them that are still members have to leave.
     pub removed: BTreeSet<NodeId>,
+    /// Former members that may join again.
+    pub forgotten: BTreeSet<NodeId>,
+    /// False if forgetting a learner could raise the cluster's level against the operator's will.
+    pub may_forget: bool,
     /// Number of voters up to which learners are promoted automatically.
     pub expected_voters: Option<u64>,
     /// Node that is being taken out of service. It still votes, but is about to stop.
     pub draining: Option<NodeId>,
     pub replace_after: Duration,
+    pub node_timeout: Duration,
 }
 
 #[derive(Clone, Debug)]
@@ -51,8 +58,13 @@ pub(super) struct MemberStatus {
     pub up: bool,
     /// Time since the node's last response, or since this leader was elected if that is shorter.
     pub silent_for: Duration,
+    /// How long this leader has seen the node not up.
+    pub down_for: Duration,
+    /// How long the node has responded neither to this leader's heartbeats nor to its probes.
+    pub unreachable_for: Duration,
     /// True if an incarnation of the node is live.
     pub started: bool,
+    pub availability: Option<Availability>,
 }
 
 /// One change to make.
@@ -68,6 +80,13 @@ pub(super) enum MembershipStep {
         old: NodeId,
         new: NodeId,
     },
+    /// Promote `new` and make `old` a learner in one change.
+    Swap {
+        old: NodeId,
+        new: NodeId,
+    },
+    /// Take a learner out of the configuration, but let it join again.
+    Forget(NodeId),
     /// Store the new name or address of a node.
     UpdatePeer(NodeId, Peer),
     /// The change concerns this leader, so another node has to lead first.
@@ -82,7 +101,11 @@ pub(super) fn next_membership_step(view: &MembershipView) -> Option<MembershipSt
     if view.expected_voters.is_none() {
         return Some(MembershipStep::SetExpected(view.voters().len() as u64));
     }
-    view.plan_unfinished_removal().or_else(|| view.plan_dead_node_replacement()).or_else(|| view.next_promotion())
+    view.plan_unfinished_removal()
+        .or_else(|| view.plan_dead_node_replacement())
+        .or_else(|| view.next_promotion())
+        .or_else(|| view.plan_swap())
+        .or_else(|| view.plan_forgetting())
 }
 
 /// The step that an operator's change needs; `None` if it is done already.
@@ -112,8 +135,12 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
     if view.is_voter(id) {
         return None;
     }
+    if view.is_spare(id) {
+        return Some("it is a spare, and takes the vote of the next voter that stops or fails".to_owned());
+    }
     let name = &seen.name;
     if let Some(voter) = view.voter_with_same_name(id)
+        && seen.availability.is_none()
         && view.members[&voter].silent_for < view.replace_after
     {
         return Some(match view.is_up(voter) {
@@ -133,13 +160,19 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
         return Some(why);
     }
     let (voters, expected) = (view.voters().len() as u64, view.expected_voters.unwrap_or(0));
-    Some(match voters < expected || view.voter_with_same_name(id).is_some() {
-        true => "it is being promoted to voter".to_owned(),
-        false => format!(
-            "there are {voters} voters and {expected} were expected; \"moim node promote {name}\" adds it as a voter, \
-             as does a larger --expect"
-        ),
-    })
+    if voters < expected || view.voter_with_same_name(id).is_some() {
+        return Some("it is being promoted to voter".to_owned());
+    }
+    if let Some(down) = view.voters().into_iter().find(|voter| view.members[voter].down_for >= view.node_timeout) {
+        let down = view.member_name(down);
+        return Some(format!(
+            "the voter {down} is down; if it is lost, \"moim node replace {down} --by {name}\" gives its vote to this node"
+        ));
+    }
+    Some(format!(
+        "there are {voters} voters and {expected} were expected; \"moim node promote {name}\" adds it as a voter, as \
+         does a larger --expect"
+    ))
 }
 
 /// Checks that no node that is up has this name.
@@ -185,7 +218,7 @@ impl MembershipView {
         self.members.get(&id).is_some_and(|seen| seen.up)
     }
 
-    fn member_name(&self, id: NodeId) -> &str {
+    pub(super) fn member_name(&self, id: NodeId) -> &str {
         self.members.get(&id).map_or("it", |seen| &seen.name)
     }
 
@@ -210,8 +243,18 @@ impl MembershipView {
                 "{name} has not started in the cluster yet; it can become a voter once it has caught up"
             ));
         }
+        match seen.availability {
+            Some(Availability::Leaving) => return Err(format!("{name} is stopping")),
+            Some(Availability::Unfit) => {
+                return Err(format!(
+                    "{name} can take a vote once it has been healthy for {} s, and reaches all voters",
+                    LEARNER_PROMOTION_DELAY.as_secs()
+                ));
+            }
+            Some(Availability::Spare) | None => {}
+        }
         match seen.lag {
-            _ if seen.caught_up => Ok(()),
+            _ if seen.caught_up || self.is_spare(id) => Ok(()),
             Some(lag) if lag < CAUGHT_UP_LAG_MAX => Err(format!(
                 "{name} has caught up; it can become a voter once it has kept up for {} s",
                 LEARNER_PROMOTION_DELAY.as_secs()
@@ -320,7 +363,7 @@ impl MembershipView {
     }
 
     fn plan_remove(&self, id: NodeId) -> Result<Option<MembershipStep>, String> {
-        if !self.members.contains_key(&id) {
+        if !self.members.contains_key(&id) && !self.forgotten.contains(&id) {
             return if self.removed.contains(&id) { Ok(None) } else { Err("there is no such node".to_owned()) };
         }
         if self.is_voter(id) {

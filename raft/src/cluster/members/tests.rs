@@ -103,9 +103,25 @@ async fn stop_leader_in_joint_config() {
         }
     }
     c.node(learner).execute_with_retry(Command::EndDrain { node: 0 }).await;
+    assert!(c.store(learner).status().peers.iter().any(|(id, _)| *id == old_id), "the outgoing voter stays a member");
     for i in (0..4).filter(|i| *i != leader) {
         c.stop_node(i).await;
     }
+}
+
+/// A node may win an election while its own demotion is in the log, and then commits it.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_has_lost_its_vote_transfers_leadership() {
+    let (c, leader, learner, _) = cluster_with_learner().await;
+    let store = c.store(leader);
+    let [joint, _] = joint_and_final_configs(&store, c.store(learner).node(), store.node());
+    append_membership_config(&store, joint).await;
+    wait_until(|| {
+        let status = store.status();
+        !status.voters.contains(&status.node) && status.leader.is_some_and(|leader| leader != status.node)
+    })
+    .await;
+    c.node(leader).execute_with_retry(Command::EndDrain { node: 0 }).await;
 }
 
 /// The removal was decided, and the leader stopped before it changed the configuration.

@@ -9,6 +9,7 @@ mod tunnels;
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::{task::JoinSet, time::Instant};
 
@@ -24,6 +25,7 @@ use crate::{
         },
     },
     raft::{NodeId, Peer},
+    resolver::all_addresses::all_addresses,
 };
 
 /// Connections for `call`. Closed ones are removed when there are more.
@@ -68,6 +70,22 @@ impl Peers {
     /// Sends a request to whichever node listens at `addr`.
     pub async fn call_addr(&self, addr: &str, request: &CallRequest, within: Duration) -> Result<CallResponse> {
         self.send_call_to(CallTarget { addr: addr.to_owned(), node: None }, request, within).await
+    }
+
+    /// Sends a request to each address of a name, and returns at least one result. Service discovery gives all nodes one name,
+    /// whose first address may be this node's own, or that of a node which has not joined yet.
+    pub(crate) async fn call_each_address(
+        &self,
+        addr: &str,
+        request: &CallRequest,
+        within: Duration,
+    ) -> Vec<Result<CallResponse>> {
+        let addresses = all_addresses(addr);
+        if addresses.len() <= 1 {
+            return vec![self.call_addr(addr, request, within).await];
+        }
+        join_all(addresses.iter().map(async |address| self.call_addr(&address.to_string(), request, within).await))
+            .await
     }
 
     async fn send_call_to(&self, target: CallTarget, request: &CallRequest, within: Duration) -> Result<CallResponse> {

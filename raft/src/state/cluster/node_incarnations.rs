@@ -90,6 +90,7 @@ impl State {
             }
             ended = before.ended;
         }
+        self.clear_availability(by.node);
         let info = info.clone();
         self.put_node(&Node {
             id: by.node,
@@ -129,9 +130,7 @@ impl State {
             self.end_incarnation(id, node.incarnation, effects)?;
         }
         self.release_drain_token(id, Incarnation::MAX, effects)?;
-        self.kv.delete(&keys::declared_limits_key(id));
-        self.declare_grace(id, None)?;
-        self.declare_webhook(id, None)?;
+        self.clear_declarations(id)?;
         // A node that never started has no record yet. It gets one, so that its id stays refused.
         let node = self.node(id).unwrap_or_else(|| Node::never_started(id));
         self.put_node(&Node { removed: true, ..node });

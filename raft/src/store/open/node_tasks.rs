@@ -9,7 +9,7 @@ use tokio::{
     time::Instant,
 };
 
-use super::StartedRaftParts;
+use super::{StartedRaftParts, StoreOptions};
 use crate::{
     cluster::{
         batch_sender::BatchSender,
@@ -20,7 +20,7 @@ use crate::{
         leader_client::LeaderClient,
         leadership::Leadership,
         log_retention::LogRetention,
-        members::{MembershipChangeState, MembershipManager},
+        members::{MembershipChangeState, MembershipManager, OwnVote},
         peer_call_handler::PeerCallHandler,
         progress::ProgressMonitor,
         raft_handle::RaftHandle,
@@ -28,7 +28,7 @@ use crate::{
         rollback::RollbackCheck,
         timers::{ClusterTimers, LimitAgreement},
     },
-    command::{LimitSettings, NodeInfo},
+    command::NodeInfo,
     disk::snapshot,
     machine::{Play, Replica},
     net::{Peers, RaftConsensus, serve},
@@ -52,6 +52,7 @@ struct ClusterParts {
     leadership: Arc<Leadership>,
     election: Arc<Election>,
     members: Arc<MembershipManager>,
+    own_vote: Arc<OwnVote>,
     /// Handles the Raft requests of other nodes.
     receiving: Arc<RaftRequestFilter>,
     formation: Arc<Formation>,
@@ -64,18 +65,18 @@ impl StartedRaftParts {
     pub(super) fn spawn_node_tasks(
         self,
         config: StoreConfig,
-        explicit: Option<LimitSettings>,
+        options: StoreOptions,
         stored_claim: Option<String>,
         listener: TcpListener,
         tasks: StoreTasks,
         plays: mpsc::Receiver<Play>,
     ) -> (Store, Feeds) {
         let (started_now, started) = watch::channel(false);
-        let cluster = self.build_cluster_parts(&config, started);
+        let cluster = self.build_cluster_parts(&config, &options, started);
         let address_claims = self.address_claim_monitor(stored_claim, &tasks);
         self.spawn_consensus_tasks(&cluster, &config, &tasks);
         let retention = self.spawn_file_tasks(&config, &tasks);
-        let last_contact = self.spawn_timers(&cluster, &config, explicit, &tasks);
+        let last_contact = self.spawn_timers(&cluster, &config, options, &tasks);
 
         let (responder, feeds) = self.peer_call_handler(&cluster, plays);
         let request_handler = responder.request_handler.clone();
@@ -104,6 +105,7 @@ impl StartedRaftParts {
             leader: cluster.leader,
             leadership: cluster.leadership,
             members: cluster.members,
+            own_vote: cluster.own_vote,
             peers: cluster.peers,
             progress: cluster.progress,
             replica: self.replica,
@@ -126,7 +128,12 @@ impl StartedRaftParts {
         (store, feeds)
     }
 
-    fn build_cluster_parts(&self, config: &StoreConfig, started: watch::Receiver<bool>) -> ClusterParts {
+    fn build_cluster_parts(
+        &self,
+        config: &StoreConfig,
+        options: &StoreOptions,
+        started: watch::Receiver<bool>,
+    ) -> ClusterParts {
         let Self { local, consensus, leader_contact, network, replica, proposals, .. } = self;
         let node = local.node();
         let peers = Arc::new(Peers::new(local.clone()));
@@ -154,9 +161,12 @@ impl StartedRaftParts {
             proposals: proposals.clone(),
             acked: network.follower_acks(),
             replace_after: config.replace_after,
-            expect: (config.expect != usize::MAX).then_some(config.expect as u64),
+            node_timeout: config.node_timeout,
+            takes_votes: options.takes_votes,
+            expect: options.expected_voters(config).map(|voters| voters as u64),
             state: MembershipChangeState::default(),
         });
+        let own_vote = Arc::new(OwnVote::new(leadership.clone(), proposals.clone(), options.takes_votes));
         let receiving = Arc::new(RaftRequestFilter {
             inner: RaftConsensus::new(consensus.raft.clone(), leader_contact.clone(), snapshot::verify_snapshot),
             consensus: consensus.clone(),
@@ -175,6 +185,7 @@ impl StartedRaftParts {
             leadership,
             election,
             members,
+            own_vote,
             receiving,
             formation,
             started,
@@ -208,6 +219,7 @@ impl StartedRaftParts {
         tasks.spawn(cluster.divergence.clone().run());
         tasks.spawn(cluster.leadership.clone().run());
         tasks.spawn(cluster.members.clone().run());
+        tasks.spawn(cluster.own_vote.clone().run());
     }
 
     /// Starts the tasks that reload the secret, update the folder's marker, and purge the log.
@@ -238,11 +250,11 @@ impl StartedRaftParts {
         &self,
         cluster: &ClusterParts,
         config: &StoreConfig,
-        explicit: Option<LimitSettings>,
+        options: StoreOptions,
         tasks: &StoreTasks,
     ) -> watch::Receiver<Option<Instant>> {
         let (contact_now, contact) = watch::channel(None);
-        let expected = (config.expect != usize::MAX).then_some(config.expect);
+        let expected = options.expected_voters(config);
         let timers = ClusterTimers {
             local: self.local.clone(),
             consensus: self.consensus.clone(),
@@ -256,7 +268,7 @@ impl StartedRaftParts {
             node_timeout: config.node_timeout,
             session_ttl: config.session_ttl,
             presence_grace: config.presence_grace,
-            limits: LimitAgreement::new(self.local.node(), config.limits.clone(), explicit, expected),
+            limits: LimitAgreement::new(self.local.node(), config.limits.clone(), options.limits, expected),
         };
         tasks.spawn(timers.run());
         contact
@@ -295,6 +307,7 @@ impl StartedRaftParts {
             proposals: self.proposals.clone(),
             replica: self.replica.clone(),
             rollback: cluster.rollback.clone(),
+            own_vote: cluster.own_vote.clone(),
             tasks: tasks.tracker.clone(),
             node_info,
             started,

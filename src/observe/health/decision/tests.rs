@@ -44,7 +44,7 @@ fn healthy() -> Sample {
         is_draining: false,
         drain_refuses_clients: false,
         is_catching_up: false,
-        live_nodes: None,
+        no_vote: None,
         withdrawal: None,
         full: None,
     }
@@ -86,7 +86,7 @@ fn sample_with(conditions: &str) -> Sample {
             "diverged" => status.diverged = divergence(1),
             "another diverged" => status.diverged = divergence(2),
             "full disk" => status.disk_full = Some("no space".to_owned()),
-            "vote needed" => (status.voters, sample.live_nodes) = ([2, 3, 4].into(), Some([1, 2, 3].into())),
+            "vote needed" => sample.no_vote = Some("a voter is down".to_owned()),
             "withdrawn" => sample.withdrawal = Some("no keys".to_owned()),
             "full" => sample.full = Some("no slots".to_owned()),
             _ => panic!("unknown condition {condition}"),
@@ -151,19 +151,4 @@ fn each_reason_to_release_clients_also_refuses_new_ones() {
             assert_eq!(releases, sample.release_reason().is_some(), "{one}, {other}");
         }
     }
-}
-
-#[test]
-fn a_new_node_is_ready_when_the_next_voter_may_be_stopped() {
-    let peer = |id: NodeId, name: &str| (id, Peer { name: name.to_owned(), addr: String::new() });
-    let peers = [peer(1, "a"), peer(2, "b"), peer(3, "c"), peer(4, "c"), peer(5, "d")];
-    let needed = |node, voters: &[NodeId], live: &[NodeId]| {
-        not_ready_without_vote(node, &voters.iter().copied().collect(), &peers, &live.iter().copied().collect())
-            .is_some()
-    };
-    assert!(needed(4, &[1, 2, 3], &[1, 2, 3, 4]), "it replaces c, which may not be missed yet");
-    assert!(needed(5, &[1, 2, 3], &[1, 2, 5]), "two of three voters run");
-    assert!(!needed(5, &[1, 2, 3], &[1, 2, 3, 5]), "a learner beside a whole cluster");
-    assert!(!needed(4, &[1, 2, 4], &[1, 2, 4]), "it votes");
-    assert!(!needed(5, &[1], &[1, 5]) && !needed(5, &[], &[]));
 }

@@ -3,6 +3,7 @@
 use super::*;
 
 const DEAD_NODE_REPLACE_DELAY: Duration = Duration::from_secs(600);
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Voters 1 to 3, named n1 to n3, all up. Node 1 leads, and three voters are expected.
 fn view_with_three_voters() -> MembershipView {
@@ -11,6 +12,9 @@ fn view_with_three_voters() -> MembershipView {
         voter_sets: vec![BTreeSet::from([1, 2, 3])],
         members: BTreeMap::new(),
         removed: BTreeSet::new(),
+        forgotten: BTreeSet::new(),
+        may_forget: true,
+        node_timeout: NODE_TIMEOUT,
         expected_voters: Some(3),
         draining: None,
         replace_after: DEAD_NODE_REPLACE_DELAY,
@@ -23,16 +27,32 @@ fn view_with_three_voters() -> MembershipView {
 
 impl MembershipView {
     fn add_member(&mut self, id: NodeId, name: &str) {
-        let (name, silent) = (name.to_owned(), Duration::ZERO);
-        self.members.insert(
-            id,
-            MemberStatus { name, lag: Some(0), caught_up: true, up: true, silent_for: silent, started: true },
-        );
+        let member = MemberStatus {
+            name: name.to_owned(),
+            lag: Some(0),
+            caught_up: true,
+            up: true,
+            silent_for: Duration::ZERO,
+            down_for: Duration::ZERO,
+            unreachable_for: Duration::ZERO,
+            started: true,
+            availability: None,
+        };
+        self.members.insert(id, member);
+    }
+
+    fn declare(&mut self, id: NodeId, availability: Availability) {
+        self.members.get_mut(&id).unwrap().availability = Some(availability);
+    }
+
+    fn add_spare(&mut self, id: NodeId, name: &str) {
+        self.add_member(id, name);
+        self.declare(id, Availability::Spare);
     }
 
     fn set_down(&mut self, id: NodeId, silent: Duration) {
         let seen = self.members.get_mut(&id).unwrap();
-        (seen.up, seen.silent_for) = (false, silent);
+        (seen.up, seen.silent_for, seen.down_for) = (false, silent, silent);
     }
 
     fn remove_voter(&mut self, id: NodeId) {
@@ -58,6 +78,7 @@ fn a_healthy_cluster_needs_no_membership_step() {
     assert_eq!(next_membership_step(&view), None, "only an operator may remove a dead voter");
     view.add_member(4, "n4");
     assert_eq!(next_membership_step(&view), None, "as many as expected vote");
+    view.set_down(3, Duration::ZERO);
     assert!(
         learner_no_vote_reason(&view, 4).unwrap().contains("moim node promote n4"),
         "{:?}",
@@ -248,4 +269,84 @@ fn a_removal_that_was_decided_is_finished_by_whoever_leads() {
         Some(MembershipStep::Replace { old: 3, new: 10 }),
         "two changes would leave one of two voters up"
     );
+}
+
+#[test]
+fn down_voters_are_swapped_first_and_the_leader_last() {
+    let mut view = view_with_three_voters();
+    view.add_spare(4, "n4");
+    assert_eq!(next_membership_step(&view), None);
+    view.declare(1, Availability::Leaving);
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::TransferLeadership));
+    view.declare(2, Availability::Leaving);
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Swap { old: 2, new: 4 }));
+    view.set_down(3, NODE_TIMEOUT / 2);
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Swap { old: 2, new: 4 }));
+    view.set_down(3, NODE_TIMEOUT);
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Swap { old: 3, new: 4 }));
+    view.set_down(2, Duration::ZERO);
+    assert_eq!(next_membership_step(&view), None, "there is no majority");
+}
+
+#[test]
+fn only_a_healthy_spare_takes_a_vote() {
+    let step_with = |change: fn(&mut MemberStatus)| {
+        let mut view = view_with_three_voters();
+        view.declare(2, Availability::Leaving);
+        view.add_spare(4, "n4");
+        change(view.members.get_mut(&4).unwrap());
+        next_membership_step(&view)
+    };
+    let swap = Some(MembershipStep::Swap { old: 2, new: 4 });
+    assert_eq!(step_with(|spare| spare.caught_up = false), swap, "a new leader does not wait");
+    assert_eq!(step_with(|spare| spare.name = "n2".to_owned()), swap, "it has the outgoing voter's name");
+    assert_eq!(step_with(|spare| spare.name = "n3".to_owned()), None);
+    assert_eq!(step_with(|spare| spare.availability = None), None);
+    assert_eq!(step_with(|spare| spare.availability = Some(Availability::Unfit)), None);
+    assert_eq!(step_with(|spare| spare.availability = Some(Availability::Leaving)), None);
+    assert_eq!(step_with(|spare| spare.up = false), None);
+    assert_eq!(step_with(|spare| spare.started = false), None);
+    assert_eq!(step_with(|spare| spare.lag = Some(CAUGHT_UP_LAG_MAX)), None);
+}
+
+#[test]
+fn vacancy_is_not_filled_by_a_node_that_is_leaving_or_unfit() {
+    for (availability, step) in [
+        (Availability::Leaving, None),
+        (Availability::Unfit, None),
+        (Availability::Spare, Some(MembershipStep::Promote(4))),
+    ] {
+        let mut view = view_with_three_voters();
+        view.remove_voter(3);
+        view.add_member(4, "n4");
+        view.declare(4, availability);
+        assert_eq!(next_membership_step(&view), step);
+    }
+}
+
+#[test]
+fn learner_beside_a_down_voter_is_told_the_command_that_works() {
+    let mut view = view_with_three_voters();
+    view.add_member(4, "n4");
+    view.set_down(3, NODE_TIMEOUT);
+    assert!(learner_no_vote_reason(&view, 4).unwrap().contains("\"moim node replace n3 --by n4\""));
+    assert_eq!(plan_replacement(&view, 3, 4), Ok(Some(MembershipStep::Replace { old: 3, new: 4 })));
+}
+
+#[test]
+fn only_an_unreachable_learner_is_forgotten() {
+    let mut view = view_with_three_voters();
+    view.add_member(4, "n4");
+    for id in [3, 4] {
+        view.set_down(id, DEAD_NODE_REPLACE_DELAY);
+    }
+    assert_eq!(next_membership_step(&view), None, "it responds to probes, as during a long snapshot");
+    for id in [3, 4] {
+        view.members.get_mut(&id).unwrap().unreachable_for = DEAD_NODE_REPLACE_DELAY;
+    }
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Forget(4)));
+    assert_eq!(next_membership_step(&MembershipView { may_forget: false, ..view.clone() }), None);
+    view.members.remove(&4);
+    view.forgotten.insert(4);
+    assert_eq!(plan_removal(&view, 4), Ok(Some(MembershipStep::Remove(4))));
 }

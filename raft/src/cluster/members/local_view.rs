@@ -1,0 +1,190 @@
+//! The decisions that each node makes for itself when votes move: whether it may exit, and whether it is ready. Pure.
+//!
+//! Together they let a tool that knows only SIGTERM and `/readyz` replace every machine:
+//! - A node that takes votes is ready only if the cluster can afford the next stop.
+//! - A stopping voter keeps running until a committed configuration no longer needs it. An uncommitted one is not enough,
+//!   because the next leader may lack it, and would wait for this node's vote forever.
+
+#[cfg(test)]
+mod tests;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt,
+};
+
+use crate::{
+    cluster::{limits::TRANSFER_VOTERS_MIN, majority},
+    command::Availability,
+    raft::NodeId,
+};
+
+/// The cluster's members as one node sees them.
+#[derive(Clone, Debug)]
+pub(super) struct LocalView {
+    pub me: NodeId,
+    /// Voters of the newest configuration, from both sets if it is joint.
+    pub voters: BTreeSet<NodeId>,
+    /// Voters of the newest configuration that is known to be committed.
+    pub committed_voters: BTreeSet<NodeId>,
+    /// True while the newest configuration is joint or not committed.
+    pub is_changing: bool,
+    /// True if the cluster's level lets votes move.
+    pub can_move_votes: bool,
+    pub members: BTreeMap<NodeId, LocalMember>,
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct LocalMember {
+    pub name: String,
+    /// True unless this node's last probe of it has failed.
+    pub is_reachable: bool,
+    /// True unless its process seems to be gone, or it has stalled.
+    pub is_up: bool,
+    /// True if an incarnation of the node is live.
+    pub started: bool,
+    pub availability: Option<Availability>,
+    /// True if the node has announced a version in which votes move.
+    pub can_move_votes: bool,
+}
+
+/// The reason why a stopping voter keeps running.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Hold {
+    UnfinishedChange,
+    Spare,
+    LearnerCatchingUp,
+}
+
+impl fmt::Display for Hold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::UnfinishedChange => "a change of the voters is under way",
+            Self::Spare => "a spare is about to take its vote",
+            Self::LearnerCatchingUp => "the quorum needs its vote until a new node has caught up",
+        })
+    }
+}
+
+impl LocalMember {
+    fn is_leaving(&self) -> bool {
+        self.availability == Some(Availability::Leaving)
+    }
+
+    /// Only the replicated state counts here. A probe that fails under load must not let a needed voter exit.
+    fn is_spare(&self) -> bool {
+        self.started && self.availability == Some(Availability::Spare)
+    }
+
+    /// A node that takes votes declares that with its start. Until then, any running learner may turn out to be one.
+    fn may_become_spare(&self) -> bool {
+        if self.started { self.availability == Some(Availability::Unfit) } else { self.is_reachable || self.is_up }
+    }
+
+    fn stays(&self) -> bool {
+        self.is_up && !self.is_leaving()
+    }
+}
+
+impl LocalView {
+    /// The reason why this node must not exit yet; `None` if it may.
+    pub fn hold(&self) -> Option<Hold> {
+        if !self.can_move_votes || !self.voters.contains(&self.me) && !self.committed_voters.contains(&self.me) {
+            return None;
+        }
+        let mut learners = self.members.iter().filter(|(id, _)| !self.voters.contains(id)).map(|(_, learner)| learner);
+        if self.is_changing {
+            Some(Hold::UnfinishedChange)
+        } else if learners.clone().any(LocalMember::is_spare) {
+            Some(Hold::Spare)
+        } else if self.exit_ends_quorum() && learners.any(LocalMember::may_become_spare) {
+            Some(Hold::LearnerCatchingUp)
+        } else {
+            None
+        }
+    }
+
+    fn exit_ends_quorum(&self) -> bool {
+        let staying = self.other_voters().filter(|voter| voter.stays()).count();
+        self.voters.contains(&self.me) && staying < majority(self.voters.len())
+    }
+
+    /// Names of the voters that are down, stalled or leaving, if the rest is no majority without this node; otherwise none.
+    pub fn voters_missing_for_stop(&self) -> Vec<String> {
+        if !self.exit_ends_quorum() {
+            return Vec::new();
+        }
+        self.other_voters().filter(|voter| !voter.stays()).map(|voter| voter.name.clone()).collect()
+    }
+
+    /// True if this node reaches every voter that the cluster counts on.
+    pub fn reaches_live_voters(&self) -> bool {
+        self.other_voters().all(|voter| voter.is_reachable || !voter.started || voter.is_leaving())
+    }
+
+    fn other_voters(&self) -> impl Iterator<Item = &LocalMember> {
+        self.members.iter().filter(|(id, _)| **id != self.me && self.voters.contains(id)).map(|(_, voter)| voter)
+    }
+
+    /// The reason why the cluster cannot afford to lose a voter yet, although this new node runs; `None` if it can.
+    pub fn unready_reason(&self, takes_votes: bool) -> Option<String> {
+        let me = self.members.get(&self.me)?;
+        if takes_votes { self.unready_reason_of_spare(me) } else { self.unready_reason_of_learner(me) }
+    }
+
+    fn unready_reason_of_spare(&self, me: &LocalMember) -> Option<String> {
+        let voters = self.voters.len();
+        if voters < TRANSFER_VOTERS_MIN {
+            return Some(format!(
+                "node.take-votes needs {TRANSFER_VOTERS_MIN} voters, and the cluster has {voters}: start more nodes"
+            ));
+        }
+        if self.is_changing {
+            return Some("a change of the voters is under way".to_owned());
+        }
+        if self.voters.contains(&self.me) {
+            return None;
+        }
+        if !self.can_move_votes {
+            let older = self.members.values().filter(|it| !it.can_move_votes).map(|it| it.name.as_str());
+            return Some(format!(
+                "this node cannot take a vote until all nodes run a version that has node.take-votes: upgrade or \
+                 remove {}",
+                older.collect::<Vec<_>>().join(", ")
+            ));
+        }
+        if me.availability != Some(Availability::Spare) {
+            return Some(
+                "this node can take a vote once it has kept up for a few seconds, and reaches all voters".to_owned(),
+            );
+        }
+        let outgoing = self.outgoing_voter(me)?;
+        Some(format!("the voter {} is down or stopping, and a spare is about to take its vote", outgoing.name))
+    }
+
+    fn unready_reason_of_learner(&self, me: &LocalMember) -> Option<String> {
+        if self.voters.contains(&self.me) {
+            return None;
+        }
+        let outgoing = self.outgoing_voter(me)?;
+        let voters = self.voters.len();
+        let running = self.other_voters().filter(|voter| voter.started && voter.stays()).count();
+        let is_replacement = outgoing.name == me.name;
+        if !is_replacement && running > majority(voters) {
+            return None;
+        }
+        let by = if is_replacement { String::new() } else { format!(" --by {}", me.name) };
+        Some(format!(
+            "this new node is not a voter yet, and {running} of {voters} voters are running: if one more is stopped \
+             now, the cluster becomes unavailable. Start {old} again, or if it is lost, run \"moim node replace \
+             {old}{by}\"",
+            old = outgoing.name
+        ))
+    }
+
+    /// A voter that has this node's name and so has lost its disk, or else one that is down or leaving.
+    fn outgoing_voter(&self, me: &LocalMember) -> Option<&LocalMember> {
+        let namesake = self.other_voters().find(|voter| voter.name == me.name);
+        namesake.or_else(|| self.other_voters().find(|voter| !voter.started || !voter.stays()))
+    }
+}

@@ -1,0 +1,126 @@
+//! Each case of a decision, for voters 1 to 3 and the learners that a test adds.
+
+use super::{Availability::*, *};
+
+fn view_of(me: NodeId) -> LocalView {
+    let voters = BTreeSet::from([1, 2, 3]);
+    let mut view = LocalView {
+        me,
+        committed_voters: voters.clone(),
+        voters,
+        is_changing: false,
+        can_move_votes: true,
+        members: BTreeMap::new(),
+    };
+    for id in [1, 2, 3, me] {
+        view.member(id);
+    }
+    view
+}
+
+impl LocalView {
+    /// The member with this id, which is added as a healthy learner if it is new.
+    fn member(&mut self, id: NodeId) -> &mut LocalMember {
+        self.members.entry(id).or_insert(LocalMember {
+            name: format!("n{id}"),
+            is_reachable: true,
+            is_up: true,
+            started: true,
+            availability: None,
+            can_move_votes: true,
+        })
+    }
+
+    fn kill(&mut self, id: NodeId) {
+        let member = self.member(id);
+        member.is_reachable = false;
+        member.is_up = false;
+    }
+}
+
+#[test]
+fn voter_waits_for_a_spare_until_its_demotion_is_committed() {
+    let mut view = view_of(1);
+    view.member(4);
+    assert_eq!(view.hold(), None, "the learner takes no votes");
+    view.member(4).availability = Some(Spare);
+    view.kill(4);
+    assert_eq!(view.hold(), Some(Hold::Spare), "only the leader declares a spare down");
+    assert_eq!(LocalView { can_move_votes: false, ..view.clone() }.hold(), None);
+    view.voters = [2, 3, 4].into();
+    view.is_changing = true;
+    assert_eq!(view.hold(), Some(Hold::UnfinishedChange));
+    view.committed_voters = view.voters.clone();
+    assert_eq!(view.hold(), None);
+}
+
+#[test]
+fn only_a_voter_that_the_quorum_needs_waits_for_a_new_node() {
+    let mut view = view_of(1);
+    view.member(4).started = false;
+    assert_eq!(view.hold(), None);
+    view.member(2).availability = Some(Leaving);
+    assert_eq!(view.hold(), Some(Hold::LearnerCatchingUp));
+    view.member(4).started = true;
+    assert_eq!(view.hold(), None, "it has started, and takes no votes");
+    view.member(4).availability = Some(Unfit);
+    assert_eq!(view.hold(), Some(Hold::LearnerCatchingUp));
+    view.member(4).started = false;
+    view.kill(4);
+    assert_eq!(view.hold(), None);
+}
+
+#[test]
+fn leaving_voters_count_as_missing() {
+    let mut view = view_of(1);
+    assert!(view.voters_missing_for_stop().is_empty());
+    view.member(3).availability = Some(Leaving);
+    assert_eq!(view.voters_missing_for_stop(), ["n3"]);
+    view.kill(2);
+    assert_eq!(view.voters_missing_for_stop(), ["n2", "n3"]);
+    view.me = 4;
+    assert!(view.voters_missing_for_stop().is_empty(), "a learner has no vote to lose");
+}
+
+#[test]
+fn node_that_takes_votes_is_ready_when_it_covers_the_next_stop() {
+    let reason_with = |change: fn(&mut LocalView)| {
+        let mut view = view_of(4);
+        view.member(4).availability = Some(Spare);
+        change(&mut view);
+        view.unready_reason(true).unwrap_or_default()
+    };
+    assert_eq!(reason_with(|_| {}), "");
+    assert_eq!(reason_with(|view| view.voters = [1, 2, 4].into()), "");
+    assert!(reason_with(|view| view.voters = [1, 4].into()).contains("needs 3 voters, and the cluster has 2"));
+    assert!(reason_with(|view| view.is_changing = true).contains("under way"));
+    assert!(reason_with(|view| view.member(4).availability = Some(Unfit)).contains("once it has kept up"));
+    assert!(reason_with(|view| view.member(2).availability = Some(Leaving)).contains("n2 is down or stopping"));
+    assert!(reason_with(|view| view.kill(3)).contains("n3 is down or stopping"));
+    let beside_older_version = |view: &mut LocalView| {
+        view.can_move_votes = false;
+        view.member(2).can_move_votes = false;
+    };
+    assert!(reason_with(beside_older_version).ends_with("upgrade or remove n2"));
+}
+
+#[test]
+fn other_learner_is_ready_when_the_next_voter_may_be_stopped() {
+    let mut view = view_of(4);
+    assert_eq!(view.unready_reason(false), None);
+    view.kill(2);
+    assert!(view.unready_reason(false).unwrap().ends_with("\"moim node replace n2 --by n4\""));
+    assert_eq!(LocalView { me: 1, ..view.clone() }.unready_reason(false), None, "it votes");
+    let mut view = view_of(4);
+    view.member(4).name = "n3".to_owned();
+    assert!(view.unready_reason(false).unwrap().ends_with("\"moim node replace n3\""), "n3 may not be missed yet");
+}
+
+#[test]
+fn spare_must_reach_only_the_voters_that_stay() {
+    let mut view = view_of(4);
+    view.member(2).is_reachable = false;
+    assert!(!view.reaches_live_voters());
+    view.member(2).started = false;
+    assert!(view.reaches_live_voters());
+}

@@ -1,0 +1,470 @@
+//! A model of moving votes: the real decisions of the leader and of each node, on a small Raft with seeded faults.
+//!
+//! Each node has its own log and commit index, and so its own configuration. Entries travel one at a time, in a random
+//! order of nodes, and failures are noticed late. The model leaves out clients, snapshots and `drain.deadline`, and its
+//! leader applies an entry at the moment when it commits it.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use super::{
+    local_view::{LocalMember, LocalView},
+    next_step::{MemberStatus, MembershipStep, MembershipView, next_membership_step},
+};
+use crate::{cluster::majority, command::Availability, raft::NodeId, seeded_rng::FaultRng};
+
+const SEEDS: u64 = 100;
+const NIGHTLY_SEEDS: u64 = 5000;
+/// Number of steps in which stops and faults begin, and the number after which the cluster must have settled.
+const FAULT_STEPS: u64 = 600;
+const STEPS: u64 = 4000;
+/// Number of steps after which the others notice a failure, and after which it has lasted for `node.timeout`.
+const DETECTION_STEPS: u64 = 60;
+const TIMEOUT_STEPS: u64 = 300;
+
+type VoterSets = Vec<BTreeSet<NodeId>>;
+
+#[derive(Clone, Debug, PartialEq)]
+enum Payload {
+    Blank,
+    Voters(VoterSets),
+    Declare(NodeId, Availability),
+    Down(NodeId),
+}
+
+#[derive(Clone, Debug, PartialEq)]
+struct Entry {
+    term: u64,
+    payload: Payload,
+}
+
+#[derive(Clone)]
+struct Node {
+    log: Vec<Entry>,
+    /// Number of entries that the node knows to be committed.
+    commit: usize,
+    term: u64,
+    has_exited: bool,
+    is_stopping: bool,
+    /// Step since which nobody reaches the node.
+    silent_since: Option<u64>,
+}
+
+/// The rule by which a stopping node decides to exit. The wrong ones show that the model can fail.
+#[derive(Clone, Copy)]
+enum ExitRule {
+    Real,
+    WithoutHold,
+    TrustsUncommittedConfig,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Event {
+    Stop(NodeId),
+    Crash(NodeId),
+    CrashLeader,
+    Cut(NodeId),
+    Heal(NodeId),
+}
+
+struct Model {
+    nodes: BTreeMap<NodeId, Node>,
+    leader: Option<NodeId>,
+    exit_rule: ExitRule,
+    random: FaultRng,
+    now: u64,
+    swaps: usize,
+    /// The longest log that any leader has committed.
+    committed: Vec<Entry>,
+}
+
+fn newest_config(log: &[Entry]) -> (usize, &VoterSets) {
+    let configs = log.iter().enumerate().rev();
+    let mut configs = configs.filter_map(|(at, entry)| match &entry.payload {
+        Payload::Voters(sets) => Some((at, sets)),
+        _ => None,
+    });
+    configs.next().unwrap()
+}
+
+fn all_voters(sets: &VoterSets) -> BTreeSet<NodeId> {
+    sets.iter().flatten().copied().collect()
+}
+
+fn is_quorum(sets: &VoterSets, agrees: impl Fn(NodeId) -> bool) -> bool {
+    sets.iter().all(|set| set.iter().filter(|id| agrees(**id)).count() >= majority(set.len()))
+}
+
+impl Node {
+    fn applied(&self) -> impl DoubleEndedIterator<Item = &Payload> {
+        self.log[..self.commit].iter().map(|entry| &entry.payload)
+    }
+
+    fn availability_of(&self, id: NodeId) -> Option<Availability> {
+        self.applied().rev().find_map(|payload| match payload {
+            Payload::Declare(node, availability) if *node == id => Some(*availability),
+            _ => None,
+        })
+    }
+
+    /// True if a node has not been declared down since its last declaration, which stands for its start.
+    fn counts_as_started(&self, id: NodeId) -> bool {
+        let last = self
+            .applied()
+            .rev()
+            .find(|it| matches!(it, Payload::Declare(node, _) | Payload::Down(node) if *node == id));
+        last != Some(&Payload::Down(id))
+    }
+
+    fn is_changing(&self) -> bool {
+        let (at, sets) = newest_config(&self.log);
+        at >= self.commit || sets.len() > 1
+    }
+
+    fn log_end(&self) -> (u64, usize) {
+        (self.log.last().unwrap().term, self.log.len())
+    }
+}
+
+impl Model {
+    /// Voters 1 to 3, and ready spares from 4 on.
+    fn new(seed: u64, spares: u64, exit_rule: ExitRule) -> Self {
+        let declarations = (4..4 + spares).map(|id| Payload::Declare(id, Availability::Spare));
+        let payloads = [Payload::Voters(vec![[1, 2, 3].into()])].into_iter().chain(declarations);
+        let log: Vec<_> = payloads.map(|payload| Entry { term: 1, payload }).collect();
+        let node = Node {
+            commit: log.len(),
+            log: log.clone(),
+            term: 1,
+            has_exited: false,
+            is_stopping: false,
+            silent_since: None,
+        };
+        let mut random = FaultRng::new(seed);
+        let nodes = (1..4 + spares).map(|id| (id, node.clone())).collect();
+        Self { nodes, leader: Some(random.between(1, 3)), exit_rule, random, now: 0, swaps: 0, committed: log }
+    }
+
+    fn run(&mut self, events: &[Event]) {
+        let spread = self.random.pick(&[1, FAULT_STEPS / 10, FAULT_STEPS]);
+        let mut times: Vec<_> = events.iter().map(|_| self.random.below(spread)).collect();
+        for (event, time) in events.iter().zip(&mut times) {
+            if !matches!(event, Event::Stop(_)) {
+                *time = self.random.below(FAULT_STEPS);
+            }
+        }
+        for now in 0..STEPS {
+            self.now = now;
+            for (event, _) in events.iter().zip(&times).filter(|(_, time)| **time == now) {
+                self.begin(*event);
+            }
+            let id = self.random.between(1, self.nodes.len() as u64);
+            match self.random.below(6) {
+                0 => self.campaign(id),
+                1 => self.lead(),
+                2 => self.act(id),
+                _ => self.replicate(id),
+            }
+        }
+    }
+
+    fn node(&mut self, id: NodeId) -> &mut Node {
+        self.nodes.get_mut(&id).unwrap()
+    }
+
+    fn begin(&mut self, event: Event) {
+        match event {
+            Event::Stop(id) => self.node(id).is_stopping = true,
+            Event::Crash(id) => self.exit(id),
+            Event::CrashLeader => self.leader.into_iter().for_each(|id| self.exit(id)),
+            Event::Cut(id) => self.silence(id),
+            Event::Heal(id) if !self.nodes[&id].has_exited => self.node(id).silent_since = None,
+            Event::Heal(_) => {}
+        }
+    }
+
+    fn exit(&mut self, id: NodeId) {
+        self.node(id).has_exited = true;
+        self.silence(id);
+    }
+
+    fn silence(&mut self, id: NodeId) {
+        let now = self.now;
+        self.node(id).silent_since.get_or_insert(now);
+        self.leader.take_if(|leader| *leader == id);
+    }
+
+    fn is_connected(&self, id: NodeId) -> bool {
+        self.nodes[&id].silent_since.is_none()
+    }
+
+    fn silent_steps(&self, id: NodeId) -> u64 {
+        self.nodes[&id].silent_since.map_or(0, |since| self.now - since)
+    }
+
+    fn seems_up(&self, id: NodeId) -> bool {
+        self.silent_steps(id) < DETECTION_STEPS
+    }
+
+    /// Elects a node if there is no leader. As in openraft, it may stand until its demotion is committed.
+    fn campaign(&mut self, id: NodeId) {
+        let node = &self.nodes[&id];
+        let sets = newest_config(&node.log).1;
+        let may_stand = [sets, newest_config(&node.log[..node.commit]).1].iter().any(|it| all_voters(it).contains(&id));
+        let grants = |voter| self.is_connected(voter) && self.nodes[&voter].log_end() <= node.log_end();
+        if self.leader.is_some() || !self.is_connected(id) || !may_stand || !is_quorum(sets, grants) {
+            return;
+        }
+        assert!(node.log.starts_with(&self.committed), "the leader {id} lacks a committed entry");
+        self.node(id).term = self.nodes.values().map(|node| node.term).max().unwrap() + 1;
+        self.leader = Some(id);
+        self.append(Payload::Blank);
+    }
+
+    fn append(&mut self, payload: Payload) {
+        let leader = self.node(self.leader.unwrap());
+        leader.log.push(Entry { term: leader.term, payload });
+    }
+
+    /// Sends the next entry and the commit index to a node.
+    fn replicate(&mut self, id: NodeId) {
+        let Some(leader) = self.leader.filter(|leader| *leader != id && self.is_connected(id)) else { return };
+        if self.nodes[&id].commit == self.nodes[&leader].log.len() {
+            return;
+        }
+        let Node { log, commit, term, .. } = self.nodes[&leader].clone();
+        let node = self.node(id);
+        let shared = node.log.iter().zip(&log).take_while(|(own, leaders)| own == leaders).count();
+        node.log = log[..log.len().min(shared + 1)].to_vec();
+        node.commit = node.commit.max(commit.min(node.log.len()));
+        node.term = term;
+    }
+
+    /// Lets the leader commit, declare nodes down, and take its next membership step.
+    fn lead(&mut self) {
+        let Some(id) = self.leader else { return };
+        let Node { log, commit, term, .. } = self.nodes[&id].clone();
+        let (config_at, sets) = newest_config(&log);
+        let is_stored = |end: &usize| is_quorum(sets, |voter| self.nodes[&voter].log.starts_with(&log[..*end]));
+        if let Some(end) = (commit + 1..=log.len()).rev().filter(|end| log[end - 1].term == term).find(is_stored) {
+            self.node(id).commit = end;
+            self.committed = log[..end].to_vec();
+            return;
+        }
+        let is_overdue =
+            |other: &NodeId| self.silent_steps(*other) >= TIMEOUT_STEPS && self.nodes[&id].counts_as_started(*other);
+        if let Some(down) = self.nodes.keys().copied().find(is_overdue).filter(|_| commit == log.len()) {
+            return self.append(Payload::Down(down));
+        }
+        // openraft refuses a change until the previous one and an entry of this term are committed.
+        if config_at >= commit || log[commit - 1].term != term {
+            return;
+        }
+        if !all_voters(sets).contains(&id) {
+            return self.leader = None;
+        }
+        match next_membership_step(&self.membership_view(id)) {
+            None => {}
+            Some(MembershipStep::LeaveJoint) => self.append(Payload::Voters(vec![sets[1].clone()])),
+            Some(MembershipStep::TransferLeadership) => self.leader = None,
+            Some(MembershipStep::Swap { old, new }) => {
+                let next = sets[0].iter().copied().filter(|voter| *voter != old).chain([new]).collect();
+                self.append(Payload::Voters(vec![sets[0].clone(), next]));
+                self.swaps += 1;
+            }
+            Some(step) => panic!("a transfer of votes needs no {step:?}"),
+        }
+    }
+
+    fn membership_view(&self, me: NodeId) -> MembershipView {
+        let leader = &self.nodes[&me];
+        let member = |id: NodeId| {
+            let silent_for = Duration::from_millis(self.silent_steps(id));
+            let status = MemberStatus {
+                name: format!("n{id}"),
+                lag: Some(0),
+                caught_up: false,
+                up: self.seems_up(id),
+                silent_for,
+                down_for: silent_for,
+                unreachable_for: silent_for,
+                started: leader.counts_as_started(id),
+                availability: leader.availability_of(id),
+            };
+            (id, status)
+        };
+        MembershipView {
+            me,
+            voter_sets: newest_config(&leader.log).1.clone(),
+            members: self.nodes.keys().copied().map(member).collect(),
+            removed: BTreeSet::new(),
+            forgotten: BTreeSet::new(),
+            may_forget: true,
+            expected_voters: Some(3),
+            draining: None,
+            replace_after: Duration::MAX,
+            node_timeout: Duration::from_millis(TIMEOUT_STEPS),
+        }
+    }
+
+    /// Lets a node update its declaration, or exit. A stopping node that takes votes declares that twice.
+    fn act(&mut self, id: NodeId) {
+        let node = &self.nodes[&id];
+        let leaving = Payload::Declare(id, Availability::Leaving);
+        let applied = node.applied().filter(|payload| **payload == leaving).count();
+        let takes_votes = id > 3;
+        if !self.is_connected(id) {
+            return;
+        }
+        if node.is_stopping && applied > usize::from(takes_votes) {
+            if self.may_exit(id) {
+                self.exit(id);
+            }
+            return;
+        }
+        let due = if node.is_stopping {
+            leaving
+        } else if takes_votes && !node.counts_as_started(id) {
+            Payload::Declare(id, Availability::Spare)
+        } else {
+            return;
+        };
+        let is_in_flight = |leader: &Node| leader.log[node.commit..].iter().any(|entry| entry.payload == due);
+        if self.leader.is_some_and(|leader| !is_in_flight(&self.nodes[&leader])) {
+            self.append(due);
+        }
+    }
+
+    fn may_exit(&self, me: NodeId) -> bool {
+        let node = &self.nodes[&me];
+        let member = |id: NodeId| {
+            let member = LocalMember {
+                name: format!("n{id}"),
+                is_reachable: self.seems_up(id),
+                is_up: self.seems_up(id),
+                started: node.counts_as_started(id),
+                availability: node.availability_of(id),
+                can_move_votes: true,
+            };
+            (id, member)
+        };
+        let view = LocalView {
+            me,
+            voters: all_voters(newest_config(&node.log).1),
+            committed_voters: all_voters(newest_config(&node.log[..node.commit]).1),
+            is_changing: node.is_changing(),
+            can_move_votes: true,
+            members: self.nodes.keys().copied().map(member).collect(),
+        };
+        match self.exit_rule {
+            ExitRule::Real => view.hold().is_none(),
+            ExitRule::WithoutHold => true,
+            ExitRule::TrustsUncommittedConfig => {
+                LocalView { committed_voters: view.voters.clone(), ..view }.hold().is_none()
+            }
+        }
+    }
+
+    /// The voters, if a leader has committed its whole log in a uniform configuration and still has a quorum.
+    fn settled_voters(&self) -> Option<BTreeSet<NodeId>> {
+        let leader = &self.nodes[&self.leader?];
+        let sets = newest_config(&leader.log).1;
+        let is_settled = leader.commit == leader.log.len() && sets.len() == 1;
+        (is_settled && is_quorum(sets, |id| self.is_connected(id))).then(|| all_voters(sets))
+    }
+
+    fn has_finished_stops(&self) -> bool {
+        self.nodes.values().all(|node| node.has_exited || !node.is_stopping)
+    }
+}
+
+fn stops(ids: impl IntoIterator<Item = NodeId>) -> Vec<Event> {
+    ids.into_iter().map(Event::Stop).collect()
+}
+
+/// Runs each seed, and returns the first one whose model does not meet `is_right`.
+fn failing_seed(
+    spares: u64,
+    exit_rule: ExitRule,
+    events: impl Fn(&mut FaultRng) -> Vec<Event>,
+    is_right: impl Fn(&Model) -> bool,
+) -> Option<u64> {
+    let seeds = if std::env::var_os("MOIM_TEST_NIGHTLY").is_some() { NIGHTLY_SEEDS } else { SEEDS };
+    (0..seeds).find(|seed| {
+        let mut model = Model::new(*seed, spares, exit_rule);
+        let events = events(&mut model.random);
+        model.run(&events);
+        !is_right(&model)
+    })
+}
+
+fn keeps_quorum(model: &Model) -> bool {
+    model.settled_voters().is_some_and(|voters| voters.len() == 3) && model.has_finished_stops()
+}
+
+/// Stops all voters, and crashes any one of `nodes`, or the leader.
+fn blue_green_with_crash(nodes: u64) -> impl Fn(&mut FaultRng) -> Vec<Event> {
+    move |random| {
+        let victim = random.between(1, nodes);
+        [stops(1..=3), vec![random.pick(&[Event::Crash(victim), Event::CrashLeader])]].concat()
+    }
+}
+
+#[test]
+fn each_stop_moves_one_vote() {
+    for count in 1..=3 {
+        let is_right = |model: &Model| {
+            model.settled_voters() == Some((count + 1..=count + 3).collect()) && model.has_finished_stops()
+        };
+        assert_eq!(failing_seed(count, ExitRule::Real, |_| stops(1..=count), is_right), None, "{count} stops");
+    }
+}
+
+#[test]
+fn blue_green_survives_one_crash() {
+    assert_eq!(failing_seed(3, ExitRule::Real, blue_green_with_crash(6), keeps_quorum), None);
+}
+
+#[test]
+fn spares_may_stop_together_with_the_voters() {
+    let events = |random: &mut FaultRng| [blue_green_with_crash(8)(random), stops(4..=5)].concat();
+    assert_eq!(failing_seed(5, ExitRule::Real, events, keeps_quorum), None);
+}
+
+#[test]
+fn flapping_node_costs_at_most_one_swap_for_each_cut() {
+    let events = |random: &mut FaultRng| {
+        let victim = random.between(1, 5);
+        [[Event::Cut(victim), Event::Heal(victim)]; 3].concat()
+    };
+    let is_right = |model: &Model| keeps_quorum(model) && model.swaps <= 1;
+    assert_eq!(failing_seed(2, ExitRule::Real, events, is_right), None);
+}
+
+#[test]
+fn no_vote_moves_without_a_spare() {
+    assert_eq!(failing_seed(0, ExitRule::Real, blue_green_with_crash(3), |model| model.swaps == 0), None);
+}
+
+/// Any number of faults may end the quorum, but `campaign` asserts that none loses a committed entry.
+#[test]
+fn committed_entries_survive_any_faults() {
+    let events = |random: &mut FaultRng| {
+        let event = |_| {
+            let id = random.between(1, 6);
+            random.pick(&[Event::Stop(id), Event::Crash(id), Event::Cut(id), Event::Heal(id), Event::Heal(id)])
+        };
+        (0..8).map(event).collect()
+    };
+    let has_three_voters = |model: &Model| newest_config(&model.committed).1.iter().all(|set| set.len() == 3);
+    assert_eq!(failing_seed(3, ExitRule::Real, events, has_three_voters), None);
+}
+
+#[test]
+fn weaker_exit_rules_lose_the_quorum() {
+    for rule in [ExitRule::WithoutHold, ExitRule::TrustsUncommittedConfig] {
+        assert!(failing_seed(3, rule, blue_green_with_crash(6), keeps_quorum).is_some());
+    }
+}

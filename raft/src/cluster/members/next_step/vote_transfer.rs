@@ -1,0 +1,66 @@
+//! The leader's steps that let machines come and go: a voter trades roles with a spare, and a silent learner is forgotten.
+//!
+//! Invariants:
+//! - A swap changes neither the number of voters nor the set of members, and nothing swaps back.
+//! - A leaving voter counts as up, because it keeps running until the swap is committed (see `local_view`).
+
+use std::collections::BTreeSet;
+
+use super::{MembershipStep, MembershipView};
+use crate::{
+    cluster::{
+        limits::{CAUGHT_UP_LAG_MAX, TRANSFER_VOTERS_MIN},
+        majority,
+    },
+    command::Availability,
+    raft::NodeId,
+};
+
+impl MembershipView {
+    /// Gives the vote of a voter that is down or leaving to a spare. Down voters go first, because the quorum depends on the
+    /// others. The leader goes last, so that its successor is a voter that stays.
+    pub(super) fn plan_swap(&self) -> Option<MembershipStep> {
+        let voters = self.voters();
+        if voters.len() < TRANSFER_VOTERS_MIN || !self.is_majority_up(&voters) {
+            return None;
+        }
+        let is_outgoing = |id: &NodeId| self.is_leaving(*id) || self.members[id].down_for >= self.node_timeout;
+        let mut outgoing: Vec<NodeId> = voters.iter().copied().filter(is_outgoing).collect();
+        outgoing.sort_by_key(|id| (self.is_up(*id), *id == self.me));
+        let (old, new) = outgoing.into_iter().find_map(|old| Some((old, self.spare_for(old)?)))?;
+        Some(if old == self.me { MembershipStep::TransferLeadership } else { MembershipStep::Swap { old, new } })
+    }
+
+    /// A spare that can take this vote. No other voter may have its name.
+    fn spare_for(&self, old: NodeId) -> Option<NodeId> {
+        let spares = self.learners().filter(|id| self.is_spare(*id));
+        let fitting = spares.filter(|id| self.voter_with_same_name(*id).is_none_or(|namesake| namesake == old));
+        fitting.min_by_key(|id| self.voter_with_same_name(*id).is_none())
+    }
+
+    /// True if a learner can take a vote now. It has checked its own health for long enough, so a new leader need not wait.
+    pub(super) fn is_spare(&self, id: NodeId) -> bool {
+        let seen = &self.members[&id];
+        seen.availability == Some(Availability::Spare)
+            && seen.up
+            && seen.started
+            && seen.lag.is_some_and(|lag| lag < CAUGHT_UP_LAG_MAX)
+            && !self.removed.contains(&id)
+    }
+
+    fn is_leaving(&self, id: NodeId) -> bool {
+        self.members[&id].availability == Some(Availability::Leaving)
+    }
+
+    fn is_majority_up(&self, voters: &BTreeSet<NodeId>) -> bool {
+        voters.iter().filter(|id| self.is_up(**id)).count() >= majority(voters.len())
+    }
+
+    /// Forgets a learner that has been unreachable for `replace_after`.
+    pub(super) fn plan_forgetting(&self) -> Option<MembershipStep> {
+        if !self.may_forget {
+            return None;
+        }
+        self.learners().find(|id| self.members[id].unreachable_for >= self.replace_after).map(MembershipStep::Forget)
+    }
+}

@@ -1,0 +1,198 @@
+//! This node's part in moving votes: it declares its availability, and delays its exit until its vote is no longer needed.
+//! `local_view` has the decisions.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::time::{Instant, sleep};
+
+use super::local_view::{LocalMember, LocalView};
+use crate::{
+    cluster::{
+        clock::CLOCK_SKEW_MAX_MS,
+        leadership::Leadership,
+        limits::{
+            CAUGHT_UP_LAG_MAX, LEARNER_PROMOTION_DELAY, LOST_CLUSTER_TIMEOUT, PROBE_INTERVAL,
+            READY_WITHOUT_LEADER_TIMEOUT,
+        },
+    },
+    command::{Availability, Command},
+    level,
+    propose::{PendingTicketCounter, Proposals},
+    raft::{NodeId, Peer},
+    tick::next_tick,
+};
+
+const DECLARATION_INTERVAL: Duration = Duration::from_millis(250);
+const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(crate) struct OwnVote {
+    leadership: Arc<Leadership>,
+    proposals: Arc<Proposals>,
+    /// The `node.take-votes` setting.
+    takes_votes: bool,
+    is_leaving: AtomicBool,
+}
+
+impl OwnVote {
+    pub fn new(leadership: Arc<Leadership>, proposals: Arc<Proposals>, takes_votes: bool) -> Self {
+        Self { leadership, proposals, takes_votes, is_leaving: AtomicBool::new(false) }
+    }
+
+    /// The declaration that is applied together with the start of an incarnation. A stopping voter could otherwise take this
+    /// node for one that never takes a vote.
+    pub fn first_declaration(&self) -> Option<Command> {
+        let is_supported = self.leadership.replica.read(|state| state.cluster_supports(level::VOTE_TRANSFER));
+        self.availability(false).filter(|_| is_supported).map(Command::DeclareAvailability)
+    }
+
+    fn availability(&self, is_fit: bool) -> Option<Availability> {
+        if self.is_leaving.load(Ordering::Relaxed) {
+            Some(Availability::Leaving)
+        } else if self.takes_votes {
+            Some(if is_fit { Availability::Spare } else { Availability::Unfit })
+        } else {
+            None
+        }
+    }
+
+    /// Keeps this node's declaration up to date. Never returns.
+    pub async fn run(self: Arc<Self>) {
+        let declarations = PendingTicketCounter::default();
+        let mut healthy_since = None;
+        loop {
+            next_tick(DECLARATION_INTERVAL).await;
+            healthy_since = (self.takes_votes && self.is_healthy()).then(|| healthy_since.unwrap_or_else(Instant::now));
+            // A voter's crash does not restart the delay, because its vote has to move as soon as it is declared down.
+            let is_fit = healthy_since.is_some_and(|since| since.elapsed() >= LEARNER_PROMOTION_DELAY)
+                && self.view().reaches_live_voters();
+            let Some(availability) = self.availability(is_fit) else { continue };
+            if self.declared() != Some(availability) && declarations.is_empty() && self.can_move_votes() {
+                self.proposals.push(Command::DeclareAvailability(availability), declarations.new_ticket());
+            }
+        }
+    }
+
+    /// True if this node keeps up with a leader, and could lead itself.
+    fn is_healthy(&self) -> bool {
+        let Leadership { consensus, clock, replica, progress, .. } = &*self.leadership;
+        let lag = consensus.leader_commit_index().saturating_sub(*replica.applied().borrow());
+        consensus.last_cluster_contact().is_some_and(|at| at.elapsed() < READY_WITHOUT_LEADER_TIMEOUT)
+            && lag < CAUGHT_UP_LAG_MAX
+            && progress.verdict().stall.is_none()
+            && consensus.space.full_reason().is_none()
+            && clock.skew_ms().is_some_and(|skew| skew.abs() <= CLOCK_SKEW_MAX_MS)
+            && self.leadership.unfit_reason(self.id()).is_none()
+    }
+
+    /// Declares that this node is shutting down, and waits until that is applied or has failed.
+    pub async fn declare_leaving(&self) {
+        self.is_leaving.store(true, Ordering::Relaxed);
+        if self.can_move_votes() {
+            // `run` repeats a declaration that has failed.
+            _ = self.proposals.push_and_wait(Command::DeclareAvailability(Availability::Leaving)).await;
+        }
+    }
+
+    /// Waits until this node's exit takes no vote with it that could have moved, or until the cluster has lost its quorum.
+    pub async fn hold(&self) {
+        // The leader may have chosen this spare just before it saw the first declaration. A second one follows that swap in
+        // the log.
+        if self.takes_votes || self.declared() != Some(Availability::Leaving) {
+            tokio::select! {
+                () = self.declare_leaving() => {}
+                () = self.wait_for_silence(READY_WITHOUT_LEADER_TIMEOUT) => {}
+            }
+        }
+        let Some(why) = self.view().hold() else { return };
+        tracing::info!("this voter keeps running, because {why}");
+        let released = async {
+            while self.is_held() {
+                sleep(HOLD_POLL_INTERVAL).await;
+            }
+        };
+        // An election under load must not end the wait, so the timeout is long.
+        tokio::select! {
+            () = released => {}
+            () = self.wait_for_silence(LOST_CLUSTER_TIMEOUT) => {}
+        }
+    }
+
+    /// Waits until this node has had no contact with a leader that has a quorum for `time`, counted from now.
+    async fn wait_for_silence(&self, time: Duration) {
+        let mut last_contact = Instant::now();
+        while last_contact.elapsed() < time {
+            sleep(HOLD_POLL_INTERVAL).await;
+            last_contact = last_contact.max(self.leadership.consensus.last_cluster_contact().unwrap_or(last_contact));
+        }
+    }
+
+    /// True if [`OwnVote::hold`] would wait now.
+    pub fn is_held(&self) -> bool {
+        self.view().hold().is_some()
+    }
+
+    /// See [`LocalView::unready_reason`].
+    pub fn unready_reason(&self) -> Option<String> {
+        self.view().unready_reason(self.takes_votes)
+    }
+
+    /// See [`LocalView::voters_missing_for_stop`].
+    pub fn voters_missing_for_stop(&self) -> Vec<String> {
+        self.view().voters_missing_for_stop()
+    }
+
+    fn id(&self) -> NodeId {
+        self.leadership.local.node()
+    }
+
+    fn can_move_votes(&self) -> bool {
+        self.proposals.cluster_supports(level::VOTE_TRANSFER)
+    }
+
+    fn declared(&self) -> Option<Availability> {
+        self.leadership.replica.read(|state| state.availabilities().remove(&self.id()))
+    }
+
+    fn view(&self) -> LocalView {
+        let (availabilities, can_move_votes) = self
+            .leadership
+            .replica
+            .read(|state| (state.availabilities(), state.cluster_supports(level::VOTE_TRANSFER)));
+        let metrics = self.leadership.consensus.metrics();
+        let newest = &metrics.membership_config;
+        let committed = &metrics.committed_membership_config;
+        let member = |(id, peer): (&NodeId, &Peer)| (*id, self.member(*id, peer, availabilities.get(id).copied()));
+        LocalView {
+            me: self.id(),
+            voters: newest.membership().voter_ids().collect(),
+            committed_voters: committed.membership().voter_ids().collect(),
+            is_changing: newest.log_id() != committed.log_id() || newest.membership().get_joint_config().len() > 1,
+            can_move_votes,
+            members: newest.membership().nodes().map(member).collect(),
+        }
+    }
+
+    fn member(&self, id: NodeId, peer: &Peer, availability: Option<Availability>) -> LocalMember {
+        let Leadership { local, consensus, progress, replica, .. } = &*self.leadership;
+        let known = replica.read(|state| state.node(id));
+        let is_reachable = consensus.probes.of(id).is_none_or(|node| node.responds());
+        // A node that has just returned sends frames before the next probe reaches it.
+        let liveness = local.peer_liveness(id);
+        let is_heard = liveness.heard.is_some_and(|heard| heard < PROBE_INTERVAL * 2);
+        let is_stalled = progress.report_of(id).is_some_and(|report| report.stall.is_some());
+        LocalMember {
+            name: peer.name.clone(),
+            is_reachable,
+            is_up: !liveness.is_gone() && (is_heard || is_reachable) && !is_stalled,
+            started: known.as_ref().is_some_and(|node| node.live),
+            availability,
+            can_move_votes: known.is_some_and(|node| node.info.levels.supports(level::VOTE_TRANSFER)),
+        }
+    }
+}
