@@ -291,6 +291,12 @@ impl PeerClient {
             Err(AppendError::Conflict { log_id, .. }) if Some(log_id.index) <= sent.acked_before => {
                 return Err(self.report_lost_entry(log_id.index));
             }
+            // The follower has the entry by now, and openraft would take the conflict for a log that went back.
+            Err(AppendError::Conflict { log_id, .. })
+                if Some(log_id.index) <= self.follower_acks.acked_index(self.target, &sent.vote) =>
+            {
+                return Err(network_error(Error::unavailable("an append has overtaken the one before it")));
+            }
             Ok(None) | Err(_) => {}
         }
         Ok(result)
@@ -429,4 +435,39 @@ fn network_error(error: Error) -> RPCError<TypeConfig> {
 
 fn peer_unreachable_error(error: &Error) -> Unreachable<TypeConfig> {
     Unreachable::new(error)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        disk::identity::Identity,
+        net::{Secret, protocol::raft_rpc::WireAppendResponse},
+        wire::WireLogId,
+    };
+
+    #[test]
+    fn conflict_of_an_append_that_has_overtaken_another_is_retried() {
+        let folder = tempfile::tempdir().unwrap();
+        let peer = Peer { name: "a".to_owned(), addr: "a:1".to_owned() };
+        let local =
+            LocalNode::new(Identity::open(folder.path().join("data")).unwrap(), peer.clone(), Secret::default());
+        let mut client = PeerClientFactory::new(Arc::new(local)).build_client(2, &peer, Lane::Raft);
+        let entry = |index| Some(LogId::from(WireLogId { term: 1, node: 1, index }));
+        let append_after = |index| SentAppend {
+            vote: Vote::new(1, 1),
+            prev: entry(index),
+            last: entry(index + 1),
+            payload_bytes: 0,
+            is_partial: false,
+            acked_before: None,
+            at: Instant::now(),
+        };
+        let mut respond = |sent, response| client.check_append_response(&sent, Ok(RaftResponse::Append(response)));
+
+        assert!(matches!(respond(append_after(4), WireAppendResponse::Success), Ok(Ok(_))));
+        assert!(matches!(respond(append_after(5), WireAppendResponse::Conflict), Err(RPCError::Network(_))));
+        assert!(matches!(respond(append_after(6), WireAppendResponse::Conflict), Ok(Err(_))), "it lacks entry 6");
+        assert_eq!(client.follower_acks.lost_index(2), None);
+    }
 }
