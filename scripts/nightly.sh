@@ -81,6 +81,7 @@ crowd() {
   cargo build --release --locked && install_npm_packages || return
   local status=0
   MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/large_roll.mjs || status=1
+  MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/replacement.mjs || status=1
   MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/crash.mjs || status=1
   MOIM_BIN=$PWD/target/release/moim node tests/clients/bench/in_place.mjs || status=1
   return "$status"

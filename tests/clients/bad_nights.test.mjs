@@ -10,12 +10,13 @@ const TESTS = {
   "a backup is restored by its page, and clients come back to what was in it": { page: "backup.md" },
   "the last node goes on by its page, and a lost one that comes back is no second chat": { page: "lost-majority.md" },
   "nodes are replaced, added, removed and moved, and get a new secret, by their page": { page: "nodes.md" },
+  "all machines are replaced through one DNS name, by their page": { page: "replace-machines.md" },
   "a cluster that was installed without the package is encrypted by its page": { page: "encryption.md", hasPackage: false },
 };
 
 function skipWithoutMachines() {
   if (process.getuid?.() !== 0) return "needs root, to run the nodes as a user of their own";
-  const missing = skipWithoutHosts() || skipWithout("setpriv", "useradd", "ss", "openssl");
+  const missing = skipWithoutHosts() || skipWithout("setpriv", "useradd", "ss", "openssl", "curl");
   if (missing) return missing;
   const error = tryInSandbox(`set -- /run/probe; ${MOUNT_OVERLAYS}`);
   return error !== undefined && `needs overlay mounts (${error})`;

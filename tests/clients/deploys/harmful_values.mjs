@@ -140,6 +140,7 @@ export const HARMFUL_VALUES = {
   "history.size": ONLY_HISTORY,
   "history.ttl": ONLY_HISTORY,
   "history.bytes": ONLY_HISTORY,
+  "node.take-votes": "it only moves votes; vote_transfer.test.mjs covers that",
   "history.grace": ONLY_HISTORY,
   "replay.limit": ONLY_RECOVERY,
   "replay.bytes": ONLY_RECOVERY,

@@ -4,12 +4,15 @@
 import assert from "node:assert/strict";
 import { rmSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
+import { TAKE_VOTES } from "../fleet/fleet.mjs";
 import { http } from "../harness/http.mjs";
 import { AT_REST, logOf, upgrade } from "../harness/in_place.mjs";
 import { eventually } from "../harness/wait.mjs";
 
 /// Messages for which a process stays silent. The larger number takes longer than `node.timeout`.
 const SILENCE_MESSAGES = [24, 24, 72];
+
+let replacements = 0;
 
 /// Lets the clients' events wait at a process that does not run, and then replaces their connections. The process gets these events
 /// after newer ones have run elsewhere.
@@ -37,6 +40,16 @@ const kill = impairing(async (system, { node }) => {
 
 const restart = impairing(async (system, { node }) => {
   assert.deepEqual(await node.term(), { code: 0, signal: null }, `${node.name} exits cleanly`);
+  node.start();
+});
+
+/// The new machine has a new name and an empty disk. It gets the old one's ports, which the workers and the proxies know.
+const replaceMachine = impairing(async ({ cluster }, { node }) => {
+  assert.deepEqual(await node.term(), { code: 0, signal: null }, `${node.name} exits cleanly`);
+  node.name = `new-${++replacements}-machine`;
+  node.data = join(cluster.folder, node.name);
+  node.join = [];
+  node.addresses = { ...node.addresses, join: cluster.join.join(), ...TAKE_VOTES };
   node.start();
 });
 
@@ -110,6 +123,7 @@ export const FAULTS = [
   { name: "kill -9 of a follower", node: "follower", inject: kill },
   { name: "a restart of the leader", node: "leader", inject: restart },
   { name: "a restart of a follower", node: "follower", inject: restart },
+  { name: "a replaced machine", node: "any", inject: replaceMachine },
   { name: "a frozen leader", node: "leader", inject: freeze },
   { name: "a frozen follower", node: "follower", inject: freeze },
   { name: "cut peer links", node: "any", inject: cutLinks },

@@ -35,9 +35,9 @@ export class Machine {
     mkdirSync(machine.home, { recursive: true });
     await run("mkfifo", [join(machine.disk, "booted")]);
     // The process that holds the mount namespace. It reports through the named pipe whether the mounts have succeeded.
-    const script = `(${MOUNT_OVERLAYS}) > "$1/errors" 2>&1; echo $? $(cat "$1/errors") > "$1/booted"; exec sleep infinity`;
+    const script = `(hostname ${hostname} && ${MOUNT_OVERLAYS}) > "$1/errors" 2>&1; echo $? $(cat "$1/errors") > "$1/booted"; exec sleep infinity`;
     const network = address === ROUTER ? "/proc/1/ns/net" : `/run/netns/${hostname}`;
-    const args = [`--net=${network}`, "unshare", "--mount", "sh", "-c", script, "sh", machine.disk];
+    const args = [`--net=${network}`, "unshare", "--mount", "--uts", "sh", "-c", script, "sh", machine.disk];
     machine.init = spawnGuarded("nsenter", args, { logFile: machine.logFile("boot") });
     assert.equal(await within(COMMAND_TIMEOUT, `${hostname} boots`, run("cat", [join(machine.disk, "booted")])), "0");
     assert.notEqual(readlinkSync(`/proc/${machine.init.pid}/ns/mnt`), readlinkSync("/proc/1/ns/mnt"));
@@ -55,7 +55,7 @@ export class Machine {
 
   /// Arguments of nsenter that run a program on this machine.
   enter(...command) {
-    return [`--target=${this.init.pid}`, "--net", "--mount", "env", "-i", "-C", this.home, `PATH=${PATH}`, ...command];
+    return [`--target=${this.init.pid}`, "--net", "--mount", "--uts", "env", "-i", "-C", this.home, `PATH=${PATH}`, ...command];
   }
 
   /// Runs shell commands as root, up to the first that fails. Returns the exit code and all output.

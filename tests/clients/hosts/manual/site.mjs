@@ -62,10 +62,7 @@ export class Site {
     const site = Object.assign(new Site(), { logFolder });
     await createRouter();
     await provideStandIns(site.machines);
-    for (const [hostname, address] of Object.entries(ADDRESSES)) {
-      if (address !== ROUTER) await attach({ hostname, address });
-      await site.newMachine(hostname);
-    }
+    for (const [hostname, address] of Object.entries(ADDRESSES)) await site.addMachine(hostname, address);
     return site;
   }
 
@@ -74,6 +71,22 @@ export class Site {
     await this.machines[hostname]?.crash();
     this.machines[hostname] = await Machine.boot(hostname, ADDRESSES[hostname], this.logFolder);
     download(this.machines[hostname]);
+  }
+
+  /// Adds an empty machine with a new name and address.
+  async addMachine(hostname, address) {
+    if (address !== ROUTER) await attach({ hostname, address });
+    this.machines[hostname] = await Machine.boot(hostname, address, this.logFolder);
+    download(this.machines[hostname]);
+  }
+
+  /// Lets `name` resolve to the addresses of these machines, on every machine.
+  publishName(name, hostnames) {
+    const lines = hostnames.map((hostname) => `${this.machines[hostname].address} ${name}\n`).join("");
+    for (const machine of Object.values(this.machines)) {
+      writeFileSync(machine.path("/etc/host.conf"), "multi on\n");
+      writeFileSync(machine.path("/etc/hosts"), `127.0.0.1 localhost\n${lines}`);
+    }
   }
 
   open(page) {

@@ -195,12 +195,12 @@ async function changeNodes(site) {
   await readdress(site.machines.c, "10.0.0.5");
   await page.next("systemctl start");
   await site.allVote();
-  await page.next("systemctl reload moim");
   await page.next("systemctl reload haproxy");
   await eventually(
     "the balancer sends a client to c",
     async () => (await site.client("balancer", ADA)).last.node === "c",
   );
+  await page.next("systemctl reload moim");
 
   const oldSecret = site.secret("cluster.secret");
   for (const about of ["moim token secret", "scp", "chgrp", "systemctl reload", "rm "]) await page.next(about);
@@ -208,6 +208,27 @@ async function changeNodes(site) {
   await site.allVote();
   await ada.ok("message", { room, text: "after it" });
   await site.assertSameState();
+  page.assertFinished();
+}
+
+async function replaceMachines(site) {
+  const page = site.open("replace-machines.md");
+  await site.addMachine("e", "10.0.0.5");
+  await site.addMachine("f", "10.0.0.6");
+  site.publishName("moim.internal", ["a", "b", "c", "d", "e", "f"]);
+  const ada = await site.client("balancer", ADA);
+  for (const about of ["apt install", "node.take-votes", "/readyz", "systemctl reload haproxy"]) await page.next(about);
+  await ada.ok("message", { room, text: "beside them" });
+  await page.next("systemctl disable");
+  const status = await page.next("moim status");
+  for (const name of ["a", "b", "c"]) assert.match(status, new RegExp(`^${name} +learner`, "m"));
+  for (const name of ["d", "e", "f"]) assert.match(status, new RegExp(`^${name} +voter`, "m"));
+  await eventually("the client is on a new node", () => ada.socket.connected && "def".includes(ada.last.node));
+  assertKeptSession(ada);
+  await ada.ok("message", { room, text: "on new machines" });
+  assert.deepEqual(await texts(ada), ["hello", "beside them", "on new machines"]);
+  const backup = "moim backup new.backup --admin moim.internal:3100 --token-file /etc/moim/admin.token";
+  assert.match(await site.machines.a.run(backup), /3 messages/);
   page.assertFinished();
 }
 
@@ -247,6 +268,7 @@ const PAGES = {
   "backup.md": restoreBackup,
   "lost-majority.md": recoverLostMajority,
   "nodes.md": changeNodes,
+  "replace-machines.md": replaceMachines,
   "encryption.md": encrypt,
 };
 

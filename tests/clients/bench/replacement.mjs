@@ -1,0 +1,55 @@
+// Compares the replacement of all machines with a rolling restart of the same cluster. Fails if a message is lost, a client does not
+// recover, or a ratio exceeds its limit.
+//
+//   node bench/replacement.mjs [--history 1000000] [--clients 1000]
+//
+// Default clients chat behind HAProxy. Every deploy uses only SIGTERM and /readyz. MOIM_BIN names the moim to measure.
+import { parseArgs } from "node:util";
+import { Fleet, HEALTH_CHECK } from "../fleet/fleet.mjs";
+import { withBalancedChat } from "./balanced_chat.mjs";
+import { checkRatios, sum } from "./common.mjs";
+
+const MESSAGES_PER_SECOND = 100;
+/** A new node has to copy the whole history. */
+const READY_WAIT = { within: 600_000, every: 100 };
+const GAP_RATIO_MAX = 1.5;
+
+const options = { history: { type: "string", default: "1000000" }, clients: { type: "string", default: "1000" } };
+const { values } = parseArgs({ options });
+
+const DEPLOYS = {
+  async rolling_restart(fleet) {
+    for (const node of fleet.running) await fleet.cluster.restart(node, [fleet.balancer]);
+  },
+  async blue_green(fleet) {
+    const old = fleet.running;
+    await fleet.launch(3, undefined, READY_WAIT);
+    await fleet.terminate(old);
+  },
+  async launch_first(fleet) {
+    for (const node of fleet.running) {
+      await fleet.launch(1, undefined, READY_WAIT);
+      await fleet.terminate([node]);
+    }
+  },
+  async terminate_first(fleet) {
+    for (const node of fleet.running) {
+      await fleet.terminate([node]);
+      await fleet.launch(1, undefined, READY_WAIT);
+    }
+  },
+};
+
+const load = { clients: Number(values.clients), history: Number(values.history), rate: MESSAGES_PER_SECOND };
+const results = {};
+const faults = await withBalancedChat({ ...load, balancer: { check: HEALTH_CHECK } }, async (chat) => {
+  const fleet = new Fleet(chat.cluster, chat.haproxy);
+  await chat.connect();
+  for (const [name, deploy] of Object.entries(DEPLOYS)) results[name] = await chat.measure(() => deploy(fleet));
+  return chat.faults();
+});
+console.table(results);
+console.log(faults);
+const [base, ...replacements] = Object.keys(DEPLOYS);
+const limits = replacements.map((name) => ["gap_p99_ms", name, base, GAP_RATIO_MAX]);
+process.exit(checkRatios(results, limits) && sum(Object.values(faults)) === 0 ? 0 : 1);

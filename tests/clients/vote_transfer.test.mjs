@@ -1,0 +1,186 @@
+// The rules of `node.take-votes`: which nodes get a vote, when none moves, and how a group of such nodes begins.
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { join } from "node:path";
+import { describe, test } from "node:test";
+import { Fleet, TAKE_VOTES, namesOf } from "./fleet/fleet.mjs";
+import { adminOf, moim } from "./harness/cli.mjs";
+import { Client } from "./harness/client.mjs";
+import { withCluster } from "./harness/cluster.mjs";
+import { releases, skipWithoutRelease, unpack } from "./harness/releases.mjs";
+import { eventually } from "./harness/wait.mjs";
+
+const FAKETIME = ["x86_64", "aarch64"]
+  .map((arch) => `/usr/lib/${arch}-linux-gnu/faketime/libfaketimeMT.so.1`)
+  .find(existsSync);
+const RELEASE = releases.at(-1);
+
+const withFleet = (options, body) =>
+  withCluster(options, (context) => body({ ...context, fleet: new Fleet(context.cluster) }));
+
+async function startAll(cluster, nodes) {
+  for (const node of nodes) node.start();
+  await Promise.all(nodes.map((node) => cluster.ready(node)));
+}
+
+async function say(node, texts) {
+  const ada = await Client.ready(node.url, { user: "ada" });
+  await ada.ok("join", "lobby");
+  for (const text of texts) await ada.ok("message", { room: "lobby", text });
+  const { messages } = await ada.ok("history", { room: "lobby" });
+  ada.close();
+  return messages.map(({ text }) => text);
+}
+
+describe("votes", () => {
+  for (const count of [0, 1, 2]) {
+    test(
+      `three voters that stop at once move as many votes as there are spares: ${count}`,
+      withFleet({}, async ({ cluster, fleet }) => {
+        const old = fleet.running;
+        const [canary] = await fleet.launch(1, {});
+        const spares = await fleet.launch(count);
+        await fleet.terminate(old);
+        const voters = await fleet.members("voter", canary);
+        assert.equal(voters.length, 3);
+        assert.deepEqual(voters.filter((name) => !namesOf(old).includes(name)), namesOf(spares));
+        const warned = old.filter((node) => /WARN.*loses the quorum/.test(node.log()));
+        if (count < 2) assert.ok(warned.length >= 2 - count, "the voters that end the quorum say so");
+        else assert.deepEqual(namesOf(warned), []);
+        await startAll(cluster, old);
+        await fleet.takesWrites(canary);
+      }),
+    );
+  }
+
+  test(
+    "a cluster with spares starts again after a full stop",
+    withFleet({}, async ({ cluster, fleet, step }) => {
+      await fleet.launch(2);
+      const all = fleet.running;
+      const stops = {
+        "all at once": () => fleet.terminate(all),
+        "one by one": async () => {
+          for (const node of all) await fleet.terminate([node]);
+        },
+      };
+      for (const [name, stop] of Object.entries(stops)) {
+        await step(name, async () => {
+          await say(all[0], [name]);
+          await stop();
+          for (const node of all) assert.doesNotMatch(node.log(), /drain\.deadline/);
+          await startAll(cluster, all);
+          assert.equal((await say(all[4], [])).at(-1), name);
+        });
+      }
+    }),
+  );
+
+  test(
+    "stopping voters wait for new nodes that are not ready yet",
+    withFleet({}, async ({ fleet }) => {
+      const old = fleet.running;
+      const next = [await fleet.create(), await fleet.create()];
+      for (const node of next) node.start();
+      await eventually("both have joined", async () => (await fleet.members("learner")).length === 2);
+      await fleet.terminate(old);
+      await fleet.takesWrites(next[0]);
+    }),
+  );
+
+  test(
+    "a voter that is cut off becomes a learner with its data, and its vote does not come back",
+    withFleet({ links: true, settings: { "node.timeout": "2s" } }, async ({ cluster, fleet }) => {
+      const cut = await cluster.follower();
+      const [spare] = await fleet.launch(1);
+      // Only the links to the node are cut, so it can still send.
+      const links = cluster.others(cut).map((other) => cluster.link(other, cut));
+      for (const link of links) link.cut();
+      await fleet.hasVoters(cluster.others(cut), spare);
+      await say(spare, ["meanwhile"]);
+      for (const link of links) link.heal();
+      await cluster.ready(cut);
+      assert.deepEqual(await say(cut, []), ["meanwhile"]);
+      assert.deepEqual(await fleet.members("learner", cut), [cut.name]);
+    }),
+  );
+
+  test(
+    "a node with a wrong clock gets no vote",
+    { skip: !FAKETIME && "needs faketime" },
+    withFleet({}, async ({ cluster, fleet }) => {
+      const [old, ...others] = fleet.running;
+      const skewed = await fleet.create();
+      skewed.env = { LD_PRELOAD: FAKETIME, FAKETIME: "+1h", FAKETIME_DONT_FAKE_MONOTONIC: "1" };
+      skewed.start();
+      await fleet.isUnready(skewed, /wall clock/);
+      await fleet.terminate([old]);
+      // The healthy node starts later, so the skewed one would have been first.
+      const [healthy] = await fleet.launch(1);
+      await fleet.hasVoters([healthy, ...others]);
+      await cluster.stateHashes(fleet.running);
+    }),
+  );
+
+  test(
+    "a lower history limit of the new nodes waits for their grace period",
+    withFleet({}, async ({ cluster, fleet }) => {
+      const old = fleet.running;
+      await say(old[0], ["one", "two", "three"]);
+      const [next] = await fleet.launch(3, { ...TAKE_VOTES, "history-size": 1 });
+      await fleet.terminate(old);
+      await eventually("the fall is announced", async () => /history\.size/.test(await moim(["status", ...adminOf(next)])));
+      await cluster.ready(next);
+      assert.deepEqual(await say(next, ["four"]), ["one", "two", "three", "four"]);
+    }),
+  );
+
+  test(
+    "no vote moves beside a released version",
+    { skip: skipWithoutRelease(RELEASE) },
+    withFleet({ start: false }, async ({ cluster, fleet }) => {
+      const old = [...cluster.nodes];
+      old[0].bin = unpack(RELEASE, cluster.folder);
+      await startAll(cluster, old);
+      const spare = await fleet.create();
+      spare.start();
+      await fleet.isUnready(spare, /upgrade or remove node1$/m);
+      await fleet.terminate([old[1]]);
+      await fleet.takesWrites(spare);
+      await fleet.hasVoters(old, spare);
+    }),
+  );
+
+  for (const isRestored of [false, true]) {
+    test(
+      `a group waits for a seed, and then takes over its cluster (${isRestored ? "restored" : "new"})`,
+      withFleet({ nodes: 1 }, async ({ cluster, fleet }) => {
+        const [seed] = cluster.nodes;
+        await say(seed, ["first"]);
+        const group = [await fleet.create(), await fleet.create(), await fleet.create()];
+        const backup = join(cluster.folder, "backup");
+        await moim(["backup", backup, ...adminOf(seed)]);
+        await fleet.terminate([seed]);
+        const addresses = cluster.nodes.map(({ peer }) => `127.0.0.1:${peer}`).join();
+        for (const node of group) node.addresses.join = addresses;
+        for (const node of group) node.start();
+        for (const node of group) await fleet.isUnready(node, /waiting for a cluster to join/);
+
+        seed.data = join(cluster.folder, "seed");
+        if (isRestored) await moim(["restore", backup, "--data", seed.data]);
+        seed.start();
+        for (const node of group) await cluster.ready(node);
+        await fleet.terminate([seed]);
+        await fleet.hasVoters(group);
+        assert.deepEqual(await say(group[0], ["second"]), isRestored ? ["first", "second"] : ["second"]);
+      }),
+    );
+  }
+
+  test("settings with which a group could lose data are refused", async () => {
+    const check = (...flags) => moim(["config", "check", "--auth=open", "--node-take-votes=true", ...flags], { code: 2 });
+    assert.match(await check("--history-grace=1d"), /needs --join/);
+    assert.match(await check("--history-grace=1d", "--join=a:1,b:1,c:1", "--expect=3"), /remove --expect/);
+    assert.match(await check("--join=a:1"), /needs history\.grace/);
+  });
+});
