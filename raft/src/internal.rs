@@ -24,7 +24,6 @@ pub use crate::{
         availability::Availability,
         limit_schedule::{LimitKey, LimitSchedule, LimitSettings, PendingFall},
     },
-    resolver::all_addresses::all_addresses,
     shell::shell_quote,
     store::open::StoreOptions,
 };

@@ -2,9 +2,12 @@
 
 use std::net::{IpAddr, SocketAddr, UdpSocket};
 
-use moim_raft::{Error, Result, internal::all_addresses, resolver};
+use moim_raft::{Error, Result, internal::resolve_all};
 
 use crate::config::Config;
+
+/// The route does not depend on the port, but a socket cannot connect to port 0.
+const DISCARD_PORT: u16 = 9;
 
 /// The `host:port` at which the other nodes reach this one: the configured address, or else the source address of the route to
 /// `join`.
@@ -16,8 +19,7 @@ pub(crate) async fn advertised_peer_address(config: &Config) -> Result<String> {
         return Ok(config.peer_address());
     }
     for name in &config.join {
-        resolver::wait_for_first_lookup(name).await;
-        let mut sources = all_addresses(name).into_iter().filter_map(|target| source_address(config.peer.ip(), target));
+        let mut sources = resolve_all(name).await.into_iter().filter_map(|target| source_address(config.peer, target));
         if let Some(ip) = sources.find(|ip| !ip.is_loopback()) {
             return Ok(SocketAddr::new(ip, config.peer.port()).to_string());
         }
@@ -29,9 +31,9 @@ pub(crate) async fn advertised_peer_address(config: &Config) -> Result<String> {
     )))
 }
 
-/// The address from which a socket that is bound to `any` reaches `target`. Connecting a UDP socket sends nothing.
-fn source_address(any: IpAddr, target: SocketAddr) -> Option<IpAddr> {
-    let socket = UdpSocket::bind((any, 0)).ok()?;
-    socket.connect(target).ok()?;
+/// The address from which a socket of `peer`'s address family reaches `target`. Connecting a UDP socket sends nothing.
+fn source_address(peer: SocketAddr, target: IpAddr) -> Option<IpAddr> {
+    let socket = UdpSocket::bind((peer.ip(), 0)).ok()?;
+    socket.connect((target, DISCARD_PORT)).ok()?;
     Some(socket.local_addr().ok()?.ip().to_canonical())
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use super::host_and_port;
 
 /// The addresses that `HOST:PORT` is known to have. It never waits, but begins a lookup if one is due.
-pub fn all_addresses(address: &str) -> Vec<SocketAddr> {
+pub(crate) fn all_addresses(address: &str) -> Vec<SocketAddr> {
     let Ok((host, port)) = host_and_port(address) else { return Vec::new() };
     host.refresh();
     host.sorted_addresses().into_iter().map(|ip| SocketAddr::new(ip, port)).collect()

@@ -97,7 +97,8 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
             return FormationStep::Wait(waiting);
         }
         return FormationStep::Wait(format!(
-            "{waiting}. To form a new one, start all nodes with the same --expect N, where N is the number of nodes"
+            "{waiting}. To form a new one, start all nodes with the same --expect N, where N is the number of nodes. \
+             With node.take-votes, start one seed node without --join instead"
         ));
     }
     if let Some(other) = seen.nodes.values().find(|node| node.expect == EXPECTED_NODES_JOIN_ONLY) {
