@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 /// variants may only be added at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Availability {
-    /// The node takes votes and is healthy. As a learner, it may trade roles with a voter.
+    /// The node takes votes, has caught up and is healthy. As a learner, it may trade roles with a voter.
     Spare,
     /// The node takes votes, but has just started or is not healthy.
     Unfit,

@@ -155,7 +155,8 @@ impl LocalView {
         }
         if me.availability != Some(Availability::Spare) {
             return Some(
-                "this node can take a vote once it has kept up for a few seconds, and reaches all voters".to_owned(),
+                "this node can take a vote once it is healthy, has kept up for a few seconds, and reaches all voters"
+                    .to_owned(),
             );
         }
         let outgoing = self.outgoing_voter(me)?;

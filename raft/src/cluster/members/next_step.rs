@@ -247,7 +247,7 @@ impl MembershipView {
             Some(Availability::Leaving) => return Err(format!("{name} is stopping")),
             Some(Availability::Unfit) => {
                 return Err(format!(
-                    "{name} can take a vote once it has been healthy for {} s, and reaches all voters",
+                    "{name} can take a vote once it is healthy, has kept up for {} s, and reaches all voters",
                     LEARNER_PROMOTION_DELAY.as_secs()
                 ));
             }

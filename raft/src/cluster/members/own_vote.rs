@@ -64,13 +64,16 @@ impl OwnVote {
     /// Keeps this node's declaration up to date. Never returns.
     pub async fn run(self: Arc<Self>) {
         let declarations = PendingTicketCounter::default();
-        let mut healthy_since = None;
+        let mut keeps_up_since = None;
+        let mut has_caught_up = false;
         loop {
             next_tick(DECLARATION_INTERVAL).await;
-            healthy_since = (self.takes_votes && self.is_healthy()).then(|| healthy_since.unwrap_or_else(Instant::now));
-            // A voter's crash does not restart the delay, because its vote has to move as soon as it is declared down.
-            let is_fit = healthy_since.is_some_and(|since| since.elapsed() >= LEARNER_PROMOTION_DELAY)
-                && self.view().reaches_live_voters();
+            // Later delays do not count. The leader sees them itself, and a deploy's load must not leave it without spares.
+            if self.takes_votes && !has_caught_up {
+                keeps_up_since = self.keeps_up().then(|| keeps_up_since.unwrap_or_else(Instant::now));
+                has_caught_up = keeps_up_since.is_some_and(|since| since.elapsed() >= LEARNER_PROMOTION_DELAY);
+            }
+            let is_fit = has_caught_up && self.is_sound() && self.view().reaches_live_voters();
             let Some(availability) = self.availability(is_fit) else { continue };
             if self.declared() != Some(availability) && declarations.is_empty() && self.can_move_votes() {
                 self.proposals.push(Command::DeclareAvailability(availability), declarations.new_ticket());
@@ -78,16 +81,21 @@ impl OwnVote {
         }
     }
 
-    /// True if this node keeps up with a leader, and could lead itself.
-    fn is_healthy(&self) -> bool {
-        let Leadership { consensus, clock, replica, progress, .. } = &*self.leadership;
+    /// True if this node hears from a leader, and is near the end of its log.
+    fn keeps_up(&self) -> bool {
+        let Leadership { consensus, replica, progress, .. } = &*self.leadership;
         let lag = consensus.leader_commit_index().saturating_sub(*replica.applied().borrow());
         consensus.last_cluster_contact().is_some_and(|at| at.elapsed() < READY_WITHOUT_LEADER_TIMEOUT)
             && lag < CAUGHT_UP_LAG_MAX
             && progress.verdict().stall.is_none()
-            && consensus.space.full_reason().is_none()
+    }
+
+    /// True if this node has free space, the right time and the same state as the others.
+    fn is_sound(&self) -> bool {
+        let Leadership { consensus, clock, divergence, .. } = &*self.leadership;
+        consensus.space.full_reason().is_none()
             && clock.skew_ms().is_some_and(|skew| skew.abs() <= CLOCK_SKEW_MAX_MS)
-            && self.leadership.unfit_reason(self.id()).is_none()
+            && !divergence.has_node_diverged(self.id())
     }
 
     /// Declares that this node is shutting down, and waits until that is applied or has failed.

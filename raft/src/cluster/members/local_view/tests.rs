@@ -94,7 +94,7 @@ fn node_that_takes_votes_is_ready_when_it_covers_the_next_stop() {
     assert_eq!(reason_with(|view| view.voters = [1, 2, 4].into()), "");
     assert!(reason_with(|view| view.voters = [1, 4].into()).contains("needs 3 voters, and the cluster has 2"));
     assert!(reason_with(|view| view.is_changing = true).contains("under way"));
-    assert!(reason_with(|view| view.member(4).availability = Some(Unfit)).contains("once it has kept up"));
+    assert!(reason_with(|view| view.member(4).availability = Some(Unfit)).contains("once it is healthy"));
     assert!(reason_with(|view| view.member(2).availability = Some(Leaving)).contains("n2 is down or stopping"));
     assert!(reason_with(|view| view.kill(3)).contains("n3 is down or stopping"));
     let beside_older_version = |view: &mut LocalView| {

@@ -38,7 +38,7 @@ impl MembershipView {
         fitting.min_by_key(|id| self.voter_with_same_name(*id).is_none())
     }
 
-    /// True if a learner can take a vote now. It has checked its own health for long enough, so a new leader need not wait.
+    /// True if a learner can take a vote now. It has already kept up for long enough, so a new leader need not wait.
     pub(super) fn is_spare(&self, id: NodeId) -> bool {
         let seen = &self.members[&id];
         seen.availability == Some(Availability::Spare)
