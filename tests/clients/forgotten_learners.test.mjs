@@ -6,6 +6,7 @@ import { adminOf, moim } from "./harness/cli.mjs";
 import { Client } from "./harness/client.mjs";
 import { BIN, withCluster } from "./harness/cluster.mjs";
 import { filesWith } from "./harness/files.mjs";
+import { http } from "./harness/http.mjs";
 import { releases, skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { eventually } from "./harness/wait.mjs";
 
@@ -55,7 +56,7 @@ describe("forgotten learners", () => {
         await eventually("the text is on its disk", () => filesWith(learner.data, text).length > 0);
         await learner.freeze();
         await isForgotten(cluster, learner);
-        await moim(["room", "delete", "secret", "--yes", ...adminOf(voter)]);
+        assert.equal((await http(voter.admin, "/v1/rooms/secret", { method: "DELETE" })).status, 200);
         assert.match(await moim(["compact", ...adminOf(voter)]), /forgotten nodes node4 were not compacted/);
         learner.cont();
         await hasReturned();

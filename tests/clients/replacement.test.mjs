@@ -9,6 +9,11 @@ import { eventually } from "./harness/wait.mjs";
 
 const SETTINGS = { "node.timeout": "3s", "history.size": 100_000 };
 
+const KILLED_SWAPS = process.env.MOIM_TEST_NIGHTLY ? [1, 2, 3] : [1];
+
+/// The swaps that a node has begun as the leader. Each `line` of its log begins with the time.
+const swapLines = (node) => (node.log().match(/.*moving the vote.*/g) ?? []).map((line) => ({ node, line }));
+
 /// A test body that gets a `fleet` under load. Afterwards, every client and the webhook must have every acknowledged message.
 const whileChatting = (body) =>
   withBackend({ settings: SETTINGS }, async ({ cluster, backend, cleanup, step }) => {
@@ -41,17 +46,27 @@ test(
       });
     }
 
-    await stage("the leader is killed while the votes move", async () => {
-      const old = fleet.running;
-      const next = await fleet.launch(3);
-      for (const node of old) node.term();
-      const leader = await eventually("a swap", () => old.find((node) => node.log().includes("moving the vote")), {
-        every: 2,
+    for (const nth of KILLED_SWAPS) {
+      await stage(`the leader is killed as swap ${nth} begins`, async () => {
+        const old = fleet.running;
+        const next = await fleet.launch(3);
+        const all = [...old, ...next];
+        const before = all.map((node) => swapLines(node).length);
+        for (const node of old) node.term();
+        const leader = await eventually(
+          `swap ${nth}`,
+          () => {
+            const lines = all.flatMap((node, index) => swapLines(node).slice(before[index]));
+            return lines.sort((a, b) => (a.line < b.line ? -1 : 1))[nth - 1]?.node;
+          },
+          { every: 2 },
+        );
+        await leader.kill9();
+        await Promise.all(old.map((node) => node.exit));
+        if (next.includes(leader)) await fleet.launch(1);
+        await fleet.hasVoters(fleet.running);
       });
-      await leader.kill9();
-      await Promise.all(old.map((node) => node.exit));
-      await fleet.hasVoters(next);
-    });
+    }
 
     await stage("three nodes become seven, and the four oldest stop", async () => {
       const old = fleet.running;

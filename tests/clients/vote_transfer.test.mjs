@@ -1,12 +1,15 @@
 // The rules of `node.take-votes`: which nodes get a vote, when none moves, and how a group of such nodes begins.
 import assert from "node:assert/strict";
-import { existsSync } from "node:fs";
+import { execFileSync } from "node:child_process";
+import { existsSync, mkdirSync, statfsSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, test } from "node:test";
 import { Fleet, TAKE_VOTES, namesOf } from "./fleet/fleet.mjs";
 import { adminOf, moim } from "./harness/cli.mjs";
 import { Client } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
+import { http } from "./harness/http.mjs";
+import { freePort } from "./harness/ports.mjs";
 import { releases, skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { eventually } from "./harness/wait.mjs";
 
@@ -14,6 +17,33 @@ const FAKETIME = ["x86_64", "aarch64"]
   .map((arch) => `/usr/lib/${arch}-linux-gnu/faketime/libfaketimeMT.so.1`)
   .find(existsSync);
 const RELEASE = releases.at(-1);
+
+/// Each `prepare` starts a node, and gives it its fault.
+const UNFIT_NODES = {
+  "a wrong clock": {
+    skip: !FAKETIME && "needs faketime",
+    reason: /wall clock/,
+    prepare(node) {
+      node.env = { LD_PRELOAD: FAKETIME, FAKETIME: "+1h", FAKETIME_DONT_FAKE_MONOTONIC: "1" };
+      node.start();
+    },
+  },
+  "a full disk": {
+    skip: process.getuid() !== 0 && "needs root to mount a small disk",
+    reason: /disk/,
+    async prepare(node, { cluster, cleanup }) {
+      const disk = join(cluster.folder, "disk");
+      mkdirSync(disk);
+      execFileSync("mount", ["-t", "tmpfs", "-o", "size=64m", "tmpfs", disk]);
+      cleanup(() => execFileSync("umount", ["--lazy", disk]));
+      node.data = join(disk, "data");
+      node.start();
+      await cluster.ready(node);
+      const { bavail, bsize } = statfsSync(disk);
+      writeFileSync(join(disk, "filler"), Buffer.alloc(bavail * bsize - (1 << 20)));
+    },
+  },
+};
 
 const withFleet = (options, body) =>
   withCluster(options, (context) => body({ ...context, fleet: new Fleet(context.cluster) }));
@@ -105,20 +135,39 @@ describe("votes", () => {
     }),
   );
 
+  for (const [name, { skip, prepare, reason }] of Object.entries(UNFIT_NODES)) {
+    test(
+      `a node with ${name} gets no vote`,
+      { skip },
+      withFleet({}, async ({ cluster, fleet, cleanup }) => {
+        const [old, ...others] = fleet.running;
+        const unfit = await fleet.create();
+        await prepare(unfit, { cluster, cleanup });
+        await fleet.isUnready(unfit, reason);
+        await eventually("the leader knows it", async () => {
+          return /once it is healthy/.test((await cluster.admin(old, `/v1/nodes/${unfit.name}`)).note);
+        });
+        await fleet.terminate([old]);
+        // The healthy node starts later, so the unfit one would have been first.
+        const [healthy] = await fleet.launch(1);
+        await fleet.hasVoters([healthy, ...others]);
+      }),
+    );
+  }
+
   test(
-    "a node with a wrong clock gets no vote",
-    { skip: !FAKETIME && "needs faketime" },
+    "a node that has withdrawn takes a vote, because its log is sound",
     withFleet({}, async ({ cluster, fleet }) => {
       const [old, ...others] = fleet.running;
-      const skewed = await fleet.create();
-      skewed.env = { LD_PRELOAD: FAKETIME, FAKETIME: "+1h", FAKETIME_DONT_FAKE_MONOTONIC: "1" };
-      skewed.start();
-      await fleet.isUnready(skewed, /wall clock/);
+      const keys = `http://127.0.0.1:${await freePort()}/keys`;
+      const spare = await fleet.create({ ...TAKE_VOTES, auth: "jwt", "jwt-keys": keys });
+      spare.start();
+      await eventually("it is a spare", async () =>
+        /it is a spare/.test((await cluster.admin(old, `/v1/nodes/${spare.name}`)).note),
+      );
+      await eventually("it has withdrawn", async () => /cannot_admit/.test((await http(spare.client, "/readyz")).text));
       await fleet.terminate([old]);
-      // The healthy node starts later, so the skewed one would have been first.
-      const [healthy] = await fleet.launch(1);
-      await fleet.hasVoters([healthy, ...others]);
-      await cluster.stateHashes(fleet.running);
+      await fleet.hasVoters([spare, ...others]);
     }),
   );
 

@@ -9,6 +9,7 @@ use moim_raft::{
     codec::EnvelopeKind,
     command::{Batch, Command},
     disk::log::{Log, WalOptions},
+    internal,
     raft::{EncodedBatch, LogEntry},
 };
 use openraft::{
@@ -58,6 +59,26 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     c.stop_node(first).await;
     c.stop_node(diverged).await;
     wait_until(|| c.running_nodes().all(|node| node.store.status().diverged.is_none())).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_diverged_spare_takes_no_vote() {
+    let mut c = InProcessCluster::with_long_lease(4, 3).await;
+    let by = c.node(0).open_lobby_session("client").await;
+    c.node(0).execute_with_retry(publish_command(&by, "true")).await;
+    c.assert_converged().await;
+    let leader = c.leader_index().await;
+    let voters = c.store(leader).status().voters;
+    let diverged = (0..4).find(|i| !voters.contains(&c.store(*i).node())).unwrap();
+    c.takes_votes = true;
+    make_diverged(&mut c, diverged).await;
+
+    // The healthy spare starts later, so the diverged one would have been first.
+    let leaving = c.store((0..4).find(|i| ![leader, diverged].contains(i)).unwrap());
+    internal::declare_leaving(&leaving).await;
+    let healthy = c.add_node("healthy").await;
+    let staying = voters.into_iter().filter(|id| *id != leaving.node());
+    c.wait_for_voters(staying.chain([c.store(healthy).node()])).await;
 }
 
 /// The leader takes no writes during a transfer, and the only other running voter never stands.

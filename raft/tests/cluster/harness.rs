@@ -20,6 +20,7 @@ use std::{
 use moim_raft::{
     Feeds, Play, Result, Secret, Store, StoreConfig,
     command::{Command, Limits, Namespace, NodeInfo, Reply, Room, SessionEpoch, Sid, User},
+    internal::{self, StoreOptions},
     level::{KNOWN, Levels},
     state::AppliedCommand,
 };
@@ -62,6 +63,8 @@ pub struct InProcessCluster {
     pub limits: Limits,
     /// `node.replace-after` of each node, used from its next start on.
     pub replace_after: Duration,
+    /// True if each node takes votes, from its next start on.
+    pub takes_votes: bool,
     /// The cluster's secret, used from the next start of each node on.
     pub secret: Secret,
     election_timeout: Duration,
@@ -144,6 +147,7 @@ impl InProcessCluster {
             levels,
             limits,
             replace_after,
+            takes_votes: false,
             secret: Secret::default(),
             election_timeout: election,
         };
@@ -187,7 +191,10 @@ impl InProcessCluster {
         };
         // Boxed, because without optimisation the frame of each caller would contain the future again, and the stack of a
         // test has 2 MiB.
-        Box::pin(Store::open(config, listener)).await.map(|(store, feeds)| InProcessNode::new(store, feeds))
+        let options = StoreOptions { limits: None, takes_votes: self.takes_votes };
+        Box::pin(internal::open_with_options(config, options, listener))
+            .await
+            .map(|(store, feeds)| InProcessNode::new(store, feeds))
     }
 
     pub fn node(&self, i: usize) -> &InProcessNode {

@@ -44,9 +44,12 @@ const load = { clients: Number(values.clients), history: Number(values.history),
 const results = {};
 const faults = await withBalancedChat({ ...load, balancer: { check: HEALTH_CHECK } }, async (chat) => {
   const fleet = new Fleet(chat.cluster, chat.haproxy);
+  // A new node's snapshot takes longer than this, and the leader must not forget the node meanwhile.
+  chat.cluster.settings["node.replace-after"] = "5s";
   await chat.connect();
   for (const [name, deploy] of Object.entries(DEPLOYS)) results[name] = await chat.measure(() => deploy(fleet));
-  return chat.faults();
+  const admitted = chat.cluster.nodes.flatMap((node) => node.log().match(/cluster member node=\S+/g) ?? []);
+  return { ...(await chat.faults()), admitted_twice: admitted.length - new Set(admitted).size };
 });
 console.table(results);
 console.log(faults);
