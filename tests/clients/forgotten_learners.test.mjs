@@ -10,7 +10,7 @@ import { http } from "./harness/http.mjs";
 import { releases, skipWithoutRelease, unpack } from "./harness/releases.mjs";
 import { eventually } from "./harness/wait.mjs";
 
-const settings = { "node.timeout": "2s", "node.replace-after": "2s" };
+const settings = { "node.replace-after": "2s" };
 const RELEASE = releases.at(-1);
 const EXIT_REMOVED = 3;
 

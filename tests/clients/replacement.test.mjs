@@ -7,7 +7,7 @@ import { rollingRestart } from "./harness/rolling_restart.mjs";
 import { withBackend } from "./harness/signed_backend.mjs";
 import { eventually } from "./harness/wait.mjs";
 
-const SETTINGS = { "node.timeout": "3s", "history.size": 100_000 };
+const SETTINGS = { "drain.deadline": "60s", "history.size": 100_000 };
 
 const KILLED_SWAPS = process.env.MOIM_TEST_NIGHTLY ? [1, 2, 3] : [1];
 

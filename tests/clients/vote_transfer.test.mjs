@@ -120,7 +120,7 @@ describe("votes", () => {
 
   test(
     "a voter that is cut off becomes a learner with its data, and its vote does not come back",
-    withFleet({ links: true, settings: { "node.timeout": "2s" } }, async ({ cluster, fleet }) => {
+    withFleet({ links: true }, async ({ cluster, fleet }) => {
       const cut = await cluster.follower();
       const [spare] = await fleet.launch(1);
       // Only the links to the node are cut, so it can still send.
