@@ -194,7 +194,7 @@ pub mod chat_connect {
     use crate::{chat::Chat, session::namespace_registration, socketio::SocketIo};
 
     pub fn register(chat: &Chat, io: &SocketIo, ns: &str) -> Result<(), String> {
-        namespace_registration::register_namespace(&chat.sessions, chat, io, ns, &Default::default())
+        namespace_registration::register_namespace(&chat.sessions, chat, io, ns)
     }
 
     pub fn register_unserved_fallback(chat: &Chat, io: &SocketIo) {

@@ -101,7 +101,7 @@ impl AdmissionOutcome {
 }
 
 impl Admission for Chat {
-    async fn admit(&self, connect: &Connect<'_>, auth: Option<Box<RawValue>>) -> Result<(), ConnectRefusal> {
+    async fn admit(&self, connect: &Connect, auth: Option<Box<RawValue>>) -> Result<(), ConnectRefusal> {
         let client = self.authenticate_and_check(connect, auth).await;
         if self.sessions.stopping.is_cancelled() {
             return Err(ConnectRefusal::Cut);
@@ -125,7 +125,7 @@ impl Admission for Chat {
 
     async fn admit_inherited(
         &self,
-        connect: &Connect<'_>,
+        connect: &Connect,
         record: SeatRecord,
         played: Position,
     ) -> Result<(), TransientFailure> {
@@ -146,9 +146,7 @@ impl Chat {
     }
 
     /// Attaches an authenticated client to a seat, and prepares its socket.
-    async fn attach_client(&self, connect: &Connect<'_>, client: &IdentifiedClient) -> Result<(), AttachError> {
-        connect.count_namespace()?;
-        let _pinned = connect.pin_namespace();
+    async fn attach_client(&self, connect: &Connect, client: &IdentifiedClient) -> Result<(), AttachError> {
         let session = self.resume_or_open_session(client, &connect.transport).await?;
         Ok(self.prepare_socket_for_seat(connect, client, session)?)
     }
@@ -168,9 +166,9 @@ impl Chat {
         if let Some(AdmittedData(data)) = socket.extensions.remove() {
             saved.set_data(data.0);
         }
-        if let Err(failure) = self.sessions.name_socket(connect, &seat.holder.sid) {
+        if !self.hub.name(socket, &seat.holder.sid, transport) {
             self.release_seat(seat);
-            return Err(failure);
+            return Err(TransientFailure("its namespace was deleted"));
         }
         self.sessions.prepare_connect_reply(connect, &session.attached, &session.reply);
         seat.set_token_expiry_and_key(client.expires, client.signing_key);

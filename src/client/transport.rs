@@ -14,6 +14,7 @@
 
 mod arrivals;
 pub mod connection;
+mod connects;
 mod polling_pause;
 mod polling_state;
 mod send_queue;
@@ -59,7 +60,10 @@ use crate::{
         address_quota::{QuotaPermit, ip_to_quota_network},
         log_throttle::LogThrottle,
     },
-    workarounds::outbound_packet_editor::OutboundEditor,
+    workarounds::{
+        dynamic_namespaces::{DynamicNamespaces, NamespaceLease},
+        outbound_packet_editor::OutboundEditor,
+    },
 };
 
 /// Largest size of a packet from an unauthenticated client, which is in no namespace yet. A token and other data of a
@@ -88,6 +92,7 @@ struct TransportInner {
     /// Counts what the client sends, and limits its rate.
     rate_limiter: ClientRateLimiter,
     editor: OutboundEditor,
+    namespaces: DynamicNamespaces,
     queue: SendQueueSize,
     work: ClientAppWork,
     /// Wakes the tasks in [`Transport::wait_until`].
@@ -154,6 +159,8 @@ struct TransportState {
     address_slot: Option<AddressSlot>,
     /// Counts the handshake as in progress, until the client has its WebSocket.
     handshake_permit: Option<HandshakePermit>,
+    /// One lease for each CONNECT to a dynamic namespace that has not reached its middleware yet.
+    connect_leases: Vec<NamespaceLease>,
     /// Packet for a waiting poll when the transport ends. `None` stands for "session unknown".
     final_packet: Option<&'static [u8]>,
 }
@@ -164,6 +171,7 @@ impl Transport {
         peer: SocketAddr,
         packet_max: usize,
         rates: ClientRateLimits,
+        namespaces: DynamicNamespaces,
         hangup: CloseSessionFn,
         registry: WeakTransportTables,
     ) -> Self {
@@ -176,6 +184,7 @@ impl Transport {
             has_arrived: AtomicBool::new(false),
             rate_limiter: ClientRateLimiter::new(rates),
             editor: OutboundEditor::default(),
+            namespaces,
             queue: SendQueueSize::default(),
             work: ClientAppWork::default(),
             progress: Notify::new(),
@@ -197,6 +206,7 @@ impl Transport {
                 pending_permit: None,
                 address_slot: None,
                 handshake_permit: None,
+                connect_leases: Vec::new(),
                 final_packet: None,
             }),
             proxied: AtomicBool::new(false),

@@ -207,7 +207,7 @@ keys! { in_config {
 } only_in_full_config {
     "path" = "/socket.io", path as url_path "PATH", Recheck, Rule + Broadcast: "Like Socket.IO's path option; /socket.io is always served too";
 } in_config {
-    "namespaces" = "/,/normal-chat,/group-chat", namespaces as list "NS,…", Recheck, Rule: "Namespaces that clients may connect to; a pattern such as /t/{tenant}/chat matches up to 1000";
+    "namespaces" = "/,/normal-chat,/group-chat", namespaces as list "NS,…", Recheck, Rule: "Namespaces that clients may connect to; a pattern such as /t/{tenant}/chat matches any number";
     "origins" = "*", origins as list "ORIGIN,…", Reconnect, Rule + Broadcast + PermissiveDefault: "Allowed browser origins, such as https://chat.example; * allows all [default with --auth hook: the server's own; for workers: their cors option]";
     "trusted-proxies" = "", trusted_proxies as networks "NETWORK,…", Reconnect, Rule: "Load balancers trusted to report client addresses, such as 10.0.0.0/8";
     "forwarded-header" = "x-forwarded-for", forwarded_header as text "NAME", Reconnect, Rule: "Header in which trusted proxies report the client's address";

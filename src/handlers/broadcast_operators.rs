@@ -16,12 +16,24 @@ use super::{FetchedSocket, SocketRef};
 use crate::{
     peer::PeerSendError,
     socketio::{Hub, PeerAdapter, service, service::DEFAULT_CLIENT_ACK_TIMEOUT},
+    workarounds::dynamic_namespaces::NamespaceLease,
 };
 
 /// Sockets on all nodes that an event goes to. The functions are those of socketioxide's
 /// [`BroadcastOperators`](operators::BroadcastOperators).
 #[derive(Clone)]
-pub struct BroadcastOperators(pub(super) operators::BroadcastOperators<PeerAdapter>, pub(super) Option<Hub>);
+pub struct BroadcastOperators(
+    pub(super) operators::BroadcastOperators<PeerAdapter>,
+    pub(super) Option<SelectionContext>,
+);
+
+/// The node of a selection.
+#[derive(Clone)]
+pub(super) struct SelectionContext {
+    pub hub: Hub,
+    /// Keeps a dynamic namespace, so that a stored selection also reaches the clients that connect later.
+    pub _lease: Option<NamespaceLease>,
+}
 
 /// Options for sending an event to one socket. The functions are those of socketioxide's
 /// [`ConfOperators`](operators::ConfOperators).
@@ -38,32 +50,32 @@ macro_rules! selector_methods {
     () => {
         /// Selects the sockets in any of these rooms, except the sender.
         pub fn to(self, rooms: impl RoomParam) -> BroadcastOperators {
-            let hub = self.hub();
-            BroadcastOperators(self.0.to(rooms), hub)
+            let context = self.context();
+            BroadcastOperators(self.0.to(rooms), context)
         }
 
         /// Selects the sockets in any of these rooms, with the sender.
         pub fn within(self, rooms: impl RoomParam) -> BroadcastOperators {
-            let hub = self.hub();
-            BroadcastOperators(self.0.within(rooms), hub)
+            let context = self.context();
+            BroadcastOperators(self.0.within(rooms), context)
         }
 
         /// Leaves out the sockets in any of these rooms.
         pub fn except(self, rooms: impl RoomParam) -> BroadcastOperators {
-            let hub = self.hub();
-            BroadcastOperators(self.0.except(rooms), hub)
+            let context = self.context();
+            BroadcastOperators(self.0.except(rooms), context)
         }
 
         /// Leaves out the sockets of other nodes.
         pub fn local(self) -> BroadcastOperators {
-            let hub = self.hub();
-            BroadcastOperators(self.0.local(), hub)
+            let context = self.context();
+            BroadcastOperators(self.0.local(), context)
         }
 
         /// Selects all sockets of the namespace, except the sender.
         pub fn broadcast(self) -> BroadcastOperators {
-            let hub = self.hub();
-            BroadcastOperators(self.0.broadcast(), hub)
+            let context = self.context();
+            BroadcastOperators(self.0.broadcast(), context)
         }
 
         /// Allows the event to be dropped for a socket that is busy.
@@ -84,7 +96,7 @@ impl BroadcastOperators {
         Self(self.0.timeout(timeout), self.1)
     }
 
-    fn hub(&self) -> Option<Hub> {
+    fn context(&self) -> Option<SelectionContext> {
         self.1.clone()
     }
 
@@ -142,7 +154,7 @@ impl BroadcastOperators {
     /// If the request cannot be sent to the other nodes.
     pub async fn fetch_sockets_with_data(self) -> Result<Vec<FetchedSocket>, PeerSendError> {
         let ns = self.ns_path().to_owned();
-        let hub =
+        let SelectionContext { hub, _lease } =
             self.1.ok_or_else(|| PeerSendError("select the sockets with moim's SocketRef or SocketIo".to_owned()))?;
         FetchedSocket::fetch_details(&hub, &ns, self.0.fetch_sockets().await?).await
     }
@@ -189,8 +201,8 @@ impl ConfOperators<'_> {
         Self(self.0.timeout(timeout), self.1, timeout)
     }
 
-    fn hub(&self) -> Option<Hub> {
-        self.1?.hub()
+    fn context(&self) -> Option<SelectionContext> {
+        self.1?.selection_context()
     }
 
     /// Emits an event to the socket. A tuple is several arguments, and `[(); 0]` is none.

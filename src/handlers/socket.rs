@@ -21,11 +21,13 @@ use socketioxide::{
 };
 use socketioxide_core::adapter::{Room, RoomParam};
 
-use super::{BroadcastOperators, ConfOperators, Namespace, extractor_macro::from_socket};
+use super::{
+    BroadcastOperators, ConfOperators, Namespace, broadcast_operators::SelectionContext, extractor_macro::from_socket,
+};
 use crate::{
     chat::app::{admission_check::HandshakeAuth, socket_handlers::SocketHandlers},
     socketio,
-    socketio::{Hub, PeerAdapter, SocketStateSaver, public_sid, service, service::DEFAULT_CLIENT_ACK_TIMEOUT},
+    socketio::{PeerAdapter, SocketStateSaver, public_sid, service, service::DEFAULT_CLIENT_ACK_TIMEOUT},
 };
 
 /// One client in one namespace. Everything that socketioxide's `Socket` has can be called on it; the functions below
@@ -165,7 +167,7 @@ impl SocketRef {
 
     /// Selects the sockets in any of these rooms, with this one, on all nodes.
     pub fn within(&self, rooms: impl RoomParam) -> BroadcastOperators {
-        BroadcastOperators(self.socket.within(rooms), self.hub())
+        BroadcastOperators(self.socket.within(rooms), self.selection_context())
     }
 
     /// Selects the other sockets of the namespace that are in none of these rooms, on all nodes.
@@ -175,7 +177,7 @@ impl SocketRef {
 
     /// Selects sockets of this node alone.
     pub fn local(&self) -> BroadcastOperators {
-        BroadcastOperators(self.socket.local(), self.hub())
+        BroadcastOperators(self.socket.local(), self.selection_context())
     }
 
     /// Selects the other sockets of the namespace, on all nodes.
@@ -185,11 +187,11 @@ impl SocketRef {
 
     /// Leaves this socket's client out of a selection. It may have a new socket already if this one has ended.
     fn except_self(&self, selected: operators::BroadcastOperators<PeerAdapter>) -> BroadcastOperators {
-        BroadcastOperators(if self.connected() { selected } else { selected.except(self.id) }, self.hub())
+        BroadcastOperators(if self.connected() { selected } else { selected.except(self.id) }, self.selection_context())
     }
 
-    pub(super) fn hub(&self) -> Option<Hub> {
-        self.handlers.as_ref().map(|handlers| handlers.chat.hub.clone())
+    pub(super) fn selection_context(&self) -> Option<SelectionContext> {
+        Some(SelectionContext { hub: self.handlers.as_ref()?.chat.hub.clone(), _lease: self.socket.extensions.get() })
     }
 
     /// Sets the ack timeout of the next `emit_with_ack`.

@@ -9,8 +9,11 @@ use socketioxide::{
 };
 use socketioxide_core::adapter::RoomParam;
 
-use super::{Answers, BroadcastOperators, CallError, Cluster, FetchedSocket, SocketRef, extractor_macro::from_socket};
-use crate::{peer::PeerSendError, socketio, socketio::PeerAdapter};
+use super::{
+    Answers, BroadcastOperators, CallError, Cluster, FetchedSocket, SocketRef, broadcast_operators::SelectionContext,
+    extractor_macro::from_socket,
+};
+use crate::{peer::PeerSendError, socketio, socketio::PeerAdapter, workarounds::dynamic_namespaces::NamespaceLease};
 
 /// All namespaces of the server. Everything that socketioxide's `SocketIo` has can be called on it; the functions below
 /// replace those of the same name.
@@ -35,12 +38,27 @@ impl SocketIo {
         &self,
         selected: socketioxide::operators::BroadcastOperators<PeerAdapter>,
     ) -> BroadcastOperators {
-        BroadcastOperators(selected, self.cluster.chat_if_started().map(|chat| chat.hub.clone()))
+        let lease = self.lease(selected.ns_path());
+        let context =
+            self.cluster.chat_if_started().map(|chat| SelectionContext { hub: chat.hub.clone(), _lease: lease });
+        BroadcastOperators(selected, context)
     }
 
-    /// Selects all sockets of a namespace. `None` if this node does not serve it, or has no client there yet.
+    fn lease(&self, ns: &str) -> Option<NamespaceLease> {
+        self.cluster.chat_if_started()?.sessions.transports.dynamic_namespaces.lease(ns)
+    }
+
+    /// Selects all sockets of a namespace. `None` if this node does not serve it.
     pub fn of(&self, ns: impl AsRef<str>) -> Option<BroadcastOperators> {
+        let _lease = self.lease(ns.as_ref());
         self.io.of(ns).map(|all| self.wrap_broadcast_operators(all))
+    }
+
+    /// Disconnects this node's sockets of a namespace, and deletes it. One of a pattern returns with its next client.
+    pub fn delete_ns(&self, ns: impl AsRef<str>) {
+        // The last lease must not end with a socket, because socketioxide closes the sockets under the lock that a deletion needs.
+        let _lease = self.lease(ns.as_ref());
+        self.io.delete_ns(ns);
     }
 
     /// All namespaces of this node.

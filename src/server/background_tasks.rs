@@ -1,10 +1,10 @@
 //! Background tasks of a running node: they play the log, handle notices from other nodes, and run periodic checks.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream::FuturesUnordered};
-use moim_raft::{Error, Play, command::Namespace, tick::Ticker};
+use moim_raft::{Error, Play, tick::Ticker};
 use tokio::{
     sync::mpsc,
     time::{sleep, timeout},
@@ -37,14 +37,12 @@ impl Node {
         }
     }
 
-    /// Waits until the node has started in its cluster, then plays, until `stop` or an error. `inherited` are the
-    /// namespaces of the clients that this process takes over.
+    /// Waits until the node has started in its cluster, then plays, until `stop` or an error.
     pub(super) async fn run_player_and_tasks(
         self: Arc<Self>,
         plays: mpsc::Receiver<Play>,
         mut bus: mpsc::Receiver<Bytes>,
         io: SocketIo,
-        inherited: BTreeSet<Namespace>,
         stop: CancellationToken,
     ) -> Error {
         let mut started = self.store.started();
@@ -63,7 +61,7 @@ impl Node {
         // The application finds the server through the hub for as long as this function runs.
         let io = Arc::new(io);
         self.sessions.hub.belongs_to(&io);
-        if let Err(why) = self.register_namespaces(&io, &inherited) {
+        if let Err(why) = self.register_namespaces(&io) {
             return Error::refused(why);
         }
         // This is proposed before any command of a client, so that the webhook gets the first message too.
@@ -103,13 +101,13 @@ impl Node {
     }
 
     /// Gives each namespace to its owner.
-    fn register_namespaces(&self, io: &SocketIo, inherited: &BTreeSet<Namespace>) -> Result<(), String> {
+    fn register_namespaces(&self, io: &SocketIo) -> Result<(), String> {
         let describe = |ns: &str, why| format!("the namespace {ns} cannot be served: {why}");
         for ns in self.chat.team.served_namespaces(&self.config.chat_namespaces()) {
-            register_namespace(&self.sessions, &self.chat, io, ns, inherited).map_err(|why| describe(ns, why))?;
+            register_namespace(&self.sessions, &self.chat, io, ns).map_err(|why| describe(ns, why))?;
         }
         for ns in &self.config.worker_namespaces() {
-            register_namespace(&self.sessions, &self.workers, io, ns, inherited).map_err(|why| describe(ns, why))?;
+            register_namespace(&self.sessions, &self.workers, io, ns).map_err(|why| describe(ns, why))?;
         }
         register_unserved_fallback(&self.sessions, io);
         Ok(())

@@ -21,10 +21,7 @@ use crate::{
     deploy::evidence::Fingerprint,
     limits::usual_handshake::{HandshakeProperty, origin_of},
     socketio::{PeerAdapter, SocketRef, SocketSink, service},
-    workarounds::{
-        connect_reply, connect_task_end,
-        dynamic_namespaces::{DynamicNamespaces, NamespacePinGuard},
-    },
+    workarounds::{connect_reply, connect_task_end},
 };
 
 /// The owner's part in a CONNECT. To admit a client, the owner gives it a seat, calls [`Sessions::prepare_connect_reply`], and
@@ -33,14 +30,14 @@ pub trait Admission: Clone + Send + Sync + 'static {
     /// Decides on the CONNECT of a client.
     fn admit(
         &self,
-        connect: &Connect<'_>,
+        connect: &Connect,
         auth: Option<Box<RawValue>>,
     ) -> impl Future<Output = Result<(), ConnectRefusal>> + Send;
 
     /// Continues a seat of the predecessor, whose client has everything up to `played`. The client must not notice it.
     fn admit_inherited(
         &self,
-        connect: &Connect<'_>,
+        connect: &Connect,
         record: SeatRecord,
         played: Position,
     ) -> impl Future<Output = Result<(), TransientFailure>> + Send;
@@ -50,11 +47,9 @@ pub trait Admission: Clone + Send + Sync + 'static {
 }
 
 /// A CONNECT that waits for its reply.
-pub struct Connect<'a> {
+pub struct Connect {
     pub socket: SocketRef,
     pub transport: Transport,
-    /// The pattern that matches the namespace, unless that is served under its own name.
-    pub pattern: Option<&'a DynamicNamespaces<PeerAdapter>>,
     pub credentials: Fingerprint,
 }
 
@@ -67,20 +62,7 @@ pub enum ConnectReply {
     Suppressed,
 }
 
-impl Connect<'_> {
-    /// Counts the namespace against the limit of its pattern. Call it once the client is authenticated.
-    pub fn count_namespace(&self) -> Result<(), TransientFailure> {
-        match self.pattern.is_none_or(|pattern| pattern.count_against_limit(self.socket.ns())) {
-            true => Ok(()),
-            false => Err(TransientFailure("its namespace cannot be kept")),
-        }
-    }
-
-    /// Protects a counted namespace from eviction until the guard is dropped.
-    pub fn pin_namespace(&self) -> Option<NamespacePinGuard<'_, PeerAdapter>> {
-        self.pattern.map(|pattern| pattern.pin_during_connect(self.socket.ns()))
-    }
-
+impl Connect {
     /// Replaces socketioxide's reply by one with this sid and this secret.
     pub fn set_reply(&self, sid: &Sid, pid: Option<&str>) {
         self.substitute_reply(connect_reply::build_connect_reply(self.socket.ns(), sid.as_str(), pid));
@@ -125,14 +107,6 @@ impl Sessions {
         }
     }
 
-    /// Registers a socket under its sid. Fails if socketioxide has replaced the socket's namespace meanwhile.
-    pub fn name_socket(&self, connect: &Connect, sid: &Sid) -> Result<(), TransientFailure> {
-        match self.hub.name(&connect.socket, sid, &connect.transport) {
-            true => Ok(()),
-            false => Err(TransientFailure("its namespace was replaced")),
-        }
-    }
-
     /// Makes the writer of a connected socket. `None` if its namespace is gone.
     pub fn open_sink(&self, socket: SocketRef) -> Option<SocketSink> {
         let transport = service::transport_of_socket(&socket)?;
@@ -145,11 +119,13 @@ pub(super) async fn run_connect_middleware(
     owner: &impl Admission,
     socket: SocketRef,
     auth: Option<Box<RawValue>>,
-    pattern: Option<&DynamicNamespaces<PeerAdapter>>,
 ) -> Result<(), ConnectRefusal> {
     let transport = service::transport_of_socket(&socket).ok_or(ConnectRefusal::Cut)?;
     let credentials = credentials::fingerprint(auth.as_deref(), &socket.req_parts().headers);
-    let connect = Connect { socket, transport, pattern, credentials };
+    if let Some(lease) = transport.take_connect_lease(socket.ns()) {
+        socket.extensions.insert(lease);
+    }
+    let connect = Connect { socket, transport, credentials };
     let result = match InheritedSeats::take(&connect.socket) {
         Some(seat) => continue_inherited_seat(owner, &connect, seat).await,
         None => {
@@ -157,11 +133,6 @@ pub(super) async fn run_connect_middleware(
             owner.admit(&connect, auth).await
         }
     };
-    if let Some(pattern) = pattern
-        && result.is_err()
-    {
-        pattern.remove_if_uncounted(connect.socket.ns());
-    }
     if let Err(ConnectRefusal::Cut) = result {
         connect.transport.cut();
     } else {
@@ -173,15 +144,11 @@ pub(super) async fn run_connect_middleware(
 
 async fn continue_inherited_seat(
     owner: &impl Admission,
-    connect: &Connect<'_>,
+    connect: &Connect,
     seat: PendingInheritedSeat,
 ) -> Result<(), ConnectRefusal> {
     seat.barrier.wait().await;
-    // The pattern has to count this client, because it removes a namespace without clients when it refuses another one.
-    let result = match connect.count_namespace() {
-        Ok(()) => owner.admit_inherited(connect, seat.record, seat.played).await,
-        Err(failure) => Err(failure),
-    };
+    let result = owner.admit_inherited(connect, seat.record, seat.played).await;
     let Err(TransientFailure(why)) = result else { return Ok(()) };
     tracing::info!(
         peer = %connect.transport.client_address(),

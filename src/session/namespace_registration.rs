@@ -1,6 +1,6 @@
 //! Registers the middleware and the connect handler in socketioxide's namespaces.
 
-use std::{collections::BTreeSet, convert::Infallible, pin::pin, sync::Arc};
+use std::{convert::Infallible, pin::pin, sync::Arc};
 
 use moim_raft::command::{Namespace, PidHash};
 use serde::Deserialize;
@@ -22,7 +22,7 @@ use crate::{
     client::protocol_mismatch_warnings::MalformedPacket,
     limits::{outcomes::ClientCause, usual_handshake::HandshakeProperty},
     socketio::{PeerAdapter, SocketIo, SocketRef, namespaces::is_namespace_pattern, service},
-    workarounds::dynamic_namespaces::DynamicNamespaces,
+    workarounds::dynamic_namespaces::NamespaceFactory,
 };
 
 /// A connected socket, in the form that extractors take.
@@ -36,27 +36,35 @@ impl FromConnectParts<PeerAdapter> for SocketExtractor {
     }
 }
 
+/// The namespaces of a pattern. `register` adds one of them to the server.
+struct PatternFactory<F> {
+    io: SocketIo,
+    register: F,
+}
+
+impl<F: Fn(&SocketIo, &str) + Send + Sync> NamespaceFactory for PatternFactory<F> {
+    fn create(&self, ns: &str) -> bool {
+        let is_new = self.io.of(ns).is_none();
+        if is_new {
+            (self.register)(&self.io, ns);
+        }
+        is_new
+    }
+
+    fn delete(&self, ns: &str) {
+        self.io.delete_ns(ns);
+    }
+}
+
 /// Gives a namespace to its owner. A name with a part in braces is a pattern for dynamic namespaces.
-/// A pattern also registers those of its namespaces that are `inherited`: they have clients
-/// of the predecessor process.
-///
-/// These clients all arrive at once. socketioxide would create a namespace for each of the first ones, and all but the
-/// last would be cut (see `Hub::add_adapter`).
-pub fn register_namespace(
-    sessions: &Sessions,
-    owner: &impl Admission,
-    io: &SocketIo,
-    ns: &str,
-    inherited: &BTreeSet<Namespace>,
-) -> Result<(), String> {
+pub fn register_namespace(sessions: &Sessions, owner: &impl Admission, io: &SocketIo, ns: &str) -> Result<(), String> {
     if !ns.starts_with('/') {
         return Err(format!("its name has to begin with a slash, like /{ns}"));
     }
-    let pattern = is_namespace_pattern(ns).then(|| Arc::new(DynamicNamespaces::new(io, ns)));
-    let (admitting, attaching, shared_pattern) = (owner.clone(), owner.clone(), pattern.clone());
+    let (admitting, attaching) = (owner.clone(), owner.clone());
     let transports = sessions.transports.clone();
     let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
-        let (owner, pattern) = (admitting.clone(), shared_pattern.clone());
+        let owner = admitting.clone();
         let transports = transports.clone();
         if auth.0.is_err()
             && let Some(transport) = service::transport_of_socket(&socket)
@@ -64,25 +72,17 @@ pub fn register_namespace(
             transport.report_malformed_packet(MalformedPacket::Auth);
         }
         async move {
-            let connect = pin!(run_connect_middleware(&owner, socket, auth.0.ok(), pattern.as_deref()));
+            let connect = pin!(run_connect_middleware(&owner, socket, auth.0.ok()));
             transports.track_connect(connect).await
         }
     };
     let attach = move |SocketExtractor(socket)| attaching.clone().attach_socket(socket);
-    let handler = || attach.clone().with(middleware.clone());
-    let Some(pattern) = pattern else {
-        io.ns(ns.to_owned(), handler());
-        return Ok(());
-    };
-    for name in
-        inherited.iter().map(Namespace::as_str).filter(|name| sessions.hub.namespace_pattern_of(name) == Some(ns))
-    {
-        io.ns(name.to_owned(), handler());
-        // The pattern counts the namespace at once, because it removes one that it does not count when it refuses a client.
-        // If the pattern is full, the clients of this namespace will have to reconnect.
-        pattern.count_against_limit(name);
+    let register = move |io: &SocketIo, ns: &str| io.ns(ns.to_owned(), attach.clone().with(middleware.clone()));
+    if is_namespace_pattern(ns) {
+        return sessions.transports.dynamic_namespaces.add_pattern(ns, PatternFactory { io: io.clone(), register });
     }
-    io.dyn_ns(ns, handler()).map_err(|e| e.to_string())
+    register(io, ns);
+    Ok(())
 }
 
 /// Registers a fallback for all namespaces that this node does not serve.
@@ -104,7 +104,9 @@ pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
             transport.settle_arrival();
             let refusal = match sessions.throttle_unserved_connect(transport.client_address().ip()).await {
                 Err(cut) => cut,
-                Ok(_permit) if sessions.hub.is_served_elsewhere(ns).await => ConnectRefusal::Cut,
+                Ok(_permit) if Namespace::new(ns).is_some() && sessions.hub.is_served_elsewhere(ns).await => {
+                    ConnectRefusal::Cut
+                }
                 Ok(_permit) => denied,
             };
             // socketioxide has made the namespace for this client, and would keep it for ever.
@@ -118,13 +120,12 @@ pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
         }
     };
     let handler = async |_: SocketRef| {};
-    let others = |pattern| io.dyn_ns(pattern, handler.with(middleware.clone())).is_ok();
     if !sessions.hub.serves(MAIN_NAMESPACE) {
         io.ns(MAIN_NAMESPACE, handler.with(middleware.clone()));
     }
-    // The first pattern matches everything but "/". It conflicts with one such as `/{tenant}`; the second does not.
-    if !others("/{*unserved}") && !others("/{first}/{*unserved}") {
-        tracing::debug!("the patterns of `namespaces` conflict with a fallback that matches all others");
+    // This pattern matches everything but "/".
+    if let Err(error) = io.dyn_ns("/{*unserved}", handler.with(middleware)) {
+        tracing::debug!(%error, "the fallback for unserved namespaces is not registered");
     }
 }
 

@@ -104,7 +104,8 @@ impl CoreAdapter<Emitter> for PeerAdapter {
     }
 
     fn init(self: Arc<Self>, on_success: impl FnOnce() + Send + 'static) {
-        self.hub.add_adapter(self.local.path(), &self, on_success);
+        self.hub.add_adapter(&self);
+        on_success();
     }
 
     async fn close(&self) -> Result<(), PeerSendError> {

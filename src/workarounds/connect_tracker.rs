@@ -19,7 +19,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::packet::head::{PacketKind, SocketIoPacketHead};
 
 /// Largest number of namespaces on one transport. The transport is cut if there are more, which no ordinary client has.
-const NAMESPACES_PER_TRANSPORT_MAX: usize = 1024;
+pub const NAMESPACES_PER_TRANSPORT_MAX: usize = 1024;
 /// Number of bytes at the start of a client's packet that are examined. A CONNECT that is as long or longer never
 /// counts as equal to another one.
 pub const CONNECT_PACKET_SCAN_BYTES: usize = 2048;

@@ -1,118 +1,148 @@
-//! Namespaces of a pattern such as `/t/{tenant}/chat`. Each one is created when a client connects to it.
+//! Namespaces of a pattern such as `/t/{tenant}/chat`. Each one exists for as long as somebody holds a lease on it.
 //!
-//! Anybody may name a namespace, and socketioxide keeps each one forever. So a pattern has at most [`NAMESPACES_PER_PATTERN_MAX`]
-//! on a node. A namespace counts once an authorised client has sent a CONNECT for it. If the client is not authorised,
-//! the namespace is removed again before the client gets its refusal. At the limit, unused namespaces are evicted.
+//! socketioxide's own patterns are not used: it creates a namespace twice if two clients open it at once, and keeps it
+//! forever. Instead, a transport takes a lease before socketioxide sees a CONNECT, and passes it to the socket. So a
+//! namespace is never deleted under a client, and a refused client leaves nothing behind. The limits on connections and
+//! on the namespaces of each also bound the number of namespaces.
 
 use std::{
     collections::HashMap,
-    time::{Duration, Instant},
+    sync::{Arc, Weak},
 };
 
+use matchit::Router;
+use moim_raft::command::Namespace;
 use parking_lot::Mutex;
-use socketioxide::{SocketIo, adapter::Adapter};
 
-use crate::limits::log_throttle::LogThrottle;
-
-/// Largest number of namespaces of one pattern on a node.
-const NAMESPACES_PER_PATTERN_MAX: usize = 1000;
-/// Time after a CONNECT in which a namespace is not evicted, because socketioxide adds the socket only after the
-/// middleware.
-const NAMESPACE_EVICTION_GRACE: Duration = Duration::from_secs(5);
-
-/// Throttles the log line about a pattern that has reached its limit.
-static NAMESPACE_LIMIT_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
-
-/// A pattern, and those of its namespaces that count against its limit.
-pub struct DynamicNamespaces<A: Adapter> {
-    io: SocketIo<A>,
-    pattern: String,
-    names: Mutex<HashMap<String, NamespaceConnectActivity>>,
+/// Creates and deletes the namespaces of one pattern in socketioxide.
+pub trait NamespaceFactory: Send + Sync {
+    /// Returns false if the namespace exists already.
+    fn create(&self, ns: &str) -> bool;
+    fn delete(&self, ns: &str);
 }
 
-/// The CONNECTs to a namespace.
-struct NamespaceConnectActivity {
-    /// Number of CONNECTs in progress.
-    in_progress: usize,
-    last_at: Instant,
+/// The patterns of a node, and their current namespaces. Cheap to clone.
+#[derive(Clone, Default)]
+pub struct DynamicNamespaces(Arc<Mutex<Registry>>);
+
+#[derive(Default)]
+struct Registry {
+    patterns: Router<Arc<dyn NamespaceFactory>>,
+    leased: HashMap<Namespace, Weak<LeasedNamespace>>,
 }
 
-/// Protects a namespace from eviction while a client connects to it.
-pub struct NamespacePinGuard<'a, A: Adapter> {
-    pattern: &'a DynamicNamespaces<A>,
-    ns: &'a str,
+/// Keeps a namespace until it and all other leases on that namespace are dropped.
+#[derive(Clone)]
+pub struct NamespaceLease(Arc<LeasedNamespace>);
+
+struct LeasedNamespace {
+    ns: Namespace,
+    factory: Arc<dyn NamespaceFactory>,
+    registry: DynamicNamespaces,
 }
 
-impl<A: Adapter> DynamicNamespaces<A> {
-    pub fn new(io: &SocketIo<A>, pattern: &str) -> Self {
-        Self { io: io.clone(), pattern: pattern.to_owned(), names: Mutex::default() }
+impl DynamicNamespaces {
+    /// # Errors
+    /// If the pattern is invalid, or conflicts with an earlier one.
+    pub fn add_pattern(&self, pattern: &str, factory: impl NamespaceFactory + 'static) -> Result<(), String> {
+        self.0.lock().patterns.insert(pattern, Arc::new(factory)).map_err(|why| why.to_string())
     }
 
-    /// Counts the namespace of an authorised client. Returns false if the client has to retry, perhaps on another node.
-    pub fn count_against_limit(&self, ns: &str) -> bool {
-        let mut names = self.names.lock();
-        if names.contains_key(ns) {
-            return true;
+    /// Creates the namespace if necessary. `None` if it matches no pattern, or is served under its own name.
+    pub fn lease(&self, ns: &str) -> Option<NamespaceLease> {
+        let mut registry = self.0.lock();
+        let factory = registry.patterns.at(ns).ok()?.value.clone();
+        let ns = Namespace::new(ns)?;
+        if !factory.create(ns.as_str()) && !registry.leased.contains_key(&ns) {
+            return None;
         }
-        // The namespace was removed after this CONNECT had arrived, because another client was refused.
-        if self.io.of(ns).is_none() {
-            return false;
-        }
-        if names.len() >= NAMESPACES_PER_PATTERN_MAX && !self.evict_unused(&mut names) {
-            if NAMESPACE_LIMIT_LOG_THROTTLE.is_due(&self.pattern) {
-                tracing::warn!(
-                    "{ns} is refused: {} has clients in {NAMESPACES_PER_PATTERN_MAX} namespaces on this node, which is \
-                     the limit. The client will retry",
-                    self.pattern
-                );
-            }
-            self.io.delete_ns(ns);
-            return false;
-        }
-        names.insert(ns.to_owned(), NamespaceConnectActivity { in_progress: 0, last_at: Instant::now() });
-        true
+        let entry = registry.leased.entry(ns.clone()).or_default();
+        let leased =
+            entry.upgrade().unwrap_or_else(|| Arc::new(LeasedNamespace { ns, factory, registry: self.clone() }));
+        *entry = Arc::downgrade(&leased);
+        Some(NamespaceLease(leased))
     }
 
-    /// Removes the namespace of a refused client, unless it is counted.
-    pub fn remove_if_uncounted(&self, ns: &str) {
-        // The lock is held during the removal, so that `admit` cannot count the namespace in between.
-        let names = self.names.lock();
-        if !names.contains_key(ns) {
-            self.io.delete_ns(ns);
-        }
-    }
-
-    /// Protects the namespace from eviction until the guard is dropped.
-    pub fn pin_during_connect<'a>(&'a self, ns: &'a str) -> NamespacePinGuard<'a, A> {
-        if let Some(connects) = self.names.lock().get_mut(ns) {
-            connects.in_progress += 1;
-        }
-        NamespacePinGuard { pattern: self, ns }
-    }
-
-    /// Evicts all unused namespaces. Returns false if there is none.
-    fn evict_unused(&self, names: &mut HashMap<String, NamespaceConnectActivity>) -> bool {
-        let before = names.len();
-        names.retain(|ns, connects| {
-            let is_used = connects.in_progress > 0
-                || connects.last_at.elapsed() < NAMESPACE_EVICTION_GRACE
-                || self.io.of(ns).is_some_and(|ns| !ns.sockets().is_empty());
-            if !is_used {
-                self.io.delete_ns(ns);
-            }
-            is_used
-        });
-        names.len() < before
+    pub fn count(&self) -> usize {
+        self.0.lock().leased.len()
     }
 }
 
-impl<A: Adapter> Drop for NamespacePinGuard<'_, A> {
+impl NamespaceLease {
+    pub fn ns(&self) -> &str {
+        self.0.ns.as_str()
+    }
+}
+
+impl Drop for LeasedNamespace {
     fn drop(&mut self) {
-        if let Some(connects) = self.pattern.names.lock().get_mut(self.ns) {
-            *connects = NamespaceConnectActivity {
-                in_progress: connects.in_progress.saturating_sub(1),
-                last_at: Instant::now(),
-            };
+        let mut registry = self.registry.0.lock();
+        // Another thread may have leased the namespace again while this one waited for the lock.
+        if registry.leased.get(&self.ns).is_some_and(|current| current.strong_count() == 0) {
+            registry.leased.remove(&self.ns);
+            self.factory.delete(self.ns.as_str());
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{collections::BTreeSet, thread};
+
+    use super::*;
+
+    /// The names of the namespaces that exist.
+    type Existing = Arc<Mutex<BTreeSet<String>>>;
+
+    impl NamespaceFactory for Existing {
+        fn create(&self, ns: &str) -> bool {
+            self.lock().insert(ns.to_owned())
+        }
+
+        fn delete(&self, ns: &str) {
+            assert!(self.lock().remove(ns), "{ns} is deleted twice");
+        }
+    }
+
+    fn tenants() -> (DynamicNamespaces, Existing) {
+        let (namespaces, existing) = (DynamicNamespaces::default(), Existing::default());
+        namespaces.add_pattern("/t/{tenant}", existing.clone()).unwrap();
+        (namespaces, existing)
+    }
+
+    #[test]
+    fn namespace_ends_with_its_last_lease() {
+        let (namespaces, existing) = tenants();
+        let [first, second] = [(); 2].map(|()| namespaces.lease("/t/a").unwrap());
+        drop(first);
+        assert_eq!((existing.lock().len(), namespaces.count()), (1, 1));
+        drop(second);
+        assert_eq!((existing.lock().len(), namespaces.count()), (0, 0));
+    }
+
+    #[test]
+    fn named_unmatched_and_invalid_namespaces_are_left_alone() {
+        let (namespaces, existing) = tenants();
+        existing.create("/t/named");
+        for ns in ["/t/named", "/other", &format!("/t/{}", "x".repeat(128))] {
+            assert!(namespaces.lease(ns).is_none(), "{ns}");
+        }
+        assert_eq!(Vec::from_iter(existing.lock().clone()), ["/t/named"]);
+    }
+
+    #[test]
+    fn leased_namespace_exists_while_other_threads_release_it() {
+        let (namespaces, existing) = tenants();
+        thread::scope(|threads| {
+            for _ in 0..4 {
+                threads.spawn(|| {
+                    for _ in 0..5000 {
+                        let _lease = namespaces.lease("/t/a").unwrap();
+                        assert!(existing.lock().contains("/t/a"));
+                    }
+                });
+            }
+        });
+        assert!(existing.lock().is_empty());
     }
 }

@@ -20,7 +20,7 @@
 //! | `upgrade_probe_replay` | responds to every poll with a noop once a WebSocket is offered, and ends the session if the upgrade fails | handles the probe itself (`client::engineio::websocket_upgrade`), and replays it once the client has switched | a session keeps polling until the upgrade packet |
 //! | `synthetic_client` | has no function that ends a single Engine.IO session, takes its queued packets, or puts a socket into a namespace | sends close packets, polls and CONNECTs on the client's behalf | functions that close, export and import a session |
 //! | `request_copy` | keeps the first request, and with it hyper's read buffer, for the whole session | copies the headers and the URI first | it makes that copy itself |
-//! | `dynamic_namespaces` | never removes a namespace of a pattern by itself, not even that of a refused client | counts, limits and evicts them | empty namespaces are removed, like `cleanupEmptyChildNamespaces` |
+//! | `dynamic_namespaces` | creates a namespace of a pattern twice if two clients open it at once, and never removes it, not even that of a refused client | creates it before the CONNECT arrives, and deletes it with its last socket | a namespace is created under a lock, and empty ones are removed, like `cleanupEmptyChildNamespaces` |
 //! | `event_argument_count` | skips the handler if an event has fewer arguments than its `Data` takes, or more than a tuple has | pads or truncates the list, as JavaScript does | `Data` does the same |
 //!
 //! The six rows with bold text recognise a packet by a marker or by its exact bytes. Only that row's module defines
@@ -39,7 +39,6 @@
 //! | `socketio::adapter` | returns no error if the one socket of a broadcast has ended | checks before and after that the socket is connected | it returns `Closed` |
 //! | `socketio::socket_sink` | drops a packet if the queue is full, and the error of a broadcast does not name the socket | writes to each socket separately, and nothing after a lost packet | an error that names the socket |
 //! | `socketio::socket_disconnect` | reports a closed transport if a client closes quickly after the server's DISCONNECT | records the server's call, and corrects the reason | the reason is set before the packet is sent |
-//! | `socketio::adapter::hub` | creates a dynamic namespace twice if two clients open it at once | cuts the sockets of the first one, which reconnect | a namespace is created under a lock |
 
 pub(crate) mod acks_as_events;
 pub mod connect_reply;

@@ -63,11 +63,6 @@ impl<T: Send + 'static> PublicSidMap<T> {
         let maps = self.0.lock();
         sockets.iter().filter_map(|socket| read(&maps.by_socket.get(socket)?.1)).collect()
     }
-
-    /// socketioxide's ids of all registered sockets.
-    pub fn internal_socket_ids(&self) -> Vec<Sid> {
-        self.0.lock().by_socket.keys().copied().collect()
-    }
 }
 
 impl<T> Drop for PublicSidGuard<T> {

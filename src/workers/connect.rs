@@ -36,7 +36,7 @@ use crate::{
 const REFUSAL_MESSAGE: &str = "refused";
 
 impl Admission for Arc<Workers> {
-    async fn admit(&self, connect: &Connect<'_>, auth: Option<Box<RawValue>>) -> Result<(), ConnectRefusal> {
+    async fn admit(&self, connect: &Connect, auth: Option<Box<RawValue>>) -> Result<(), ConnectRefusal> {
         let auth = auth.as_deref().map_or("{}", RawValue::get).to_owned();
         let outcome = self.with_timeout(connect, self.ask_worker(connect, auth)).await;
         let result = outcome.unwrap_or_else(|failure| Err(connect.refuse_for_now(failure)));
@@ -48,7 +48,7 @@ impl Admission for Arc<Workers> {
 
     async fn admit_inherited(
         &self,
-        connect: &Connect<'_>,
+        connect: &Connect,
         record: SeatRecord,
         played: Position,
     ) -> Result<(), TransientFailure> {
@@ -72,12 +72,7 @@ impl Admission for Arc<Workers> {
 
 impl Workers {
     /// Runs the steps of a CONNECT until `workers.timeout`, or until the client has gone.
-    async fn with_timeout<T>(
-        &self,
-        connect: &Connect<'_>,
-        steps: impl Future<Output = T>,
-    ) -> Result<T, TransientFailure> {
-        let _pinned = connect.pin_namespace();
+    async fn with_timeout<T>(&self, connect: &Connect, steps: impl Future<Output = T>) -> Result<T, TransientFailure> {
         tokio::select! {
             biased;
             result = timeout(self.timeout, steps) => result.map_err(|_| TransientFailure("workers.timeout has expired")),
@@ -86,7 +81,7 @@ impl Workers {
     }
 
     /// Gives the client a worker, and lets the middleware of that worker decide.
-    async fn ask_worker(self: &Arc<Self>, connect: &Connect<'_>, auth: String) -> Result<(), ConnectRefusal> {
+    async fn ask_worker(self: &Arc<Self>, connect: &Connect, auth: String) -> Result<(), ConnectRefusal> {
         let Connect { socket, transport, .. } = connect;
         let ns = Namespace::new(socket.ns()).ok_or(ConnectRefusal::InvalidNamespace)?;
         if transport.app_work().is_closing() {
@@ -117,8 +112,8 @@ impl Workers {
             Verdict::Accept(seat) => {
                 let attached = recovered.unwrap_or_else(|| AttachedSeat::without_replay(seat));
                 self.sessions.evidence.lock().connects.record_served(&attached.seat.user);
-                let prepared = self.prepare_socket(connect, id, attached, &ConnectReply::WithPid(pid));
-                prepared.map_err(|failure| connect.refuse_for_now(failure))
+                self.prepare_socket(connect, id, attached, &ConnectReply::WithPid(pid));
+                Ok(())
             }
             Verdict::Refuse(error) => {
                 connect.transport.settle_arrival();
@@ -138,7 +133,7 @@ impl Workers {
     /// Binds an inherited socket to its connection. No handler of the worker runs again.
     async fn bind_inherited(
         self: &Arc<Self>,
-        connect: &Connect<'_>,
+        connect: &Connect,
         id: SocketId,
         played: Position,
     ) -> Result<(), TransientFailure> {
@@ -147,28 +142,17 @@ impl Workers {
             true => self.keep_session(id, &connect.transport, &seat.holder, played).await?,
             false => AttachedSeat::without_replay(seat),
         };
-        self.prepare_socket(connect, id, attached, &ConnectReply::Suppressed)
+        self.prepare_socket(connect, id, attached, &ConnectReply::Suppressed);
+        Ok(())
     }
 
     /// Gives an admitted socket its CONNECT reply and its handlers.
-    fn prepare_socket(
-        self: &Arc<Self>,
-        connect: &Connect,
-        id: SocketId,
-        attached: AttachedSeat,
-        reply: &ConnectReply,
-    ) -> Result<(), TransientFailure> {
-        // The name only serves to notice that socketioxide has replaced the namespace of a pattern.
-        if connect.pattern.is_some() {
-            connect.count_namespace()?;
-            self.sessions.name_socket(connect, &attached.seat.holder.sid)?;
-        }
+    fn prepare_socket(self: &Arc<Self>, connect: &Connect, id: SocketId, attached: AttachedSeat, reply: &ConnectReply) {
         self.sessions.prepare_connect_reply(connect, &attached, reply);
         let forwarder = SocketForwarder { workers: self.clone(), transport: connect.transport.clone(), socket: id };
         connect.socket.on_fallback(forwarder.clone());
         connect.socket.on_disconnect(forwarder);
         connect.socket.extensions.insert(attached);
-        Ok(())
     }
 
     /// Gives a client a transport error, after which it retries.

@@ -7,6 +7,7 @@ import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { Raw } from "./harness/raw.mjs";
 import { eventually } from "./harness/wait.mjs";
+import { holdsNamespaces } from "./workers/namespaces.mjs";
 
 const NS = "/group-chat";
 
@@ -177,7 +178,7 @@ test("one connection more than a user may have", { timeout: 300_000 }, withClust
 
 const PATTERN = { nodes: 1, settings: { namespaces: ["/", "/t/{tenant}/chat"] } };
 
-test("a pattern has a bound, and what is refused leaves nothing behind", { timeout: 300_000 }, withCluster(PATTERN, async ({ cluster, step }) => {
+test("a namespace of a pattern ends with its last client, and what is refused leaves nothing behind", { timeout: 300_000 }, withCluster(PATTERN, async ({ cluster, step }) => {
   const [one] = cluster.nodes;
   const tenant = (n) => `/t/${n}/chat`;
   const answer = (raw, ns) => raw.next((packet) => /^4[04]/.test(packet) && packet.slice(2).startsWith(`${ns},`));
@@ -200,16 +201,14 @@ test("a pattern has a bound, and what is refused leaves nothing behind", { timeo
     const stranger = await Raw.open(one.client);
     const names = Array.from({ length: 1001 }, (_, n) => `x${n}`);
     for (const refusal of await connectAll(stranger, names, { user: "" })) assert.match(refusal, /"message":"unauthorized"/);
+    await holdsNamespaces(one, 0);
     assert.match(await connect(stranger, tenant("x5")), /^40/, "and may come back as somebody else");
   });
 
-  let late;
-  await step("a thousand are in use, and no more: others try again", async () => {
-    const names = Array.from({ length: 999 }, (_, n) => n + 1);
+  await step("more than a thousand can be in use", async () => {
+    const names = Array.from({ length: 1001 }, (_, n) => n + 1);
     for (const welcome of await connectAll(raw, names, {})) assert.match(welcome, /^40/);
-    late = new Client(one.url, { user: unique("user"), ns: tenant("late") });
-    await one.logged(/\/t\/late\/chat is refused/);
-    assert.deepEqual([late.readies, late.finals], [[], []]);
+    await holdsNamespaces(one, 1002);
   });
 
   await step("those that were made go on", async () => {
@@ -220,10 +219,9 @@ test("a pattern has a bound, and what is refused leaves nothing behind", { timeo
     assert.equal(raw.closed, false);
   });
 
-  await step("one that nobody uses any more makes room", async () => {
+  await step("only those that still have a client remain", async () => {
     raw.destroy();
-    await late.waitReady();
-    await late.ok("join", "room");
+    await holdsNamespaces(one, 2);
   });
 }));
 

@@ -11,7 +11,6 @@ use moim::{
     socketio::{AckHandle, EncodedEvent, SocketRef, SocketSink, SocketSinkError, service},
     workarounds::outbound_packet_editor::{PENDING_SUBSTITUTIONS_MAX, PacketSubstitution},
 };
-use moim_raft::command::Sid;
 use serde_json::value::RawValue;
 use socketioxide::handler::ConnectHandler;
 use tokio::{
@@ -345,47 +344,6 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
         next += 1;
     }
     assert!(next > 0 && next <= sent, "{next} of {sent}");
-}
-
-/// Two concurrent CONNECTs may both create the same namespace from a pattern. socketioxide then keeps the namespace
-/// that was created last.
-#[tokio::test(flavor = "multi_thread")]
-async fn recreating_a_namespace_disconnects_its_clients() {
-    let node = ClientPortFixture::start_default().await;
-    let (requests, mut pending) = mpsc::unbounded_channel();
-    let make = || {
-        let (hub, requests) = (node.hub.clone(), requests.clone());
-        let middleware = async move |socket: SocketRef| {
-            let (admit, admitted) = oneshot::channel();
-            requests.send(admit).ok();
-            admitted.await.ok();
-            let transport = service::transport_of_socket(&socket).unwrap();
-            match hub.name(&socket, &Sid::parse(socket.id.as_str()).unwrap(), &transport) {
-                true => Ok(()),
-                false => Err("nobody would hear it"),
-            }
-        };
-        let connected = async |socket: SocketRef| {
-            socket.emit("ready", &1).ok();
-        };
-        node.io.ns("/t/1", connected.with(middleware));
-    };
-    make();
-    let (mut inside, mut coming) = (node.open_websocket().await, node.open_websocket().await);
-    send_packet(&mut inside, "40/t/1,").await;
-    timeout(TEST_WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap().send(()).unwrap();
-    assert!(next_websocket_text(&mut inside).await.unwrap().starts_with("40/t/1,{"));
-    assert_eq!(next_websocket_text(&mut inside).await.unwrap(), r#"42/t/1,["ready",1]"#);
-    send_packet(&mut coming, "40/t/1,").await;
-    let still_pending = timeout(TEST_WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap();
-    make();
-    assert_eq!(next_websocket_text(&mut inside).await, None, "cut, so that it comes back");
-    still_pending.send(()).unwrap();
-    assert_eq!(next_websocket_text(&mut coming).await.unwrap(), r#"44/t/1,{"message":"nobody would hear it"}"#);
-    let mut again = node.open_websocket().await;
-    send_packet(&mut again, "40/t/1,").await;
-    timeout(TEST_WAIT_TIMEOUT, pending.recv()).await.unwrap().unwrap().send(()).unwrap();
-    assert!(next_websocket_text(&mut again).await.unwrap().starts_with("40/t/1,{"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -35,7 +35,7 @@ use crate::{
     node::Node,
     observe::{
         health,
-        metrics::GaugeValues,
+        metrics::{GaugeValues, MetricFactory},
         service::{ServiceProblem, problem_kind},
         session_attach_history::SessionAttachRecord,
     },
@@ -269,6 +269,10 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
         certificates: node.certificates.clone(),
         problems: node.service_problems(),
     });
+    let factory = MetricFactory::default();
+    let namespaces = factory.gauge("moim_dynamic_namespaces", "Namespaces of a pattern that are in use on this node.");
+    namespaces.set(node.sessions.transports.dynamic_namespaces.count() as i64);
+    text.push_str(&factory.encode_text());
     text.extend(node.workers.status().map(|workers| encode_worker_metrics(&workers)));
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], text).into_response()
 }

@@ -77,7 +77,7 @@ where
         transport.outbound_editor().add_substitution(PacketSubstitution::DropOpen);
         transport.outbound_editor().set_needs_close_frame(needs_close_frame(request.uri(), request.headers()));
         for packet in &connects {
-            transport.outbound_editor().connects.record_inbound(packet);
+            transport.record_inbound(packet);
         }
         transport.attach_websocket(&connection, client, proxied_id.is_some());
         if let Some(secret) = proxied_id {

@@ -74,8 +74,7 @@ where
             transport.cut();
             return UNKNOWN_SID_ERROR.response();
         }
-        let connects = &transport.outbound_editor().connects;
-        if body.starts_with(b"b") && connects.is_empty() {
+        if body.starts_with(b"b") && transport.outbound_editor().connects.is_empty() {
             protocol_mismatch_warnings::warn_wrong_socketio_parser(transport.client_address());
         }
         if polling_body::body_packets(&body).any(|packet| !packet.starts_with(b"b") && is_foreign_packet(packet)) {
@@ -83,7 +82,7 @@ where
         }
         if !transport.is_websocket()
             && !polling_body::body_packets(&body)
-                .all(|packet| connects.record_inbound(packet_start_for_tracker(packet)))
+                .all(|packet| transport.record_inbound(packet_start_for_tracker(packet)))
         {
             transport.cut();
             return UNKNOWN_SID_ERROR.response();

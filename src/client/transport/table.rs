@@ -22,6 +22,7 @@ use crate::{
     client::pending_work_tracker::{JobGuard, JobTracker},
     client::rate_limit::ClientRateLimits,
     limits::address_quota::{AddressQuota, QuotaPermit},
+    workarounds::dynamic_namespaces::DynamicNamespaces,
 };
 
 /// Largest number of pending sessions, which poll and have not connected to a namespace yet. Enough for half of a
@@ -66,6 +67,7 @@ pub struct Transports {
     pending_quota: PendingSessionQuota,
     /// One token for each handshake that waits for admission, and for each CONNECT that waits for its reply.
     connects: TaskTracker,
+    pub(crate) dynamic_namespaces: DynamicNamespaces,
 }
 
 #[derive(Clone)]
@@ -114,8 +116,15 @@ impl Transports {
         if let Some(opened) = tables.opened.get_mut(initial as usize) {
             *opened += 1;
         }
-        let transport =
-            Transport::new(tables.last_id, peer, packet_max, self.rates.clone(), hangup, Arc::downgrade(&self.tables));
+        let transport = Transport::new(
+            tables.last_id,
+            peer,
+            packet_max,
+            self.rates.clone(),
+            self.dynamic_namespaces.clone(),
+            hangup,
+            Arc::downgrade(&self.tables),
+        );
         tables.all.insert(transport.id(), transport.clone());
         transport
     }

@@ -1,7 +1,6 @@
 //! The connections and files that the successor inherits, and their return to the predecessor in a rollback.
 
 use std::{
-    collections::BTreeSet,
     io,
     net::{SocketAddr, TcpListener},
     os::fd::{AsFd, AsRawFd, RawFd},
@@ -9,7 +8,6 @@ use std::{
     sync::Arc,
 };
 
-use moim_raft::command::Namespace;
 use parking_lot::Mutex;
 use tokio::net::TcpStream;
 
@@ -111,19 +109,6 @@ impl InheritedState {
             .into_iter()
             .filter_map(|tcp| tcp.set_nonblocking(true).and_then(|()| TcpStream::from_std(tcp)).ok())
             .collect()
-    }
-
-    /// Namespaces that the clients are in.
-    pub(crate) fn client_namespaces(&self) -> BTreeSet<Namespace> {
-        let Some(Inheritance { record, .. }) = &*self.0.lock() else { return BTreeSet::new() };
-        let websockets = record.clients.iter().map(|client| (&client.seats, &client.worker_sockets));
-        let polling = record.polling.iter().map(|client| (&client.seats, &client.worker_sockets));
-        let mut namespaces = BTreeSet::new();
-        for (seats, worker_sockets) in websockets.chain(polling) {
-            namespaces.extend(seats.iter().map(|seat| seat.ns.clone()));
-            namespaces.extend(worker_sockets.iter().filter_map(|socket| Namespace::new(&socket.ns)));
-        }
-        namespaces
     }
 
     /// Restores the links to workers, and the state of their clients.

@@ -91,7 +91,6 @@ impl NodeLauncher {
         // A planned stop does not wait for requests to moim's own pages.
         let routes = if app.is_some() { node.drain.routes.clone() } else { Default::default() };
         let (service, io) = client_port_service(&node, app);
-        let namespaces = inheritance.as_ref().map(InheritedState::client_namespaces).unwrap_or_default();
         let sources = ConnectionSources {
             localhost: ports::open_ipv6_localhost(&listener),
             listener,
@@ -111,7 +110,7 @@ impl NodeLauncher {
         // The player runs as a task and not as part of this future, because the caller may run the node with `block_on`. The
         // player would then run on a thread that is no worker, and each socket that it wakes would cost a thread's
         // wake-up.
-        let player = node.clone().run_player_and_tasks(plays, bus, io, namespaces, tasks.stop.clone());
+        let player = node.clone().run_player_and_tasks(plays, bus, io, tasks.stop.clone());
         let serving = AbortOnDropHandle::new(tokio::spawn(player));
         notify_systemd(NotifyState::Ready);
         Ok(RunningNode { node, store_runtime, tasks, serving, upgrade_requests, listener, service, inheritance })

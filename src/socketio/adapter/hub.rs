@@ -40,8 +40,6 @@ struct AdapterHubInner {
     served: ServedNamespaces,
     /// The references are weak, because adapters hold the hub.
     namespaces: Mutex<HashMap<Str, Weak<PeerAdapter>>>,
-    /// Lock for adding a namespace, here and in socketioxide.
-    add_lock: Mutex<()>,
     ack_collectors: AckCollectors,
     event_retention: Option<BroadcastRetentionLookup>,
     lifetimes: SocketLifetimes,
@@ -106,15 +104,11 @@ impl Hub {
     }
 
     /// Registers a socket under the public sid of its session. Call it in the connect middleware. Returns false if
-    /// socketioxide has replaced the socket's namespace (see `Hub::add_adapter`): the socket would get no broadcasts,
-    /// so it has to be cut.
+    /// the application has deleted the socket's namespace: the socket would get no broadcasts, so it has to be cut.
     pub fn name(&self, socket: &SocketRef, sid: &command::Sid, transport: &Transport) -> bool {
         // Earlier versions made longer sids, which socketioxide cannot parse. Other nodes do not see these sockets.
         let Ok(public) = sid.as_str().parse::<Sid>() else { return true };
-        // The lock is held until the socket is registered. If another task replaces the namespace, either that task
-        // finds the socket, or the socket finds the new namespace.
-        let namespaces = self.0.namespaces.lock();
-        let Some(adapter) = namespaces.get(socket.ns()).and_then(Weak::upgrade) else { return false };
+        let Some(adapter) = self.adapter(socket.ns()) else { return false };
         adapter.ids.register(socket, public, (transport.clone(), SocketStateSaver::of(socket)));
         // The socket has joined the room of its sid in its own namespace. This adapter sees that only if the namespace
         // is the same.
@@ -235,16 +229,8 @@ impl Hub {
         &self.0.ack_collectors
     }
 
-    /// Adds a namespace. If two clients open a new dynamic namespace at once, socketioxide creates it twice and keeps
-    /// the second. Namespaces are added one at a time, so that the same one is kept here. Sockets in the first one
-    /// would get no broadcasts, so they are cut and reconnect.
-    pub(super) fn add_adapter(&self, ns: &Str, adapter: &Arc<PeerAdapter>, known: impl FnOnce()) {
-        let _adding = self.0.add_lock.lock();
-        let before = self.0.namespaces.lock().insert(ns.clone(), Arc::downgrade(adapter));
-        known();
-        if let Some(before) = before.and_then(|before| before.upgrade()) {
-            before.transports_of_sockets(before.ids.internal_socket_ids()).iter().for_each(Transport::cut);
-        }
+    pub(super) fn add_adapter(&self, adapter: &Arc<PeerAdapter>) {
+        self.0.namespaces.lock().insert(adapter.local.path().clone(), Arc::downgrade(adapter));
     }
 
     /// Removes the namespace, unless another adapter has replaced this one.

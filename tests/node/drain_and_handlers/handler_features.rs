@@ -167,6 +167,27 @@ async fn chat_can_be_disabled_for_a_namespace() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn stored_selection_of_a_dynamic_namespace_reaches_later_clients() {
+    let (selections, mut stored) = mpsc::unbounded_channel();
+    let handlers = Handlers::default().without_chat("/t/{tenant}").on("/t/{tenant}", move |io: SocketIo, socket: SocketRef| {
+        selections.send([io.of("/t/later").expect("it is served"), socket.local()]).ok();
+        async {}
+    });
+    let node = NodeWithAppHandlers::start(handlers).await;
+    let mut ws = node.open_websocket().await;
+    connect_namespace(&mut ws, "/t/left", r#"{"user":"ada"}"#).await;
+    let [without_clients, of_gone_socket] = stored.recv().await.expect("selections");
+    send_packet(&mut ws, "41/t/left,").await;
+
+    for (ns, selection) in [("/t/later", without_clients), ("/t/left", of_gone_socket)] {
+        connect_namespace(&mut ws, ns, r#"{"user":"bob"}"#).await;
+        stored.recv().await.expect("the handler has run");
+        selection.emit("news", &1).await.expect("sent");
+        wait_for_packet(&mut ws, &format!(r#"42{ns},["news",1]"#)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
     let handlers = Handlers::default().on("/game", async |socket: SocketRef| socket.join("table")).event(
         "/game",

@@ -107,7 +107,7 @@ where
         let (editor, connects) =
             (transport.outbound_editor(), namespaces.iter().map(|ns| connect_packet(ns)).collect::<Vec<_>>());
         for packet in &connects {
-            editor.connects.record_inbound(packet);
+            transport.record_inbound(packet);
         }
         let connects = polling_body::join_packets(connects.iter().map(Vec::as_slice));
         send_to_socketioxide(&mut self.inner, synthetic_polling_request(Method::POST, internal, connects.into()))

@@ -125,7 +125,7 @@ impl ClientStream {
         let mut is_valid = true;
         let is_paused = self.phase() == ConnectionPhase::Paused;
         let is_early = |head: &[u8]| is_paused || transport.outbound_editor().connects.precedes_connect_reply(head);
-        let on_packet = |head: &[u8]| is_valid &= transport.outbound_editor().connects.record_inbound(head);
+        let on_packet = |head: &[u8]| is_valid &= transport.record_inbound(head);
         let forwarding = self.incoming.filter_bytes(bytes, transport.packet_bytes_max() as u64, is_early, on_packet);
         self.throttle = transport
             .count_received(self.incoming.take_packet_count(), bytes.len())

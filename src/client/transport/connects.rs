@@ -1,0 +1,35 @@
+//! The CONNECTs of a transport on their way to socketioxide, and the leases on their namespaces.
+
+use super::Transport;
+use crate::{
+    packet::head::{PacketKind, SocketIoPacketHead},
+    workarounds::{connect_tracker::NAMESPACES_PER_TRANSPORT_MAX, dynamic_namespaces::NamespaceLease},
+};
+
+impl Transport {
+    /// Records a packet from the client, and creates the namespace of a CONNECT if that is dynamic. Must be called before
+    /// socketioxide gets the packet. Returns false if the transport has to end.
+    pub(in crate::client) fn record_inbound(&self, head: &[u8]) -> bool {
+        if !self.0.editor.connects.record_inbound(head) {
+            return false;
+        }
+        let Ok(SocketIoPacketHead { kind: PacketKind::Connect, ns, .. }) = SocketIoPacketHead::read(head) else {
+            return true;
+        };
+        let Some(lease) = str::from_utf8(ns).ok().and_then(|ns| self.0.namespaces.lease(ns)) else { return true };
+        let leases = &mut self.lock().connect_leases;
+        leases.push(lease);
+        // The lease of a CONNECT that socketioxide ignores stays here until the transport ends.
+        leases.len() <= NAMESPACES_PER_TRANSPORT_MAX
+    }
+
+    /// Takes the lease of a CONNECT that has reached its middleware. `None` if the namespace is not dynamic.
+    pub(crate) fn take_connect_lease(&self, ns: &str) -> Option<NamespaceLease> {
+        let leases = &mut self.lock().connect_leases;
+        let lease = leases.swap_remove(leases.iter().position(|lease| lease.ns() == ns)?);
+        if leases.is_empty() {
+            leases.shrink_to_fit();
+        }
+        Some(lease)
+    }
+}
