@@ -173,6 +173,8 @@ pub enum WorkerMessage {
     Close {
         client: ClientId,
         unmovable: Option<String>,
+        /// The sockets for which the new worker of a move runs the `disconnect` handlers if the move fails.
+        claims: Option<Vec<SocketId>>,
     },
     Broadcast {
         to: Selection,
@@ -229,6 +231,7 @@ pub enum WorkerMessage {
     },
     Restored {
         client: ClientId,
+        claims: Option<Vec<SocketId>>,
     },
     Commit {
         client: ClientId,
@@ -283,6 +286,8 @@ pub enum NodeMessage<'a> {
     },
     Restored {
         client: ClientId,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        claims: Option<Vec<SocketId>>,
     },
     Committed {
         client: ClientId,
@@ -291,6 +296,8 @@ pub enum NodeMessage<'a> {
         client: ClientId,
         /// True if the link to the other worker of the move has ended.
         lost: bool,
+        #[serde(skip_serializing_if = "Option::is_none")]
+        claims: Option<Vec<SocketId>>,
     },
     Connect {
         client: ClientId,

@@ -331,7 +331,7 @@ const CASES = {
     ["handler disconnects", "the program disconnected it on the new worker", RELEASED],
     ["restore disconnects", "the program disconnected it on the new worker", RELEASED],
     ["restore declines", "handover.restore declined it", RELEASED],
-    ["restore declines without onRelease", "handover.restore declined it", NEITHER],
+    ["restore declines without onRelease", "handover.restore declined it", DISCONNECTED],
     ["restore throws", 'handover.restore threw "no database"', RELEASED],
   ],
   "if the set-up changes the moved state": [
@@ -379,10 +379,10 @@ const CASES = {
   ],
 };
 const CASES_AFTER_A_GAP = [
-  ["middleware refuses", "a middleware refused it on the new worker", DISCONNECTED],
-  ["engine refuses", REFUSED, DISCONNECTED],
-  ["allowRequest refuses", REFUSED, DISCONNECTED],
-  ["middleware hangs", `${SET_UP} did not finish on the new worker within 10 s`, DISCONNECTED],
+  ["middleware refuses", "a middleware refused it on the new worker", NEITHER],
+  ["engine refuses", REFUSED, NEITHER],
+  ["allowRequest refuses", REFUSED, NEITHER],
+  ["middleware hangs", `${SET_UP} did not finish on the new worker within 10 s`, NEITHER],
   ["handler disconnects", "the program disconnected it on the new worker", DISCONNECTED],
   ["restore declines", "handover.restore declined it", DISCONNECTED],
   ["listener is lost", 'lacks a listener for "news"', DISCONNECTED],
@@ -430,7 +430,8 @@ test(
               [await client.request("worker"), client.history],
               [next.name, reason ? RECONNECTED : ["new"]],
             );
-            await assertEndings(old, ids[index], reason && !gap ? DISCONNECTED : RELEASED);
+            if (kind.endsWith("without onRelease")) await assertEndings(old, ids[index], NEITHER);
+            else await assertEndings(old, ids[index], reason && !gap ? DISCONNECTED : RELEASED);
             await assertEndings(next, ids[index], listeners);
           },
         );

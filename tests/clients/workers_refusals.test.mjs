@@ -1,4 +1,4 @@
-// A refused client sees what it sees on plain socket.io, and a refused move runs the `disconnect` handlers once.
+// A refused client sees what it sees on plain socket.io, and a refused move runs no handler on the new worker.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { http } from "./harness/http.mjs";
@@ -87,7 +87,7 @@ test(
 );
 
 test(
-  "a refused move runs the disconnect handlers once",
+  "a refused move runs the disconnect handlers on the old worker, or else warns",
   withWorkers({ nodes: 1, auth: null }, async ({ app, scenario }) => {
     const configs = [{ handover: true }, { move: true }].flatMap((options) => [
       { options },
@@ -103,12 +103,19 @@ test(
           );
           const seconds = await Promise.all(firsts.map((client) => app.connectBeside(client, "/second")));
           const next = await app[deploy](old, { isExpired: true });
-          assert.deepEqual((await observer.received("left", firsts.length)).sort(), firsts.map(({ id }) => id).sort());
+          const hasGap = deploy === "deployWithGap";
+          if (hasGap) await next.logged("its disconnect handlers ran nowhere");
+          else
+            assert.deepEqual(
+              (await observer.received("left", firsts.length)).sort(),
+              firsts.map(({ id }) => id).sort(),
+            );
+          await Promise.all(firsts.map((client) => client.refused()));
           await next.term();
           for (const client of [...firsts, ...seconds]) {
             assert.deepEqual(
-              [old, next].flatMap((worker) => worker.lines(`ended ${client.id}`)),
-              ["ada 7"],
+              [old, next].map((worker) => worker.lines(`ended ${client.id}`)),
+              [hasGap ? [] : ["ada 7"], []],
             );
             assert.deepEqual(client.values("welcome"), [old.name]);
           }
@@ -118,17 +125,5 @@ test(
         });
       }
     }
-
-    await scenario("the worker warns and survives if the handlers need more than a copy of the socket", async () => {
-      const old = await app.start("refusals", configs[0]);
-      for (const auth of [{ isInstance: true }, { throws: true }, { throwsLater: true }])
-        await app.connect("/app", { auth, query: { by: "middleware" } });
-      const next = await app.deployWithGap(old, { isExpired: true });
-      await next.logged('"socket.user" cannot be copied');
-      await next.logged("threw while cleaning up after a failed move: Error: unknown user");
-      for (const where of ["timer", "promise"])
-        await next.logged(`after a failed move: AssertionError [ERR_ASSERTION]: in a ${where}`);
-      await next.term();
-    });
   }),
 );

@@ -12,7 +12,6 @@
 //     departures, departure       a move on the old worker: all clients, and one
 //     arrival, batch              a move on the new worker: one client, and those that arrive together
 //     snapshot, batch_plan        what passes between the two; how many clients leave at once
-//     stand_in                    the disconnect handlers of a socket that neither worker has
 //     method                      the interface of the next two folders
 //   handover/, move/              the two ways to save and rebuild a socket, each named after its option
 //   clients/

@@ -74,7 +74,7 @@ impl Router {
             }
             Ack { socket, id } => self.write(socket, |seat| seat.write_packet(&encode(None), PacketType::Ack(id))),
             Disconnect { socket, close } => self.disconnect(socket, close),
-            Close { client, unmovable } => self.close_for_worker(worker, client, unmovable),
+            Close { client, unmovable, claims } => self.close_for_worker(worker, client, unmovable, claims),
 
             Broadcast { to, id, volatile, offset } => {
                 let (sockets, event) =
@@ -122,7 +122,7 @@ impl Router {
             }
             Release { client, overlap: false } => self.release_client(worker, client, payload.json),
             Release { client, overlap: true } => self.release_to_successor(worker, client, payload.json),
-            Restored { client } => self.mark_restored(worker, client),
+            Restored { client, claims } => self.mark_restored(worker, client, claims),
             Commit { client } => self.commit_move(worker, client),
             BatchEnd => {
                 self.with_link(worker, |link| link.is_releasing = false);

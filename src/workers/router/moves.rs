@@ -19,7 +19,7 @@ use crate::{
     limits::log_throttle::LogThrottle,
     workers::{
         link::Link,
-        message::{ClientId, Feature, NodeMessage},
+        message::{ClientId, Feature, NodeMessage, SocketId},
         status::WorkerPhase,
         stop_log::MoveOutcome,
     },
@@ -73,10 +73,10 @@ impl Router {
         }
     }
 
-    pub(super) fn mark_restored(&mut self, worker: WorkerId, id: ClientId) {
+    pub(super) fn mark_restored(&mut self, worker: WorkerId, id: ClientId, claims: Option<Vec<SocketId>>) {
         match self.tables.clients.get(&id).map(|client| &client.assignment) {
             Some(&Assignment::Moving { from, to, .. }) if to == worker => {
-                self.with_link(from, |link| link.send(&NodeMessage::Restored { client: id }))
+                self.with_link(from, |link| link.send(&NodeMessage::Restored { client: id, claims }))
             }
             Some(&(Assignment::Active(own) | Assignment::Held(own))) if own == worker => {
                 self.end_move(id, MoveOutcome::Moved { gap: true })
@@ -101,7 +101,13 @@ impl Router {
     }
 
     /// Makes a client reconnect, because one of its workers has asked for that.
-    pub(super) fn close_for_worker(&mut self, worker: WorkerId, id: ClientId, unmovable: Option<String>) {
+    pub(super) fn close_for_worker(
+        &mut self,
+        worker: WorkerId,
+        id: ClientId,
+        unmovable: Option<String>,
+        claims: Option<Vec<SocketId>>,
+    ) {
         if !self.tables.clients.get(&id).is_some_and(|client| client.has_worker(worker)) {
             return;
         }
@@ -116,7 +122,7 @@ impl Router {
             true => "the app closed its connection",
             false => "its worker does not use the handover option",
         });
-        self.abort_move(id, worker, false);
+        self.abort_move(id, worker, false, claims);
         if !self.end_move_with_reconnect(id, why) && self.is_stopping(worker) {
             self.tables.stops.count_reconnect(worker, why);
         }
@@ -134,7 +140,7 @@ impl Router {
         let mut is_recorded = was_stopping;
         for id in clients {
             self.totals.worker_lost += 1;
-            self.abort_move(id, worker, true);
+            self.abort_move(id, worker, true, None);
             let comes_from_other = self.tables.clients.get(&id).is_some_and(|it| it.moves_from != Some(worker));
             let why_in_move = if comes_from_other { "the new worker was lost during the move" } else { &why };
             if !self.end_move_with_reconnect(id, why_in_move) {
@@ -175,10 +181,10 @@ impl Router {
     }
 
     /// Tells the other side of a move in two phases that `worker` has ended it, or is `lost`.
-    fn abort_move(&mut self, id: ClientId, worker: WorkerId, lost: bool) {
+    fn abort_move(&mut self, id: ClientId, worker: WorkerId, lost: bool, claims: Option<Vec<SocketId>>) {
         if let Some(&Assignment::Moving { from, to, .. }) = self.tables.clients.get(&id).map(|it| &it.assignment) {
             let other = if worker == from { to } else { from };
-            self.with_link(other, |link| link.send(&NodeMessage::Aborted { client: id, lost }));
+            self.with_link(other, |link| link.send(&NodeMessage::Aborted { client: id, lost, claims }));
         }
     }
 

@@ -2,6 +2,7 @@
 "use strict";
 
 const { after, quote } = require("../common/jobs");
+const { emitEvent } = require("../common/listeners");
 const { canonicalName, decodeRoom, encodeRooms, objectNames } = require("../common/rooms");
 const { deserialize, encodeData, tryJson } = require("../common/values");
 const { Dispatch } = require("./dispatch");
@@ -48,8 +49,6 @@ class Binding {
   defersRooms;
   /** True once the socket has passed its middleware. */
   hasConnected = false;
-  /** The owner and the key of each property that the socket had then. @type {string[][]} */
-  middlewareProperties = [];
   release = new SocketRelease(this);
   /** The outcome of the event that is being delivered. @type {import("../move/recording").Outcome | undefined} */
   #outcome;
@@ -88,6 +87,10 @@ class Binding {
     return (this.worker.bindings.get(this.origin.sid) ?? this) !== this;
   }
 
+  get hasDisconnectHandlers() {
+    return this.socket.listenerCount("disconnect") + this.socket.listenerCount("disconnecting") > 0;
+  }
+
   connect() {
     const { ns, auth } = this.origin;
     this.client.connecting.set(ns, this);
@@ -117,13 +120,11 @@ class Binding {
       socket.join([sid, ...recovered.rooms.map(decodeRoom)]);
     }
     restore?.();
-    this.client.prepareSocket(socket);
   }
 
   accept() {
     const { socket, worker, origin } = this;
     this.hasConnected = true;
-    if (worker.method) this.middlewareProperties = worker.internals.propertyPathsOf(socket);
     if (this.phase !== "connecting") {
       this.client.jobs.delete(this.#connectJob);
       // The saved properties replace those of the middleware, which may have drawn a new random id.
@@ -280,7 +281,7 @@ class Binding {
   emitConnection(name) {
     const { socket } = this;
     if (this.phase !== "ended" && socket.nsp.listenerCount(name) > 0)
-      this.call("connection", () => this.client.emitEvent(socket.nsp, name, [socket]), true);
+      this.call("connection", () => emitEvent(socket.nsp, name, [socket]), true);
   }
 
   /**
@@ -290,7 +291,7 @@ class Binding {
    */
   emitReserved(name, args) {
     // An `error` without a listener would end the process in socket.io 4.6.0, and a client can cause one.
-    if (this.socket.listenerCount(name) > 0) this.track(name, this.client.emitEvent(this.socket, name, args));
+    if (this.socket.listenerCount(name) > 0) this.track(name, emitEvent(this.socket, name, args));
   }
 
   /** Tells the node of the program's joins and leaves. @param {Iterable<string>} names @param {boolean} join */
@@ -408,7 +409,7 @@ class Binding {
 
   /** @param {string[]} rooms @param {boolean} join */
   #sendRooms(rooms, join) {
-    if (rooms.length === 0 || this.client.isStandIn) return;
+    if (rooms.length === 0) return;
     for (const room of rooms) this.rooms[join ? "add" : "delete"](room);
     if (this.worker.hasRecovery) this.worker.outbox.changeSessionRooms(this.client.link, this.origin, rooms, join);
     else this.#send({ type: "rooms", rooms, join });

@@ -2,7 +2,7 @@
 "use strict";
 
 const { Jobs } = require("../common/jobs");
-const { emitEvent, inRootContext, isolate } = require("../common/listeners");
+const { inRootContext, isolate } = require("../common/listeners");
 const { StepQueue } = require("../common/step_queue");
 const { nextTurn, until } = require("../common/wait");
 const { admit } = require("./admission");
@@ -38,8 +38,6 @@ class Client {
   isClosed = false;
   /** True while a timeout runs that a rerun has started. The last worker may have cleared the original. */
   isInRestartedTimeout = false;
-  /** See `transfer/stand_in.js`. */
-  isStandIn = false;
   #isAllowed = false;
   #isDenied = false;
   #closeReason = "transport close";
@@ -73,19 +71,6 @@ class Client {
     else admit(this.worker, request, connection.request, decide);
   }
 
-  /** Called for each socket before its middleware. @type {(socket: import("socket.io").Socket) => void} */
-  prepareSocket() {}
-
-  /**
-   * Calls the program's listeners for this client.
-   * @param {any} emitter
-   * @param {string} name
-   * @param {unknown[]} args
-   */
-  emitEvent(emitter, name, args) {
-    return emitEvent(emitter, name, args);
-  }
-
   /** Makes later messages wait for a step. @param {Promise<unknown> | void} step */
   blockOn(step) {
     return this.#steps.blockOn(step);
@@ -117,7 +102,8 @@ class Client {
   /** Makes the client reconnect. @param {string} reason @param {string} [unmovable] Why it could not be moved. */
   close(reason, unmovable) {
     if (this.isClosed || this.move?.isCommitting) return;
-    this.send({ type: "close", client: this.id, unmovable: unmovable && Buffer.from(unmovable).toString() });
+    const claims = this.move?.claimSockets();
+    this.send({ type: "close", client: this.id, unmovable: unmovable && Buffer.from(unmovable).toString(), claims });
     this.end(reason, unmovable);
   }
 

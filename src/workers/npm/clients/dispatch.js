@@ -2,7 +2,7 @@
 "use strict";
 
 const { after } = require("../common/jobs");
-const { callListeners } = require("../common/listeners");
+const { callListeners, emitEvent } = require("../common/listeners");
 
 class Dispatch {
   #isAcked = false;
@@ -50,7 +50,7 @@ class Dispatch {
   emit(name, args) {
     const { socket } = this.#binding;
     const listeners = socket.rawListeners(name);
-    if (listeners.length > 0) this.#call(listeners, args, () => this.#binding.client.emitEvent(socket, name, args));
+    if (listeners.length > 0) this.#call(listeners, args, () => emitEvent(socket, name, args));
   }
 
   /** Called when the listeners have returned. */

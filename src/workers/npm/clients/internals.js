@@ -12,7 +12,7 @@ const { buildRequest } = require("./connection");
 const SUPPORTED_VERSIONS = /^4\.[678]\./;
 const PRIVATE_MEMBERS = {
   server: ["_nsps", "_opts", "_parser", "encoder", "onconnection", "parentNsps"],
-  namespace: ["_createSocket", "_onServerSideEmit", "emitReserved", "run"],
+  namespace: ["_createSocket", "_fns", "_onServerSideEmit", "emitReserved"],
   socket: [
     "_events",
     "_onclose",
@@ -295,10 +295,19 @@ class Internals {
     return this.#io.httpServer;
   }
 
+  /** @returns {any[]} */
+  get #namespaces() {
+    return [...this.#io._nsps.values(), ...this.#io.parentNsps.values()];
+  }
+
   hasConnectionListener() {
-    return [...this.#io._nsps.values(), ...this.#io.parentNsps.values()].some(
-      (nsp) => nsp.listenerCount("connection") + nsp.listenerCount("connect") > 0,
-    );
+    return this.#namespaces.some((nsp) => nsp.listenerCount("connection") + nsp.listenerCount("connect") > 0);
+  }
+
+  /** True if some namespace has middleware that a recovered or moved socket bypasses. */
+  skipsMiddleware() {
+    const skips = Boolean(this.options.connectionStateRecovery?.skipMiddlewares);
+    return skips && this.#namespaces.some((nsp) => nsp._fns.length > 0);
   }
 
   /**
@@ -394,8 +403,12 @@ class Internals {
 
   whileListed = whileListed;
 
-  /** Makes a namespace create sockets with bindings. @param {any} nsp */
-  adoptNamespace(nsp) {
+  /**
+   * Makes a namespace create sockets with bindings.
+   * @param {any} nsp
+   * @param {() => void} onMiddleware Called after each `nsp.use`.
+   */
+  adoptNamespace(nsp, onMiddleware) {
     /** @type {WeakMap<object, Binding>} */
     const bindings = new WeakMap();
     nsp._createSocket = async (/** @type {any} */ client, /** @type {object} */ auth) => {
@@ -405,9 +418,12 @@ class Internals {
       binding.bind(socket);
       return socket;
     };
-    const { emitReserved, run } = nsp;
-    nsp.run = (/** @type {object} */ socket, /** @type {() => void} */ done) =>
-      bindings.get(socket)?.client.isStandIn ? done() : run.call(nsp, socket, done);
+    const { emitReserved, use } = nsp;
+    nsp.use = (/** @type {Function} */ middleware) => {
+      const result = use.call(nsp, middleware);
+      onMiddleware();
+      return result;
+    };
     nsp.emitReserved = (/** @type {string} */ name, /** @type {object} */ value) => {
       if (!bindings.has(value)) return emitReserved.call(nsp, name, value);
       return bindings.get(value).emitConnection(name);
@@ -438,13 +454,6 @@ class Internals {
       ["socket.handshake", addedProperties(handshake, INNER_PROPERTIES.handshake)],
       ["socket.handshake.auth", Object.entries(handshake.auth ?? {})],
     ];
-  }
-
-  /** The owner and the key of all these properties, and of those of `socket.data`. @param {any} socket */
-  propertyPathsOf(socket) {
-    const owners = this.innerPropertiesOf(socket);
-    owners.push(["socket", this.propertiesOf(socket)], ["socket.data", Object.entries(socket.data ?? {})]);
-    return owners.flatMap(([owner, properties]) => properties.map(([key]) => [owner, key]));
   }
 
   /** The number of functions that `socket.use` has added. @param {any} socket @returns {number} */

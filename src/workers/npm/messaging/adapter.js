@@ -62,7 +62,7 @@ function createAdapter(worker) {
       super(nsp);
       // A name with half a surrogate pair would make a frame invalid.
       this.#ns = Buffer.from(nsp.name).toString();
-      internals.adoptNamespace(nsp);
+      internals.adoptNamespace(nsp, () => worker.startup.checkRecovery());
       if (nsp.adapter?.eventNames?.().some((name) => String(name).endsWith("-room"))) {
         worker.settings.warn(
           "a listener for the adapter's room events was lost, because moim() replaces the adapter. " +

@@ -16,9 +16,9 @@
 // When `stopTimeout` expires, the old worker commits at once. Then, as without a successor, there is a gap: local emits
 // and state changes are lost, but the move survives the old worker's death.
 //
-// Listeners and adapter room events work as with `handover`, except that a move that fails on the new worker runs
-// `disconnect` there and `onRelease` on the old one. The worker warns if it is still running 2 s after its stop, and a
-// moved socket had a `disconnect` handler but no `onRelease` listener.
+// Listeners and adapter room events work as with `handover`, except that a move that fails after `connection` on the
+// new worker runs `disconnect` there and `onRelease` on the old one. The worker warns if it is still running 2 s after
+// its stop, and a moved socket had a `disconnect` handler but no `onRelease` listener.
 "use strict";
 
 const { isDeepStrictEqual } = require("node:util");

@@ -18,6 +18,9 @@ const { findConflict, registry } = require("./registry");
  */
 const HANDLER_GRACE_MS = 1000;
 const NOT_READY_WARNING_MS = 5000;
+const SKIPPED_MIDDLEWARE =
+  "recovery skips this app's middleware, so after a restart or deploy, a recovered socket passes no login check " +
+  "and lacks properties such as socket.user. Set connectionStateRecovery: { skipMiddlewares: false }";
 /**
  * Time for which the output of a server waits for its path. It has a limit, because the program may await a response
  * first.
@@ -206,7 +209,16 @@ class Startup {
     this.#requestAdmission(() => this.#worker.sendReady("all"));
   }
 
+  /** Warns once, at the start or when the program adds its first middleware. */
+  checkRecovery() {
+    const { internals, settings } = this.#worker;
+    if (settings.emitOnly || this.#optionWarnings.has(SKIPPED_MIDDLEWARE) || !internals.skipsMiddleware()) return;
+    this.#optionWarnings.add(SKIPPED_MIDDLEWARE);
+    settings.warn(SKIPPED_MIDDLEWARE);
+  }
+
   #checkOptions() {
+    this.checkRecovery();
     const { internals, settings } = this.#worker;
     // Until the worker asks for clients, `attach` may still give it options.
     if (settings.emitOnly || !this.#nodeSettings || !(internals.engine || this.#statedPath !== undefined)) return;

@@ -7,13 +7,20 @@
 const { until } = require("../common/wait");
 
 /** @import { Client } from "../clients/client" */
-/** @typedef {{ sync(): Promise<unknown>, onCommitted(client: Client): void }} DepartureListener */
+/**
+ * @typedef {object} DepartureListener
+ * @property {() => Promise<unknown>} sync
+ * @property {(client: Client) => void} onCommitted
+ * @property {(binding: import("../clients/binding").Binding) => void} onClaimed
+ */
 
 class Departure {
   /** True once `commit` is sent. This worker can then no longer close the client. */
   isCommitting = false;
   isTentative = false;
   isRestored = false;
+  /** The sockets whose `disconnect` handlers the new worker runs, once it has said so. @type {number[] | undefined} */
+  #claims;
   #client;
   #captured;
   #listener;
@@ -34,9 +41,10 @@ class Departure {
   }
 
   /** @param {import("../nodes/frame").Message} message */
-  receive({ type, lost }) {
+  receive({ type, lost, claims }) {
     const client = this.#client;
     if (client.isClosed) return;
+    this.#claims = claims ?? this.#claims;
     if (type === "restored") return void this.#commitWhenIdle();
     if (type === "committed") return this.#listener.onCommitted(client);
     if (type === "no_successor") {
@@ -67,9 +75,16 @@ class Departure {
    * repeated.
    */
   beforeEnd() {
-    if (this.#client.worker.rules.ownsUntilCommit) return;
-    for (const binding of this.#captured.keys()) binding.release.runAfterFailedMove();
+    const { ownsUntilCommit } = this.#client.worker.rules;
+    for (const binding of this.#captured.keys()) {
+      if (!(this.#claims?.includes(binding.origin.id) ?? !ownsUntilCommit)) continue;
+      binding.release.runAfterFailedMove();
+      this.#listener.onClaimed(binding);
+    }
   }
+
+  /** Only the new worker claims sockets. @returns {undefined} */
+  claimSockets() {}
 
   #takeBack() {
     this.#client.move = undefined;

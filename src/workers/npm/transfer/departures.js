@@ -16,6 +16,8 @@ const EXIT_WARNING_MS = 2000;
 class Departures {
   /** The clients that another worker has, or will get. @type {Client[]} */
   #released = [];
+  /** The sockets of failed moves that have ended on the new worker. @type {Binding[]} */
+  #claimed = [];
   #removedCount = 0;
   /** @type {Promise<unknown> | undefined} */
   #nextSync;
@@ -64,6 +66,11 @@ class Departures {
     if (!this.#worker.rules.removesSocketsLate) this.removeSockets();
   }
 
+  /** @param {Binding} binding */
+  onClaimed(binding) {
+    this.#claimed.push(binding);
+  }
+
   /** Removes the released sockets from the program, and calls their `onRelease` listeners. */
   removeSockets() {
     const { internals, rules } = this.#worker;
@@ -85,7 +92,7 @@ class Departures {
     const bindings = this.#released.flatMap((client) => [...client.bindings.values()]);
     for (const binding of bindings) binding.release.finish();
     for (const { link, id } of this.#released) link.releasedClients.delete(id);
-    if (!bindings.some(({ socket, release }) => !release.hasListener && socket.listenerCount("disconnect") > 0)) return;
+    if (![...bindings, ...this.#claimed].some((it) => !it.release.hasListener && it.hasDisconnectHandlers)) return;
     const warning =
       "this process is still running after its sockets have moved. " +
       "They get no disconnect event, so stop their timers and forget them in socket.onRelease";

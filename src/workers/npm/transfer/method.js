@@ -34,8 +34,8 @@ const { planLargeBatches } = require("./batch_plan");
  *   without a successor all clients are saved at one instant, when no handler runs.
  * @property {boolean} [forbidsRecoveryIfUnsaved] A client whose state could not be saved reconnects as a new one.
  * @property {boolean} [hasLiveSetUp] The calls of a moved socket's middleware and `connection` handlers take effect.
- * @property {boolean} [ownsUntilCommit] The old worker runs the `disconnect` handlers of a failed move, and commits
- *   only a restored client. Otherwise the new worker runs them, and its set-up may outlast the old worker.
+ * @property {boolean} [ownsUntilCommit] The old worker runs the `disconnect` handlers of a failed move unless the
+ *   new one claims them, and commits only a restored client. Otherwise the set-up may outlast the old worker.
  * @property {boolean} [removesSocketsLate] Released sockets stay in the program for as long as possible, so that the
  *   handlers of other clients find them. After that their emits are dropped without a warning.
  * @property {boolean} [waitsWhileBatchProgresses] The timeout for the slow clients of a batch begins again with each

@@ -2,7 +2,6 @@
 "use strict";
 
 const { quote } = require("../common/jobs");
-const { saveForStandIn } = require("./stand_in");
 
 /** @import { Client } from "../clients/client" */
 /**
@@ -14,7 +13,7 @@ const { saveForStandIn } = require("./stand_in");
  * @property {boolean} hasRecovery
  * @property {import("../clients/connection").ClientRequest} request
  * @property {any[]} sockets
- * @property {Record<number, import("./stand_in").SavedProperty[]>} [standIns] By socket. Older versions leave it out.
+ * @property {number[]} [withCleanUp] The sockets that have `disconnect` handlers. Older versions leave it out.
  */
 /**
  * The options on which two workers must agree.
@@ -72,7 +71,7 @@ function checkOtherWorkers(client) {
 function encodeSnapshot({ worker, request, connection, bindings }, sockets) {
   const { option, version, hasRecovery } = ownSwitches(worker);
   const current = Object.assign({}, request, { id: connection.id, transport: connection.transport.name });
-  const standIns = Object.fromEntries(Array.from(bindings, ([id, binding]) => [id, saveForStandIn(binding)]));
+  const withCleanUp = [...bindings.keys()].filter((id) => bindings.get(id).hasDisconnectHandlers);
   const text = JSON.stringify({
     format: worker.method.format,
     option,
@@ -80,7 +79,7 @@ function encodeSnapshot({ worker, request, connection, bindings }, sockets) {
     hasRecovery,
     request: current,
     sockets,
-    standIns,
+    withCleanUp,
   });
   if (text.length > SNAPSHOT_BYTES_MAX) throw new Error("the state of its sockets exceeds 4 MiB");
   return text;

@@ -1,12 +1,9 @@
 // Refuses a client at the check that its query names in `by`. It logs the beginning and the end of each socket.
 //
 //   isExpired   true to refuse. The flag with the program's name ends that
-import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
 import { config, createIo, serve } from "../runtime.mjs";
-
-class User {}
 
 const refuses = ({ _query }, check) =>
   config.isExpired && _query.by === check && !existsSync(join(config.folder, `${config.name}.flag`));
@@ -46,18 +43,13 @@ io.engine.use((request, response, next) => {
 for (const nsp of [io.of("/app"), io.of("/second")]) {
   nsp.use((socket, next) => {
     if (refuses(socket.request, "middleware")) return next(new Error("token expired"));
-    socket.user = socket.handshake.auth.isInstance ? new User() : { name: "ada" };
+    socket.user = { name: "ada" };
     next();
   });
   nsp.on("connection", (socket) => {
     socket.emit("welcome", config.name);
     socket.on("session", (ack) => ack(Boolean(socket.request.isStored)));
-    socket.on("disconnect", async () => {
-      if (socket.handshake.auth.throws) throw new Error("unknown user");
-      if (socket.handshake.auth.throwsLater) {
-        setTimeout(() => assert.fail("in a timer"));
-        Promise.resolve().then(() => assert.fail("in a promise"));
-      }
+    socket.on("disconnect", () => {
       console.log("ended", socket.id, `${socket.user.name} ${socket.request.account.id}`);
       nsp.emit("left", socket.id);
     });

@@ -1,0 +1,12 @@
+// Adds middleware at the time that `when` names: "start", "start of a pattern", "later" or never.
+import { config, createIo, serve } from "../runtime.mjs";
+
+const io = createIo();
+const logIn = (socket, next) => next(void (socket.user = socket.handshake.auth.user));
+if (config.when === "start") io.use(logIn).use(logIn);
+if (config.when === "start of a pattern") io.of(/^\/team-/).use(logIn);
+io.on("connection", (socket) => {
+  socket.on("who", (ack) => ack(socket.user ?? null));
+  socket.on("configure", (ack) => ack(void (config.when === "later" && io.use(logIn))));
+});
+await serve(io);
