@@ -17,9 +17,12 @@ use super::{
     events::{emit, event_stream, webhook, worker_link},
     monitoring::{client_count_history, dashboard_page_and_cors, deploy_summary, status},
     nodes::{cluster_membership, node_actions},
-    rooms::{direct_messages, import, message_edit, messages, push_queries, record_import, room_data, room_queries},
+    rooms::{
+        direct_messages, import, message_edit, messages, namespace_queries, push_queries, record_import, room_data,
+        room_queries,
+    },
     storage::{backup, compaction, retention, snapshot, state_dump},
-    users::{room_and_user_deletion, session_queries, user_actions, user_queries},
+    users::{room_and_user_deletion, session_queries, socket_disconnect, user_actions, user_queries},
 };
 use crate::auth::operators::Role::{self, Backend, Metrics, Monitor, Operate, Read, Worker};
 
@@ -45,7 +48,8 @@ pub static ROUTES: &[Route] = &[
         || get_route_with_schemas(event_stream::stream_cluster_events)).needs(Requirement::Readiness),
     read_route(Monitor, "/v1/gaps", &["after", "consistency"], "Sessions that were opened or resumed since a position.",
         || get_route_with_schemas(status::list_reconnect_gaps)),
-    read_route(Monitor, "/v1/namespaces", &["consistency"], "Namespaces with their counts.", || get_route_with_schemas(room_queries::list_namespaces)),
+    read_route(Monitor, "/v1/namespaces", &["limit", "after", "consistency"], "Namespaces with their counts.",
+        || get_route_with_schemas(namespace_queries::list_namespaces)),
     read_route(Read, "/v1/rooms", &["ns", "prefix", "limit", "after", "consistency"], "Rooms with their counts.",
         || get_route_with_schemas(room_queries::list_rooms)),
     read_route(Read, "/v1/rooms/{room}", &["ns", "limit", "after", "consistency"], "A room with its users and sessions.",
@@ -75,6 +79,8 @@ pub static ROUTES: &[Route] = &[
         || post_route_with_schemas(record_import::import_records)),
     read_route(Read, "/v1/sids", &["ns", "node", "user", "limit", "after", "consistency"], "Sessions.", || get_route_with_schemas(session_queries::list_sessions)),
     read_route(Read, "/v1/sids/{sid}", &["consistency"], "A session.", || get_route_with_schemas(session_queries::get_session)),
+    mutating_route(Backend, POST, "/v1/sids/{sid}/disconnect", &[], "Disconnects a socket of a worker, or cuts the connection of any session.",
+        || post_route_with_schemas(socket_disconnect::disconnect_socket)).needs(Requirement::Service),
     read_route(Read, "/v1/users", &["ns", "prefix", "limit", "after", "consistency"], "Users with their counts.",
         || get_route_with_schemas(session_queries::list_users)),
     read_route(Read, "/v1/users/{user}", &["consistency"], "A user in all namespaces.", || get_route_with_schemas(session_queries::get_user)),

@@ -73,6 +73,8 @@ enum MoimCommand {
     Node(cluster::node_membership::NodeMembershipCommand),
     /// List rooms, or show one with its messages
     Room(chat::room::RoomCommand),
+    /// List sockets, or show or disconnect one
+    Socket(chat::socket::SocketCommand),
     /// Show, ban or erase users, or add them to rooms
     User(chat::user::UserAdminCommand),
     /// Restart the nodes one by one and report client impact
@@ -203,6 +205,7 @@ async fn run_cli_subcommand(command: MoimCommand) -> Result<(), CliError> {
         MoimCommand::Upgrade(upgrade) => upgrade.run().await,
         MoimCommand::Node(node) => node.run().await,
         MoimCommand::Room(room) => room.run().await,
+        MoimCommand::Socket(socket) => socket.run().await,
         MoimCommand::User(user) => user.run().await,
         MoimCommand::RollingRestart(restart) => restart.run().await,
         MoimCommand::Retention(retention) => retention.run().await,

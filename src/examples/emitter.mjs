@@ -1,4 +1,4 @@
-// A replacement for @socket.io/redis-emitter: sends events to the clients of the chat from any Node.js process.
+// A replacement for @socket.io/redis-emitter: sends events to the clients of the chat or of workers from any Node.js process.
 // It needs events.mjs beside it. The guide is src/docs/extend/recipes.md in moim's repository.
 //
 //   await new Emitter().to("lobby").except("user:ada").emit("notice", { in: 60 });
@@ -26,10 +26,16 @@ const LAST_NODE_TIMEOUT_MS = 15_000;
 export class Emitter {
   /** @type {Selection} */
   #selection = { all: true, to: [], except: [] };
+  #isForWorkers;
+
+  /** @param {{ workers?: boolean }} options With `workers`, every name is a room or a socket id, as in Socket.IO. */
+  constructor({ workers = false } = {}) {
+    this.#isForWorkers = workers;
+  }
 
   /** @param {Partial<Selection>} changes */
   #with(changes) {
-    const next = new Emitter();
+    const next = new Emitter({ workers: this.#isForWorkers });
     next.#selection = { ...this.#selection, ...changes };
     return next;
   }
@@ -63,9 +69,10 @@ export class Emitter {
     // `to([])` selects nobody. moim would refuse a request without a receiver.
     if (!options.all && to.length === 0) return undefined;
 
+    const group = this.#isForWorkers ? (/** @type {string[]} */ rooms) => ({ rooms }) : groupByKind;
     /** @type {Record<string, unknown>} */
-    const request = { ...options, ...groupByKind(to), event, args };
-    if (except.length > 0) request.except = groupByKind(except);
+    const request = { ...options, ...group(to), event, args };
+    if (except.length > 0) request.except = group(except);
     const body = JSON.stringify(request);
 
     // The request is sent only once, because a retry could deliver the event twice. So find a ready node first.

@@ -227,10 +227,7 @@ impl Default for OutcomeCountersInner {
                 "moim_clients_refused_total",
                 "Clients refused temporarily or permanently, or disconnected by a ping timeout, by cause.",
             ),
-            received_events: counter(
-                "moim_events_received_total",
-                "Client events sent to the chat or Rust handlers, including refused ones.",
-            ),
+            received_events: counter("moim_events_received_total", "Client events received, including refused ones."),
             refused_events: by_cause("moim_events_refused_total", "Client events refused, by cause."),
             has_lacked_worker: AtomicBool::new(false),
             sessions: Mutex::default(),

@@ -4,6 +4,7 @@
 //! `legacy_json` reads and writes for them.
 
 pub mod extension;
+pub(crate) mod json_request;
 mod legacy_json;
 mod message;
 
@@ -21,7 +22,7 @@ pub use self::{
     },
 };
 
-/// First byte of every message outside of [`extension`]. No JSON text begins with it.
+/// First byte of every message outside of [`extension`] and `json_request`. No JSON text begins with it.
 const PEER_MESSAGE_VERSION: u8 = 1;
 /// Timeout of a request that a node responds to at once, from its own memory.
 pub const PEER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);

@@ -2,29 +2,22 @@
 
 use super::EventKind;
 
-/// Names that Socket.IO reserves, and names of the events that the chat sends. Nobody else may send them: a forged
-/// `message`, for example, would be in no room's history.
-const SERVER_ONLY_EVENT_NAMES: [&str; 15] = [
-    "connect",
-    "connect_error",
-    "disconnect",
-    "disconnecting",
-    "newListener",
-    "removeListener",
-    "error",
-    "ready",
-    "message",
-    "joined",
-    "left",
-    "online",
-    "offline",
-    "typing",
-    "moim:drain",
-];
+const SOCKET_IO_EVENT_NAMES: [&str; 6] =
+    ["connect", "connect_error", "disconnect", "disconnecting", "newListener", "removeListener"];
+
+/// Names of the events that the chat sends. Nobody else may send them: a forged `message`, for example, would be in no
+/// room's history.
+const CHAT_EVENT_NAMES: [&str; 9] =
+    ["error", "ready", "message", "joined", "left", "online", "offline", "typing", "moim:drain"];
 
 /// True if only Socket.IO or the chat may send an event of this name to clients.
 pub fn is_server_only_event(name: &str) -> bool {
-    SERVER_ONLY_EVENT_NAMES.contains(&name)
+    SOCKET_IO_EVENT_NAMES.contains(&name) || CHAT_EVENT_NAMES.contains(&name)
+}
+
+/// True if only Socket.IO or moim may send an event of this name to the clients of workers.
+pub(crate) fn is_reserved_for_workers(name: &str) -> bool {
+    SOCKET_IO_EVENT_NAMES.contains(&name) || name.starts_with("moim:")
 }
 
 /// True if an event of this name may not be relayed (setting `relay`). Names that begin with `moim:` may be relayed,

@@ -18,7 +18,7 @@
 //! | `connection`, `socket_handlers` | I/O of workers and of clients |
 //! | `router`, `router_node` | all decisions, behind one lock; what they need of the node |
 //! | `link`, `socket_table`, `stop_log` | the state of a worker's link; sockets and their rooms; the outcome of the last stops |
-//! | `frame`, `message`, `status`, `namespaces`, `program` | the protocol; what operators see; which namespaces belong to workers; which program they run |
+//! | `frame`, `message`, `status`, `operator_request`, `namespaces`, `program` | the protocol; what operators see and ask; which namespaces belong to workers; which program they run |
 
 mod connect;
 mod connection;
@@ -27,6 +27,7 @@ mod frame;
 mod link;
 mod message;
 mod namespaces;
+pub(crate) mod operator_request;
 mod owner;
 mod program;
 mod recovery;
@@ -56,11 +57,13 @@ pub(crate) use self::message::WORKER_PROTOCOL;
 use self::{
     message::{EndReason, SocketId},
     namespaces::WorkerNamespaces,
+    operator_request::OperatorRequest,
     router::Router,
     status::WorkersStatus,
 };
 use crate::{
     config::FullConfig,
+    peer::JsonText,
     session::{Sessions, effect_consumer::EffectConsumer, seat::Seat},
 };
 
@@ -110,6 +113,11 @@ impl Workers {
     /// `None` if this node has no `workers.namespaces`.
     pub fn status(&self) -> Option<WorkersStatus> {
         self.is_enabled().then(|| self.router().status())
+    }
+
+    /// `node` is this node's name.
+    pub fn respond_to_operator(&self, request: &OperatorRequest, node: &str) -> JsonText {
+        self.router().respond_to_operator(request, node)
     }
 
     /// Runs the router's periodic checks. Returns only if there are no namespaces of workers.

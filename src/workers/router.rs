@@ -11,6 +11,7 @@
 //! | `upgrade` | the tables in an upgrade in place |
 //! | `dispatch` | the action for each message of a worker |
 //! | `selections`, `server_events` | the calls that change the sockets of other workers; the events between workers |
+//! | `operators` | the lists, emits and disconnects of the admin API |
 //! | `proposals`, `play` | a worker's operations on their way into the log, and from it to the sockets |
 
 mod clients;
@@ -18,6 +19,7 @@ mod dispatch;
 mod handshakes;
 mod links;
 mod moves;
+mod operators;
 mod play;
 mod proposals;
 mod seats;

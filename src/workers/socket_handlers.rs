@@ -35,6 +35,7 @@ impl MessageHandler<PeerAdapter, Self> for SocketForwarder {
         // The worker gets no event whose ack could no longer be written, so that the client can retry it.
         if id.is_none() || !self.transport.app_work().is_closing() {
             let json = strip_event_name_mark(&text).into_owned();
+            self.workers.sessions.metrics.outcomes.count_received_event();
             self.workers.router().receive_event(self.socket, id, &Payload { json, attachments });
         }
     }

@@ -114,6 +114,11 @@ impl SocketTable {
         self.sockets.get_mut(&id)
     }
 
+    /// The sockets that their workers have accepted, in no order.
+    pub fn accepted(&self) -> impl Iterator<Item = (SocketId, &Socket)> {
+        self.sockets.iter().map(|(id, socket)| (*id, socket)).filter(|(_, socket)| socket.is_accepted)
+    }
+
     /// The sockets that meet a condition, oldest first.
     pub fn ids_where(&self, condition: impl Fn(&Socket) -> bool) -> Vec<SocketId> {
         let mut ids: Vec<_> = self.sockets.iter().filter(|(_, socket)| condition(socket)).map(|(id, _)| *id).collect();

@@ -329,7 +329,6 @@ test(
     await step("a write that would reach nobody names the alternative", async () => {
       for (const ns of ["/", "/dynamic", "/chat"]) {
         for (const [path, body] of [
-          ["/v1/emit", { ns, rooms: ["a"], event: "notice" }],
           [`/v1/rooms/a/messages?ns=${ns}`, { text: "hi" }],
           [`/v1/rooms/a/data?ns=${ns}`, { data: 1 }],
           [`/v1/users/ada/join?ns=${ns}`, { room: "a" }],

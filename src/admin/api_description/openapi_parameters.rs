@@ -52,6 +52,10 @@ fn query_parameter(route: &Route, key: &str) -> Option<Value> {
         "follow" => (flag(true), "False ends the response after the events that are known now."),
         "force" => (flag(false), "Drains even while another node is draining, unless the quorum would be lost."),
         "index" => (json!({ "type": "integer", "minimum": 0, "maximum": i64::MAX }), "A log index."),
+        "limit" if route.path == "/v1/namespaces" => (
+            json!({ "type": "integer", "minimum": 1, "maximum": PAGE_ROWS_MAX }),
+            "Maximum number of rows. Without it, all are listed.",
+        ),
         "limit" => (
             json!({ "type": "integer", "minimum": 1, "maximum": PAGE_ROWS_MAX, "default": PAGE_ROWS_DEFAULT }),
             "Maximum number of rows.",

@@ -222,8 +222,8 @@ pub async fn await_fresh_state(node: &Node) -> Result<(), AdminFailure> {
 pub fn require_chat_namespace(node: &Node, ns: &Namespace) -> Result<(), AdminFailure> {
     if node.workers.serves(ns.as_str()) {
         return Err(AdminFailure::bad_request(format!(
-            "workers serve the namespace {:?}, and this route does not reach their clients. Emit from a worker; one with \
-             \"emitOnly: true\" takes no clients",
+            "workers serve the namespace {:?}, and this route does not reach their clients. Use POST /v1/emit, or emit \
+             from a worker; one with \"emitOnly: true\" takes no clients",
             ns.as_str()
         )));
     }

@@ -5,12 +5,17 @@ use std::sync::Arc;
 use axum::extract::State;
 
 use crate::{
-    admin::common::{
-        mutation_helpers::{BodyWithExample, JsonBody, MutationResponse},
-        request_response::{AdminFailure, require_chat_namespace},
+    admin::{
+        common::{
+            mutation_helpers::{BodyWithExample, JsonBody, MutationResponse},
+            request_response::{AdminFailure, require_chat_namespace},
+        },
+        peers::worker_sockets::Routers,
     },
     chat::external::emit::{EmitRequest, EmitResponse},
     node::Node,
+    session::owner::Owner,
+    workers::operator_request::OperatorRequest,
 };
 
 /// Largest request body. A socket's queue would not hold more anyway.
@@ -25,6 +30,11 @@ pub async fn emit_event(
     State(node): State<Arc<Node>>,
     JsonBody(emit): JsonBody<EmitRequest>,
 ) -> Result<MutationResponse<EmitResponse>, AdminFailure> {
+    if node.workers.serves(emit.ns().as_str()) {
+        let mut routers = Routers::live(&node);
+        let sockets = routers.request::<usize>(&OperatorRequest::Emit(emit.for_workers()?)).await.iter().sum();
+        return Ok(MutationResponse::new(EmitResponse { sockets, unreachable: routers.unreachable() }));
+    }
     // An invalid request is refused before its namespace is checked.
     emit.check()?;
     require_chat_namespace(&node, emit.ns())?;

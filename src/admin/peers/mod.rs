@@ -4,3 +4,4 @@ mod local_actions;
 pub mod node_reports;
 pub mod peer_requests;
 pub mod removal_barrier;
+pub mod worker_sockets;

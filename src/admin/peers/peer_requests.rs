@@ -7,11 +7,11 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use moim_raft::NodeId;
 
-use super::{local_actions, node_reports, removal_barrier};
+use super::{local_actions, node_reports, removal_barrier, worker_sockets};
 use crate::{
     chat::external::emit::EmitRequest,
     node::{Node, upgrade::UPGRADE_START_TIMEOUT},
-    peer::{self, PeerRequest, PeerResponse, extension},
+    peer::{self, PeerRequest, PeerResponse, extension, json_request},
 };
 
 /// Timeout for starting or ending a drain. It covers the node's requests to other nodes and its write to the log.
@@ -31,6 +31,10 @@ pub fn node_action_timeout(request: &PeerRequest) -> Duration {
 /// Responds to the request of another node.
 pub async fn respond_to_peer(node: Arc<Node>, request: Bytes) -> Bytes {
     if let Some(response) = extension::respond(&request, |request| handle_extension_request(&node, request)) {
+        return response;
+    }
+    if let Some(response) = json_request::respond(&request, |request| worker_sockets::respond_locally(&node, &request))
+    {
         return response;
     }
     peer::respond_to_peer_request(&request, |request| handle_peer_request(&node, request)).await

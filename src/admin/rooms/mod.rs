@@ -7,6 +7,7 @@ mod import_backfill;
 pub mod import_types;
 pub mod message_edit;
 pub mod messages;
+pub mod namespace_queries;
 pub mod push_queries;
 pub mod record_import;
 #[doc(hidden)]

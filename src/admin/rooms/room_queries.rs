@@ -1,6 +1,4 @@
-//! Queries for namespaces, and for rooms with their users.
-
-use std::collections::HashMap;
+//! Queries for rooms and their users. In a namespace of workers, the routers' rooms are merged with any that the chat has left.
 
 use moim_raft::{
     NodeId, Store,
@@ -14,60 +12,19 @@ use serde_json::value::RawValue;
 use tokio::task::yield_now;
 
 use crate::{
-    admin::common::request_response::{
-        AdminReadRequest, AdminReadResponse, AdminReadResult, PathNameExtractor, STATE_SCAN_BATCH_ROWS, scan_page,
+    admin::{
+        common::request_response::{
+            AdminReadRequest, AdminReadResult, PathNameExtractor, STATE_SCAN_BATCH_ROWS, scan_page,
+        },
+        peers::worker_sockets::Routers,
     },
     chat::wire::server_events::room_data_json,
+    workers::operator_request::{OperatorRequest, Page, SocketFilter, SocketReport},
 };
-
-#[derive(Serialize, JsonSchema)]
-#[schemars(rename = "Namespaces")]
-pub struct NamespaceList {
-    namespaces: Vec<NamespaceRow>,
-}
-
-#[derive(Serialize, JsonSchema)]
-struct NamespaceRow {
-    ns: Namespace,
-    rooms: usize,
-    /// Users that have a session.
-    users: usize,
-    /// All sessions: attached ones, and those that are waiting for their client to return.
-    sids: usize,
-    /// Attached sessions.
-    sockets: usize,
-}
-
-/// `GET /v1/namespaces`. Counting is done in batches, so some counts may be slightly newer than `applied`.
-pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResponse<NamespaceList> {
-    let store = &read.node.store;
-    let found = read.read_state(State::lost_sessions);
-    let mut detached: HashMap<Namespace, usize> = HashMap::new();
-    for part in found.data.chunks(STATE_SCAN_BATCH_ROWS) {
-        store.read(|state| {
-            let sessions = part.iter().filter_map(|epoch| state.session(&epoch.sid));
-            sessions.for_each(|session| *detached.entry(session.ns).or_default() += 1);
-        });
-        yield_now().await;
-    }
-    let mut namespaces = Vec::<NamespaceRow>::new();
-    while let Some(ns) = &store.read(|state| state.namespaces_after(namespaces.last().map(|row| &row.ns)).next()) {
-        let rooms = count_in_batches(store, |state, after| state.count_rooms(ns, after, STATE_SCAN_BATCH_ROWS)).await;
-        let mut sids = 0;
-        let users = count_in_batches(store, |state, after| {
-            state.count_users(ns, after, STATE_SCAN_BATCH_ROWS, |of_user| sids += of_user)
-        });
-        let users = users.await;
-        let sockets = sids.saturating_sub(detached.get(ns).copied().unwrap_or(0));
-        namespaces.push(NamespaceRow { ns: ns.clone(), rooms, users, sids, sockets });
-        yield_now().await;
-    }
-    found.map(|_| NamespaceList { namespaces })
-}
 
 /// Counts in batches, so that apply can continue between them. Each batch returns the name after which the next one
 /// begins.
-async fn count_in_batches(
+pub(super) async fn count_in_batches(
     store: &Store,
     mut part: impl FnMut(&State, Option<&str>) -> (usize, Option<String>),
 ) -> usize {
@@ -85,7 +42,10 @@ async fn count_in_batches(
 pub struct RoomList {
     rooms: Vec<RoomRow>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    next: Option<Room>,
+    next: Option<String>,
+    /// Nodes whose sockets are missing. Only in a namespace of workers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unreachable: Option<Vec<String>>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -96,9 +56,10 @@ struct RoomRow {
     sids: usize,
 }
 
-#[derive(Serialize, JsonSchema)]
+#[derive(Default, Serialize, JsonSchema)]
 struct RoomSummary {
-    room: Room,
+    #[schemars(with = "Room")]
+    room: String,
     members: u64,
     /// Number of members who are online.
     online: usize,
@@ -113,6 +74,11 @@ struct RoomSummary {
 }
 
 impl RoomSummary {
+    /// A room of workers, which has only sockets.
+    fn of_workers(room: &str) -> Self {
+        Self { room: room.to_owned(), ..Self::default() }
+    }
+
     async fn of(store: &Store, ns: &Namespace, room: Room, record: &RoomRecord) -> Self {
         internal::prepare_online_count(store, ns, &room).await;
         store.read(|state| Self {
@@ -121,7 +87,7 @@ impl RoomSummary {
             entries: state.count_entries(ns, &room, record),
             direct: state.conversation(ns, &room).map(|conversation| conversation.users),
             data: room_data_json(state, ns, &room),
-            room,
+            room: room.to_string(),
         })
     }
 }
@@ -173,7 +139,11 @@ impl RoomRow {
 pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
     let (ns, limit) = (read.ns()?, read.params.page_limit()?);
     let prefix = read.params.get("prefix").unwrap_or_default();
-    let after = read.params.parse_name("after", |text| Room::new(text))?;
+    let routers = Routers::of_namespace(&read.node, &ns);
+    let after = match routers {
+        Some(_) => read.params.get("after").and_then(longest_room_prefix),
+        None => read.params.parse_name("after", |text| Room::new(text))?,
+    };
     let named = read.read_page(after, limit, |state, after, limit| {
         let (rooms, next) = scan_page(state.rooms_after(&ns, prefix, after), limit, |row| Some(row.clone()));
         (rooms, next.map(|(room, _)| room))
@@ -184,7 +154,24 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
         rooms.push(RoomRow::of(&read.node.store, &ns, room.clone(), record, &mut counter).await);
         yield_now().await;
     }
-    Ok(named.map(|(_, next)| RoomList { rooms, next }))
+    let next = named.data.1.as_ref().map(Room::to_string);
+    let Some(mut routers) = routers else { return Ok(named.map(|_| RoomList { rooms, next, unreachable: None })) };
+
+    let after = read.params.get("after");
+    rooms.retain(|row| Some(row.summary.room.as_str()) > after);
+    let stored = Page { rows: rooms.into_iter().map(|row| (row.summary.room.clone(), row)).collect(), next, total: 0 };
+    let request = OperatorRequest::Rooms { ns, prefix: prefix.to_owned(), after: after.map(str::to_owned), limit };
+    let live = routers.counts::<String>(&request, limit).await;
+    let live = live.map(|room, sids| RoomRow { summary: RoomSummary::of_workers(room), sids });
+    let Page { rows, next, .. } = Page::merge(vec![stored, live], limit, |row, live| row.sids = live.sids);
+    let rooms = rows.into_iter().map(|(_, row)| row).collect();
+    Ok(named.map(|_| RoomList { rooms, next, unreachable: Some(routers.unreachable()) }))
+}
+
+/// The start of a worker's room that the chat would accept as a name.
+fn longest_room_prefix(name: &str) -> Option<Room> {
+    let ends = name.char_indices().map(|(index, char)| index + char.len_utf8());
+    ends.map_while(|end| Room::new(&name[..end])).last()
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -198,6 +185,12 @@ pub struct RoomDetailsResponse {
     sids: Vec<SessionLocation>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<User>,
+    /// Number of sockets on all pages. Only in a namespace of workers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    sockets: Option<usize>,
+    /// Nodes whose sockets are missing. Only in a namespace of workers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unreachable: Option<Vec<String>>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -211,9 +204,13 @@ struct MemberPresence {
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Place")]
 pub struct SessionLocation {
-    sid: Sid,
+    pub sid: Sid,
+    /// The sid again, for a socket of a worker.
     user: User,
     node: String,
+    /// The worker that serves the socket. Left out for the chat, and while the socket has no worker.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    worker: Option<String>,
     /// True while the session has a connection, false while it waits for its client to return.
     pub attached: bool,
 }
@@ -221,7 +218,15 @@ pub struct SessionLocation {
 impl SessionLocation {
     pub fn of(state: &State, session: &Session) -> Self {
         let (sid, user) = (session.sid.clone(), session.user.clone());
-        Self { sid, user, node: node_name(state, session.node), attached: state.is_attached(session) }
+        Self { sid, user, node: node_name(state, session.node), worker: None, attached: state.is_attached(session) }
+    }
+
+    /// `None` if the sid is invalid.
+    pub(in crate::admin) fn of_worker_socket(
+        sid: &str,
+        SocketReport { node, worker, .. }: SocketReport,
+    ) -> Option<Self> {
+        Some(Self { sid: Sid::parse(sid)?, user: User::new(sid)?, node, worker, attached: true })
     }
 }
 
@@ -237,11 +242,50 @@ pub async fn get_room(
 ) -> AdminReadResult<RoomDetailsResponse> {
     let (ns, limit) = (read.ns()?, read.params.page_limit()?);
     let after = read.params.parse_name("after", |text| User::new(text))?;
+    let stored = read_stored_room(&read, &ns, &name, after.clone(), limit).await;
+    let Some(mut routers) = Routers::of_namespace(&read.node, &ns) else { return stored };
+
+    let filter = SocketFilter { ns: Some(ns.clone()), room: Some(name.clone()), sid: None };
+    let live = routers.sockets(filter, false, after.as_ref().map(User::to_string), limit).await;
+    let unreachable = routers.unreachable();
+    let mut found = match stored {
+        Err(missing) if live.total == 0 && unreachable.is_empty() => return Err(missing),
+        Err(_) => read.read_state(|_| RoomDetailsResponse {
+            summary: RoomSummary::of_workers(&name),
+            ns,
+            users: Vec::new(),
+            sids: Vec::new(),
+            next: None,
+            sockets: None,
+            unreachable: None,
+        }),
+        Ok(found) => found,
+    };
+    // The user of a worker's socket is its sid, so one cursor serves both lists.
+    let room = &mut found.data;
+    room.sids.extend(live.rows.into_iter().filter_map(|(sid, socket)| SessionLocation::of_worker_socket(&sid, socket)));
+    room.next = room.next.take().into_iter().chain(live.next.and_then(User::new)).min();
+    if let Some(last) = &room.next {
+        room.users.retain(|member| member.user <= *last);
+        room.sids.retain(|session| session.user <= *last);
+    }
+    room.sockets = Some(live.total);
+    room.unreachable = Some(unreachable);
+    Ok(found)
+}
+
+async fn read_stored_room(
+    read: &AdminReadRequest,
+    ns: &Namespace,
+    name: &str,
+    after: Option<User>,
+    limit: usize,
+) -> AdminReadResult<RoomDetailsResponse> {
     let found = read.read_or_not_found("room", |state| {
-        let room = state.canonical_room(&ns, Room::new(name)?);
-        let record = state.room(&ns, &room)?;
+        let room = state.canonical_room(ns, Room::new(name)?);
+        let record = state.room(ns, &room)?;
         // Only the first page lists the sessions that entered individually.
-        let entered = if after.is_none() { state.sids_entered(&ns, &room, None, limit) } else { Vec::new() };
+        let entered = if after.is_none() { state.sids_entered(ns, &room, None, limit) } else { Vec::new() };
         Some((room, record, entered))
     })?;
     let (room, record, entered) = &found.data;
@@ -253,12 +297,12 @@ pub async fn get_room(
         yield_now().await;
     }
     let members = read.read_page(after, limit, |state, after, limit| {
-        let members = state.members(&ns, room, after, limit.min(STATE_SCAN_BATCH_ROWS) + 1).into_iter();
+        let members = state.members(ns, room, after, limit.min(STATE_SCAN_BATCH_ROWS) + 1).into_iter();
         scan_page(members, limit, |user| {
-            let mut sessions = state.sessions_of(&ns, user);
-            sessions.retain(|session| !state.is_room_silenced(&ns, room, &session.sid));
+            let mut sessions = state.sessions_of(ns, user);
+            sessions.retain(|session| !state.is_room_silenced(ns, room, &session.sid));
             let sessions: Vec<_> = sessions.iter().map(|session| SessionLocation::of(state, session)).collect();
-            Some((MemberPresence { online: state.is_online(&ns, user), user: user.clone() }, sessions))
+            Some((MemberPresence { online: state.is_online(ns, user), user: user.clone() }, sessions))
         })
     });
     let (members, next) = members.await.data;
@@ -266,6 +310,14 @@ pub async fn get_room(
     sids.extend(sessions.into_iter().flatten());
     sids.sort_by(|a, b| a.sid.cmp(&b.sid));
     sids.dedup_by(|a, b| a.sid == b.sid);
-    let summary = RoomSummary::of(store, &ns, room.clone(), record).await;
-    Ok(found.map(|_| RoomDetailsResponse { summary, ns, users, sids, next }))
+    let summary = RoomSummary::of(store, ns, room.clone(), record).await;
+    Ok(found.map(|_| RoomDetailsResponse {
+        summary,
+        ns: ns.clone(),
+        users,
+        sids,
+        next,
+        sockets: None,
+        unreachable: None,
+    }))
 }

@@ -1,7 +1,10 @@
 //! State dump: the maps of a namespace, and the state hash, which is equal on all nodes.
 //!
 //! A small namespace is read at once. A larger one is read in batches while the response is streamed, so apply waits
-//! for one batch at most, and no more than one room's sessions are in memory.
+//! for one batch at most, and no more than one room's sessions are in memory. A namespace of workers is always
+//! streamed, because its sockets come from all nodes.
+
+mod worker_maps;
 
 use std::{
     cell::Cell,
@@ -26,18 +29,24 @@ use moim_raft::{
 };
 use schemars::{JsonSchema, SchemaGenerator};
 use serde::{Serialize, Serializer};
-use tokio::sync::Semaphore;
+use tokio::{sync::Semaphore, time::timeout};
 
-use crate::admin::common::{
-    handler_schemas::{ContentSpec, HandlerResponse},
-    request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, STATE_SCAN_BATCH_ROWS},
-    streaming_body,
+use self::worker_maps::{LocationsSerializer, SocketLocation, UnreachableSerializer, WorkerMaps};
+use crate::admin::{
+    common::{
+        handler_schemas::{ContentSpec, HandlerResponse},
+        request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, STATE_SCAN_BATCH_ROWS},
+        streaming_body,
+    },
+    peers::worker_sockets::Routers,
 };
 
 /// Largest number of users, rooms and memberships of a namespace that is read at once.
 const DUMP_SINGLE_READ_ROWS_MAX: usize = 1000;
 /// Shortest pause between two reads.
 const DUMP_READ_PAUSE_MIN: Duration = Duration::from_millis(1);
+/// Time for which a dump of workers' sockets waits for a permit. Small ones need one too, and must not refuse each other.
+const WORKER_DUMP_PERMIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits the number of concurrent large dumps. Each may hold a large room's sessions in memory, 24 bytes per session.
 #[expect(clippy::disallowed_methods, reason = "only operators dump the state")]
 static STATE_DUMP_PERMITS: Semaphore = Semaphore::const_new(2);
@@ -60,16 +69,20 @@ impl HandlerResponse for StateDumpResponse {
 /// `GET /v1/state?ns=`
 pub async fn dump_state(read: AdminReadRequest) -> Result<StateDumpResponse, AdminFailure> {
     let ns = read.ns()?;
+    let workers = Routers::of_namespace(&read.node, &ns).map(|routers| WorkerMaps::new(ns.clone(), routers));
     let at_once = read.node.store.read_at(|state, applied| {
         let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Locked(state, usize::MAX), applied);
-        state
-            .is_namespace_small(&ns, DUMP_SINGLE_READ_ROWS_MAX)
+        (workers.is_none() && state.is_namespace_small(&ns, DUMP_SINGLE_READ_ROWS_MAX))
             .then(|| Json(read.response_at_index(applied, reader.serializable_dump())).into_response())
     });
     if let Some(response) = at_once {
         return Ok(StateDumpResponse(response));
     }
-    let permit = STATE_DUMP_PERMITS.try_acquire().map_err(|_| {
+    let permit = match workers {
+        Some(_) => timeout(WORKER_DUMP_PERMIT_TIMEOUT, STATE_DUMP_PERMITS.acquire()).await.ok().and_then(Result::ok),
+        None => STATE_DUMP_PERMITS.try_acquire().ok(),
+    };
+    let permit = permit.ok_or_else(|| {
         AdminFailure::service_unavailable(
             "this node is sending the whole state to others; retry later, or use another node",
         )
@@ -78,7 +91,8 @@ pub async fn dump_state(read: AdminReadRequest) -> Result<StateDumpResponse, Adm
         let _permit = permit;
         let store = &read.node.store;
         let applied = store.read_at(|_, applied| applied);
-        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Shared(store), applied);
+        let reader =
+            NamespaceDumpReader { workers, ..NamespaceDumpReader::new(&ns, DumpRowSource::Shared(store), applied) };
         serde_json::to_writer(out, &read.response_at_index(applied, reader.serializable_dump()))?;
         tracing::debug!(reads = reader.reads.get(), "the state was sent");
         Ok(())
@@ -99,6 +113,14 @@ struct NamespaceDump<'a> {
     /// Members of every room that has one.
     #[schemars(with = "BTreeMap<Room, Vec<User>>")]
     members: MembersByRoomSerializer<'a>,
+    /// Node and worker of every socket. Only in a namespace of workers, as is `unreachable`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<BTreeMap<Sid, SocketLocation>>")]
+    sockets: Option<LocationsSerializer<'a>>,
+    /// Nodes whose sockets are missing from the maps.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Vec<String>>")]
+    unreachable: Option<UnreachableSerializer<'a>>,
     /// Index of the log up to which the maps were read, if the state changed meanwhile.
     #[serde(skip_serializing_if = "LastReadIndex::is_unchanged")]
     #[schemars(with = "u64")]
@@ -114,12 +136,18 @@ struct LastReadIndex<'a>(&'a NamespaceDumpReader<'a>);
 impl Serialize for RoomsBySidSerializer<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
         let Self(reader) = self;
+        if let Some(workers) = &reader.workers {
+            return out.collect_map(workers.rooms_by_sid());
+        }
         out.collect_map(reader.read_batches(|state, after, limit| state.rooms_of_sids(reader.ns, after, limit)))
     }
 }
 
 impl Serialize for SidsByRoomSerializer<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        if let Some(workers) = &self.0.workers {
+            return out.collect_map(workers.sids_by_room());
+        }
         let rooms = self.0.rooms().map(|(room, _)| (self.0.sids_in_room(&room), room));
         out.collect_map(rooms.filter(|(sids, _)| !sids.is_empty()).map(|(sids, room)| (room, sids)))
     }
@@ -167,6 +195,8 @@ enum DumpRowSource<'a> {
 struct NamespaceDumpReader<'a> {
     ns: &'a Namespace,
     source: DumpRowSource<'a>,
+    /// Replaces the source for all maps but that of members.
+    workers: Option<WorkerMaps>,
     /// Index of the log at the first and at the last read.
     first_index: u64,
     last_index: Cell<u64>,
@@ -180,6 +210,7 @@ impl<'a> NamespaceDumpReader<'a> {
         Self {
             ns,
             source,
+            workers: None,
             first_index,
             last_index: Cell::new(first_index),
             reads: Cell::new(0),
@@ -192,6 +223,8 @@ impl<'a> NamespaceDumpReader<'a> {
             sids: RoomsBySidSerializer(self),
             rooms: SidsByRoomSerializer(self),
             members: MembersByRoomSerializer(self),
+            sockets: self.workers.as_ref().map(LocationsSerializer),
+            unreachable: self.workers.as_ref().map(UnreachableSerializer),
             until: LastReadIndex(self),
         }
     }

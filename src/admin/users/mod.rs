@@ -2,5 +2,6 @@
 
 pub mod room_and_user_deletion;
 pub mod session_queries;
+pub mod socket_disconnect;
 pub mod user_actions;
 pub mod user_queries;

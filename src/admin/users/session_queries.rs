@@ -10,11 +10,13 @@ use serde::Serialize;
 use super::user_actions::BanDetails;
 use crate::{
     admin::{
-        common::request_response::{AdminReadRequest, AdminReadResult, PathNameExtractor, scan_page},
-        peers::peer_requests,
+        common::request_response::{AdminFailure, AdminReadRequest, AdminReadResult, PathNameExtractor, scan_page},
+        peers::{peer_requests, worker_sockets::Routers},
         rooms::room_queries::SessionLocation,
     },
     peer::{PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
+    session::owner::Owner,
+    workers::operator_request::{Page, SocketFilter, SocketReport, listed_rooms},
 };
 
 #[derive(Serialize, JsonSchema)]
@@ -23,6 +25,9 @@ pub struct SessionList {
     sids: Vec<SessionRow>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<Sid>,
+    /// Nodes whose sockets are missing. Only in a namespace of workers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unreachable: Option<Vec<String>>,
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -47,6 +52,13 @@ impl SessionRow {
             lost_at,
         }
     }
+
+    /// `None` if the sid is invalid.
+    fn of_worker_socket(sid: &str, socket: SocketReport) -> Option<Self> {
+        let ns = socket.ns.clone();
+        let generation = socket.generation.unwrap_or(1);
+        Some(Self { place: SessionLocation::of_worker_socket(sid, socket)?, ns, generation, lost_at: None })
+    }
 }
 
 /// `GET /v1/sids?ns=&node=&user=&limit=&after=`
@@ -56,7 +68,7 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
         read.params.parse_name("user", |text| User::new(text))?.map(|user| read.node.chat.canonical_user_in(&ns, user));
     let after = read.params.parse_value("after", "a session id", Sid::parse)?;
     let node = read.params.get("node");
-    let found = read.read_page(after, limit, |state, after, limit| {
+    let found = read.read_page(after.clone(), limit, |state, after, limit| {
         let node = node.map(|name| {
             state.nodes().into_iter().find(|node| !node.removed && node.info.name == name).map(|node| node.id)
         });
@@ -74,7 +86,25 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
         };
         (sids, next.map(|session| session.sid))
     });
-    Ok(found.await.map(|(sids, next)| SessionList { sids, next }))
+    let found = found.await;
+    let Some(mut routers) = Routers::of_namespace(&read.node, &ns) else {
+        return Ok(found.map(|(sids, next)| SessionList { sids, next, unreachable: None }));
+    };
+
+    if let Some(node) = node {
+        routers.retain_node(node);
+    }
+    let filter = SocketFilter { ns: Some(ns), room: None, sid: user.as_ref().map(User::to_string) };
+    let live = routers.sockets(filter, false, after.as_ref().map(Sid::to_string), limit).await;
+    let live = live.map(|sid, socket| SessionRow::of_worker_socket(sid, socket));
+    // The log adds the sessions of clients that are away, or on a node that has not responded.
+    Ok(found.map(|(rows, next)| {
+        let rows = rows.into_iter().map(|row| (row.place.sid.to_string(), Some(row))).collect();
+        let stored = Page { rows, next: next.as_ref().map(Sid::to_string), total: 0 };
+        let Page { rows, next, .. } = Page::merge(vec![live, stored], limit, |_, _| {});
+        let sids = rows.into_iter().filter_map(|(_, row)| row).collect();
+        SessionList { sids, next: next.as_deref().and_then(Sid::parse), unreachable: Some(routers.unreachable()) }
+    }))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -82,7 +112,8 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
 pub struct SessionDetails {
     #[serde(flatten)]
     row: SessionRow,
-    rooms: Vec<Room>,
+    #[schemars(with = "Vec<Room>")]
+    rooms: Vec<String>,
     /// `websocket` or `polling`, as reported by the session's node. `null` if that node does not respond.
     transport: Option<String>,
 }
@@ -92,10 +123,30 @@ pub async fn get_session(
     PathNameExtractor(text): PathNameExtractor,
     read: AdminReadRequest,
 ) -> AdminReadResult<SessionDetails> {
+    let workers = &read.node.workers;
     let found = read.read_or_not_found("sid", |state| {
         let session = state.session(&Sid::parse(&text)?)?;
-        Some((SessionRow::of(state, &session), state.rooms_of_session(&session), session))
-    })?;
+        let rooms = match workers.serves(session.ns.as_str()) {
+            true => listed_rooms(&state.socket_rooms(&session.sid).into_keys().collect(), &text)
+                .map(str::to_owned)
+                .collect(),
+            false => state.rooms_of_session(&session).iter().map(Room::to_string).collect(),
+        };
+        Some((SessionRow::of(state, &session), rooms, session))
+    });
+    if found.as_ref().map_or(workers.is_enabled(), |found| workers.serves(found.data.2.ns.as_str())) {
+        let mut routers = Routers::all(&read.node);
+        if let Some(details) = find_worker_socket(&mut routers, &text).await {
+            return Ok(read.read_state(|_| details));
+        }
+        let unreachable = routers.unreachable().join(", ");
+        if found.is_err() && !unreachable.is_empty() {
+            return Err(AdminFailure::not_found(format!(
+                "there is no such sid, unless it is on a node that did not respond: {unreachable}"
+            )));
+        }
+    }
+    let found = found?;
     let session = &found.data.2;
     let transport = match found.data.0.place.attached {
         true => {
@@ -114,6 +165,15 @@ pub async fn get_session(
         _ => None,
     };
     Ok(found.map(|(row, rooms, _)| SessionDetails { row, rooms, transport }))
+}
+
+async fn find_worker_socket(routers: &mut Routers, sid: &str) -> Option<SessionDetails> {
+    let filter = SocketFilter { sid: Some(sid.to_owned()), ..SocketFilter::default() };
+    let (_, mut socket) = routers.sockets(filter, true, None, 1).await.rows.pop()?;
+    let rooms = std::mem::take(&mut socket.rooms);
+    let transport =
+        socket.is_websocket.map(|is_websocket| if is_websocket { "websocket" } else { "polling" }.to_owned());
+    Some(SessionDetails { row: SessionRow::of_worker_socket(sid, socket)?, rooms, transport })
 }
 
 #[derive(Serialize, JsonSchema)]

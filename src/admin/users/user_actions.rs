@@ -34,7 +34,7 @@ use crate::{
 pub struct DisconnectUserRequest {
     /// If true, the clients reconnect by themselves and resume their sessions.
     #[serde(default)]
-    reconnect: bool,
+    pub(super) reconnect: bool,
 }
 
 impl BodyWithExample for DisconnectUserRequest {

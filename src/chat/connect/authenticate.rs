@@ -29,7 +29,7 @@ impl Chat {
     /// If the client is refused. `Cut` means that it may retry. Every other refusal is permanent.
     pub(super) async fn authenticate_and_check(
         &self,
-        connect: &Connect<'_>,
+        connect: &Connect,
         auth: Option<Box<RawValue>>,
     ) -> Result<IdentifiedClient, ConnectRefusal> {
         let socket = &connect.socket;

@@ -25,7 +25,7 @@ impl Chat {
     /// Admits the client of an inherited seat again, and attaches its session.
     pub(super) async fn continue_inherited_seat(
         &self,
-        connect: &Connect<'_>,
+        connect: &Connect,
         seat: InheritedSeat,
         played: Position,
     ) -> Result<(), TransientFailure> {

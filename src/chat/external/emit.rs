@@ -30,6 +30,7 @@ use crate::{
     protocol::reserved_names,
     session::offsets::EventEncodings,
     socketio::EncodedEvent,
+    workers::operator_request::{Recipients, WorkerEmit},
 };
 
 /// Maximum number of rooms, users and sids together in one request.
@@ -42,7 +43,7 @@ const EMIT_TARGETS_MAX: usize = 1000;
 pub struct EmitRequest {
     #[serde(default = "main_namespace")]
     ns: Namespace,
-    /// Chat rooms. Every socket that receives messages in them gets the event.
+    /// Rooms of the chat or of workers. Every socket that receives messages in them gets the event.
     #[serde(default, deserialize_with = "names::deserialize_rooms")]
     #[schemars(with = "Vec<UncheckedName>", length(max = EMIT_TARGETS_MAX))]
     rooms: Vec<Room>,
@@ -111,6 +112,35 @@ impl EmitRequest {
     /// # Errors
     /// If the request has no targets, too many or conflicting ones, or an empty or reserved event name.
     pub fn check(&self) -> Result<(), ChatRefusal> {
+        self.check_with(reserved_names::is_server_only_event)
+    }
+
+    /// The same event for the routers of workers.
+    ///
+    /// # Errors
+    /// As [`Self::check`], and if the request names users, which only the application knows.
+    pub(crate) fn for_workers(self) -> Result<WorkerEmit, ChatRefusal> {
+        self.check_with(reserved_names::is_reserved_for_workers)?;
+        let except = self.except.unwrap_or_default();
+        if !(self.users.is_empty() && except.users.is_empty()) {
+            return Err(ChatRefusal::invalid_request("the sockets of workers have no users; specify rooms or sids"));
+        }
+        let recipients = |rooms: &[Room], sids: &[Sid]| Recipients {
+            rooms: rooms.iter().map(Room::to_string).collect(),
+            sids: sids.iter().map(Sid::to_string).collect(),
+        };
+        let args = self.args.into_iter().map(|arg| readable_json(arg.get()).unwrap_or(arg));
+        let packet: Vec<_> = [server_events::to_raw_json(&self.event)].into_iter().chain(args).collect();
+        Ok(WorkerEmit {
+            to: (!self.all).then(|| recipients(&self.rooms, &self.sids)),
+            except: recipients(&except.rooms, &except.sids),
+            ns: self.ns,
+            json: server_events::to_raw_json(&packet).get().to_owned(),
+            volatile: self.volatile,
+        })
+    }
+
+    fn check_with(&self, is_reserved: fn(&str) -> bool) -> Result<(), ChatRefusal> {
         match self.rooms.len() + self.users.len() + self.sids.len() {
             0 if self.all => {}
             0 => {
@@ -135,7 +165,7 @@ impl EmitRequest {
         }
         match &*self.event {
             "" => Err(ChatRefusal::invalid_request("event is empty: give the name that clients listen to")),
-            taken if reserved_names::is_server_only_event(taken) => {
+            taken if is_reserved(taken) => {
                 Err(ChatRefusal::invalid_request(format!("the event {taken:?} is reserved")))
             }
             _ => Ok(()),

@@ -1,4 +1,4 @@
-//! Options and requests that the commands `moim room` and `moim user` share.
+//! Options and requests that the commands `moim room`, `moim socket` and `moim user` share.
 
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -69,7 +69,15 @@ pub fn print_next_page_hint(next: Option<String>) {
     }
 }
 
-/// The path of a room or a user. `kind` is one of these two words.
+/// Names the nodes whose sockets a response lacks.
+pub fn warn_of_unreachable(nodes: &[String]) {
+    if !nodes.is_empty() {
+        let nodes = sanitize_for_terminal(nodes.join(", "));
+        print_error(&format!("sockets may be missing, because these nodes did not respond: {nodes}"));
+    }
+}
+
+/// The path of a room, a user or a sid. `kind` is one of these words.
 pub fn path_of(kind: &str, name: &str) -> Result<String, CliError> {
     match name.is_empty() {
         true => Err(CliError::Usage(format!("the {kind}'s name is empty"))),

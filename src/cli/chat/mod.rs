@@ -2,5 +2,6 @@
 
 pub mod listing;
 pub mod room;
+pub mod socket;
 pub mod user;
 pub mod webhook;

@@ -4,8 +4,12 @@ use clap::{Args, Subcommand};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::listing::{
-    ListArgs, PageArgs, format_utc, path_of, percent_encode, presence_word, print_json, print_next_page_hint,
+use super::{
+    listing::{
+        ListArgs, PageArgs, format_utc, path_of, percent_encode, presence_word, print_json, print_next_page_hint,
+        warn_of_unreachable,
+    },
+    socket::{ListedSocket, format_sockets},
 };
 use crate::cli::{CliError, format_table, pluralize, print_stdout, terminal::output::sanitize_for_terminal};
 
@@ -26,7 +30,7 @@ pub struct RoomCommand {
 enum RoomAction {
     /// List rooms and direct conversations by name
     List(ListArgs),
-    /// Show a room's members and its newest messages
+    /// Show a room's members and newest messages, or its workers' sockets
     Show {
         /// The room's name
         name: String,
@@ -42,6 +46,8 @@ enum RoomAction {
 struct RoomList {
     rooms: Vec<ListedRoom>,
     next: Option<String>,
+    #[serde(default)]
+    unreachable: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -57,12 +63,18 @@ struct ListedRoom {
 struct RoomDetails {
     room: String,
     members: u64,
+    entries: u64,
     /// Older nodes omit it.
     online: Option<u64>,
     direct: Option<Vec<String>>,
     data: Option<Box<RawValue>>,
     users: Vec<Member>,
+    sids: Vec<ListedSocket>,
     next: Option<String>,
+    /// Only in a namespace of workers.
+    sockets: Option<u64>,
+    #[serde(default)]
+    unreachable: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -94,13 +106,14 @@ impl RoomCommand {
     }
 }
 
-fn print_rooms(RoomList { rooms, next }: RoomList) {
+fn print_rooms(RoomList { rooms, next, unreachable }: RoomList) {
     let row = |ListedRoom { room, members, sids, entries, direct }| {
         [room_label(room, direct), members.to_string(), sids.to_string(), entries.to_string()]
     };
     let rows: Vec<_> = rooms.into_iter().map(row).collect();
     print_stdout(&format_table(["ROOM", "MEMBERS", "SESSIONS", "ENTRIES"], &rows));
     print_next_page_hint(next);
+    warn_of_unreachable(&unreachable);
 }
 
 /// A room's name, with the users if it is a direct conversation.
@@ -119,8 +132,19 @@ async fn show_room(name: &str, messages: u8, page: PageArgs) -> Result<(), CliEr
         return print_json(&admin, &details_path).await;
     }
     let missing = || CliError::failed(format!("the namespace {} has no such room; see \"moim room list\"", page.ns));
-    let RoomDetails { room, members, online, direct, data, users, next } =
+    let RoomDetails { room, members, entries, online, direct, data, users, sids, next, sockets, unreachable } =
         admin.get_json_if_found(&details_path).await?.ok_or_else(missing)?;
+    if let Some(sockets) = sockets {
+        let count = pluralize(sockets, "socket");
+        print_stdout(&format!("{} has {count}.\n\n{}", sanitize_for_terminal(&room), format_sockets(sids)));
+        warn_of_unreachable(&unreachable);
+        // The chat may have served the namespace earlier.
+        if members + entries == 0 {
+            print_next_page_hint(next);
+            return Ok(());
+        }
+        print_stdout("\n");
+    }
     print_stdout(&format!(
         "{} has {}.\n",
         sanitize_for_terminal(room_label(room, direct)),

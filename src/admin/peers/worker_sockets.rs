@@ -1,0 +1,117 @@
+//! Collects the sockets of workers from all nodes. The log does not have them, so each node responds from its router.
+
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
+
+use futures_util::future::join_all;
+use moim_raft::{NodeId, command::Namespace};
+use serde::de::DeserializeOwned;
+
+use crate::{
+    node::Node,
+    peer::{JsonText, json_request, live_peers},
+    session::owner::Owner,
+    workers::operator_request::{OperatorRequest, Page, SocketFilter, SocketReport},
+};
+
+/// Timeout of each request. The commands and the dashboard wait for twice as long.
+const ROUTER_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Rows of a page if the whole list is needed. Each page costs a node one scan of its sockets.
+pub const BULK_PAGE_ROWS: usize = 2500;
+
+/// The routers of the cluster's nodes, for one request of an operator. A node that fails to respond is not asked again.
+pub struct Routers {
+    node: Arc<Node>,
+    responsive: Vec<(NodeId, String)>,
+    unreachable: BTreeSet<String>,
+}
+
+impl Routers {
+    /// All nodes, if workers serve this namespace.
+    pub fn of_namespace(node: &Arc<Node>, ns: &Namespace) -> Option<Self> {
+        node.workers.serves(ns.as_str()).then(|| Self::all(node))
+    }
+
+    /// All nodes. Those that the log counts as down are unreachable from the start.
+    pub fn all(node: &Arc<Node>) -> Self {
+        let mut routers = Self::live(node);
+        let members = node.store.read(|state| state.nodes()).into_iter().filter(|member| !member.removed);
+        let down = members.filter(|member| routers.responsive.iter().all(|(id, _)| *id != member.id));
+        routers.unreachable = down.map(|member| member.info.name).collect();
+        routers
+    }
+
+    /// This node, and the others that the log counts as live.
+    pub fn live(node: &Arc<Node>) -> Self {
+        let others = live_peers(&node.store).into_iter().map(|peer| (peer.id, peer.info.name));
+        let responsive = others.chain([(node.store.node(), node.config.name.clone())]).collect();
+        Self { node: node.clone(), responsive, unreachable: BTreeSet::new() }
+    }
+
+    /// Leaves out all nodes but the one with this name.
+    pub fn retain_node(&mut self, name: &str) {
+        self.responsive.retain(|(_, each)| each == name);
+        self.unreachable.retain(|each| each == name);
+    }
+
+    /// Names of the nodes whose sockets are missing from the responses so far.
+    pub fn unreachable(&self) -> Vec<String> {
+        self.unreachable.iter().cloned().collect()
+    }
+
+    /// Sends a request to all nodes concurrently, and returns their responses.
+    pub async fn request<T: DeserializeOwned>(&mut self, request: &OperatorRequest) -> Vec<T> {
+        let node = &self.node;
+        let requests = self.responsive.iter().map(|(id, _)| async move {
+            if *id == node.store.node() {
+                return respond_locally(node, request)?.parse();
+            }
+            json_request::send::<Option<T>>(&node.store, *id, request, ROUTER_TIMEOUT).await?
+        });
+        let outcomes = join_all(requests).await;
+        let mut responses = Vec::new();
+        for ((id, name), outcome) in std::mem::take(&mut self.responsive).into_iter().zip(outcomes) {
+            match outcome {
+                Some(response) => {
+                    responses.push(response);
+                    self.responsive.push((id, name));
+                }
+                None => _ = self.unreachable.insert(name),
+            }
+        }
+        responses
+    }
+
+    /// A page of numbers of sockets, summed over the nodes.
+    pub async fn counts<K: Ord + Clone + DeserializeOwned>(
+        &mut self,
+        request: &OperatorRequest,
+        limit: usize,
+    ) -> Page<K, usize> {
+        Page::merge(self.request(request).await, limit, |sum, more| *sum += more)
+    }
+
+    /// A page of sockets by sid. A client that has just recovered may be on two nodes, and its newer socket counts.
+    pub async fn sockets(
+        &mut self,
+        filter: SocketFilter,
+        with_rooms: bool,
+        after: Option<String>,
+        limit: usize,
+    ) -> Page<String, SocketReport> {
+        let pages = self.request(&OperatorRequest::Sockets { filter, with_rooms, after, limit }).await;
+        Page::merge(pages, limit, |kept: &mut SocketReport, other| {
+            if other.generation > kept.generation {
+                *kept = other;
+            }
+        })
+    }
+}
+
+/// This node's response. `None` for a change while an upgrade in place is resuming clients, which would miss it.
+pub(super) fn respond_locally(node: &Node, request: &OperatorRequest) -> Option<JsonText> {
+    let is_change = matches!(request, OperatorRequest::Emit(_) | OperatorRequest::Disconnect { .. });
+    if is_change && node.upgrade.is_resuming_clients() {
+        return None;
+    }
+    Some(node.workers.respond_to_operator(request, &node.config.name))
+}

@@ -1,0 +1,122 @@
+//! `GET /v1/namespaces`: the namespaces of the chat and of workers, with their counts.
+
+use std::collections::{BTreeMap, HashMap};
+
+use moim_raft::{command::Namespace, state::State};
+use schemars::JsonSchema;
+use serde::Serialize;
+use tokio::task::yield_now;
+
+use super::room_queries::count_in_batches;
+use crate::{
+    admin::{
+        common::request_response::{AdminReadRequest, AdminReadResult, STATE_SCAN_BATCH_ROWS},
+        peers::worker_sockets::{BULK_PAGE_ROWS, Routers},
+    },
+    session::owner::Owner,
+    workers::operator_request::OperatorRequest,
+};
+
+#[derive(Serialize, JsonSchema)]
+#[schemars(rename = "Namespaces")]
+pub struct NamespaceList {
+    namespaces: Vec<NamespaceRow>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    next: Option<Namespace>,
+    /// Nodes whose workers' sockets are missing. Left out in a cluster without workers.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    unreachable: Option<Vec<String>>,
+}
+
+#[derive(Serialize, JsonSchema)]
+struct NamespaceRow {
+    ns: Namespace,
+    rooms: usize,
+    /// Users that have a session.
+    users: usize,
+    /// All sessions: attached ones, and those that are waiting for their client to return.
+    sids: usize,
+    /// Attached sessions.
+    sockets: usize,
+}
+
+/// What the routers have of a namespace.
+#[derive(Default)]
+struct WorkerCounts {
+    rooms: usize,
+    sockets: usize,
+}
+
+/// `GET /v1/namespaces?limit=&after=`. Without a `limit`, it lists all. Counting is done in batches, so some counts may be
+/// slightly newer than `applied`.
+pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<NamespaceList> {
+    let limit = if read.params.get("limit").is_some() { read.params.page_limit()? } else { usize::MAX };
+    let mut after = read.params.parse_name("after", |text| Namespace::new(text))?;
+    let store = &read.node.store;
+    let found = read.read_state(State::lost_sessions);
+    let mut detached: HashMap<Namespace, usize> = HashMap::new();
+    for part in found.data.chunks(STATE_SCAN_BATCH_ROWS) {
+        store.read(|state| {
+            let sessions = part.iter().filter_map(|epoch| state.session(&epoch.sid));
+            sessions.for_each(|session| *detached.entry(session.ns).or_default() += 1);
+        });
+        yield_now().await;
+    }
+    let mut routers = read.node.workers.is_enabled().then(|| Routers::all(&read.node));
+    let mut of_workers = match &mut routers {
+        Some(routers) => count_worker_namespaces(routers, after.as_ref(), limit).await,
+        None => BTreeMap::new(),
+    };
+
+    let (mut namespaces, mut next) = (Vec::new(), None);
+    loop {
+        let stored = store.read(|state| state.namespaces_after(after.as_ref()).next());
+        let Some(ns) = stored.into_iter().chain(of_workers.keys().next().cloned()).min() else { break };
+        if namespaces.len() == limit {
+            next = after;
+            break;
+        }
+        let rooms = count_in_batches(store, |state, after| state.count_rooms(&ns, after, STATE_SCAN_BATCH_ROWS)).await;
+        let mut sids = 0;
+        let users = count_in_batches(store, |state, after| {
+            state.count_users(&ns, after, STATE_SCAN_BATCH_ROWS, |of_user| sids += of_user)
+        });
+        let users = users.await;
+        let away = detached.get(&ns).copied().unwrap_or(0);
+        let mut row = NamespaceRow { ns: ns.clone(), rooms, users, sids, sockets: sids.saturating_sub(away) };
+        let WorkerCounts { rooms, sockets } = of_workers.remove(&ns).unwrap_or_default();
+        if read.node.workers.serves(ns.as_str()) {
+            row = NamespaceRow { rooms: row.rooms + rooms, sids: sockets + away, sockets, ..row };
+        }
+        namespaces.push(row);
+        after = Some(ns);
+        yield_now().await;
+    }
+    let unreachable = routers.as_ref().map(Routers::unreachable);
+    Ok(found.map(|_| NamespaceList { namespaces, next, unreachable }))
+}
+
+/// Counts the first `limit` namespaces behind `first_after`, and finds out whether there is another.
+async fn count_worker_namespaces(
+    routers: &mut Routers,
+    first_after: Option<&Namespace>,
+    limit: usize,
+) -> BTreeMap<Namespace, WorkerCounts> {
+    let mut counts = BTreeMap::<Namespace, WorkerCounts>::new();
+    let mut after = first_after.map(|ns| (ns.to_string(), None));
+    loop {
+        let page = routers.counts(&OperatorRequest::Census { after, limit: BULK_PAGE_ROWS }, BULK_PAGE_ROWS).await;
+        after = page.next;
+        for ((ns, room), sockets) in page.rows {
+            let Some(ns) = Namespace::new(ns).filter(|ns| Some(ns) != first_after) else { continue };
+            let counts = counts.entry(ns).or_default();
+            match room {
+                Some(_) => counts.rooms += 1,
+                None => counts.sockets = sockets,
+            }
+        }
+        if after.is_none() || counts.len() > limit {
+            return counts;
+        }
+    }
+}

@@ -1,0 +1,54 @@
+//! `POST /v1/sids/{sid}/disconnect`: disconnects one socket of a worker, or cuts the connection of any session.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use moim_raft::command::{Command, Sid};
+
+use super::user_actions::DisconnectUserRequest;
+use crate::{
+    admin::{
+        common::{
+            mutation_helpers::{EmptyResponseData, JsonBody, MutationResponse, change_refused_error},
+            request_response::{AdminFailure, PathNameExtractor},
+        },
+        peers::{removal_barrier::propose_removal, worker_sockets::Routers},
+    },
+    node::Node,
+    session::owner::Owner,
+    workers::operator_request::OperatorRequest,
+};
+
+/// With `{ reconnect? }`: ends the socket as `socket.disconnect()` does, or only cuts its connection if `reconnect` is true.
+pub async fn disconnect_socket(
+    State(node): State<Arc<Node>>,
+    PathNameExtractor(text): PathNameExtractor,
+    JsonBody(DisconnectUserRequest { reconnect }): JsonBody<DisconnectUserRequest>,
+) -> Result<MutationResponse, AdminFailure> {
+    let not_found = || AdminFailure::not_found("there is no such sid");
+    let sid = Sid::parse(&text).ok_or_else(not_found)?;
+    let session = node.store.read(|state| state.session(&sid));
+    if !reconnect && session.as_ref().is_some_and(|session| !node.workers.serves(session.ns.as_str())) {
+        return Err(change_refused_error(
+            "this session belongs to a user of the chat; set \"reconnect\": true, or disconnect the user",
+        ));
+    }
+    let mut routers = Routers::live(&node);
+    let disconnected: usize =
+        routers.request::<usize>(&OperatorRequest::Disconnect { sid, reconnect }).await.iter().sum();
+    let unreachable = routers.unreachable();
+    match session {
+        _ if disconnected > 0 => {}
+        // The log reaches a client that is away, on an unreachable node or in the chat. A worker's user is its sid.
+        Some(session) if reconnect => _ = propose_removal(&node, Command::Lost(vec![session.epoch()])).await?,
+        Some(session) => _ = propose_removal(&node, Command::Disconnect { user: session.user }).await?,
+        None if unreachable.is_empty() => return Err(not_found()),
+        None => {
+            let nodes = unreachable.join(", ");
+            return Err(AdminFailure::service_unavailable(format!(
+                "the socket may be on a node that did not respond: {nodes}"
+            )));
+        }
+    }
+    Ok(MutationResponse::new(EmptyResponseData {}).with_audit_detail(format!("reconnect: {reconnect}")))
+}

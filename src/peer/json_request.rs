@@ -1,0 +1,35 @@
+//! Requests between nodes whose types belong to a higher layer. They travel as JSON, so they can gain fields.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use moim_raft::{NodeId, Store};
+use serde::{Serialize, de::DeserializeOwned};
+
+/// First byte of these messages. A node that cannot decode one responds with `PeerResponse::Unknown`.
+const VERSION: u8 = 3;
+
+/// Returns `None` if no response came in time, or if the node does not know the request.
+pub(crate) async fn send<T: DeserializeOwned>(
+    store: &Store,
+    node: NodeId,
+    request: &impl Serialize,
+    timeout: Duration,
+) -> Option<T> {
+    decode(&super::send_bytes(store, node, encode(request)?, timeout).await?)
+}
+
+/// Returns `None` if the bytes are not a known request.
+pub(crate) fn respond<R: DeserializeOwned, T: Serialize>(request: &[u8], handle: impl FnOnce(R) -> T) -> Option<Bytes> {
+    encode(&handle(decode(request)?))
+}
+
+fn encode(message: &impl Serialize) -> Option<Bytes> {
+    let mut bytes = vec![VERSION];
+    serde_json::to_writer(&mut bytes, message).ok()?;
+    Some(bytes.into())
+}
+
+fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
+    serde_json::from_slice(bytes.strip_prefix(&[VERSION])?).ok()
+}

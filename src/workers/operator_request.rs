@@ -1,0 +1,197 @@
+//! What operators can ask of a node about its workers' sockets, and the pages in which it responds.
+//!
+//! Nodes send these types to each other as JSON, so a new field needs a default.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use moim_raft::command::{Generation, Namespace, Sid};
+use serde::{Deserialize, Serialize};
+
+/// Size at which a page ends early. An application may give its rooms very long names.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+/// First character of a room that is not a string in the application, such as a number. Its JSON follows. See
+/// `npm/common/rooms.js`.
+const JSON_ROOM_MARK: char = '\0';
+
+#[derive(Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum OperatorRequest {
+    /// Responds with a page of socket counts, by namespace and room. The count without a room is that of the namespace.
+    Census { after: Option<(String, Option<String>)>, limit: usize },
+    /// Responds with a page of socket counts, by room.
+    Rooms { ns: Namespace, prefix: String, after: Option<String>, limit: usize },
+    /// Responds with a page whose keys are pairs of a room and a sid.
+    Memberships { ns: Namespace, after: Option<(String, String)>, limit: usize },
+    /// Responds with a page of [`SocketReport`]s, by sid.
+    Sockets { filter: SocketFilter, with_rooms: bool, after: Option<String>, limit: usize },
+    /// Responds with the number of sockets that got the event.
+    Emit(WorkerEmit),
+    /// Responds with the number of sockets that were disconnected.
+    Disconnect { sid: Sid, reconnect: bool },
+}
+
+/// Selects the sockets that meet all given conditions.
+#[derive(Clone, Default, Serialize, Deserialize)]
+pub(crate) struct SocketFilter {
+    pub ns: Option<Namespace>,
+    pub room: Option<String>,
+    pub sid: Option<String>,
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) struct WorkerEmit {
+    pub ns: Namespace,
+    /// `None` stands for the whole namespace.
+    pub to: Option<Recipients>,
+    pub except: Recipients,
+    /// The event's name and arguments, as a JSON array.
+    pub json: String,
+    pub volatile: bool,
+}
+
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct Recipients {
+    pub rooms: Vec<String>,
+    pub sids: Vec<String>,
+}
+
+/// A connected socket, as its node reports it.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct SocketReport {
+    pub ns: Namespace,
+    pub node: String,
+    /// `None` while the socket waits for a worker.
+    pub worker: Option<String>,
+    /// `None` without recovery.
+    pub generation: Option<Generation>,
+    /// `None` while the connection is being resumed after an upgrade in place.
+    pub is_websocket: Option<bool>,
+    pub rooms: Vec<String>,
+}
+
+/// A part of a sorted list.
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Page<K, V> {
+    pub rows: Vec<(K, V)>,
+    /// The key after which the list continues, if it does.
+    pub next: Option<K>,
+    /// Number of rows in the whole list. Only lists of sockets count them.
+    pub total: usize,
+}
+
+impl<K: Ord + Clone, V> Page<K, V> {
+    /// The first rows of a sorted list, up to `limit` and [`PAGE_BYTES_MAX`].
+    pub fn first_of(sorted: impl IntoIterator<Item = (K, V)>, limit: usize, size: impl Fn(&K, &V) -> usize) -> Self {
+        let mut rows: Vec<(K, V)> = Vec::new();
+        let mut bytes = 0;
+        for (key, value) in sorted {
+            if rows.len() >= limit || bytes >= PAGE_BYTES_MAX {
+                return Self { next: rows.last().map(|(last, _)| last.clone()), rows, total: 0 };
+            }
+            bytes += size(&key, &value);
+            rows.push((key, value));
+        }
+        Self { rows, next: None, total: 0 }
+    }
+
+    /// Merges pages that begin after the same key. `combine` gets the rows with equal keys in the order of the pages.
+    ///
+    /// The result ends with the page that ends first, because the later rows of that list are not known yet.
+    pub fn merge(pages: Vec<Self>, limit: usize, combine: impl Fn(&mut V, V)) -> Self {
+        let end = pages.iter().filter_map(|page| page.next.clone()).min();
+        let total = pages.iter().map(|page| page.total).sum();
+        let mut merged = BTreeMap::new();
+        for (key, value) in pages.into_iter().flat_map(|page| page.rows) {
+            match merged.get_mut(&key) {
+                Some(earlier) => combine(earlier, value),
+                None if end.as_ref().is_none_or(|end| key <= *end) => _ = merged.insert(key, value),
+                None => {}
+            }
+        }
+        let Self { rows, next, .. } = Self::first_of(merged, limit, |_, _| 0);
+        Self { rows, next: next.or(end), total }
+    }
+
+    pub fn map<U>(self, change: impl Fn(&K, V) -> U) -> Page<K, U> {
+        let rows = self.rows.into_iter().map(|(key, value)| {
+            let value = change(&key, value);
+            (key, value)
+        });
+        Page { rows: rows.collect(), next: self.next, total: self.total }
+    }
+}
+
+/// The `limit` smallest keys behind `after`, and one more if there is one. The values of equal keys are combined. Memory
+/// does not grow with the number of rows.
+pub(super) fn smallest_keys<K: Ord, V>(
+    rows: impl Iterator<Item = (K, V)>,
+    after: Option<K>,
+    limit: usize,
+    combine: impl Fn(&mut V, V),
+) -> BTreeMap<K, V> {
+    let mut smallest = BTreeMap::new();
+    for (key, value) in rows.filter(|(key, _)| after.as_ref().is_none_or(|after| key > after)) {
+        if smallest.len() > limit && smallest.last_key_value().is_some_and(|(last, _)| key > *last) {
+            continue;
+        }
+        match smallest.get_mut(&key) {
+            Some(earlier) => combine(earlier, value),
+            None => _ = smallest.insert(key, value),
+        }
+        if smallest.len() - 1 > limit {
+            smallest.pop_last();
+        }
+    }
+    smallest
+}
+
+/// The rooms of a socket as operators see them: without the room of its own sid, and with `7` and `"7"` as one room.
+pub(crate) fn listed_rooms<'a>(stored: &'a BTreeSet<String>, sid: &'a str) -> impl Iterator<Item = &'a str> {
+    stored.iter().filter(move |name| *name != sid).filter_map(|name| match name.strip_prefix(JSON_ROOM_MARK) {
+        Some(json) => (!stored.contains(json.trim_matches('"'))).then_some(json),
+        None => Some(name.as_str()),
+    })
+}
+
+/// The stored names that an operator's name of a room stands for.
+pub(super) fn stored_names(room: &str) -> [String; 2] {
+    [room.to_owned(), format!("{JSON_ROOM_MARK}{room}")]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(sum: &mut usize, more: usize) {
+        *sum += more;
+    }
+
+    #[test]
+    fn pages_of_several_nodes_list_each_key_once_with_its_whole_count() {
+        let nodes: [&[u32]; 4] = [&[9, 1, 2, 3, 2, 4], &[9, 7, 2], &[], &[8, 8, 5, 9]];
+        // A size of half a page makes one node's pages end early.
+        let size = |key: &u32, _: &usize| if *key < 4 { PAGE_BYTES_MAX / 2 } else { 0 };
+        for limit in 1..10 {
+            let (mut listed, mut after) = (Vec::new(), None);
+            loop {
+                let page_of = |keys: &[u32]| {
+                    Page::first_of(smallest_keys(keys.iter().map(|key| (*key, 1)), after, limit, add), limit, size)
+                };
+                let page = Page::merge(nodes.map(page_of).into(), limit, add);
+                assert!((1..=limit).contains(&page.rows.len()));
+                listed.extend(page.rows);
+                after = page.next;
+                if after.is_none() {
+                    break;
+                }
+            }
+            assert_eq!(listed, [(1, 1), (2, 3), (3, 1), (4, 1), (5, 1), (7, 1), (8, 2), (9, 3)], "limit {limit}");
+        }
+    }
+
+    #[test]
+    fn page_of_large_rows_ends_early() {
+        let page = Page::first_of((1..9).map(|key| (key, ())), 5, |_, ()| PAGE_BYTES_MAX / 2);
+        assert_eq!((page.rows.len(), page.next), (2, Some(2)));
+    }
+}

@@ -1,0 +1,164 @@
+//! Responds to operators from the tables: lists sockets and rooms, emits events and disconnects sockets.
+//!
+//! A page scans the sockets once and copies only its own rows, so no index has to be kept for operators.
+
+use std::collections::BTreeSet;
+
+use moim_raft::command::{Namespace, Sid};
+
+use super::Router;
+use crate::{
+    peer::JsonText,
+    socketio::EncodedEvent,
+    workers::{
+        message::SocketId,
+        operator_request::{
+            OperatorRequest, Page, Recipients, SocketFilter, SocketReport, WorkerEmit, listed_rooms, smallest_keys,
+            stored_names,
+        },
+        socket_table::Socket,
+    },
+};
+
+impl Router {
+    /// `node` is this node's name.
+    pub fn respond_to_operator(&mut self, request: &OperatorRequest, node: &str) -> JsonText {
+        match request {
+            OperatorRequest::Census { after, limit } => {
+                let after = after.as_ref().map(|(ns, room)| (ns.as_str(), room.as_deref()));
+                JsonText::of(&self.census(after, *limit))
+            }
+            OperatorRequest::Rooms { ns, prefix, after, limit } => {
+                JsonText::of(&self.list_rooms(ns, prefix, after.as_deref(), *limit))
+            }
+            OperatorRequest::Memberships { ns, after, limit } => {
+                let after = after.as_ref().map(|(room, sid)| (room.as_str(), sid.as_str()));
+                JsonText::of(&self.list_memberships(ns, after, *limit))
+            }
+            OperatorRequest::Sockets { filter, with_rooms, after, limit } => {
+                JsonText::of(&self.list_sockets(filter, *with_rooms, after.as_deref(), *limit, node))
+            }
+            OperatorRequest::Emit(emit) => JsonText::of(&self.emit_for_operator(emit)),
+            OperatorRequest::Disconnect { sid, reconnect } => JsonText::of(&self.disconnect_sid(sid, *reconnect)),
+        }
+    }
+
+    fn census<'a>(
+        &'a self,
+        after: Option<(&'a str, Option<&'a str>)>,
+        limit: usize,
+    ) -> Page<(&'a str, Option<&'a str>), usize> {
+        let rows = self.tables.sockets.accepted().flat_map(|(_, socket)| {
+            rooms_of(socket).map(Some).chain([None]).map(|room| ((socket.ns.as_str(), room), 1))
+        });
+        let counts = smallest_keys(rows, after, limit, |sum, more| *sum += more);
+        Page::first_of(counts, limit, |(ns, room), _| ns.len() + room.map_or(0, str::len))
+    }
+
+    fn list_rooms<'a>(
+        &'a self,
+        ns: &Namespace,
+        prefix: &str,
+        after: Option<&'a str>,
+        limit: usize,
+    ) -> Page<&'a str, usize> {
+        let rows = self.memberships(ns).filter(|(room, _)| room.starts_with(prefix)).map(|(room, _)| (room, 1));
+        Page::first_of(smallest_keys(rows, after, limit, |sum, more| *sum += more), limit, |room, _| room.len())
+    }
+
+    fn list_memberships<'a>(
+        &'a self,
+        ns: &Namespace,
+        after: Option<(&'a str, &'a str)>,
+        limit: usize,
+    ) -> Page<(&'a str, &'a str), ()> {
+        let pairs = smallest_keys(self.memberships(ns).map(|pair| (pair, ())), after, limit, |(), ()| {});
+        Page::first_of(pairs, limit, |(room, _), ()| room.len())
+    }
+
+    /// Pairs of a room and a sid, in no order.
+    fn memberships(&self, ns: &Namespace) -> impl Iterator<Item = (&str, &str)> {
+        let sockets = self.tables.sockets.accepted().filter(|(_, socket)| socket.ns == ns.as_str());
+        sockets.flat_map(|(_, socket)| rooms_of(socket).map(|room| (room, socket.sid.as_str())))
+    }
+
+    fn list_sockets<'a>(
+        &'a self,
+        SocketFilter { ns, room, sid }: &SocketFilter,
+        with_rooms: bool,
+        after: Option<&'a str>,
+        limit: usize,
+        node: &str,
+    ) -> Page<&'a str, SocketReport> {
+        let room = room.as_deref().map(|room| BTreeSet::from(stored_names(room)));
+        let is_selected = |socket: &Socket| {
+            ns.as_ref().is_none_or(|ns| socket.ns == ns.as_str())
+                && sid.as_ref().is_none_or(|sid| socket.sid.as_str() == sid)
+                && room.as_ref().is_none_or(|names| socket.is_in_any(names))
+        };
+        let mut total = 0;
+        let selected = self.tables.sockets.accepted().filter(|(_, socket)| is_selected(socket)).inspect(|_| total += 1);
+        let first = smallest_keys(selected.map(|(id, socket)| (socket.sid.as_str(), id)), after, limit, |_, _| {});
+        let reports = first.into_iter().filter_map(|(sid, id)| Some((sid, self.report_socket(id, with_rooms, node)?)));
+        Page { total, ..Page::first_of(reports, limit, |_, report| report.rooms.iter().map(String::len).sum()) }
+    }
+
+    fn report_socket(&self, id: SocketId, with_rooms: bool, node: &str) -> Option<SocketReport> {
+        let socket = self.tables.sockets.get(id)?;
+        let mut rooms = if with_rooms { rooms_of(socket).map(str::to_owned).collect() } else { Vec::new() };
+        rooms.sort_unstable();
+        Some(SocketReport {
+            ns: Namespace::new(&socket.ns)?,
+            node: node.to_owned(),
+            worker: self.worker_of(id).map(|worker| worker.name.clone()),
+            generation: socket.generation,
+            is_websocket: self.transport_of(socket.client).map(|transport| transport.is_websocket()),
+            rooms,
+        })
+    }
+
+    fn emit_for_operator(&mut self, WorkerEmit { ns, to, except, json, volatile }: &WorkerEmit) -> usize {
+        let selected = match to {
+            Some(recipients) => self.select_recipients(ns, recipients),
+            None => self.tables.sockets.in_rooms(ns.as_str(), &[]).into_iter().collect(),
+        };
+        let ids = &selected - &self.select_recipients(ns, except);
+        let event = EncodedEvent::broadcast(json, &[], None);
+        // No worker may be slowed down for an event that it has not sent.
+        let half_full = self.half_full.len();
+        for id in &ids {
+            self.emit(*id, &event, None, *volatile);
+        }
+        self.half_full.truncate(half_full);
+        ids.len()
+    }
+
+    /// Selects nobody if both lists are empty, whereas the table would select the whole namespace.
+    fn select_recipients(&self, ns: &Namespace, Recipients { rooms, sids }: &Recipients) -> BTreeSet<SocketId> {
+        let mut ids = BTreeSet::new();
+        if !rooms.is_empty() {
+            let names: Vec<String> = rooms.iter().flat_map(|room| stored_names(room)).collect();
+            ids.extend(self.tables.sockets.in_rooms(ns.as_str(), &names));
+        }
+        if !sids.is_empty() {
+            ids.extend(self.tables.sockets.with_sids(ns.as_str(), sids));
+        }
+        ids
+    }
+
+    fn disconnect_sid(&mut self, sid: &Sid, reconnect: bool) -> usize {
+        let ids = self.tables.sockets.ids_where(|socket| socket.is_accepted && socket.sid == *sid);
+        for id in &ids {
+            if reconnect {
+                self.cut_socket(*id);
+            } else {
+                self.disconnect(*id, false);
+            }
+        }
+        ids.len()
+    }
+}
+
+fn rooms_of(socket: &Socket) -> impl Iterator<Item = &str> {
+    listed_rooms(socket.rooms(), socket.sid.as_str())
+}
