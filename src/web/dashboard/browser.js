@@ -36,14 +36,27 @@ class Browser {
     $("confirm").close();
     $("query").value = isList ? name : "";
     setText($("said"), "");
-    if (kind === previous.kind && name === previous.name && ns === previous.ns) return this.refresh();
+    if (kind === previous.kind && name === previous.name && ns === previous.ns) return this.#refreshInView();
     render($("found"), [remark("Loading…")]);
-    const refreshed = this.refresh();
-    if (!$("search").contains(document.activeElement) || isList !== previous.isList) $("find-title").focus();
-    if (!isList || !location.hash) scrollTo(0, 0);
+    const refreshed = this.#refreshInView();
+    if (!document.activeElement.closest("#search, #kinds") || isList !== previous.isList)
+      $("find-title").focus({ preventScroll: true });
     await refreshed;
     if (document.activeElement === $("find-title"))
       [...document.links].find(({ hash }) => hash === history.state?.followed)?.focus();
+  }
+
+  /** The lists are below the overview, so their tabs scroll to them, once more when the rows have lengthened the page. */
+  async #refreshInView() {
+    const { route } = this;
+    const refreshed = this.refresh();
+    if (!route.isList || !location.hash) {
+      scrollTo(0, 0);
+      return refreshed;
+    }
+    $("find").scrollIntoView();
+    await refreshed;
+    if (route === this.route) $("find").scrollIntoView();
   }
 
   /** Changes the URL without adding a history entry. @param {string} url */
@@ -89,7 +102,9 @@ class Browser {
   async #readNamespaces() {
     if (Date.now() - this.#namespacesReadAt < REFRESH_INTERVAL) return;
     this.#namespacesReadAt = Date.now();
-    const { namespaces } = await source.read("/v1/namespaces");
+    // An app may have a namespace for each document. Older nodes take no limit.
+    const limit = latest.nodes.some(({ workers }) => workers) ? `?limit=${API_LIMIT_MAX}` : "";
+    const { namespaces } = await source.read(`/v1/namespaces${limit}`);
     this.#namespaces = namespaces.map(({ ns }) => ns);
     this.#drawFrame();
   }
@@ -108,8 +123,10 @@ class Browser {
     $("query").placeholder = hint;
     for (const tab of $("kinds").querySelectorAll("[data-kind]")) {
       tab.href = urlOf(tab.dataset.kind, "", ns);
-      tab.ariaCurrent = String([kind, LIST_OF[kind]].includes(tab.dataset.kind));
+      tab.hidden = $("find").hidden;
+      tab.ariaCurrent = String(Boolean(location.hash) && [kind, LIST_OF[kind]].includes(tab.dataset.kind));
     }
+    $("overview").ariaCurrent = String(!location.hash);
     const names = [...new Set(["/", ...this.#namespaces, ns])];
     render(
       $("namespace"),
@@ -128,6 +145,10 @@ document.addEventListener("click", ({ target }) => {
   const followed = /** @type {Element} */ (target).closest("a")?.hash;
   if (followed) history.replaceState({ followed }, "");
 });
+// The current tab changes no URL, but still scrolls to its list.
+$("kinds").onclick = ({ target }) => {
+  if (/** @type {HTMLAnchorElement} */ (target).hash === location.hash) browser.open();
+};
 $("search").onsubmit = (event) => event.preventDefault();
 $("query").oninput = () => browser.replace(urlOf(browser.route.kind, $("query").value, browser.route.ns));
 $("namespace").onchange = () => location.assign(urlOf(browser.route.kind, browser.route.name, $("namespace").value));

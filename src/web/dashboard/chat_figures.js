@@ -50,16 +50,18 @@ function chatFigures(cluster) {
   // Percentiles cannot be added up, so the slowest node stands for all.
   const slowest = (percentile) => formatLatency(Math.max(...active.map((each) => each[percentile])));
   const total = (number) => (number == null ? unknown : formatNumber(number));
+  // These figures leave out the traffic and the rooms of workers.
+  const scope = nodes.some(({ workers }) => workers) ? "chat " : "";
   return {
     rate: [
       total(isComplete ? traffic.reduce((sum, each) => sum + each.per_second, 0) : null),
-      `messages per second${partialSuffix(nodes)}`,
+      `${scope}messages per second${partialSuffix(nodes)}`,
     ],
     acks:
       active.length > 0
         ? [slowest("ack_p50_ms"), `ack latency; 99 % within ${slowest("ack_p99_ms")}`]
         : [unknown, "ack latency"],
-    rooms: [total(chat?.rooms), chat?.rooms === 1 ? "room" : "rooms"],
+    rooms: [total(chat?.rooms), scope + (chat?.rooms === 1 ? "room" : "rooms")],
     users: [total(chat?.users), chat?.users === 1 ? "user" : "users"],
     retention: chat?.retention ? retentionFigure(chat.retention) : [unknown, "retention"],
     backlog: chat?.webhook ? backlogFigure(chat.webhook) : [unknown, chat ? "no webhook" : "webhook backlog"],

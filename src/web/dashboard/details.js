@@ -8,6 +8,11 @@ async function roomDetails(route) {
   const table = new Table(route, "members");
   const room = await table.read(resourcePath("rooms", name) + path`ns=${ns}`, "users", "sids").catch(nullIfNotFound);
   if (!room) return [remark(`There is no such room in the ${ns} namespace. It may have been deleted.`)];
+  if (room.sockets !== undefined && room.members + room.entries === 0) {
+    table.noun = "sessions";
+    const sessions = sessionTable(table, room.sids, ns, { total: room.sockets, hasMore: Boolean(room.next) });
+    return [properties({ namespace: ns, sessions: room.sockets }), titledGroup("Sessions in this room", ...sessions)];
+  }
   const members = room.users.map(({ user, online }) => [link("user", user, ns), presence(online)]);
   const [messages, sessions] = await Promise.all([messagePage(route, roomLabel(room)), roomSessions(route, room)]);
   return [
@@ -77,11 +82,19 @@ async function userDetails(route) {
 /** @type {View} */
 async function sessionDetails(route) {
   const session = await source.read(resourcePath("sids", route.name)).catch(nullIfNotFound);
-  if (!session) return [remark("There is no such session. It may have ended or expired.")];
-  const { user, node, ns, attached, transport, generation, lost_at: lostAt } = session;
+  if (!session) {
+    const silent = latest?.nodes.filter(({ ready }) => ready === null).map(({ name }) => name) ?? [];
+    const elsewhere =
+      silent.length > 0 && latest.nodes.some(({ workers }) => workers)
+        ? ` Or it is on ${silent.join(" or ")}, which did not respond.`
+        : "";
+    return [remark(`There is no such session. It may have ended or expired.${elsewhere}`)];
+  }
+  const { sid, user, worker, node, ns, attached, transport, generation, lost_at: lostAt } = session;
   return [
     properties({
-      user: link("user", user, ns),
+      user: isOfWorker(session) ? undefined : link("user", user, ns),
+      worker: worker && element("bdi", "", worker),
       [attached ? "node" : "last node"]: link("node", node, ns),
       namespace: ns,
       state: sessionState(session),
@@ -89,7 +102,7 @@ async function sessionDetails(route) {
       transport: attached ? (transport ?? unknown) : undefined,
       resumed: count(generation - 1, "time"),
     }),
-    userActions(user),
+    isOfWorker(session) ? socketActions(sid) : userActions(user),
     titledGroup("Subscriptions", ...(await joinedRoomTable(new Table(route, "rooms"), session))),
   ];
 }
@@ -111,9 +124,22 @@ async function nodeDetails(route) {
     addresses,
     titledGroup(
       `Sessions in ${ns}`,
-      ...sessionTable(table, sids, ns, { hasMore: Boolean(next), empty: "No chat sessions in this namespace." }),
+      ...sessionTable(table, sids, ns, { hasMore: Boolean(next), empty: "No sessions in this namespace." }),
     ),
   ];
+}
+
+/** @param {string} sid */
+function socketActions(sid) {
+  const disconnect = action("Disconnect…", {
+    title: `Disconnect ${sid}?`,
+    text: "This ends the socket, as socket.disconnect() does. Its client will not reconnect automatically.",
+    run: async () => {
+      await source.change(resourcePath("sids", sid, "/disconnect"), {});
+      return `${sid} was disconnected.`;
+    },
+  });
+  return element("p", "actions", ...(mayModerate() ? [disconnect] : []));
 }
 
 /** @param {string} user */

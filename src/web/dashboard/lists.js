@@ -7,6 +7,10 @@ async function roomList(route) {
   const { name, ns } = route;
   const table = new Table(route, "rooms");
   const { rooms, next } = await table.read(path`/v1/rooms?ns=${ns}&prefix=${name.trim()}`, "rooms");
+  if (table.unreachable && rooms.every(({ members, entries }) => members + entries === 0)) {
+    const rows = rooms.map(({ room, sids }) => [link("room", room, ns), sids]);
+    return table.draw(["Room", "Sessions"], rows, { hasMore: Boolean(next), empty: name ? "No matches." : undefined });
+  }
   const rows = rooms.map((row) => [
     link("room", row.room, ns, roomLabel(row)),
     row.members,

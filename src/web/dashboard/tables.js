@@ -16,22 +16,25 @@ class Table {
     this.route = route;
     this.noun = noun;
     this.param = param;
+    /** The nodes whose sockets are missing from what was read. Only a namespace of workers has such a list. @type {string[] | undefined} */
+    this.unreachable = undefined;
     this.limit = Math.max(parseInt(route.params.get(param)) || 0, INITIAL_ROWS);
   }
 
   /**
-   * Follows the API's cursor until the first of `fields` fills the table. Returns the last response, with these fields of all pages.
+   * Follows the API's cursor until the first of `fields` fills the table, or the sockets of a worker's room do. Returns the last response, with these fields of all pages.
    * @param {string} url including a query
    * @param {string[]} fields
    */
   async read(url, ...fields) {
     const lists = Object.fromEntries(fields.map((field) => [field, []]));
-    const missing = () => this.limit - lists[fields[0]].length;
     let page;
+    const missing = () => this.limit - lists[page?.sockets === undefined ? fields[0] : "sids"].length;
     do {
       page = await source.read(
         url + path`&limit=${Math.min(missing(), API_LIMIT_MAX)}` + (page ? path`&after=${page.next}` : ""),
       );
+      if (page.unreachable) this.unreachable = [...new Set([...(this.unreachable ?? []), ...page.unreachable])];
       for (const field of fields) lists[field].push(...page[field]);
     } while (page.next && missing() > 0);
     return { ...page, ...lists };
@@ -42,7 +45,17 @@ class Table {
    * @param {any[][]} rows cells, of which the first is a link
    * @param {{ total?: number, hasMore?: boolean, empty?: string }} extent
    */
-  draw(headings, rows, { total, hasMore = total > rows.length, empty = `No ${this.noun}.` }) {
+  draw(headings, rows, extent) {
+    const table = this.#drawRows(headings, rows, extent);
+    if (!this.unreachable?.length) return table;
+    return [
+      element("p", "wait", `Sockets may be missing, because ${this.unreachable.join(", ")} did not respond.`),
+      ...table,
+    ];
+  }
+
+  /** @type {Table["draw"]} */
+  #drawRows(headings, rows, { total, hasMore = total > rows.length, empty = `No ${this.noun}.` }) {
     if (rows.length === 0 && !hasMore) return [remark(empty)];
     const head = element("tr", "", ...headings.map((heading) => element("th", "", heading)));
     const body = rows.map((cells) =>
@@ -78,7 +91,10 @@ const onlineCount = (online) => (latest?.leader ? (online ?? unknown) : unknown)
 /** @param {boolean} online */
 const presence = (online) => (!latest?.leader ? "unknown" : online ? element("span", "good", "online") : "offline");
 
-/** @typedef {{ sid: string, user: string, node: string, attached: boolean }} SessionRow */
+/** @typedef {{ sid: string, user: string, node: string, worker?: string, attached: boolean }} SessionRow */
+
+/** A socket of a worker has no user, so the API repeats its sid. @param {SessionRow} session */
+const isOfWorker = ({ sid, user }) => sid === user;
 
 /** A dead node's sessions stay attached until the cluster declares it down. @param {SessionRow} session */
 function sessionState({ node, attached }) {
@@ -96,11 +112,11 @@ function sessionState({ node, attached }) {
 function sessionTable(table, sessions, ns, extent) {
   const rows = sessions.map((each) => [
     link("session", each.sid, ns),
-    link("user", each.user, ns),
+    isOfWorker(each) ? element("bdi", "", each.worker ?? unknown) : link("user", each.user, ns),
     link("node", each.node, ns),
     sessionState(each),
   ]);
-  return table.draw(["Session", "User", "Node", "State"], rows, extent);
+  return table.draw(["Session", sessions.every(isOfWorker) ? "Worker" : "User", "Node", "State"], rows, extent);
 }
 
 /**
