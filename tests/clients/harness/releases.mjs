@@ -8,7 +8,8 @@ import { skipWithout } from "./installed.mjs";
 const ROOT = fileURLToPath(new URL("../../..", import.meta.url));
 const FOLDER = resolve(ROOT, process.env.MOIM_TEST_RELEASES || "target/releases");
 
-const listed = readFileSync(join(ROOT, "tests/releases.txt"), "utf8").match(/^[0-9a-f]{7}/gm);
+/// Names of the releases in tests/releases.txt, oldest first.
+export const listed = readFileSync(join(ROOT, "tests/releases.txt"), "utf8").match(/^[0-9a-f]{7}/gm);
 const files = existsSync(FOLDER) ? readdirSync(FOLDER) : [];
 const built = files.flatMap((file) => file.match(/^moim-(.+)\.xz$/)?.[1] ?? []);
 
