@@ -131,7 +131,6 @@ done
 PROGRAMS+='
 buildah        | buildah           | image
 debootstrap    | debootstrap       | image, archive, systemd
-redis-server   | redis-server      | comparison with Redis
 systemd-nspawn | systemd-container | systemd
 '
 # shellcheck disable=SC2119 # The argument is optional.

@@ -17,6 +17,7 @@ haproxy         | haproxy                                     | clients behind H
 nginx           | nginx                                       | clients behind nginx
 caddy           | caddy                                       | clients behind Caddy
 chromium        | chromium                                    | chat page, dashboard (Google Chrome also works)
+redis-server    | redis-server                                | the move from Redis
 postgres        | postgresql                                  | recipes for push and archive
 promtool        | promtool prometheus                         | alert rules
 docker-compose  | docker-compose                              | validation of compose.yaml

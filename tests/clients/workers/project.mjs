@@ -17,22 +17,24 @@ export function installPackage(parent) {
   return project;
 }
 
-/// Makes a project, and returns `start(name, code)`, which runs a program there. The argument is that of a body of `withWorkers`.
+/// Makes a project, and returns `start(name, code, env)`, which runs a program there. The argument is that of a body of `withWorkers`.
 export function openProject({ cluster, cleanup }) {
   const project = installPackage(cluster.folder);
-  return async (name, code) => {
+  return async (name, code, moreEnv) => {
     const [file, logFile] = [join(project, `${name}.mjs`), join(cluster.folder, `${name}.log`)];
     writeFileSync(file, code);
     const env = {
       MOIM_NODES: `127.0.0.1:${cluster.nodes[0].admin}`,
       MOIM_WORKER_NAME: name,
       PORT: String(await freePort()),
+      ...moreEnv,
     };
     const child = spawnGuarded(process.execPath, [file], { env, logFile });
     cleanup(() => child.kill("SIGKILL") && child.exit);
     const log = () => readFileSync(logFile, "utf8");
     return {
       name,
+      port: env.PORT,
       child,
       log,
       prints: (pattern) => eventually(`${name} prints ${pattern}`, () => pattern.test(log())),
