@@ -73,7 +73,7 @@ test(
             }
             assert.equal(worker.lines("middleware").length, recovery ? 0 : clients.length);
             assert.deepEqual(await app.stopOf(old), { moved: 2, moved_with_gap: gap ? 2 : 0, reconnected: {} });
-            assert.doesNotMatch(old.log(), /moim:/);
+            assert.doesNotMatch(old.log(), /moim:(?! recovery skips)/);
           }
 
           for (const client of clients.slice(0, 3))

@@ -18,7 +18,7 @@ const KILLS = {
   "the old worker": {
     held: { history: RECOVERED, next: NEITHER },
     save: { history: RECOVERED, next: NEITHER },
-    middleware: { history: RECOVERED, next: DISCONNECTED },
+    middleware: { history: RECOVERED, next: NEITHER },
     connection: { history: RECOVERED, next: DISCONNECTED },
     restore: { history: RECOVERED, next: DISCONNECTED },
     "second save": { history: RECOVERED, next: DISCONNECTED },

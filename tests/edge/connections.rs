@@ -16,7 +16,7 @@ use socketioxide::handler::ConnectHandler;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
-    sync::{mpsc, oneshot},
+    sync::mpsc,
     time::timeout,
 };
 use tokio_tungstenite::tungstenite::{Error as WebSocketError, Message, client::IntoClientRequest};

@@ -48,8 +48,9 @@ fn role_may_use_route(role: Role, method: &str, path: &str) -> bool {
         .contains(&path)
         || path.starts_with("/v1/cluster")
         || path.starts_with("/v1/nodes");
-    let is_chat =
-        ["/v1/rooms", "/v1/users", "/v1/sids", "/v1/direct", "/v1/emit", "/v1/import"].iter().any(|it| path.starts_with(it));
+    let is_chat = ["/v1/rooms", "/v1/users", "/v1/sids", "/v1/direct", "/v1/emit", "/v1/import"]
+        .iter()
+        .any(|it| path.starts_with(it));
     // Such a request gets status 404 or 405.
     let is_unknown = !ROUTES.iter().any(|route| route.path == path && route.method == method);
     match role {

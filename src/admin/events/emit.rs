@@ -14,7 +14,6 @@ use crate::{
     },
     chat::external::emit::{EmitRequest, EmitResponse},
     node::Node,
-    session::owner::Owner,
     workers::operator_request::OperatorRequest,
 };
 
@@ -30,8 +29,7 @@ pub async fn emit_event(
     State(node): State<Arc<Node>>,
     JsonBody(emit): JsonBody<EmitRequest>,
 ) -> Result<MutationResponse<EmitResponse>, AdminFailure> {
-    if node.workers.serves(emit.ns().as_str()) {
-        let mut routers = Routers::live(&node);
+    if let Some(mut routers) = Routers::of_namespace(&node, emit.ns()) {
         let sockets = routers.request::<usize>(&OperatorRequest::Emit(emit.for_workers()?)).await.iter().sum();
         return Ok(MutationResponse::new(EmitResponse { sockets, unreachable: routers.unreachable() }));
     }

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 
 use crate::{
     node::Node,
-    peer::{JsonText, json_request, live_peers},
+    peer::{JsonText, json_request},
     session::owner::Owner,
     workers::operator_request::{OperatorRequest, Page, SocketFilter, SocketReport},
 };
@@ -33,18 +33,15 @@ impl Routers {
 
     /// All nodes. Those that the log counts as down are unreachable from the start.
     pub fn all(node: &Arc<Node>) -> Self {
-        let mut routers = Self::live(node);
-        let members = node.store.read(|state| state.nodes()).into_iter().filter(|member| !member.removed);
-        let down = members.filter(|member| routers.responsive.iter().all(|(id, _)| *id != member.id));
-        routers.unreachable = down.map(|member| member.info.name).collect();
-        routers
-    }
-
-    /// This node, and the others that the log counts as live.
-    pub fn live(node: &Arc<Node>) -> Self {
-        let others = live_peers(&node.store).into_iter().map(|peer| (peer.id, peer.info.name));
-        let responsive = others.chain([(node.store.node(), node.config.name.clone())]).collect();
-        Self { node: node.clone(), responsive, unreachable: BTreeSet::new() }
+        let own = node.store.node();
+        let members = node.store.read(|state| state.nodes()).into_iter();
+        let (live, down): (Vec<_>, Vec<_>) = members.filter(|it| !it.removed && it.id != own).partition(|it| it.live);
+        let others = live.into_iter().map(|member| (member.id, member.info.name));
+        Self {
+            node: node.clone(),
+            responsive: others.chain([(own, node.config.name.clone())]).collect(),
+            unreachable: down.into_iter().map(|member| member.info.name).collect(),
+        }
     }
 
     /// Leaves out all nodes but the one with this name.

@@ -42,6 +42,7 @@ pub(super) async fn count_in_batches(
 pub struct RoomList {
     rooms: Vec<RoomRow>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "Option<Room>")]
     next: Option<String>,
     /// Nodes whose sockets are missing. Only in a namespace of workers.
     #[serde(skip_serializing_if = "Option::is_none")]

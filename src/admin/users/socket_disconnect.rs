@@ -33,15 +33,15 @@ pub async fn disconnect_socket(
             "this session belongs to a user of the chat; set \"reconnect\": true, or disconnect the user",
         ));
     }
-    let mut routers = Routers::live(&node);
+    let mut routers = Routers::all(&node);
     let disconnected: usize =
         routers.request::<usize>(&OperatorRequest::Disconnect { sid, reconnect }).await.iter().sum();
     let unreachable = routers.unreachable();
     match session {
         _ if disconnected > 0 => {}
         // The log reaches a client that is away, on an unreachable node or in the chat. A worker's user is its sid.
-        Some(session) if reconnect => _ = propose_removal(&node, Command::Lost(vec![session.epoch()])).await?,
-        Some(session) => _ = propose_removal(&node, Command::Disconnect { user: session.user }).await?,
+        Some(session) if reconnect => propose_removal(&node, Command::Lost(vec![session.epoch()])).await?,
+        Some(session) => propose_removal(&node, Command::Disconnect { user: session.user }).await?,
         None if unreachable.is_empty() => return Err(not_found()),
         None => {
             let nodes = unreachable.join(", ");

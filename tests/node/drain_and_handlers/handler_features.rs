@@ -169,10 +169,11 @@ async fn chat_can_be_disabled_for_a_namespace() {
 #[tokio::test(flavor = "multi_thread")]
 async fn stored_selection_of_a_dynamic_namespace_reaches_later_clients() {
     let (selections, mut stored) = mpsc::unbounded_channel();
-    let handlers = Handlers::default().without_chat("/t/{tenant}").on("/t/{tenant}", move |io: SocketIo, socket: SocketRef| {
-        selections.send([io.of("/t/later").expect("it is served"), socket.local()]).ok();
-        async {}
-    });
+    let handlers =
+        Handlers::default().without_chat("/t/{tenant}").on("/t/{tenant}", move |io: SocketIo, socket: SocketRef| {
+            selections.send([io.of("/t/later").expect("it is served"), socket.local()]).ok();
+            async {}
+        });
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
     connect_namespace(&mut ws, "/t/left", r#"{"user":"ada"}"#).await;
