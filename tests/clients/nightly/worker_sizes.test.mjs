@@ -66,7 +66,8 @@ test(
     cleanup(() => connections.forEach((raw) => raw.destroy()));
     for (const batch of range(SOCKETS / 2 / BATCH)) {
       const open = async (index) => {
-        const raw = await Raw.open(cluster.nodes[index % 3].client);
+        // Admission control refuses some handshakes of a crowd, and clients then try again.
+        const raw = await eventually("a node admits the client", () => Raw.open(cluster.nodes[index % 3].client));
         connections.push(raw);
         for (const ns of ["", "/other,"])
           raw.send(`40${ns}${JSON.stringify({ rooms: ["lobby", `user:${batch}-${index}`] })}`);
