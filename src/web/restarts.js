@@ -48,18 +48,20 @@ function drawDev(node) {
 }
 
 let isBusy = false;
-async function changeNode(how) {
+async function sendToDev(path, subject) {
   if (isBusy) return;
   isBusy = true;
-  setText($("dev-answer"), `${node} …`);
+  setText($("dev-answer"), `${subject} …`);
   try {
-    const answer = await fetch(`${base}dev/nodes/${encodeURIComponent(node)}/${how}`, { method: "POST" });
+    const answer = await fetch(`${base}dev/${path}`, { method: "POST" });
     setText($("dev-answer"), await answer.text());
   } catch {
     setText($("dev-answer"), "moim dev is not responding");
   }
   isBusy = false;
 }
+const changeNode = (how) => sendToDev(`nodes/${encodeURIComponent(node)}/${how}`, node);
+$("replace").onclick = () => sendToDev("replace", "starting new nodes");
 $("restart").onclick = () => changeNode("restart");
 $("kill").onclick = () => changeNode("kill");
 $("upgrade").onclick = () => changeNode("upgrade");

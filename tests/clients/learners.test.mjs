@@ -2,6 +2,7 @@
 // before a recovery.
 import { describe, test } from "node:test";
 import assert from "node:assert/strict";
+import { TAKE_VOTES } from "./fleet/fleet.mjs";
 import { adminOf, moim } from "./harness/cli.mjs";
 import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
@@ -67,6 +68,17 @@ describe("without clients", { concurrency: true }, () => {
       const report = await rollingRestart(cluster, "--watch", "0");
       assert.match(report, /^plan: restart 3 nodes$/m);
       assert.match(report, warning);
+    }),
+  );
+
+  test(
+    "a rolling restart accepts a voter that returns as a learner",
+    withCluster({}, async ({ cluster }) => {
+      const spare = await startLearner(cluster, "spare", TAKE_VOTES);
+      await cluster.ready(spare);
+      await rollingRestart(cluster, "--watch", "0");
+      const { nodes } = await cluster.admin(spare, "/v1/nodes");
+      assert.equal(nodes.find(({ name }) => name === spare.name).role, "voter");
     }),
   );
 

@@ -8,7 +8,7 @@ import { io } from "socket.io-client";
 import { CHROMIUM, startBrowser } from "./harness/browser.mjs";
 import { adminOf, moim } from "./harness/cli.mjs";
 import { BIN } from "./harness/cluster.mjs";
-import { freeDevPort } from "./harness/dev_cluster.mjs";
+import { freeDevPort, replaceDevNodes } from "./harness/dev_cluster.mjs";
 import { spawnGuarded } from "./harness/guard.mjs";
 import { http } from "./harness/http.mjs";
 import { eventually } from "./harness/wait.mjs";
@@ -141,6 +141,16 @@ test("the program of a start script gets SIGTERM, and does not outlive a killed 
   dev.child.kill("SIGKILL");
   await eventually("the program has ended", () => dev.pids().every(hasEnded));
   await eventually("the node has ended", () => hasEnded(nodePid));
+});
+
+test("the program follows a replacement of all nodes, and is deployed on the new ones", async (t) => {
+  const dev = new Dev(t);
+  await dev.start(dev.app);
+  await dev.says(/worker1 is ready/);
+  assert.equal((await replaceDevNodes(dev.port)).status, 200);
+  await dev.join("ada");
+  dev.edit("server.js", "says:", "shouts:");
+  await dev.says(/worker2 has replaced worker1\. 1 client moved, 0 reconnected/);
 });
 
 test("a script that has crashed starts again at the next change", async (t) => {

@@ -35,6 +35,8 @@ pub async fn record_cluster_timeline(node: &Arc<Node>) {
         let others = status.peers.iter().filter(|(id, _)| *id != status.node);
         node.update_other_nodes(others.map(|(id, _)| (*id, reports.get(id).map(|it| it.as_other_node(*id, node)))));
         let leader = health::recently_seen_leader(&status);
+        let voters = status.peers.iter().filter(|(id, _)| status.voters.contains(id));
+        let voters = voters.map(|(_, peer)| peer.name.clone()).collect();
         let seen = status
             .peers
             .into_iter()
@@ -49,6 +51,6 @@ pub async fn record_cluster_timeline(node: &Arc<Node>) {
                 }
             })
             .collect();
-        node.timeline.add_sample(seen);
+        node.timeline.add_sample_with_voters(seen, voters);
     }
 }

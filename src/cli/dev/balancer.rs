@@ -90,11 +90,19 @@ struct BalancerBackend {
     node: Mutex<Option<u64>>,
     is_ready: AtomicBool,
     websockets: AtomicUsize,
+    /// Ends the readiness checks.
+    removed: CancellationToken,
+}
+
+impl BalancerBackend {
+    fn new(address: SocketAddr, removed: CancellationToken) -> Self {
+        Self { address, node: Mutex::default(), is_ready: false.into(), websockets: 0.into(), removed }
+    }
 }
 
 #[derive(Clone)]
 struct DevLoadBalancer {
-    backends: Arc<[BalancerBackend]>,
+    backends: Arc<Mutex<Vec<Arc<BalancerBackend>>>>,
     program: Option<ProgramRoute>,
     round_robin: Arc<AtomicUsize>,
     /// Connections to the nodes, and WebSockets.
@@ -105,18 +113,13 @@ struct DevLoadBalancer {
 /// Serves `listener` until `shutdown`; then every connection is cut. Requests to `local_routes` are not proxied.
 pub async fn run_balancer(
     listener: TcpListener,
-    backends: Vec<SocketAddr>,
+    backends: watch::Receiver<Vec<SocketAddr>>,
     program: Option<ProgramRoute>,
     local_routes: Router,
     shutdown: CancellationToken,
 ) {
-    let balancer = DevLoadBalancer::new(backends, program, shutdown.clone());
-    for index in 0..balancer.backends.len() {
-        let (backends, shutdown) = (balancer.backends.clone(), shutdown.clone());
-        balancer
-            .tasks
-            .spawn(async move { shutdown.run_until_cancelled(poll_backend_readiness(&backends[index])).await });
-    }
+    let balancer = DevLoadBalancer::new(program, shutdown.clone());
+    balancer.tasks.spawn(shutdown.clone().run_until_cancelled_owned(balancer.clone().follow_backends(backends)));
     let tasks = balancer.tasks.clone();
     let app = local_routes.fallback_service(Router::new().fallback(forward_to_backend).with_state(balancer));
     let listener = listener.tap_io(|client| _ = client.set_nodelay(true));
@@ -126,7 +129,7 @@ pub async fn run_balancer(
     tasks.wait().await;
 }
 
-async fn poll_backend_readiness(backend: &BalancerBackend) {
+async fn poll_backend_readiness(backend: Arc<BalancerBackend>) {
     let address = backend.address.to_string();
     let mut tick = interval(READY_CHECK_INTERVAL);
     loop {
@@ -145,7 +148,7 @@ async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Re
         });
     }
     let mut response = match balancer.connect_to_backend(requested_node(request.uri())).await {
-        Some((index, node)) => balancer.forward_to_node(index, node, request).await.unwrap_or_else(|error| {
+        Some((backend, node)) => balancer.forward_to_node(backend, node, request).await.unwrap_or_else(|error| {
             (StatusCode::BAD_GATEWAY, format!("the node did not respond: {error}")).into_response()
         }),
         None => (StatusCode::SERVICE_UNAVAILABLE, "no node is ready yet").into_response(),
@@ -166,58 +169,73 @@ fn responding_node(handshake: &[u8]) -> Option<u64> {
 }
 
 impl DevLoadBalancer {
-    fn new(backends: Vec<SocketAddr>, program: Option<ProgramRoute>, shutdown: CancellationToken) -> Self {
-        let backend = |address| BalancerBackend {
-            address,
-            node: Mutex::default(),
-            is_ready: AtomicBool::new(false),
-            websockets: AtomicUsize::new(0),
-        };
-        let backends = backends.into_iter().map(backend).collect();
-        Self { backends, program, round_robin: Arc::default(), tasks: TaskTracker::new(), shutdown }
+    fn new(program: Option<ProgramRoute>, shutdown: CancellationToken) -> Self {
+        Self { backends: Arc::default(), program, round_robin: Arc::default(), tasks: TaskTracker::new(), shutdown }
     }
 
-    /// Connects to a ready backend that accepts: that of `node`, or else the one with the fewest WebSockets. Returns its
-    /// index too.
-    async fn connect_to_backend(&self, node: Option<u64>) -> Option<(usize, TcpStream)> {
-        let count = self.backends.len();
-        let first = self.round_robin.fetch_add(1, Ordering::Relaxed);
-        let mut order: Vec<usize> = (0..count).map(|i| (first + i) % count).collect();
+    async fn follow_backends(self, mut addresses: watch::Receiver<Vec<SocketAddr>>) {
+        loop {
+            self.set_backends(&addresses.borrow_and_update());
+            if addresses.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Adds and removes backends. Those that stay keep their state.
+    fn set_backends(&self, addresses: &[SocketAddr]) {
+        let mut backends = self.backends.lock();
+        for gone in backends.extract_if(.., |backend| !addresses.contains(&backend.address)) {
+            gone.removed.cancel();
+        }
+        for address in addresses {
+            if backends.iter().all(|backend| backend.address != *address) {
+                let backend = Arc::new(BalancerBackend::new(*address, self.shutdown.child_token()));
+                self.tasks
+                    .spawn(backend.removed.clone().run_until_cancelled_owned(poll_backend_readiness(backend.clone())));
+                backends.push(backend);
+            }
+        }
+    }
+
+    /// Connects to a ready backend that accepts: that of `node`, or else the one with the fewest WebSockets.
+    async fn connect_to_backend(&self, node: Option<u64>) -> Option<(Arc<BalancerBackend>, TcpStream)> {
+        let mut order = self.backends.lock().clone();
+        let first = self.round_robin.fetch_add(1, Ordering::Relaxed).checked_rem(order.len())?;
+        order.rotate_left(first);
         // The sort is stable, so ties stay round-robin.
-        order.sort_by_cached_key(|index| {
-            let backend = &self.backends[*index];
+        order.sort_by_cached_key(|backend| {
             (node.is_none() || *backend.node.lock() != node, backend.websockets.load(Ordering::Relaxed))
         });
-        for index in order {
-            let backend = &self.backends[index];
+        for backend in order {
             if !backend.is_ready.load(Ordering::Relaxed) {
                 continue;
             }
             match timeout(BACKEND_CONNECT_TIMEOUT, TcpStream::connect(backend.address)).await {
-                Ok(Ok(stream)) => return Some((index, stream)),
+                Ok(Ok(stream)) => return Some((backend, stream)),
                 _ => backend.is_ready.store(false, Ordering::Relaxed), // The next check may change it.
             }
         }
         None
     }
 
-    /// Proxies a request to the backend `index`, and learns the id of its node if the request is a handshake.
+    /// Proxies a request to a backend, and learns the id of its node if the request is a handshake.
     async fn forward_to_node(
         &self,
-        index: usize,
+        backend: Arc<BalancerBackend>,
         node: TcpStream,
         request: Request,
     ) -> Result<Response, axum::BoxError> {
         let uri = request.uri();
         let is_handshake = query_param(uri, "transport") == Some("polling") && query_param(uri, "sid").is_none();
-        let response = self.proxy_request(Some(index), node, request).await?;
+        let response = self.proxy_request(Some(backend.clone()), node, request).await?;
         if !is_handshake {
             return Ok(response);
         }
         let (head, body) = response.into_parts();
         let body = to_bytes(body, HANDSHAKE_BYTES_MAX).await?;
         if let Some(node) = responding_node(&body) {
-            *self.backends[index].node.lock() = Some(node);
+            *backend.node.lock() = Some(node);
         }
         Ok(Response::from_parts(head, body.into()))
     }
@@ -227,10 +245,10 @@ impl DevLoadBalancer {
         self.proxy_request(None, program, request).await.ok()
     }
 
-    /// `index` is the backend for which a WebSocket is counted. The program has none.
+    /// A WebSocket is counted for `backend`. The program has none.
     async fn proxy_request(
         &self,
-        index: Option<usize>,
+        backend: Option<Arc<BalancerBackend>>,
         node: TcpStream,
         mut request: Request,
     ) -> hyper::Result<Response> {
@@ -241,9 +259,8 @@ impl DevLoadBalancer {
         let mut response = sender.send_request(request).await?;
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let node = upgrade::on(&mut response);
-            let backends = self.backends.clone();
-            if let Some(index) = index {
-                backends[index].websockets.fetch_add(1, Ordering::Relaxed);
+            if let Some(backend) = &backend {
+                backend.websockets.fetch_add(1, Ordering::Relaxed);
             }
             let tunnel = async move {
                 if let (Ok(client), Ok(node)) = tokio::join!(client, node) {
@@ -254,8 +271,8 @@ impl DevLoadBalancer {
             let shutdown = self.shutdown.clone();
             self.tasks.spawn(async move {
                 shutdown.run_until_cancelled(tunnel).await;
-                if let Some(index) = index {
-                    backends[index].websockets.fetch_sub(1, Ordering::Relaxed);
+                if let Some(backend) = backend {
+                    backend.websockets.fetch_sub(1, Ordering::Relaxed);
                 }
             });
         }
@@ -316,7 +333,7 @@ mod tests {
             }
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             let address = listener.local_addr().expect("bound").to_string();
-            tasks.spawn(run_balancer(listener, backends, None, Router::new(), stop.clone()));
+            tasks.spawn(run_balancer(listener, watch::channel(backends).1, None, Router::new(), stop.clone()));
             Self { address, ready, tasks, stop }
         }
 
@@ -374,10 +391,12 @@ mod tests {
     #[tokio::test]
     async fn node_that_refuses_connections_is_skipped() {
         let gone = TcpListener::bind("127.0.0.1:0").await.expect("a free port").local_addr().expect("bound");
-        let balancer = DevLoadBalancer::new(vec![gone], None, CancellationToken::new());
-        balancer.backends[0].is_ready.store(true, Ordering::Relaxed);
+        let balancer = DevLoadBalancer::new(None, CancellationToken::new());
+        let backend = Arc::new(BalancerBackend::new(gone, CancellationToken::new()));
+        balancer.backends.lock().push(backend.clone());
+        backend.is_ready.store(true, Ordering::Relaxed);
         assert!(balancer.connect_to_backend(None).await.is_none());
-        assert!(!balancer.backends[0].is_ready.load(Ordering::Relaxed), "and not retried before the next check");
+        assert!(!backend.is_ready.load(Ordering::Relaxed), "and not retried before the next check");
 
         let fixture = BalancerFixture::new(&["a"], &[gone]).await;
         fixture.poll_until(|(status, _)| *status == 200).await;

@@ -4,7 +4,9 @@
 //! them. Everything ends with this process, however it ends. Only `--data` keeps the data.
 
 mod balancer;
+mod cluster;
 mod data_directory;
+mod generation;
 mod keyboard;
 mod node;
 mod page_buttons;
@@ -15,28 +17,32 @@ use std::{
     ffi::OsString,
     io, iter,
     path::{Path, PathBuf},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use clap::Args;
-use http::{Method, StatusCode};
+use futures_util::future::{OptionFuture, join};
 use tempfile::TempDir;
 use tokio::{
     net::TcpListener,
     signal::unix::{Signal, SignalKind, signal},
-    time::{sleep, timeout},
+    sync::mpsc,
+    time::sleep,
 };
-use tokio_util::{sync::CancellationToken, task::TaskTracker};
+use tokio_util::sync::CancellationToken;
 
 pub use self::registry::{RunningDevCluster, running_dev_clusters};
 use self::{
     balancer::ProgramRoute,
-    node::{DevNode, DevNodeStopTriggers},
+    cluster::{DevCluster, NodePlan, check_ports},
+    generation::{Generation, node_ports},
+    node::{DevNode, READY_POLL_INTERVAL, admin_addresses, is_node_ready},
     worker::{DeployOptions, DevWorker},
 };
 use super::{
-    AdminClient, AdminConnectionArgs, CliError, DevMode, RestartMethods, SettingsArgs, can_spare_voter,
-    http_request::fetch_http_response, pluralize, print_stdout, restart_all_nodes, shell_quote, upgrade_at_address,
+    AdminClient, AdminConnectionArgs, CliError, DevMode, RestartMethods, SettingsArgs, can_spare_voter, pluralize,
+    print_stdout, restart_all_nodes, shell_quote, upgrade_at_address,
 };
 use crate::{
     client::ClientPath,
@@ -48,10 +54,8 @@ use crate::{
     web::is_browser_blocked_port,
 };
 
-/// Largest number of nodes with which the three ranges of ports do not overlap.
 const NODES_MAX: u16 = 9;
 const NODES_DEFAULT: u16 = 3;
-const DEV_CLUSTER_READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[derive(Args)]
 #[command(after_help = "\
@@ -95,64 +99,50 @@ impl DevClusterCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let mut stop = StopSignals::new()?;
         let config = self.check_settings()?;
-        let size = match &self.data {
-            Some(data) => data_directory::cluster_size(data, self.nodes)?,
-            None => self.nodes.unwrap_or(NODES_DEFAULT),
+        let generation = match &self.data {
+            Some(data) => data_directory::current_generation(data, self.nodes)?,
+            None => Generation::first(self.nodes.unwrap_or(NODES_DEFAULT)),
         };
-        let dashboards = (1..=size).map(|n| self.port + 100 + n);
+        let dashboards = generation.numbers().map(|number| node_ports(self.port, number)[1]);
         for port in iter::once(self.port).chain(dashboards).filter(|port| is_browser_blocked_port(*port)) {
             print_stdout(&format!(
                 "Browsers refuse port {port}, so its page does not open there. Choose another --port.\n"
             ));
         }
         let listener = bind_loopback_port(self.port).await?;
-        for port in (1..=size).flat_map(|n| [n, 100 + n, 200 + n]).map(|offset| self.port + offset) {
-            bind_loopback_port(port).await?;
-        }
-        let _lock = self.data.as_deref().map(|data| data_directory::lock(data, size)).transpose()?;
+        check_ports(self.port, generation).await?;
+        let _lock = self.data.as_deref().map(|data| data_directory::lock(data, generation)).transpose()?;
         let folder = tempfile::Builder::new().prefix(registry::DEV_FOLDER_PREFIX).tempdir();
         let folder = folder
             .map_err(|error| CliError::failed(format!("cannot create a temporary directory: {error}; see TMPDIR")))?;
-        let program =
-            program_path().map_err(|error| CliError::failed(format!("cannot find the moim binary: {error}")))?;
-        let nodes = self.plan_nodes(size, folder.path(), &program);
-        let _registration = registry::register(folder.path(), &admin_addresses(&nodes))
-            .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", folder.path().display())))?;
+        let cluster = DevCluster::new(self.plan_nodes(&config, folder.path())?, generation)?;
         let mut worker = match &self.worker {
             Some(path) => tokio::select! {
-                worker = DevWorker::prepare(path, self.deploy, AdminClient::for_addresses(admin_addresses(&nodes))) => Some(worker?),
+                worker = DevWorker::prepare(path, self.deploy, cluster.clone()) => Some(worker?),
                 () = stop.recv() => return Ok(()),
             },
             None => None,
         };
 
-        let (shutdown, tasks) = (CancellationToken::new(), TaskTracker::new());
-        let started = Instant::now();
-        for node in nodes.clone() {
-            tasks.spawn(node.supervise(shutdown.clone()));
-        }
-        let backends = nodes.iter().map(|node| ([127, 0, 0, 1], node.client_port).into()).collect();
         let balancer = CancellationToken::new();
-        let buttons = page_buttons::dev_node_control_routes(nodes.clone(), self.port);
+        let buttons = page_buttons::dev_node_control_routes(cluster.clone(), self.port);
         let path = self.path.as_ref().unwrap_or(&config.path);
         let pages = worker.as_ref().map(|worker| ProgramRoute { state: worker.state(), except: ClientPath::new(path) });
+        let backends = cluster.client_addresses();
         let balancer_task = tokio::spawn(balancer::run_balancer(listener, backends, pages, buttons, balancer.clone()));
 
         let outcome = tokio::select! {
-            outcome = run_dev_until_stopped(&nodes, worker.as_mut(), started, self.port, folder.path()) => outcome,
+            outcome = run_dev_until_stopped(&cluster, worker.as_mut(), self.port, folder.path()) => outcome,
             () = stop.recv() => Ok(()),
         };
         if let Some(worker) = &worker {
             worker.print_totals();
         }
-        print_stdout(&format!("Stopping {}. Press Ctrl-C again to stop at once.\n", pluralize(size.into(), "node")));
-        shutdown.cancel();
-        if let Some(worker) = worker {
-            tasks.spawn(worker.stop());
-        }
-        tasks.close();
+        let nodes = pluralize(cluster.nodes().len() as u64, "node");
+        print_stdout(&format!("Stopping {nodes}. Press Ctrl-C again to stop at once.\n"));
+        let exits = join(cluster.stop(), OptionFuture::from(worker.map(DevWorker::stop)));
         tokio::select! {
-            () = tasks.wait() => {}
+            _ = exits => {}
             () = stop.recv() => {} // Children die with their handles.
         }
         balancer.cancel();
@@ -179,7 +169,7 @@ impl DevClusterCommand {
         Ok(config)
     }
 
-    fn plan_nodes(&self, size: u16, folder: &Path, program: &Path) -> Vec<DevNode> {
+    fn plan_nodes(&self, config: &FullConfig, folder: &Path) -> Result<NodePlan, CliError> {
         let mut shared_flags = vec![OsString::from(self.mode().flag())];
         if let Some(file) = &self.config {
             shared_flags.extend(["--config".into(), file.into()]);
@@ -187,31 +177,15 @@ impl DevClusterCommand {
         if let Some(path) = &self.path {
             shared_flags.extend(["--path".into(), url_path::show(path).into()]);
         }
-        let node = |n: u16| DevNode {
-            name: node_name(n),
-            client_port: self.port + n,
-            admin_port: self.port + 100 + n,
-            peer_port: self.port + 200 + n,
-            program: program.to_path_buf(),
+        Ok(NodePlan {
+            port: self.port,
+            program: program_path()
+                .map_err(|error| CliError::failed(format!("cannot find the moim binary: {error}")))?,
             folder: folder.to_path_buf(),
-            peer_ports: (1..=size).map(|n| self.port + 200 + n).collect(),
-            data: self.data.as_deref().unwrap_or(folder).join(node_name(n)),
-            shared_flags: shared_flags.clone(),
-            stop: DevNodeStopTriggers::default(),
-        };
-        (1..=size).map(node).collect()
-    }
-}
-
-fn node_name(n: u16) -> String {
-    format!("node{n}")
-}
-
-/// Says whether the data outlives this process.
-fn describe_data(nodes: &[DevNode]) -> String {
-    match nodes.first().and_then(|node| node.data.parent().filter(|parent| *parent != node.folder)) {
-        Some(kept) => format!("Data: kept in {}", kept.display()),
-        None => "Data: deleted on exit; --data DIR keeps it".to_owned(),
+            data: self.data.as_deref().unwrap_or(folder).to_path_buf(),
+            shared_flags,
+            has_history_grace: !config.history_grace.is_zero(),
+        })
     }
 }
 
@@ -252,48 +226,47 @@ async fn bind_loopback_port(port: u16) -> Result<TcpListener, CliError> {
     })
 }
 
-/// Prints instructions once all nodes are ready. Then waits until the user ends the cluster.
+/// Starts the nodes, and prints instructions once they are ready. Then handles keys until the user ends the cluster.
 async fn run_dev_until_stopped(
-    nodes: &[DevNode],
+    cluster: &Arc<DevCluster>,
     worker: Option<&mut DevWorker>,
-    started: Instant,
     port: u16,
     folder: &Path,
 ) -> Result<(), CliError> {
-    // The balancer refuses clients until its own check has found a ready node. With a worker, it sends `/readyz` to the program.
-    let balancer_port = worker.is_none().then_some(port);
-    let ready = async {
-        for port in nodes.iter().map(|node| node.client_port).chain(balancer_port) {
-            while !is_node_ready(port).await {
-                sleep(Duration::from_millis(20)).await;
-            }
+    let started = Instant::now();
+    cluster.start().await?;
+    let (enter, replace) = keyboard::watch_keys().map(|keys| (keys.enter, keys.replace)).unzip();
+    let replacements = async {
+        let Some(mut replace) = replace else { return };
+        while replace.recv().await.is_some() {
+            // The outcome is printed.
+            _ = cluster.replace_all_nodes().await;
         }
     };
-    if timeout(DEV_CLUSTER_READY_TIMEOUT, ready).await.is_err() {
-        let logs: Vec<String> = nodes.iter().map(|node| node.log_path().display().to_string()).collect();
-        return Err(CliError::failed(format!(
-            "the nodes are not ready after {} s; their logs are kept: {}",
-            DEV_CLUSTER_READY_TIMEOUT.as_secs(),
-            logs.join(", ")
-        )));
-    }
-    let enter = keyboard::watch_enter_key();
     if let Some(worker) = worker {
-        print_stdout(&dev_worker_instructions(nodes, worker, port, folder, enter.is_some()));
-        worker.supervise(enter).await;
+        print_stdout(&dev_worker_instructions(&cluster.nodes(), worker, port, folder, enter.is_some()));
+        join(worker.supervise(enter), replacements).await;
         return Ok(());
     }
-    print_stdout(&dev_cluster_instructions(nodes, started.elapsed(), port, folder, enter.is_some()).await);
-    if let Some(mut enter) = enter {
-        while enter.recv().await.is_some() {
-            match check_system_support() {
-                Ok(()) => upgrade_all_dev_nodes(nodes).await,
-                Err(_) if can_spare_voter(nodes.len()) => restart_all_dev_nodes(nodes).await,
-                Err(_) => print_stdout("A restart without downtime needs three nodes.\n"),
-            }
+    // The balancer refuses clients until its own check has found a ready node.
+    while !is_node_ready(port).await {
+        sleep(READY_POLL_INTERVAL).await;
+    }
+    print_stdout(&dev_cluster_instructions(cluster, started.elapsed(), port, folder, enter.is_some()).await);
+    join(OptionFuture::from(enter.map(|enter| upgrade_at_each_enter(cluster, enter))), replacements).await;
+    std::future::pending().await
+}
+
+async fn upgrade_at_each_enter(cluster: &DevCluster, mut enter: mpsc::Receiver<()>) {
+    while enter.recv().await.is_some() {
+        let _only_action = cluster.lock().await;
+        let nodes = cluster.nodes();
+        match check_system_support() {
+            Ok(()) => upgrade_all_dev_nodes(&nodes).await,
+            Err(_) if can_spare_voter(nodes.len()) => restart_all_dev_nodes(&nodes).await,
+            Err(_) => print_stdout("A restart without downtime needs three nodes.\n"),
         }
     }
-    std::future::pending().await
 }
 
 /// Upgrades node after node in place. Stops at the first that refuses, because the others would too.
@@ -316,16 +289,6 @@ async fn restart_all_dev_nodes(nodes: &[DevNode]) {
     }
 }
 
-async fn is_node_ready(port: u16) -> bool {
-    let response =
-        fetch_http_response(Method::GET, &format!("127.0.0.1:{port}"), "/readyz", Duration::from_secs(1)).await;
-    matches!(response, Ok((StatusCode::OK, _)))
-}
-
-fn admin_addresses(nodes: &[DevNode]) -> Vec<String> {
-    nodes.iter().map(|node| format!("127.0.0.1:{}", node.admin_port)).collect()
-}
-
 /// The path of this program. A Linux system without `/proc` does not know it, so the command line is the fallback.
 fn program_path() -> io::Result<PathBuf> {
     std::env::current_exe().or_else(|_| UpgradableProgram::of_this_process().map(UpgradableProgram::into_path))
@@ -338,6 +301,15 @@ fn program_name() -> String {
     typed.or_else(path).unwrap_or_else(|| "moim".to_owned())
 }
 
+/// The line about the key that replaces all nodes, if it works.
+fn replace_key_instructions(nodes: &[DevNode], has_keys: bool) -> &'static str {
+    if has_keys && can_spare_voter(nodes.len()) {
+        "Type r and press Enter to replace all nodes with new, empty ones, as in a blue-green deploy.\n"
+    } else {
+        ""
+    }
+}
+
 fn dev_worker_instructions(nodes: &[DevNode], worker: &DevWorker, port: u16, folder: &Path, has_enter: bool) -> String {
     let (sources, folder) = (worker.folder().display(), folder.display());
     let deploys = match worker.deploy_interval().as_ref().map(duration::show) {
@@ -348,13 +320,14 @@ fn dev_worker_instructions(nodes: &[DevNode], worker: &DevWorker, port: u16, fol
         None => format!("Then change a source file in {sources}.\nSaving it deploys the app."),
     };
     let enter = if has_enter { " Enter deploys it too." } else { "" };
+    let replace = replace_key_instructions(nodes, has_enter);
     let dashboard = nodes.first().map_or(0, |node| node.admin_port);
     format!(
         "\
 The nodes are ready. Open http://127.0.0.1:{port} in two tabs.
 
 {deploys}{enter}
-
+{replace}
 Dashboard: http://127.0.0.1:{dashboard}
 Node logs: {folder}/*.log. Ctrl-C stops everything.
 
@@ -363,12 +336,13 @@ Node logs: {folder}/*.log. Ctrl-C stops everything.
 }
 
 async fn dev_cluster_instructions(
-    nodes: &[DevNode],
+    cluster: &DevCluster,
     took: Duration,
     port: u16,
     folder: &Path,
     has_enter: bool,
 ) -> String {
+    let nodes = cluster.nodes();
     let (program, folder) = (program_name(), folder.display());
     let dashboard = nodes.first().map_or(0, |node| node.admin_port);
     let admin = match AdminConnectionArgs::default().finds_dev_cluster().await {
@@ -387,14 +361,18 @@ async fn dev_cluster_instructions(
     };
     let last = nodes.last().map_or("node1", |node| &node.name);
     let other_buttons = if can_upgrade { ", kill it, or upgrade it in place" } else { " or kill it" };
-    let data = describe_data(nodes);
+    let replace = replace_key_instructions(&nodes, has_enter);
+    let data = match cluster.kept_data() {
+        Some(kept) => format!("Data: kept in {}", kept.display()),
+        None => "Data: deleted on exit; --data DIR keeps it".to_owned(),
+    };
     // Scripts wait for "nodes are ready", so these words are the same for one node.
     format!(
         "\
 {} nodes are ready after {:.1} s. Open http://127.0.0.1:{port} in two tabs and chat.
 
 Each tab has buttons that restart its node{other_buttons}.
-{enter}Or use another terminal, and watch the page:
+{enter}{replace}Or use another terminal, and watch the page:
   {program} status{admin}
 {rolling}  kill -9 $(cat {folder}/{last}.pid)
 

@@ -13,6 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use http::{Method, StatusCode};
 use tokio::{
     process::{Child, Command},
     sync::Notify,
@@ -20,8 +21,10 @@ use tokio::{
 };
 use tokio_util::sync::CancellationToken;
 
-use crate::cli::print_stdout;
+use crate::cli::{CliError, http_request::fetch_http_response, print_stdout};
 
+pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
+const DEV_NODES_READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a node to stop: the default drain deadline of `moim dev` and a little more.
 const DEV_NODE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
 /// Delay after a crash, so that a node that always crashes does not become a busy loop. A clean exit has none.
@@ -41,10 +44,8 @@ pub struct DevNode {
     /// The temporary folder for logs and pid files.
     pub folder: PathBuf,
     pub data: PathBuf,
-    /// Peer ports of all nodes.
-    pub peer_ports: Vec<u16>,
-    /// The flags that all nodes get.
-    pub shared_flags: Vec<OsString>,
+    /// The flags besides the name, the directory and the ports.
+    pub flags: Vec<OsString>,
     pub stop: DevNodeStopTriggers,
 }
 
@@ -60,6 +61,10 @@ pub struct DevNodeStopTriggers {
 impl DevNode {
     pub fn log_path(&self) -> PathBuf {
         self.folder.join(format!("{}.log", self.name))
+    }
+
+    pub fn pid_path(&self) -> PathBuf {
+        self.folder.join(format!("{}.pid", self.name))
     }
 
     /// Keeps the node running until `shutdown`, then stops it.
@@ -107,7 +112,6 @@ impl DevNode {
     fn spawn(&self) -> io::Result<Child> {
         let log = File::options().create(true).append(true).open(self.log_path())?;
         let local = |port: u16| format!("127.0.0.1:{port}");
-        let join: Vec<String> = self.peer_ports.iter().map(|port| local(*port)).collect();
         let child = Command::new(&self.program)
             .arg("serve")
             .args(["--name", &self.name])
@@ -121,8 +125,7 @@ impl DevNode {
                 "--peer",
                 &local(self.peer_port),
             ])
-            .args(["--join", &join.join(","), "--expect", &self.peer_ports.len().to_string()])
-            .args(&self.shared_flags)
+            .args(&self.flags)
             .arg("--parent-stdin")
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
@@ -131,10 +134,38 @@ impl DevNode {
             .kill_on_drop(true)
             .spawn()?;
         if let Some(pid) = child.id() {
-            std::fs::write(self.folder.join(format!("{}.pid", self.name)), format!("{pid}\n"))?;
+            std::fs::write(self.pid_path(), format!("{pid}\n"))?;
         }
         Ok(child)
     }
+}
+
+pub fn admin_addresses(nodes: &[DevNode]) -> Vec<String> {
+    nodes.iter().map(|node| format!("127.0.0.1:{}", node.admin_port)).collect()
+}
+
+pub async fn is_node_ready(port: u16) -> bool {
+    let response =
+        fetch_http_response(Method::GET, &format!("127.0.0.1:{port}"), "/readyz", Duration::from_secs(1)).await;
+    matches!(response, Ok((StatusCode::OK, _)))
+}
+
+pub async fn wait_until_ready(nodes: &[DevNode]) -> Result<(), CliError> {
+    let ready = async {
+        for node in nodes {
+            while !is_node_ready(node.client_port).await {
+                sleep(READY_POLL_INTERVAL).await;
+            }
+        }
+    };
+    timeout(DEV_NODES_READY_TIMEOUT, ready).await.map_err(|_| {
+        let logs: Vec<String> = nodes.iter().map(|node| node.log_path().display().to_string()).collect();
+        CliError::failed(format!(
+            "the nodes are not ready after {} s; their logs are kept: {}",
+            DEV_NODES_READY_TIMEOUT.as_secs(),
+            logs.join(", ")
+        ))
+    })
 }
 
 /// Waits for the node to stop, and kills it if that takes too long.

@@ -1,4 +1,5 @@
-//! Buttons that the chat page shows under `moim dev`. They restart, kill or upgrade the node of a tab, and lead to the dashboard.
+//! Buttons that the chat page shows under `moim dev`. They restart, kill or upgrade the node of a tab, replace all nodes, and lead
+//! to the dashboard.
 
 use std::{sync::Arc, time::Duration};
 
@@ -9,12 +10,12 @@ use axum::{
     response::Redirect,
     routing::{get, post},
 };
-use tokio::{
-    sync::Mutex,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
-use super::{is_node_ready, node::DevNode};
+use super::{
+    cluster::DevCluster,
+    node::{DevNode, READY_POLL_INTERVAL, is_node_ready},
+};
 use crate::cli::upgrade_at_address;
 
 /// Timeout of a button's wait for the previously stopped node to become ready.
@@ -24,28 +25,28 @@ const STOPPED_NODE_UNREADY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone)]
 struct NodeControlButtons {
-    nodes: Arc<[DevNode]>,
-    /// Origins of the chat page.
-    origins: Arc<[String]>,
-    /// Lock that is held while a button's action runs.
-    action_lock: Arc<Mutex<()>>,
+    cluster: Arc<DevCluster>,
+    /// Port of the chat page.
+    port: u16,
 }
 
-/// `POST /dev/nodes/{name}/restart`, `/kill` and `/upgrade`, for pages that came from this `port`, and `GET /dev/dashboard`.
-pub fn dev_node_control_routes(nodes: Vec<DevNode>, port: u16) -> Router {
-    let origins = ["127.0.0.1", "localhost"].map(|host| format!("http://{host}:{port}"));
-    let buttons = NodeControlButtons { nodes: nodes.into(), origins: origins.into(), action_lock: Arc::default() };
+type ButtonResult = Result<String, (StatusCode, String)>;
+
+/// `POST /dev/nodes/{name}/restart`, `/kill` and `/upgrade`, and `POST /dev/replace`, for pages that came from this `port`, and
+/// `GET /dev/dashboard`.
+pub fn dev_node_control_routes(cluster: Arc<DevCluster>, port: u16) -> Router {
     Router::new()
         .route("/dev/nodes/{name}/{what}", post(handle_node_control_button))
+        .route("/dev/replace", post(handle_replace_button))
         .route("/dev/dashboard", get(redirect_to_dashboard))
-        .with_state(buttons)
+        .with_state(NodeControlButtons { cluster, port })
 }
 
 /// Redirects to the admin port of a node that is ready.
 async fn redirect_to_dashboard(
     State(buttons): State<NodeControlButtons>,
 ) -> Result<Redirect, (StatusCode, &'static str)> {
-    for node in &*buttons.nodes {
+    for node in buttons.cluster.nodes() {
         if is_node_ready(node.client_port).await {
             return Ok(Redirect::temporary(&format!("http://127.0.0.1:{}/", node.admin_port)));
         }
@@ -53,17 +54,22 @@ async fn redirect_to_dashboard(
     Err((StatusCode::SERVICE_UNAVAILABLE, "no node is ready; reload this page in a moment"))
 }
 
-/// Handles a button, one node at a time: if two of three were down, nobody could write. Returns the text for the page.
+async fn handle_replace_button(State(buttons): State<NodeControlButtons>, headers: HeaderMap) -> ButtonResult {
+    check_origin(&headers, buttons.port)?;
+    buttons.cluster.replace_all_nodes().await.map_err(|why| (StatusCode::CONFLICT, why))
+}
+
+/// Handles a button for one node. Returns the text for the page.
 async fn handle_node_control_button(
     State(buttons): State<NodeControlButtons>,
     Path((name, what)): Path<(String, String)>,
     headers: HeaderMap,
-) -> Result<String, (StatusCode, String)> {
+) -> ButtonResult {
     let error = |status, why: &str| Err((status, why.to_owned()));
-    if !buttons.is_from_chat_page(&headers) {
-        return error(StatusCode::FORBIDDEN, "only the chat page of this moim dev may send this request");
-    }
-    let Some(node) = buttons.nodes.iter().find(|node| node.name == name) else {
+    check_origin(&headers, buttons.port)?;
+    let _only_action = buttons.cluster.lock().await;
+    let nodes = buttons.cluster.nodes();
+    let Some(node) = nodes.iter().find(|node| node.name == name) else {
         return error(StatusCode::NOT_FOUND, "there is no such node");
     };
     let end = match what.as_str() {
@@ -72,9 +78,8 @@ async fn handle_node_control_button(
         "upgrade" => None,
         _ => return error(StatusCode::NOT_FOUND, "restart, kill or upgrade?"),
     };
-    let _guard = buttons.action_lock.lock().await;
     let all_ready = async {
-        for node in &*buttons.nodes {
+        for node in &nodes {
             wait_for_readiness(node, true).await;
         }
     };
@@ -93,18 +98,20 @@ async fn handle_node_control_button(
 
 async fn wait_for_readiness(node: &DevNode, ready: bool) {
     while is_node_ready(node.client_port).await != ready {
-        sleep(Duration::from_millis(20)).await;
+        sleep(READY_POLL_INTERVAL).await;
     }
 }
 
-impl NodeControlButtons {
-    /// Checks that the request comes from the chat page. A browser names the page's origin in every POST. Other sites
-    /// are refused, and also other host names that point at this machine.
-    fn is_from_chat_page(&self, headers: &HeaderMap) -> bool {
-        let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let (origin, host) = (text(header::ORIGIN), text(header::HOST));
-        self.origins.iter().any(|allowed| allowed == origin) && origin.strip_prefix("http://") == Some(host)
+/// Checks that the request comes from the chat page. A browser names the page's origin in every POST. Other sites are
+/// refused, and also other host names that point at this machine.
+fn check_origin(headers: &HeaderMap, port: u16) -> Result<(), (StatusCode, String)> {
+    let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let host = text(header::HOST);
+    let is_own_host = ["127.0.0.1", "localhost"].iter().any(|name| host == format!("{name}:{port}"));
+    if is_own_host && text(header::ORIGIN).strip_prefix("http://") == Some(host) {
+        return Ok(());
     }
+    Err((StatusCode::FORBIDDEN, "only the chat page of this moim dev may send this request".to_owned()))
 }
 
 #[cfg(test)]
@@ -113,12 +120,10 @@ mod tests {
 
     #[test]
     fn only_requests_from_the_chat_page_are_accepted() {
-        let origins = ["http://127.0.0.1:3000".to_owned(), "http://localhost:3000".to_owned()];
-        let buttons = NodeControlButtons { nodes: Arc::new([]), origins: origins.into(), action_lock: Arc::default() };
         let is_accepted = |origin: &'static str, host: &'static str| {
             let named = [(header::ORIGIN, origin), (header::HOST, host)];
             let named = named.into_iter().filter(|(_, value)| !value.is_empty());
-            buttons.is_from_chat_page(&named.map(|(name, value)| (name, value.parse().expect("a value"))).collect())
+            check_origin(&named.map(|(name, value)| (name, value.parse().expect("a value"))).collect(), 3000).is_ok()
         };
         assert!(is_accepted("http://127.0.0.1:3000", "127.0.0.1:3000"));
         assert!(is_accepted("http://localhost:3000", "localhost:3000"));

@@ -6,8 +6,8 @@
 use std::{
     env,
     fs::{self, DirEntry, File, TryLockError},
-    io::{self, Write},
-    os::unix::fs::MetadataExt,
+    io,
+    os::unix::fs::{FileExt, MetadataExt},
     path::{Path, PathBuf},
 };
 
@@ -34,12 +34,23 @@ impl RunningDevCluster {
     }
 }
 
-/// Registers the cluster in `folder` for as long as the returned file is open.
-pub fn register(folder: &Path, admin_addresses: &[String]) -> io::Result<File> {
-    let mut file = File::create(folder.join(ADDRESSES_FILE))?;
-    file.write_all(admin_addresses.join("\n").as_bytes())?;
-    file.lock()?;
-    Ok(file)
+/// Registers a cluster for as long as it exists.
+pub struct Registration(File);
+
+impl Registration {
+    pub fn new(folder: &Path, admin_addresses: &[String]) -> io::Result<Self> {
+        let registration = Self(File::create(folder.join(ADDRESSES_FILE))?);
+        registration.update(admin_addresses)?;
+        registration.0.lock()?;
+        Ok(registration)
+    }
+
+    /// Overwrites the addresses in place, because the lock belongs to the file. A reader never finds it empty.
+    pub fn update(&self, admin_addresses: &[String]) -> io::Result<()> {
+        let text = admin_addresses.join("\n");
+        self.0.write_all_at(text.as_bytes(), 0)?;
+        self.0.set_len(text.len() as u64)
+    }
 }
 
 /// The clusters of this user, in the order of their ports.

@@ -17,6 +17,7 @@ use std::{
     future::pending,
     net::SocketAddr,
     path::Path,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -28,9 +29,9 @@ use tokio::{
 };
 
 use self::{deploy_trigger::DeployTrigger, process_group::ProcessGroup, program::WorkerProgram};
-use super::{balancer::ProgramState, bind_loopback_port, node::describe_exit_status};
+use super::{balancer::ProgramState, bind_loopback_port, cluster::DevCluster, node::describe_exit_status};
 use crate::{
-    cli::{AdminClient, CliError, ClientCounts, print_stdout},
+    cli::{CliError, ClientCounts, print_stdout},
     config::value::duration,
     workers::status::{WorkerPhase, WorkerStop},
 };
@@ -64,7 +65,7 @@ fn parse_deploy_interval(text: &str) -> Result<Duration, String> {
 pub struct DevWorker {
     program: WorkerProgram,
     options: DeployOptions,
-    admin: AdminClient,
+    cluster: Arc<DevCluster>,
     current: Option<WorkerProcess>,
     /// The process that has had its SIGTERM. It is kept here, so that Ctrl-C in a deploy does not kill it at once.
     stopping: Option<WorkerProcess>,
@@ -92,13 +93,13 @@ struct WorkerProcess {
 
 impl DevWorker {
     /// Finds the program at `path`, and installs the packages that it lacks.
-    pub async fn prepare(path: &Path, options: DeployOptions, admin: AdminClient) -> Result<Self, CliError> {
+    pub async fn prepare(path: &Path, options: DeployOptions, cluster: Arc<DevCluster>) -> Result<Self, CliError> {
         let program = WorkerProgram::find(path).map_err(|why| CliError::Usage(format!("--worker: {why}")))?;
         dependencies::install_missing_packages(&program).await?;
         Ok(Self {
             program,
             options,
-            admin,
+            cluster,
             current: None,
             stopping: None,
             predecessor: None,
@@ -232,7 +233,7 @@ impl DevWorker {
         let mut last = None;
         let polling = async {
             loop {
-                if let Ok(cluster) = self.admin.cluster_status().await {
+                if let Ok(cluster) = self.cluster.admin().cluster_status().await {
                     let reports: Vec<_> = cluster.nodes.iter().flat_map(|node| &node.workers).collect();
                     let is_linked = reports.iter().flat_map(|report| &report.connected).any(|link| link.name == name);
                     // The name selects all workers of a program that forks.
@@ -254,13 +255,13 @@ impl DevWorker {
         let address = bind_loopback_port(0).await.ok().and_then(|listener| listener.local_addr().ok());
         let address = address.ok_or("found no free port")?;
         let mut command = self.program.command();
-        command.env("MOIM_NODES", self.admin.to_string()).env("MOIM_WORKER_NAME", name);
+        command.env("MOIM_NODES", self.cluster.admin().to_string()).env("MOIM_WORKER_NAME", name);
         // A token in this environment belongs to another cluster, and the switch to the program's unit tests.
         command.env("PORT", address.port().to_string()).env_remove("MOIM_TOKEN").env_remove("MOIM_ENABLED");
         let mut group = ProcessGroup::spawn(command).map_err(|error| describe_exit_status(&Err(error)))?;
         tokio::select! {
             ended = group.wait() => Err(describe_exit_status(&ended)),
-            () = wait_for_phase(&self.admin, name, Some(WorkerPhase::Ready)) => Ok(WorkerProcess { name: name.to_owned(), address, group }),
+            () = wait_for_phase(&self.cluster, name, Some(WorkerPhase::Ready)) => Ok(WorkerProcess { name: name.to_owned(), address, group }),
             () = sleep(WORKER_READY_TIMEOUT) => Err(format!(
                 "is not ready after {} s. It must call \"await moim(io)\", and listen on process.env.PORT within that time",
                 WORKER_READY_TIMEOUT.as_secs()
@@ -274,7 +275,7 @@ impl DevWorker {
         let exit = async {
             old.group.terminate().await;
             // A wrapper such as npx may exit while the program still moves its clients.
-            wait_for_phase(&self.admin, &old.name, None).await;
+            wait_for_phase(&self.cluster, &old.name, None).await;
         };
         if timeout(WORKER_STOP_TIMEOUT, exit).await.is_err() {
             print_stdout(&format!("{} did not exit after SIGTERM; killing it.\n", old.name));
@@ -284,9 +285,9 @@ impl DevWorker {
 }
 
 /// Waits until the worker has this phase on every ready node. `None` stands for no link.
-async fn wait_for_phase(admin: &AdminClient, name: &str, phase: Option<WorkerPhase>) {
+async fn wait_for_phase(cluster: &DevCluster, name: &str, phase: Option<WorkerPhase>) {
     loop {
-        let nodes = admin.cluster_status().await.unwrap_or_default().nodes;
+        let nodes = cluster.admin().cluster_status().await.unwrap_or_default().nodes;
         let reports = nodes.iter().filter(|node| node.ready == Some(true)).flat_map(|node| &node.workers);
         let mut links = reports.map(|report| report.connected.iter().find(|link| link.name == name)).peekable();
         if links.peek().is_some() && links.all(|link| link.map(|link| link.phase) == phase) {

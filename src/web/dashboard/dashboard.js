@@ -27,7 +27,7 @@ async function recall() {
   const known = answers.map((answer) => answer?.moments ?? []);
   const [longest] = known.sort((a, b) => (b[0]?.ago ?? 0) - (a[0]?.ago ?? 0));
   const now = Date.now();
-  for (const { ago, nodes } of longest) note(nodes, now - ago);
+  for (const moment of longest) note(withRoles(moment), now - moment.ago);
 }
 
 /** Stores the status, and refreshes the lists and details if they depend on what has changed. */

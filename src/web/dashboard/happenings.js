@@ -49,6 +49,11 @@ function describeStart({ incarnation, uptime, upgraded, starts = [] }, nth) {
   return { text, ago: Math.min(ago, processAge + 1000) };
 }
 
+/// The nodes of a moment in `/v1/cluster/history`, with their roles unless an earlier version has recorded it.
+const withRoles = ({ nodes, voters }) => (voters ? nodes.map((node) => ({ ...node, role: voters.includes(node.name) ? "voter" : "learner" })) : nodes);
+
+const ROLE_CHANGES = { "learner voter": "has received a vote", "voter learner": "has handed over its vote" };
+
 /// Finds the changes since the last answer.
 function compare(nodes, at) {
   const isFirst = !before.size;
@@ -56,6 +61,8 @@ function compare(nodes, at) {
     const last = before.get(node.name);
     before.set(node.name, node);
     if (isFirst) continue;
+    const roleChange = ROLE_CHANGES[`${last?.role} ${node.role}`];
+    if (roleChange) happen(node.name, "leads", roleChange, at);
     if (!last) happen(node.name, "back", "joined the cluster", at);
     else if (node.draining && !last.draining) happen(node.name, "drain", "is draining", at);
     else if (last.ready !== null && node.ready === null) happen(node.name, ...(last.draining || node.restarts ? ["drain", "restarts"] : ["gone", "is not responding"]), at);

@@ -36,6 +36,11 @@ class Source {
   nodes = [];
   token = sessionStorage.getItem("admin-token");
   #isSeeking = false;
+  #isMoving = false;
+  /// Addresses of the nodes that existed when the page was loaded. Its content security policy allows no others.
+  #allowed;
+  /// Address of a ready node that has joined since.
+  #newcomer;
 
   /// Takes the addresses of the nodes from an answer to `/v1/cluster`, and leaves a node that is about to stop: a request to a
   /// closed port would be an error in the browser's console.
@@ -44,9 +49,19 @@ class Source {
     const known = nodes.filter((node) => node.admin && isAlone(node));
     // The other nodes answer a page only if it came from an address that the cluster knows.
     if (!known.some(({ admin }) => admin === location.host)) return this.#useNumber(known);
-    this.nodes = known;
+    this.#allowed ??= known.map(({ admin }) => admin);
+    this.nodes = known.filter(({ admin }) => this.#allowed.includes(admin));
+    this.#newcomer = known.find((node) => isSteady(node) && !this.nodes.includes(node))?.admin;
     const here = known.find(({ admin }) => admin === this.address);
-    if (here && !isSteady(here)) this.address = known.find(isSteady)?.admin ?? this.address;
+    if (here && !isSteady(here)) this.address = this.nodes.find(isSteady)?.admin ?? this.address;
+    if (!this.nodes.some(isSteady)) this.#moveToNewcomer();
+  }
+
+  /// Loads the page from a new node, because all that it may ask are being replaced.
+  #moveToNewcomer() {
+    if (!this.#newcomer || this.#isMoving) return;
+    this.#isMoving = true;
+    location.replace(`${location.protocol}//${this.#newcomer}/${location.hash}`);
   }
 
   /// Switches to a node that has a leader, if there is one. A partitioned node reports all the others as down.
@@ -67,7 +82,7 @@ class Source {
 
   /// True if the page goes on when the node that it came from is away.
   get isSafe() {
-    return this.nodes.length > 1;
+    return this.nodes.length > 1 || Boolean(this.#newcomer);
   }
 
   /// Reads JSON. Asks the next node if one does not answer.
@@ -84,6 +99,7 @@ class Source {
         failure = error;
       }
     }
+    this.#moveToNewcomer();
     throw failure;
   }
 

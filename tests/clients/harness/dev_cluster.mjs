@@ -5,11 +5,13 @@ import { join } from "node:path";
 import { closeAll } from "./client.mjs";
 import { BIN } from "./cluster.mjs";
 import { spawnGuarded } from "./guard.mjs";
+import { http } from "./http.mjs";
 import { freePort } from "./ports.mjs";
-import { eventually } from "./wait.mjs";
+import { PATIENCE, eventually } from "./wait.mjs";
 
-/// A value for `--port` with which all ports of the three nodes are free.
-export const freeDevPort = () => freePort([0, 1, 2, 3, 101, 102, 103, 201, 202, 203]);
+/// A value for `--port` with which all ports of the three nodes are free, and those of their replacements up to `node9`.
+export const freeDevPort = () =>
+  freePort([0, ...[0, 100, 200].flatMap((range) => Array.from({ length: 9 }, (_, index) => range + index + 1))]);
 
 /// Starts a cluster that ends with the test `t`. `command` is the program, after any program that wraps it.
 /// Commands that get the returned `env` find this cluster.
@@ -35,5 +37,10 @@ export async function startDevCluster(t, [program, ...args] = [BIN], { flags = [
     url: `http://127.0.0.1:${port}`,
     adminPorts: [101, 102, 103].map((offset) => port + offset),
     env,
+    output,
   };
 }
+
+/// Replaces all nodes of the `moim dev` at this port, as the chat page's button does.
+export const replaceDevNodes = (port) =>
+  http(port, "/dev/replace", { method: "POST", headers: { origin: `http://127.0.0.1:${port}` }, timeout: PATIENCE });

@@ -85,8 +85,9 @@ class Terminal {
     return this.text.replace(PROMPT, "");
   }
 
-  pressEnter() {
-    this.#process.stdin.write("\n");
+  /// Presses Enter, after typing `text` if it is given.
+  pressEnter(text = "") {
+    this.#process.stdin.write(`${text}\n`);
   }
 
   /// Presses Ctrl-C, and waits until the command has ended.

@@ -1,0 +1,312 @@
+//! The nodes of `moim dev`, and their replacement by new ones, as in a blue-green deploy.
+//!
+//! ```text
+//! start the next generation ─▶ it is ready ─▶ stop the old one ─▶ all votes have moved ─▶ remove the old one
+//! ```
+//!
+//! The old nodes count as the current ones until all votes have moved. If a replacement fails or is interrupted before that,
+//! both generations run, and the next attempt continues it.
+
+use std::{
+    ffi::OsString,
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures_util::future::join_all;
+use http::Method;
+use serde::de::IgnoredAny;
+use tokio::{
+    sync::{Mutex, MutexGuard, watch},
+    task::JoinHandle,
+    time::{sleep, timeout},
+};
+use tokio_util::{sync::CancellationToken, task::TaskTracker};
+
+use super::{
+    bind_loopback_port, data_directory,
+    generation::{Generation, node_name, node_ports},
+    node::{DevNode, DevNodeStopTriggers, admin_addresses, wait_until_ready},
+    registry::Registration,
+};
+use crate::{
+    admin::status_types::NodeList,
+    cli::{AdminClient, CliError, admin_client::STATUS_POLL_INTERVAL, can_spare_voter, print_stdout},
+};
+
+/// Delay before the old nodes stop, in which the balancer, the worker and the dashboard notice that the new ones are ready.
+const DISCOVERY_DELAY: Duration = Duration::from_secs(1);
+/// Timeout for the new nodes to list each other as voters, once the old ones have exited.
+const VOTES_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Everything from which the nodes of any generation follow.
+pub struct NodePlan {
+    /// Port of the balancer.
+    pub port: u16,
+    pub program: PathBuf,
+    /// The temporary folder for logs and pid files.
+    pub folder: PathBuf,
+    /// The directory that contains the nodes' data directories.
+    pub data: PathBuf,
+    /// The flags that all nodes get.
+    pub shared_flags: Vec<OsString>,
+    /// True if the settings have the `history.grace` that a node needs to take a vote.
+    pub has_history_grace: bool,
+}
+
+pub struct DevCluster {
+    plan: NodePlan,
+    registration: Registration,
+    /// The nodes that run, oldest first.
+    nodes: parking_lot::Mutex<Vec<DevNode>>,
+    client_addresses: watch::Sender<Vec<SocketAddr>>,
+    /// Locked for each action on the nodes.
+    generations: Mutex<Generations>,
+    tasks: TaskTracker,
+    shutdown: CancellationToken,
+}
+
+pub struct Generations {
+    current: RunningGeneration,
+    /// The new nodes of a replacement that is not finished.
+    next: Option<RunningGeneration>,
+}
+
+struct RunningGeneration {
+    generation: Generation,
+    nodes: Vec<DevNode>,
+    stop: CancellationToken,
+    supervisors: Vec<JoinHandle<()>>,
+}
+
+impl NodePlan {
+    fn nodes(&self, generation: Generation) -> Vec<DevNode> {
+        let known = generation.previous().into_iter().chain([generation]).flat_map(Generation::numbers);
+        let join: Vec<_> = known.map(|number| format!("127.0.0.1:{}", node_ports(self.port, number)[2])).collect();
+        let mut flags = vec![OsString::from("--join"), join.join(",").into()];
+        if generation.previous().is_none() {
+            flags.extend(["--expect".into(), generation.size.to_string().into()]);
+        } else {
+            flags.push("--node-take-votes".into());
+            flags.extend((!self.has_history_grace).then(|| "--history-grace=1s".into()));
+        }
+        flags.extend(self.shared_flags.iter().cloned());
+        let node = |number| {
+            let [client_port, admin_port, peer_port] = node_ports(self.port, number);
+            DevNode {
+                name: node_name(number),
+                client_port,
+                admin_port,
+                peer_port,
+                program: self.program.clone(),
+                folder: self.folder.clone(),
+                data: self.data.join(node_name(number)),
+                flags: flags.clone(),
+                stop: DevNodeStopTriggers::default(),
+            }
+        };
+        generation.numbers().map(node).collect()
+    }
+}
+
+fn client_addresses(nodes: &[DevNode]) -> Vec<SocketAddr> {
+    nodes.iter().map(|node| (Ipv4Addr::LOCALHOST, node.client_port).into()).collect()
+}
+
+/// Checks that the ports of a generation are free.
+pub async fn check_ports(base: u16, generation: Generation) -> Result<(), CliError> {
+    for port in generation.numbers().flat_map(|number| node_ports(base, number)) {
+        bind_loopback_port(port).await?;
+    }
+    Ok(())
+}
+
+impl RunningGeneration {
+    fn new(plan: &NodePlan, generation: Generation) -> Self {
+        Self { generation, nodes: plan.nodes(generation), stop: CancellationToken::new(), supervisors: Vec::new() }
+    }
+
+    fn names(&self) -> String {
+        self.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ")
+    }
+
+    fn admin(&self) -> AdminClient {
+        AdminClient::for_addresses(admin_addresses(&self.nodes))
+    }
+
+    /// Stops all nodes at once, as SIGTERM does, and waits for their exits.
+    async fn stop(&mut self) {
+        self.stop.cancel();
+        join_all(self.supervisors.drain(..)).await;
+    }
+
+    fn contains(&self, name: &str) -> bool {
+        self.nodes.iter().any(|node| node.name == name)
+    }
+
+    async fn wait_for_all_votes(&self) {
+        let has_all_votes =
+            |list: NodeList| list.nodes.iter().all(|node| node.role != "voter" || self.contains(&node.name));
+        while !self.admin().get_json("/v1/nodes").await.is_ok_and(has_all_votes) {
+            sleep(STATUS_POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl DevCluster {
+    /// Prepares the nodes of a generation, and starts none.
+    pub fn new(plan: NodePlan, generation: Generation) -> Result<Arc<Self>, CliError> {
+        let current = RunningGeneration::new(&plan, generation);
+        let registration = Registration::new(&plan.folder, &admin_addresses(&current.nodes))
+            .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", plan.folder.display())))?;
+        Ok(Arc::new(Self {
+            plan,
+            registration,
+            nodes: current.nodes.clone().into(),
+            client_addresses: watch::Sender::new(client_addresses(&current.nodes)),
+            generations: Mutex::new(Generations { current, next: None }),
+            tasks: TaskTracker::new(),
+            shutdown: CancellationToken::new(),
+        }))
+    }
+
+    pub fn nodes(&self) -> Vec<DevNode> {
+        self.nodes.lock().clone()
+    }
+
+    pub fn client_addresses(&self) -> watch::Receiver<Vec<SocketAddr>> {
+        self.client_addresses.subscribe()
+    }
+
+    /// A client for the nodes that run now.
+    pub fn admin(&self) -> AdminClient {
+        AdminClient::for_addresses(admin_addresses(&self.nodes.lock()))
+    }
+
+    /// The directory of `--data`, if it was given.
+    pub fn kept_data(&self) -> Option<&Path> {
+        (self.plan.data != self.plan.folder).then_some(&self.plan.data)
+    }
+
+    /// Waits for other actions on the nodes, and excludes them. If two of three nodes were down, nobody could write.
+    pub async fn lock(&self) -> MutexGuard<'_, Generations> {
+        self.generations.lock().await
+    }
+
+    /// Starts the nodes, finishes a replacement that the last run has begun, and waits until they are ready.
+    pub async fn start(&self) -> Result<(), CliError> {
+        let mut generations = self.lock().await;
+        self.supervise(&mut generations.current);
+        let generation = generations.current.generation;
+        if data_directory::has_any_node(&self.plan.data, generation.next()) {
+            print_stdout("The last run has left a replacement of all nodes unfinished.\n");
+            return self.replace(&mut generations).await.map(drop);
+        }
+        wait_until_ready(&generations.current.nodes).await?;
+        self.remove_predecessors(&generations.current).await
+    }
+
+    /// Stops all nodes, and waits for their exits.
+    pub async fn stop(&self) {
+        self.shutdown.cancel();
+        self.tasks.close();
+        self.tasks.wait().await;
+    }
+
+    /// Replaces all nodes, and prints and returns the outcome. The replacement continues if the caller goes away.
+    pub async fn replace_all_nodes(self: &Arc<Self>) -> Result<String, String> {
+        let cluster = self.clone();
+        let replacement = async move {
+            let outcome = cluster.replace(&mut *cluster.lock().await).await.map_err(|failure| failure.to_string());
+            let (Ok(text) | Err(text)) = &outcome;
+            print_stdout(&format!("{text}\n"));
+            outcome
+        };
+        let task = self.tasks.spawn(self.shutdown.clone().run_until_cancelled_owned(replacement));
+        task.await.ok().flatten().unwrap_or_else(|| Err("moim dev is stopping".to_owned()))
+    }
+
+    async fn replace(&self, generations: &mut Generations) -> Result<String, CliError> {
+        let began = Instant::now();
+        let Generations { current: old, next } = generations;
+        if !can_spare_voter(old.nodes.len()) {
+            return Err(CliError::failed("Votes move only in a cluster of three or more nodes."));
+        }
+        let new = match next {
+            Some(new) => new,
+            None => next.insert(self.start_generation_after(old.generation).await?),
+        };
+        self.publish([&old.nodes[..], &new.nodes].concat())?;
+        print_stdout(&format!("Starting {} beside {}.\n", new.names(), old.names()));
+        wait_until_ready(&new.nodes).await?;
+        sleep(DISCOVERY_DELAY).await;
+
+        print_stdout(&format!("Stopping {}, which hand over their votes and clients.\n", old.names()));
+        old.stop().await;
+        let has_moved = timeout(VOTES_TIMEOUT, new.wait_for_all_votes()).await;
+        let saved = has_moved
+            .map_err(|_| CliError::failed(format!("not all votes have moved, so {} run again", old.names())))
+            .and_then(|()| data_directory::save_generation(&self.plan.data, new.generation));
+        if saved.is_err() {
+            self.supervise(old);
+        }
+        saved?;
+
+        let summary = format!(
+            "{} have replaced {} in {:.1} s. Dashboard and admin HTTP: http://{}",
+            new.names(),
+            old.names(),
+            began.elapsed().as_secs_f64(),
+            admin_addresses(&new.nodes)[0]
+        );
+        std::mem::swap(old, new);
+        *next = None;
+        self.publish(generations.current.nodes.clone())?;
+        self.remove_predecessors(&generations.current).await?;
+        Ok(summary)
+    }
+
+    async fn start_generation_after(&self, current: Generation) -> Result<RunningGeneration, CliError> {
+        check_ports(self.plan.port, current.next()).await?;
+        // Without this record, the next run would take the new directories for a larger cluster.
+        data_directory::save_generation(&self.plan.data, current)?;
+        let mut next = RunningGeneration::new(&self.plan, current.next());
+        self.supervise(&mut next);
+        Ok(next)
+    }
+
+    fn supervise(&self, generation: &mut RunningGeneration) {
+        generation.stop = self.shutdown.child_token();
+        for node in generation.nodes.clone() {
+            generation.supervisors.push(self.tasks.spawn(node.supervise(generation.stop.clone())));
+        }
+    }
+
+    /// Announces the running nodes to the balancer, the worker and other commands.
+    fn publish(&self, nodes: Vec<DevNode>) -> Result<(), CliError> {
+        let registered = self.registration.update(&admin_addresses(&nodes));
+        self.client_addresses.send_replace(client_addresses(&nodes));
+        *self.nodes.lock() = nodes;
+        registered.map_err(|error| CliError::failed(format!("cannot write to {}: {error}", self.plan.folder.display())))
+    }
+
+    /// Removes the nodes that `current` has replaced from the cluster, and deletes their data. Idempotent.
+    async fn remove_predecessors(&self, current: &RunningGeneration) -> Result<(), CliError> {
+        let mut admin = current.admin();
+        let nodes = current.generation.previous().map(|previous| self.plan.nodes(previous)).unwrap_or_default();
+        for node in nodes.iter().filter(|node| node.data.exists()) {
+            let path = format!("/v1/nodes/{}", node.name);
+            match admin.send_idempotent::<IgnoredAny>(Method::DELETE, &path, Default::default()).await {
+                // `Usage` is the 404 for a node that was removed already.
+                Ok(_) | Err(CliError::Usage(_)) => data_directory::delete_node(&node.data)?,
+                Err(failure) => return Err(CliError::failed(format!("cannot remove {}: {failure}", node.name))),
+            }
+            // The id may be given to another process.
+            _ = fs::remove_file(node.pid_path());
+        }
+        Ok(())
+    }
+}
