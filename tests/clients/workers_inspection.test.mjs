@@ -161,6 +161,8 @@ for (const recovery of [undefined, { skipMiddlewares: false }]) {
         );
         await eventually("it is gone", async () => (await http(first.admin, `/v1/sids/${bob.id}`)).status === 404);
         assert.equal((await post(`/v1/sids/${bob.id}/disconnect`)).status, 404);
+        assert.deepEqual((await post(`/v1/users/${dan.id}/disconnect`)).json, { ok: true, sessions: 1 });
+        await dan.hasHistory("new", "io server disconnect");
       });
 
       if (recovery) {
@@ -191,6 +193,12 @@ for (const recovery of [undefined, { skipMiddlewares: false }]) {
         for (const text of [listing, missing.text]) assert.match(text, new RegExp(`did not respond: ${silent.name}`));
         await silent.kill9();
         assert.deepEqual((await get("/v1/state")).unreachable, [silent.name]);
+        silent.start();
+        await cluster.ready(silent);
+        await silent.term();
+        await eventually("a node that has shut down has no sockets to miss", async () => {
+          return (await get("/v1/state")).unreachable.length === 0;
+        });
       });
     }),
   );

@@ -33,22 +33,32 @@ pub async fn disconnect_socket(
             "this session belongs to a user of the chat; set \"reconnect\": true, or disconnect the user",
         ));
     }
-    let mut routers = Routers::all(&node);
-    let disconnected: usize =
-        routers.request::<usize>(&OperatorRequest::Disconnect { sid, reconnect }).await.iter().sum();
-    let unreachable = routers.unreachable();
+    let disconnected = disconnect_worker_socket(&node, sid, reconnect).await;
     match session {
-        _ if disconnected > 0 => {}
+        _ if disconnected.as_ref().is_ok_and(|count| *count > 0) => {}
         // The log reaches a client that is away, on an unreachable node or in the chat. A worker's user is its sid.
         Some(session) if reconnect => propose_removal(&node, Command::Lost(vec![session.epoch()])).await?,
         Some(session) => propose_removal(&node, Command::Disconnect { user: session.user }).await?,
-        None if unreachable.is_empty() => return Err(not_found()),
-        None => {
-            let nodes = unreachable.join(", ");
-            return Err(AdminFailure::service_unavailable(format!(
-                "the socket may be on a node that did not respond: {nodes}"
-            )));
-        }
+        None => return Err(disconnected.err().unwrap_or_else(not_found)),
     }
     Ok(MutationResponse::new(EmptyResponseData {}).with_audit_detail(format!("reconnect: {reconnect}")))
+}
+
+/// Asks every node to disconnect this socket. Returns the number of sockets that were found.
+///
+/// # Errors
+/// If none was found, but a node has not responded.
+pub(super) async fn disconnect_worker_socket(
+    node: &Arc<Node>,
+    sid: Sid,
+    reconnect: bool,
+) -> Result<usize, AdminFailure> {
+    let mut routers = Routers::all(node);
+    let disconnected: usize =
+        routers.request::<usize>(&OperatorRequest::Disconnect { sid, reconnect }).await.iter().sum();
+    let unreachable = routers.unreachable().join(", ");
+    if disconnected > 0 || unreachable.is_empty() {
+        return Ok(disconnected);
+    }
+    Err(AdminFailure::service_unavailable(format!("the socket may be on a node that did not respond: {unreachable}")))
 }

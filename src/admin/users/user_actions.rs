@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use axum::extract::State;
-use moim_raft::command::{Command, Namespace, Reply, Room, SessionEpoch, Stamp, User};
+use moim_raft::command::{Command, Namespace, Reply, Room, SessionEpoch, Sid, Stamp, User};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use super::socket_disconnect::disconnect_worker_socket;
 use crate::{
     admin::{
         common::{
@@ -57,7 +58,18 @@ pub async fn disconnect_user(
 ) -> Result<MutationResponse<DisconnectUserResponse>, AdminFailure> {
     let user = parse_canonical_user(&node, &name)?;
     let epochs = sessions_of_user(&node, &user).await?;
-    let sessions = epochs.len();
+    let mut sessions = epochs.len();
+    // The user of a worker's socket is its sid. The log has a session for it only with recovery.
+    if sessions == 0
+        && node.workers.is_enabled()
+        && let Some(sid) = Sid::parse(&name)
+    {
+        sessions = match disconnect_worker_socket(&node, sid, body.reconnect).await {
+            // The name of a user of the chat may look like a sid.
+            Err(_) if node.config.has_chat() => 0,
+            disconnected => disconnected?,
+        };
+    }
     match body.reconnect {
         // The clients reconnect by themselves and resume their sessions.
         true => propose_removal(&node, Command::Lost(epochs)).await?,
