@@ -56,6 +56,14 @@ pub fn no_vote_reason(store: &Store) -> Option<String> {
     store.no_vote_reason()
 }
 
+pub fn member_nodes(store: &Store) -> Vec<Node> {
+    store.member_nodes()
+}
+
+pub fn is_leaving(store: &Store, node: NodeId) -> bool {
+    store.is_leaving(node)
+}
+
 pub fn forgotten_nodes(store: &Store) -> Vec<Node> {
     store.forgotten_nodes()
 }

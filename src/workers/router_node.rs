@@ -64,10 +64,8 @@ impl RouterNode for Sessions {
     }
 
     fn members(&self) -> Vec<NodeAddress> {
-        let peers = self.store.status().peers;
-        let nodes = self.store.read(|state| state.nodes()).into_iter();
-        nodes
-            .filter(|node| peers.iter().any(|(id, _)| *id == node.id))
+        moim_raft::internal::member_nodes(&self.store)
+            .into_iter()
             .map(|node| NodeAddress { id: node.id.to_string(), address: dialable_address(&node.info), live: node.live })
             .collect()
     }

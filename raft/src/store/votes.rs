@@ -5,7 +5,11 @@ use std::cmp::Reverse;
 use futures_util::{FutureExt, future::BoxFuture};
 
 use super::Store;
-use crate::{raft::Peer, state::Node};
+use crate::{
+    command::Availability,
+    raft::{NodeId, Peer},
+    state::Node,
+};
 
 impl Store {
     /// Names of the voters that are down, stalled or stopping, if the rest is no majority without this node; otherwise none.
@@ -36,6 +40,18 @@ impl Store {
     /// The reason why the cluster cannot afford to lose a voter yet, although this new node runs.
     pub(crate) fn no_vote_reason(&self) -> Option<String> {
         self.0.own_vote.unready_reason()
+    }
+
+    /// The records of the members. The state also has those of forgotten nodes.
+    pub(crate) fn member_nodes(&self) -> Vec<Node> {
+        let mut nodes = self.read(|state| state.nodes());
+        nodes.retain(|node| self.0.consensus.member_by_id(node.id).is_some());
+        nodes
+    }
+
+    /// True if a node has shut down since its last start, or is doing that.
+    pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
+        self.read(|state| state.availabilities().remove(&node)) == Some(Availability::Leaving)
     }
 
     /// The former members that may join again with their data, the one that has left last first.

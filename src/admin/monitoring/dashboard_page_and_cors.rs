@@ -24,8 +24,7 @@ pub async fn serve_dashboard(State(node): State<Arc<Node>>) -> HtmlResponse {
 
 /// Admin addresses of the cluster's nodes, as operators reach them.
 fn cluster_admin_addresses(node: &Node) -> Vec<String> {
-    let nodes = node.store.read(|state| state.nodes());
-    nodes.into_iter().filter(|node| !node.removed).map(|node| node.info.admin).collect()
+    moim_raft::internal::member_nodes(&node.store).into_iter().map(|node| node.info.admin).collect()
 }
 
 /// The origin of the page that sends this request, if the page comes from an admin address of this cluster.

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use futures_util::future::join_all;
-use moim_raft::{NodeId, command::Namespace};
+use moim_raft::{NodeId, command::Namespace, internal};
 use serde::de::DeserializeOwned;
 
 use crate::{
@@ -31,11 +31,12 @@ impl Routers {
         node.workers.serves(ns.as_str()).then(|| Self::all(node))
     }
 
-    /// All nodes. Those that the log counts as down are unreachable from the start.
+    /// All nodes. Those that the log counts as down are unreachable from the start, unless they have shut down.
     pub fn all(node: &Arc<Node>) -> Self {
         let own = node.store.node();
-        let members = node.store.read(|state| state.nodes()).into_iter();
-        let (live, down): (Vec<_>, Vec<_>) = members.filter(|it| !it.removed && it.id != own).partition(|it| it.live);
+        let members = internal::member_nodes(&node.store).into_iter();
+        let (live, mut down): (Vec<_>, Vec<_>) = members.filter(|it| it.id != own).partition(|it| it.live);
+        down.retain(|member| !internal::is_leaving(&node.store, member.id));
         let others = live.into_iter().map(|member| (member.id, member.info.name));
         Self {
             node: node.clone(),

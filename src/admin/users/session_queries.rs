@@ -68,9 +68,11 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
         read.params.parse_name("user", |text| User::new(text))?.map(|user| read.node.chat.canonical_user_in(&ns, user));
     let after = read.params.parse_value("after", "a session id", Sid::parse)?;
     let node = read.params.get("node");
+    let members = moim_raft::internal::member_nodes(&read.node.store);
     let found = read.read_page(after.clone(), limit, |state, after, limit| {
+        // A stopped learner may have the name of the node that has replaced it.
         let node = node.map(|name| {
-            state.nodes().into_iter().find(|node| !node.removed && node.info.name == name).map(|node| node.id)
+            members.iter().filter(|node| node.info.name == name).max_by_key(|node| node.live).map(|node| node.id)
         });
         let wanted = |session: &Session| {
             let here = node.is_none_or(|node| node == Some(session.node));

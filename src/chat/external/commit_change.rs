@@ -85,7 +85,7 @@ impl Chat {
 
     /// Names of the nodes whose version does not know a level yet.
     fn nodes_without_level(&self, level: Level) -> Vec<String> {
-        let mut nodes = self.store.read(|state| state.nodes());
+        let mut nodes = moim_raft::internal::member_nodes(&self.store);
         nodes.retain(|node| !node.info.levels.contains(level));
         nodes.into_iter().map(|node| node.info.name).collect()
     }
