@@ -42,7 +42,10 @@ test(
         await fleet.hasVoters(next);
         for (const node of old) assert.doesNotMatch(node.log(), /loses the quorum|drain\.deadline/);
         const learners = await fleet.members("learner");
-        assert.ok(namesOf(old).every((each) => learners.includes(each)), "the old voters stay members");
+        assert.ok(
+          namesOf(old).every((each) => learners.includes(each)),
+          "the old voters stay members",
+        );
       });
     }
 

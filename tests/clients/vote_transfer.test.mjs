@@ -73,7 +73,10 @@ describe("votes", () => {
         await fleet.terminate(old);
         const voters = await fleet.members("voter", canary);
         assert.equal(voters.length, 3);
-        assert.deepEqual(voters.filter((name) => !namesOf(old).includes(name)), namesOf(spares));
+        assert.deepEqual(
+          voters.filter((name) => !namesOf(old).includes(name)),
+          namesOf(spares),
+        );
         const warned = old.filter((node) => /WARN.*loses the quorum/.test(node.log()));
         if (count < 2) assert.ok(warned.length >= 2 - count, "the voters that end the quorum say so");
         else assert.deepEqual(namesOf(warned), []);
@@ -178,7 +181,9 @@ describe("votes", () => {
       await say(old[0], ["one", "two", "three"]);
       const [next] = await fleet.launch(3, { ...TAKE_VOTES, "history-size": 1 });
       await fleet.terminate(old);
-      await eventually("the fall is announced", async () => /history\.size/.test(await moim(["status", ...adminOf(next)])));
+      await eventually("the fall is announced", async () =>
+        /history\.size/.test(await moim(["status", ...adminOf(next)])),
+      );
       await cluster.ready(next);
       assert.deepEqual(await say(next, ["four"]), ["one", "two", "three", "four"]);
     }),
@@ -227,7 +232,8 @@ describe("votes", () => {
   }
 
   test("settings with which a group could lose data are refused", async () => {
-    const check = (...flags) => moim(["config", "check", "--auth=open", "--node-take-votes=true", ...flags], { code: 2 });
+    const check = (...flags) =>
+      moim(["config", "check", "--auth=open", "--node-take-votes=true", ...flags], { code: 2 });
     assert.match(await check("--history-grace=1d"), /needs --join/);
     assert.match(await check("--history-grace=1d", "--join=a:1,b:1,c:1", "--expect=3"), /remove --expect/);
     assert.match(await check("--join=a:1"), /needs history\.grace/);

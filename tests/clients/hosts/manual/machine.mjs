@@ -55,7 +55,18 @@ export class Machine {
 
   /// Arguments of nsenter that run a program on this machine.
   enter(...command) {
-    return [`--target=${this.init.pid}`, "--net", "--mount", "--uts", "env", "-i", "-C", this.home, `PATH=${PATH}`, ...command];
+    return [
+      `--target=${this.init.pid}`,
+      "--net",
+      "--mount",
+      "--uts",
+      "env",
+      "-i",
+      "-C",
+      this.home,
+      `PATH=${PATH}`,
+      ...command,
+    ];
   }
 
   /// Runs shell commands as root, up to the first that fails. Returns the exit code and all output.
