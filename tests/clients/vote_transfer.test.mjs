@@ -110,6 +110,25 @@ describe("votes", () => {
   );
 
   test(
+    "a new node with a stopped voter's name takes its vote, and the old disk can come back",
+    withFleet({}, async ({ cluster, fleet }) => {
+      const [old, ...others] = fleet.running;
+      await fleet.terminate([old]);
+      const namesake = Object.assign(await fleet.create(), { name: old.name });
+      namesake.start();
+      await cluster.ready(namesake);
+      await eventually("one node has the name", async () => (await fleet.members("learner")).length === 0);
+      await moim(["drain", old.name, ...adminOf(others[0])]);
+      await fleet.terminate([namesake]);
+
+      Object.assign(old, { join: [], addresses: { join: cluster.join.join(), ...TAKE_VOTES } });
+      await startAll(cluster, [old]);
+      await fleet.terminate([others[0]]);
+      await fleet.takesWrites(old);
+    }),
+  );
+
+  test(
     "stopping voters wait for new nodes that are not ready yet",
     withFleet({}, async ({ fleet }) => {
       const old = fleet.running;

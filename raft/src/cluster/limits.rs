@@ -11,7 +11,7 @@
 //!  2 s    LINK_STALL_AGE                the node reports its link as stalled
 //!  3 s    NO_QUORUM_TIMEOUT             such a node refuses proposals at once, instead of letting them wait
 //!         HEARTBEAT_PAUSE_THRESHOLD     a leader without a quorum pauses its heartbeats, so that others can elect one
-//!         DEAD_NODE_TIMEOUT             a silent learner is removed if a voter with its name is up
+//!         DEAD_NODE_TIMEOUT             a silent learner is removed or forgotten if a running node has its name
 //!  4 s    WRONG_CLOCK_CAMPAIGN_DELAY    a node with a wrong clock may stand for election
 //!  5 s    FOLLOWER_LOG_HOLD_TIMEOUT     the log is not kept for the node any more
 //! 10 s    LOST_CLUSTER_TIMEOUT          a cluster without a quorum yields to the one that was recovered from it; a stopping

@@ -140,6 +140,7 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
     }
     let name = &seen.name;
     if let Some(voter) = view.voter_with_same_name(id)
+        && seen.started
         && seen.availability.is_none()
         && view.members[&voter].silent_for < view.replace_after
     {
@@ -216,6 +217,10 @@ impl MembershipView {
 
     fn is_up(&self, id: NodeId) -> bool {
         self.members.get(&id).is_some_and(|seen| seen.up)
+    }
+
+    fn is_running(&self, id: NodeId) -> bool {
+        self.is_up(id) && self.members[&id].started
     }
 
     pub(super) fn member_name(&self, id: NodeId) -> &str {
@@ -335,11 +340,14 @@ impl MembershipView {
     }
 
     /// True for the leftover of a voter that was once started before its disk was mounted. It joined as a learner then, in
-    /// the folder beneath the disk. Now the voter is back on its disk, and that learner never returns.
+    /// the folder beneath the disk. Now the voter is back on its disk, and that learner never returns. Where votes move,
+    /// the learner may instead be the former voter.
     fn is_orphaned_learner(&self, learner: NodeId) -> bool {
         let is_gone = !self.is_up(learner) && self.members[&learner].silent_for >= DEAD_NODE_TIMEOUT;
         is_gone
-            && self.voter_with_same_name(learner).is_some_and(|voter| self.is_up(voter) && self.members[&voter].started)
+            && self
+                .voter_with_same_name(learner)
+                .is_some_and(|voter| self.is_running(voter) && !self.takes_votes(voter) && !self.takes_votes(learner))
     }
 
     fn next_promotion(&self) -> Option<MembershipStep> {

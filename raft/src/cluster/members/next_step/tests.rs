@@ -350,3 +350,14 @@ fn only_an_unreachable_learner_is_forgotten() {
     view.forgotten.insert(4);
     assert_eq!(plan_removal(&view, 4), Ok(Some(MembershipStep::Remove(4))));
 }
+
+#[test]
+fn former_voter_whose_name_a_spare_has_taken_is_forgotten_and_not_removed() {
+    let mut view = view_with_three_voters();
+    view.declare(3, Availability::Spare);
+    view.add_member(4, "n3");
+    view.set_down(4, DEAD_NODE_TIMEOUT);
+    assert_eq!(next_membership_step(&view), None);
+    view.members.get_mut(&4).unwrap().unreachable_for = DEAD_NODE_TIMEOUT;
+    assert_eq!(next_membership_step(&view), Some(MembershipStep::Forget(4)));
+}

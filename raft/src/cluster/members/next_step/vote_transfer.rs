@@ -4,12 +4,12 @@
 //! - A swap changes neither the number of voters nor the set of members, and nothing swaps back.
 //! - A leaving voter counts as up, because it keeps running until the swap is committed (see `local_view`).
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, time::Duration};
 
 use super::{MembershipStep, MembershipView};
 use crate::{
     cluster::{
-        limits::{CAUGHT_UP_LAG_MAX, TRANSFER_VOTERS_MIN},
+        limits::{CAUGHT_UP_LAG_MAX, DEAD_NODE_TIMEOUT, TRANSFER_VOTERS_MIN},
         majority,
     },
     command::Availability,
@@ -42,8 +42,7 @@ impl MembershipView {
     pub(super) fn is_spare(&self, id: NodeId) -> bool {
         let seen = &self.members[&id];
         seen.availability == Some(Availability::Spare)
-            && seen.up
-            && seen.started
+            && self.is_running(id)
             && seen.lag.is_some_and(|lag| lag < CAUGHT_UP_LAG_MAX)
             && !self.removed.contains(&id)
     }
@@ -56,11 +55,25 @@ impl MembershipView {
         voters.iter().filter(|id| self.is_up(**id)).count() >= majority(voters.len())
     }
 
-    /// Forgets a learner that has been unreachable for `replace_after`.
+    pub(super) fn takes_votes(&self, id: NodeId) -> bool {
+        matches!(self.members[&id].availability, Some(Availability::Spare | Availability::Unfit))
+    }
+
+    /// Forgets a learner that has been unreachable for `replace_after`. One whose name a running node has taken goes sooner,
+    /// so that commands find one node by that name.
     pub(super) fn plan_forgetting(&self) -> Option<MembershipStep> {
         if !self.may_forget {
             return None;
         }
-        self.learners().find(|id| self.members[id].unreachable_for >= self.replace_after).map(MembershipStep::Forget)
+        let is_due = |id: &NodeId| {
+            let delay = if self.has_running_namesake(*id) { DEAD_NODE_TIMEOUT } else { Duration::MAX };
+            self.members[id].unreachable_for >= delay.min(self.replace_after)
+        };
+        self.learners().find(is_due).map(MembershipStep::Forget)
+    }
+
+    fn has_running_namesake(&self, id: NodeId) -> bool {
+        let name = self.member_name(id);
+        self.members.keys().any(|other| *other != id && self.member_name(*other) == name && self.is_running(*other))
     }
 }
