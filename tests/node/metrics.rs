@@ -11,7 +11,7 @@ use crate::{
 
 /// Time for which clients stay disconnected.
 const CLIENT_RECONNECT_DELAY: Duration = Duration::from_millis(300);
-const EXPECTED_METRIC_TYPES: [(&str, &str); 30] = [
+const EXPECTED_METRIC_TYPES: [(&str, &str); 32] = [
     ("moim_messages_accepted_total", "counter"),
     ("moim_messages_delivered_total", "counter"),
     ("moim_connections_opened_total", "counter"),
