@@ -10,7 +10,10 @@ import { connectAll, holdsNamespaces } from "../workers/namespaces.mjs";
 
 const DOCUMENTS = 10_000;
 const SOCKETS = 30_000;
+/// Each connection of that test has a socket in each of these, because handshakes cost the most time and files.
+const NAMESPACES = range(6).map((index) => `/app${index}`);
 const BATCH = 250;
+const CONCURRENT_HANDSHAKES = 50;
 /// Largest growth of a node's peak memory while it serves all lists.
 const LISTING_MIB_MAX = 32;
 /// The clients take long to connect, and the raw ones do not respond to pings.
@@ -61,46 +64,49 @@ test(
   { timeout: 900_000 },
   withWorkers({ nodes: 3, settings }, async ({ app, cluster, cleanup }) => {
     await app.start("rooms", { isQuiet: true });
-    // Each connection has a socket in two namespaces, so that the test needs fewer files than a process may open.
+    const count = SOCKETS / NAMESPACES.length;
     const connections = [];
     cleanup(() => connections.forEach((raw) => raw.destroy()));
-    for (const batch of range(SOCKETS / 2 / BATCH)) {
+    for (const batch of range(count / CONCURRENT_HANDSHAKES)) {
       const open = async (index) => {
         // Admission control refuses some handshakes of a crowd, and clients then try again.
         const raw = await eventually("a node admits the client", () => Raw.open(cluster.nodes[index % 3].client));
         connections.push(raw);
-        for (const ns of ["", "/other,"])
-          raw.send(`40${ns}${JSON.stringify({ rooms: ["lobby", `user:${batch}-${index}`] })}`);
-        await eventually("two replies", () => raw.packets.filter((packet) => packet.startsWith("40")).length === 2);
+        for (const ns of NAMESPACES)
+          raw.send(`40${ns},${JSON.stringify({ rooms: ["lobby", `user:${batch}-${index}`] })}`);
+        await eventually(
+          "all replies",
+          () => raw.packets.filter((packet) => packet.startsWith("40")).length === NAMESPACES.length,
+        );
       };
-      await Promise.all(range(BATCH).map(open));
+      await Promise.all(range(CONCURRENT_HANDSHAKES).map(open));
     }
     const [node] = cluster.nodes;
-    const [count, before] = [SOCKETS / 2, cluster.nodes.map(peakMib)];
+    const before = cluster.nodes.map(peakMib);
     await eventually(
       "all have joined",
-      async () => (await cluster.admin(node, "/v1/rooms/lobby?ns=/other")).sockets === count,
+      async () => (await cluster.admin(node, "/v1/rooms/lobby?ns=/app5")).sockets === count,
     );
 
-    for (const ns of ["/", "/other"]) {
+    for (const ns of NAMESPACES) {
       const state = await timed(`state of ${ns}`, () => cluster.admin(node, `/v1/state?ns=${ns}`));
       const sizes = [state.sids, state.sockets, state.rooms, state.rooms.lobby].map((map) => Object.keys(map).length);
       assert.deepEqual([sizes, state.unreachable], [[count, count, count + 1, count], []]);
     }
-    await timed("one page of sids", () => cluster.admin(node, "/v1/sids"));
-    const sids = await timed("all pages of sids", () => cluster.list(node, "/v1/sids", "sids"));
+    await timed("one page of sids", () => cluster.admin(node, "/v1/sids?ns=/app0"));
+    const sids = await timed("all pages of sids", () => cluster.list(node, "/v1/sids?ns=/app0", "sids"));
     assert.deepEqual([sids.length, new Set(sids.map(({ sid }) => sid)).size], [count, count]);
     const { namespaces } = await timed("namespaces", () => cluster.admin(node, "/v1/namespaces"));
     assert.deepEqual(
       namespaces.map(({ rooms, sockets }) => [rooms, sockets]),
-      range(2).map(() => [count + 1, count]),
+      NAMESPACES.map(() => [count + 1, count]),
     );
     const growth = cluster.nodes.map((each, index) => peakMib(each) - before[index]);
     console.log(
       `peak memory: ${before.map(Math.round)} MiB, and ${growth.map((mib) => mib.toFixed(1))} MiB more after the lists`,
     );
     assert.ok(Math.max(...growth) < LISTING_MIB_MAX);
-    const body = { rooms: ["lobby"], event: "notice" };
+    const body = { ns: "/app0", rooms: ["lobby"], event: "notice" };
     const emitted = await timed("emit", () => http(node.admin, "/v1/emit", { method: "POST", body }));
     assert.deepEqual(emitted.json, { ok: true, sockets: count, unreachable: [] });
   }),
