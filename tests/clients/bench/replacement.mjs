@@ -1,7 +1,7 @@
 // Compares the replacement of all machines with a rolling restart of the same cluster. Fails if a message is lost, a client does not
 // recover, or a ratio exceeds its limit.
 //
-//   node bench/replacement.mjs [--history 1000000] [--clients 1000]
+//   node bench/replacement.mjs [--history 1000000] [--clients 1000] [DEPLOY…]
 //
 // Default clients chat behind HAProxy. Every deploy uses only SIGTERM and /readyz. MOIM_BIN names the moim to measure.
 import { parseArgs } from "node:util";
@@ -15,7 +15,7 @@ const READY_WAIT = { within: 600_000, every: 100 };
 const GAP_RATIO_MAX = 1.5;
 
 const options = { history: { type: "string", default: "1000000" }, clients: { type: "string", default: "1000" } };
-const { values } = parseArgs({ options });
+const { values, positionals } = parseArgs({ options, allowPositionals: true });
 
 const DEPLOYS = {
   async rolling_restart(fleet) {
@@ -41,18 +41,19 @@ const DEPLOYS = {
 };
 
 const load = { clients: Number(values.clients), history: Number(values.history), rate: MESSAGES_PER_SECOND };
+const [base, ...others] = Object.keys(DEPLOYS);
+const replacements = positionals.length > 0 ? positionals : others;
 const results = {};
 const faults = await withBalancedChat({ ...load, balancer: { check: HEALTH_CHECK } }, async (chat) => {
   const fleet = new Fleet(chat.cluster, chat.haproxy);
   // A new node's snapshot takes longer than this, and the leader must not forget the node meanwhile.
   chat.cluster.settings["node.replace-after"] = "5s";
   await chat.connect();
-  for (const [name, deploy] of Object.entries(DEPLOYS)) results[name] = await chat.measure(() => deploy(fleet));
+  for (const name of [base, ...replacements]) results[name] = await chat.measure(() => DEPLOYS[name](fleet));
   const admitted = chat.cluster.nodes.flatMap((node) => node.log().match(/cluster member node=\S+/g) ?? []);
   return { ...(await chat.faults()), admitted_twice: admitted.length - new Set(admitted).size };
 });
 console.table(results);
 console.log(faults);
-const [base, ...replacements] = Object.keys(DEPLOYS);
 const limits = replacements.map((name) => ["gap_p99_ms", name, base, GAP_RATIO_MAX]);
 process.exit(checkRatios(results, limits) && sum(Object.values(faults)) === 0 ? 0 : 1);
