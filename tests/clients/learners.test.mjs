@@ -1,6 +1,6 @@
 // The commands beside learners: they say how a learner gets a dead voter's vote, skip a stopped one, and ask a running one
 // before a recovery.
-import { describe, test } from "node:test";
+import test from "node:test";
 import assert from "node:assert/strict";
 import { TAKE_VOTES } from "./fleet/fleet.mjs";
 import { adminOf, moim } from "./harness/cli.mjs";
@@ -32,77 +32,75 @@ async function voterCounts(node) {
   return ["live_voters", "voters"].map((name) => Number(text.match(new RegExp(`^moim_raft_${name} (.*)`, "m"))[1]));
 }
 
-describe("without clients", { concurrency: true }, () => {
-  test(
-    "status prints the command that gives a dead voter's vote to a learner, and the metrics count the live voters",
-    withCluster({}, async ({ cluster }) => {
-      const [via, , dead] = cluster.nodes;
-      const learner = await promotableLearner(cluster, "extra");
-      assert.deepEqual(await voterCounts(learner), [3, 3]);
-      assert.doesNotMatch(await moim(["status", ...adminOf(via)]), /this voter is down/);
+test(
+  "status prints the command that gives a dead voter's vote to a learner, and the metrics count the live voters",
+  withCluster({}, async ({ cluster }) => {
+    const [via, , dead] = cluster.nodes;
+    const learner = await promotableLearner(cluster, "extra");
+    assert.deepEqual(await voterCounts(learner), [3, 3]);
+    assert.doesNotMatch(await moim(["status", ...adminOf(via)]), /this voter is down/);
 
-      await dead.kill9();
-      const [, command] = await eventually("status warns", async () =>
-        (await moim(["status", ...adminOf(via)])).match(/^node3: this voter is down.* run "moim (.*)"$/m),
-      );
-      assert.equal(command, "node replace node3 --by extra");
-      assert.deepEqual(await voterCounts(via), [2, 3]);
-      await eventually("the command works", () => moim([...command.split(" "), ...adminOf(via)]));
-      await eventually("three voters are live", async () => `${await voterCounts(via)}` === "3,3");
-    }),
-  );
+    await dead.kill9();
+    const [, command] = await eventually("status warns", async () =>
+      (await moim(["status", ...adminOf(via)])).match(/^node3: this voter is down.* run "moim (.*)"$/m),
+    );
+    assert.equal(command, "node replace node3 --by extra");
+    assert.deepEqual(await voterCounts(via), [2, 3]);
+    await eventually("the command works", () => moim([...command.split(" "), ...adminOf(via)]));
+    await eventually("three voters are live", async () => `${await voterCounts(via)}` === "3,3");
+  }),
+);
 
-  test(
-    "a stopped learner blocks no deploy",
-    withCluster({}, async ({ cluster }) => {
-      const [first, second] = cluster.nodes;
-      const learner = await startLearner(cluster, "extra");
-      await cluster.ready(learner);
-      await learner.kill9();
-      cluster.nodes.pop();
-      const warning = /warning: the learner extra is not running/;
-      assert.match(await moim(["status", "--check-all", ...adminOf(first)]), warning);
-      assert.match(await moim(["drain", first.name, ...adminOf(second)]), warning);
-      await moim(["undrain", first.name, ...adminOf(second)]);
-      assert.match(await moim(["upgrade", ...adminOf(second)]), warning);
-      const report = await rollingRestart(cluster, "--watch", "0");
-      assert.match(report, /^plan: restart 3 nodes$/m);
-      assert.match(report, warning);
-    }),
-  );
+test(
+  "a stopped learner blocks no deploy",
+  withCluster({}, async ({ cluster }) => {
+    const [first, second] = cluster.nodes;
+    const learner = await startLearner(cluster, "extra");
+    await cluster.ready(learner);
+    await learner.kill9();
+    cluster.nodes.pop();
+    const warning = /warning: the learner extra is not running/;
+    assert.match(await moim(["status", "--check-all", ...adminOf(first)]), warning);
+    assert.match(await moim(["drain", first.name, ...adminOf(second)]), warning);
+    await moim(["undrain", first.name, ...adminOf(second)]);
+    assert.match(await moim(["upgrade", ...adminOf(second)]), warning);
+    const report = await rollingRestart(cluster, "--watch", "0");
+    assert.match(report, /^plan: restart 3 nodes$/m);
+    assert.match(report, warning);
+  }),
+);
 
-  test(
-    "a rolling restart accepts a voter that returns as a learner",
-    withCluster({}, async ({ cluster }) => {
-      const spare = await startLearner(cluster, "spare", TAKE_VOTES);
-      await cluster.ready(spare);
-      await rollingRestart(cluster, "--watch", "0");
-      const { nodes } = await cluster.admin(spare, "/v1/nodes");
-      assert.equal(nodes.find(({ name }) => name === spare.name).role, "voter");
-    }),
-  );
+test(
+  "a rolling restart accepts a voter that returns as a learner",
+  withCluster({}, async ({ cluster }) => {
+    const spare = await startLearner(cluster, "spare", TAKE_VOTES);
+    await cluster.ready(spare);
+    await rollingRestart(cluster, "--watch", "0");
+    const { nodes } = await cluster.admin(spare, "/v1/nodes");
+    assert.equal(nodes.find(({ name }) => name === spare.name).role, "voter");
+  }),
+);
 
-  test(
-    "an outdated disk is not recovered while a node that it knew as a learner has a leader",
-    withCluster({ nodes: 1 }, async ({ cluster }) => {
-      const [founder] = cluster.nodes;
-      const names = ["heir", "outdated", "witness"];
-      const [heir, outdated] = await Promise.all(names.map((name) => promotableLearner(cluster, name)));
-      await outdated.kill9();
-      await moim(["node", "promote", heir.name, ...adminOf(heir)]);
-      await moim(["node", "remove", founder.name, ...adminOf(heir)]);
-      await founder.exit;
+test(
+  "an outdated disk is not recovered while a node that it knew as a learner has a leader",
+  withCluster({ nodes: 1 }, async ({ cluster }) => {
+    const [founder] = cluster.nodes;
+    const names = ["heir", "outdated", "witness"];
+    const [heir, outdated] = await Promise.all(names.map((name) => promotableLearner(cluster, name)));
+    await outdated.kill9();
+    await moim(["node", "promote", heir.name, ...adminOf(heir)]);
+    await moim(["node", "remove", founder.name, ...adminOf(heir)]);
+    await founder.exit;
 
-      const recover = ["node", "recover", "--data", outdated.data];
-      for (const flags of [[], ["--force"]])
-        assert.match(await moim([...recover, ...flags], { code: 3 }), /has had a leader .* the cluster is not lost/);
-      await heir.kill9();
-      await eventually("a learner without a leader prevents nothing", () => moim([...recover, "--force"]), {
-        every: 1000,
-      });
-    }),
-  );
-});
+    const recover = ["node", "recover", "--data", outdated.data];
+    for (const flags of [[], ["--force"]])
+      assert.match(await moim([...recover, ...flags], { code: 3 }), /has had a leader .* the cluster is not lost/);
+    await heir.kill9();
+    await eventually("a learner without a leader prevents nothing", () => moim([...recover, "--force"]), {
+      every: 1000,
+    });
+  }),
+);
 
 test(
   "a replaced voter moves its clients first, and the last one of an older version is named as holding the level",
