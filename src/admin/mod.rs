@@ -32,6 +32,7 @@ mod routes;
 mod storage;
 mod users;
 
+pub(crate) use self::common::forgotten_nodes::ForgottenNode;
 #[doc(hidden)]
 pub use self::{
     api_description::route::Route,

@@ -15,9 +15,7 @@ use serde::Serialize;
 use super::{
     chat_summary::ChatSummary,
     deploy_summary::DeploySummary,
-    status_types::{
-        ClusterStatus, DivergedStatus, DrainHolder, ForgottenNode, LastBackupStatus, NodeStart, NodeStatus, StallStatus,
-    },
+    status_types::{ClusterStatus, DivergedStatus, DrainHolder, LastBackupStatus, NodeStart, NodeStatus, StallStatus},
     voter_warnings::add_voter_warnings,
     worker_metrics::encode_worker_metrics,
     worker_warnings::add_worker_warnings,
@@ -26,6 +24,7 @@ use crate::{
     admin::{
         common::{
             caller::AdminCaller,
+            forgotten_nodes::ForgottenNode,
             request_response::{AdminFailure, AdminReadRequest, AdminReadResponse, QueryParams},
             requirement::Requirement,
         },
@@ -49,11 +48,20 @@ const LINK_WARNING_UPTIME_SECONDS: u64 = 5;
 /// Number of starts that are listed for each node.
 const LISTED_STARTS_MAX: usize = 10;
 
+#[derive(Serialize, JsonSchema)]
+pub struct ClusterReport {
+    #[serde(flatten)]
+    cluster: ClusterStatus,
+    /// The last 10 learners that were forgotten, newest first. Omitted if there are none.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    forgotten: Vec<ForgottenNode>,
+}
+
 /// `GET /v1/cluster`
 pub async fn cluster_status(
     Extension(caller): Extension<AdminCaller>,
     read: AdminReadRequest,
-) -> AdminReadResponse<ClusterStatus> {
+) -> AdminReadResponse<ClusterReport> {
     let not_member = Requirement::Membership.unmet_reason(&read.node);
     let status = read.node.store.status();
     let this_node = internal::own_peer(&read.node.store).clone();
@@ -79,7 +87,7 @@ pub async fn cluster_status(
         }
         add_voter_warnings(&mut cluster.nodes);
         add_worker_warnings(&mut cluster.nodes);
-        ClusterStatus { deploy, chat, last_backup, not_member, forgotten, ..cluster }
+        ClusterReport { cluster: ClusterStatus { deploy, chat, last_backup, not_member, ..cluster }, forgotten }
     })
 }
 

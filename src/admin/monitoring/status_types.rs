@@ -4,7 +4,6 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use moim_raft::{Store, internal};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -51,37 +50,10 @@ pub struct ClusterStatus {
     /// Omitted for a member.
     pub not_member: Option<String>,
     pub nodes: Vec<NodeStatus>,
-    /// The last 10 learners that were forgotten, newest first. Omitted if there are none.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub forgotten: Vec<ForgottenNode>,
     /// Index of the enclosing response. Not serialized, because that response has the field itself.
     #[serde(skip_serializing)]
     #[schemars(skip)]
     pub applied: u64,
-}
-
-/// A former learner that was silent for `node.replace-after`. It may return with its data directory.
-#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
-pub struct ForgottenNode {
-    pub id: String,
-    pub name: String,
-}
-
-impl ForgottenNode {
-    /// Number of nodes in a list. A cluster whose machines are replaced forgets more with each deploy.
-    pub const LISTED_MAX: usize = 10;
-
-    pub fn list(store: &Store) -> Vec<Self> {
-        let nodes = internal::forgotten_nodes(store).into_iter().take(Self::LISTED_MAX);
-        nodes.map(|node| Self { id: node.id.to_string(), name: node.info.name }).collect()
-    }
-
-    /// The names in a list, for a sentence. `None` if it is empty.
-    pub fn names(list: &[Self]) -> Option<String> {
-        let names: Vec<_> = list.iter().map(|node| node.name.as_str()).collect();
-        let rest = if list.len() == Self::LISTED_MAX { " and any earlier ones" } else { "" };
-        (!list.is_empty()).then(|| names.join(", ") + rest)
-    }
 }
 
 impl ClusterStatus {

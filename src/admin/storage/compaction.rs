@@ -11,10 +11,10 @@ use tokio::time::{Instant, sleep};
 use crate::{
     admin::{
         common::{
+            forgotten_nodes::ForgottenNode,
             mutation_helpers::{MutationResponse, propose_and_await_play},
             request_response::{AdminFailure, AdminReadRequest, AdminReadResponse},
         },
-        monitoring::status_types::ForgottenNode,
         peers::node_reports::fetch_node_reports,
     },
     node::Node,

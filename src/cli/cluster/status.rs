@@ -11,11 +11,12 @@ use std::{
 };
 
 use clap::Args;
+use serde::Deserialize;
 use serde_json::Value;
 use tokio::time::sleep;
 
 use crate::{
-    admin::status_types::ForgottenNode,
+    admin::ForgottenNode,
     cli::{
         CliError,
         admin_client::{
@@ -88,12 +89,18 @@ impl StatusCommand {
         if self.json {
             print_stdout(&format!("{response:#}\n"));
         }
+        let forgotten: Vec<ForgottenNode> = Vec::deserialize(&response["forgotten"]).unwrap_or_default();
         let cluster: ClusterStatus = serde_json::from_value(response).map_err(CliError::failed)?;
         let no_quorum = no_quorum_reason(&cluster);
         match (self.json, self.check, no_quorum) {
             (true, ..) | (false, true, None) => {}
             (false, true, Some(why)) => return Err(CliError::failed(why.trim_end())),
-            (false, false, _) => print_cluster_status(&cluster),
+            (false, false, _) => {
+                print_cluster_status(&cluster);
+                if let Some(names) = ForgottenNode::names(&forgotten) {
+                    print_stdout(&format!("forgotten learners, which may return: {names}\n"));
+                }
+            }
         }
         // The table already shows the reason.
         if no_quorum.is_some() { Err(CliError::Reported(1)) } else { Ok(()) }
@@ -184,9 +191,6 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
         text += &format!("warning: {warning}\n");
     }
     text.extend(level_holders::describe_level_holders(cluster));
-    if let Some(names) = ForgottenNode::names(&cluster.forgotten) {
-        text += &format!("forgotten learners, which may return: {names}\n");
-    }
     if let Some(backup) = &cluster.last_backup {
         text += &format!("last backup {} ago\n", format_duration(backup.ago / 1000));
     }

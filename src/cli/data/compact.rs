@@ -7,7 +7,7 @@ use http::Method;
 use serde::Deserialize;
 use tokio::time::sleep;
 
-use crate::admin::status_types::ForgottenNode;
+use crate::admin::ForgottenNode;
 use crate::cli::{
     CliError,
     admin_client::{AdminClient, AdminConnectionArgs},
