@@ -157,7 +157,12 @@ impl Deploy {
         };
         let began = Instant::now();
         loop {
-            let last = match self.poller.poll().await.map(|cluster| cluster.node_by_id(&before.id)) {
+            let status = self.poller.poll().await;
+            // The node releases the drain token a moment after it is ready, and the next drain needs it.
+            let has_token =
+                status.as_ref().is_ok_and(|it| it.drain.as_ref().is_some_and(|held| held.node == before.name));
+            let last = match status.map(|cluster| cluster.node_by_id(&before.id)) {
+                Ok(Some(node)) if is_back(node) && has_token => "it still holds the drain token".to_owned(),
                 Ok(Some(node)) if is_back(node) => return Ok(()),
                 Ok(Some(node)) if node.ready.is_some() && node.incarnation == before.incarnation => {
                     "its old process is still running: check that --restart restarts this node".to_owned()
