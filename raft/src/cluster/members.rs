@@ -450,7 +450,10 @@ impl MembershipManager {
 
     /// Fetches from the leader the reason why this node has no vote yet.
     async fn fetch_no_vote_reason(&self) {
-        if self.consensus.is_voter(self.node) {
+        // Until a node has declared that it takes votes, the leader's advice does not apply to it.
+        let is_undeclared =
+            self.takes_votes && !self.replica.read(|state| state.availabilities().contains_key(&self.node));
+        if self.consensus.is_voter(self.node) || is_undeclared {
             return self.set_no_vote_reason("");
         }
         if let Ok(members) = self.list_via_leader(MEMBER_LIST_TIMEOUT).await {

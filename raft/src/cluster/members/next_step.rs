@@ -140,7 +140,6 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
     }
     let name = &seen.name;
     if let Some(voter) = view.voter_with_same_name(id)
-        && seen.started
         && seen.availability.is_none()
         && view.members[&voter].silent_for < view.replace_after
     {
