@@ -118,6 +118,7 @@ describe("votes", () => {
       namesake.start();
       await cluster.ready(namesake);
       await eventually("one node has the name", async () => (await fleet.members("learner")).length === 0);
+      await eventually("the token is free", async () => (await cluster.admin(others[0], "/v1/cluster")).drain === null);
       await moim(["drain", old.name, ...adminOf(others[0])]);
       await fleet.terminate([namesake]);
 

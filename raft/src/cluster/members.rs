@@ -391,7 +391,8 @@ impl MembershipManager {
     fn may_forget(&self, state: &State, voters: impl Iterator<Item = NodeId>) -> bool {
         let level_of_voters = level::common(voters.map(|id| state.node(id).map(|node| node.info.levels)));
         let has_opted_in = self.takes_votes || state.has_node_that_takes_votes();
-        level_of_voters >= Some(level::VOTE_TRANSFER) && (has_opted_in || level_of_voters == state.level())
+        level_of_voters.is_some_and(|common| level::supports(common, level::VOTE_TRANSFER))
+            && (has_opted_in || level_of_voters == state.level())
     }
 
     async fn execute_step(&self, view: &MembershipView, config_id: Option<LogId>, step: MembershipStep) -> Result<()> {
