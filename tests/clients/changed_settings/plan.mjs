@@ -2,9 +2,10 @@
 import assert from "node:assert/strict";
 import { STAY } from "./table.mjs";
 
-/// Settings that an upgrade in place cannot change, each with its reason.
+/// Settings that these trials cannot change, each with its reason.
 const LEFT_OUT = {
   data: "the preflight refuses another data folder",
+  "node.take-votes": "it needs three voters, and a trial has one node",
 };
 
 const viaLocalhost = (address) => address.replace("127.0.0.1", "localhost");
