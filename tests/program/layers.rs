@@ -3,7 +3,10 @@
 //! A line that uses a higher layer puts two modules into a cycle, and neither can be understood or tested alone any more.
 //! Move what both need to the lower one.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
 
 /// Folders, each with its modules from the ground up.
 const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
@@ -45,7 +48,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     ),
 ];
 /// Modules that stand above all layers of their folder.
-const MODULES_ABOVE_ALL_LAYERS: [&str; 6] = ["lib", "mod", "main", "examples", "docs", "build"];
+const MODULES_ABOVE_ALL_LAYERS: [&str; 5] = ["lib", "main", "examples", "docs", "build"];
 
 /// A path from the root of its crate, such as `["chat", "wire", "payload"]`.
 type ModulePath = Vec<String>;
@@ -114,8 +117,8 @@ struct FolderModuleLayers {
 
 impl FolderModuleLayers {
     fn from_root_module(folder: &str, order: &'static str) -> Self {
-        let root = ["mod.rs", "lib.rs"].map(|name| Path::new(folder).join(name)).into_iter().find(|file| file.exists());
-        let root = root.expect("a mod.rs or a lib.rs");
+        let root =
+            PathBuf::from(if folder.ends_with("src") { format!("{folder}/lib.rs") } else { format!("{folder}.rs") });
         let (module, order) = (module_path_of_file(&root), order.split_whitespace().collect::<Vec<_>>());
         let text = fs::read_to_string(root).expect("a source file");
         let text = order
@@ -150,7 +153,7 @@ pub fn for_each_source_file(folder: &Path, visit: &mut impl FnMut(&Path, &str)) 
 fn module_path_of_file(file: &Path) -> ModulePath {
     let file = file.with_extension("");
     let names = file.iter().map(|name| name.to_string_lossy().into_owned());
-    names.skip_while(|name| name != "src").skip(1).filter(|name| name != "mod" && name != "lib").collect()
+    names.skip_while(|name| name != "src").skip(1).filter(|name| name != "lib").collect()
 }
 
 /// The paths into its own crate that the file of `module` uses. Comments, tests and the re-exports of aliases are left out.

@@ -89,7 +89,7 @@ fn each_alert_is_explained() {
 
 #[test]
 fn each_exit_code_is_explained() {
-    let mut lines = include_str!("../../src/cli/mod.rs").lines();
+    let mut lines = include_str!("../../src/cli.rs").lines();
     let help = lines.find(|line| line.starts_with("Exit codes")).expect("the help has them");
     assert_eq!(explained_under(COMMANDS_PAGE, "Exit codes"), words_after(help, &[": ", ", "]));
 }

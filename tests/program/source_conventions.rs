@@ -91,16 +91,16 @@ fn magic_strings_appear_only_in_their_workaround_module() {
 
 #[test]
 fn each_workaround_module_is_listed_in_the_docs() {
-    let table = fs::read_to_string("src/workarounds/mod.rs").unwrap();
+    let table = fs::read_to_string("src/workarounds.rs").unwrap();
     for entry in fs::read_dir("src/workarounds").unwrap() {
         let module = entry.unwrap().path().file_stem().unwrap().to_string_lossy().into_owned();
-        assert!(module == "mod" || table.contains(&format!("//! | `{module}` |")), "{module}");
+        assert!(table.contains(&format!("//! | `{module}` |")), "{module}");
     }
 }
 
 #[test]
 fn feature_levels_are_compared_only_through_supports() {
-    let allowed = ["raft/src/state/mod.rs", "raft/src/propose/mod.rs", "raft/src/level.rs", "raft/src/net/local/"];
+    let allowed = ["raft/src/state.rs", "raft/src/propose.rs", "raft/src/level.rs", "raft/src/net/local.rs"];
     assert_eq!(files_with_banned_patterns(&[">= feature"], &allowed), [""; 0]);
     for root in ["src", "raft/src"] {
         for_each_source_file(Path::new(root), &mut |path, text| {

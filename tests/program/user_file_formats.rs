@@ -13,9 +13,9 @@ const RAW_FILE_READ_ALLOWLIST: [&str; 14] = [
     "raft/src/disk/",
     "raft/src/net/replication/snapshot_transfer.rs",
     "raft/src/backup/",
-    "raft/src/golden/",
+    "raft/src/golden",
     "src/node/upgrade/successor_record.rs",
-    "src/config/mod.rs",
+    "src/config.rs",
     // A backup is binary. An import may not fit into memory, so each of its lines goes through `user_file::text`.
     "src/cli/data/file_argument.rs",
     "src/cli/data/backup/rotation.rs",

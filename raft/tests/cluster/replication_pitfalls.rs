@@ -355,7 +355,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         problem: "bytes of another version decode without an error into something else",
         solution: "envelopes with format, kind, length and checksum; enums grow at their end; golden files for ever",
         tests: &[
-            ("src/golden/mod.rs", "a_forgotten_variant_is_noticed"),
+            ("src/golden.rs", "a_forgotten_variant_is_noticed"),
             ("src/golden/storage_samples.rs", "commands_match_golden_files"),
             ("src/golden/peer_message_samples.rs", "peer_calls_match_golden_files"),
             ("tests/cluster/data_folder_golden.rs", "the_data_folder_of_the_first_version_opens_with_its_contents"),

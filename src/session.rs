@@ -29,7 +29,7 @@
 //!
 //! | | chat and Rust handlers | workers | in `src/workers/` |
 //! | --- | --- | --- | --- |
-//! | a session in the log | always | only with `connectionStateRecovery` | `mod.rs` |
+//! | a session in the log | always | only with `connectionStateRecovery` | `session.rs` |
 //! | hash of the `pid` | plain | with a prefix | |
 //! | resume of a session that is not lost | at once | after one more commit | `wait_for_pending_close` |
 //! | packets before the CONNECT reply | up to `limits.queue-bytes` | up to 32 MiB | `SEAT_POLICY` |

@@ -23,7 +23,7 @@
 //!
 //! A page of the manual follows. Its links to other pages work only in the repository, in `src/docs/extend/`.
 //!
-#![doc = include_str!("../docs/extend/rust-handlers.md")]
+#![doc = include_str!("docs/extend/rust-handlers.md")]
 
 mod broadcast_operators;
 mod cluster_handle;

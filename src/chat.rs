@@ -35,7 +35,7 @@
 //! | | file | add |
 //! | --- | --- | --- |
 //! | 1 | `raft/src/level.rs` | a row for the feature. If the highest level is released, use the next one |
-//! | 2 | `raft/src/command/mod.rs` | a variant at the end of `Command`, and its row in `properties`: level, lane and size |
+//! | 2 | `raft/src/command.rs` | a variant at the end of `Command`, and its row in `properties`: level, lane and size |
 //! | 3 | `raft/src/command/effect.rs` | a variant of `Effect`: what the player needs to know |
 //! | 4 | `raft/src/state/dispatch.rs` | the arm that applies the command. `command_cost.rs` beside it names the session that is charged |
 //! | 5 | `src/protocol/client_events.rs` | a row with the name, the action for the access rule (`raft/src/access.rs`), ability, level and example, and the `Ability` if it is new |
