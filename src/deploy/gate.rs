@@ -8,7 +8,7 @@
 //! step ───────┘
 //! ```
 //!
-//! The scripts in `tests/gate` are its specification.
+//! The scripts in `tests/scripts/gate` are its specification.
 //!
 //! | file | purpose |
 //! | --- | --- |

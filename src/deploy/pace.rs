@@ -18,7 +18,7 @@
 //!
 //! The window caps the rate. A deadline overrides the backlog early enough that the last clients do not leave in a burst.
 //!
-//! This module does no I/O and reads no clock. The scripts in `tests/pace` are its specification.
+//! This module does no I/O and reads no clock. The scripts in `tests/scripts/pace` are its specification.
 
 #[cfg(test)]
 mod tests;

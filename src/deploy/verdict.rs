@@ -9,7 +9,7 @@
 //!   without a reply, which a transient fault can cause.
 //! - Silence acquits nobody, because a balancer may never send the user to an old node.
 //!
-//! The scripts in `tests/verdict` are the specification.
+//! The scripts in `tests/scripts/verdict` are the specification.
 
 #[cfg(test)]
 mod tests;

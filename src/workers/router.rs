@@ -1,5 +1,5 @@
 //! The router: the links, clients and sockets of this node, behind one lock. None of its functions waits.
-//! The golden scripts in `tests/router` show what it does.
+//! The golden scripts in `tests/scripts/router` show what it does.
 //!
 //! | file | purpose |
 //! | --- | --- |

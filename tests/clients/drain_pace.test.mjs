@@ -1,4 +1,4 @@
-// A drain slows down while another node is behind with its connects, and for nothing else. `tests/pace` specifies the rates.
+// A drain slows down while another node is behind with its connects, and for nothing else. `tests/scripts/pace` specifies the rates.
 import test, { after } from "node:test";
 import assert from "node:assert/strict";
 import { withConfiguredNodes } from "./changed_settings/configured_node.mjs";

@@ -1,5 +1,5 @@
 // A deploy without `moim rolling-restart`: a changed node judges itself, and `moim status --check-all` finds a fragile quorum.
-// `tests/verdict` specifies the rules, and `nightly/every_setting.test.mjs` tries them behind a balancer.
+// `tests/scripts/verdict` specifies the rules, and `nightly/every_setting.test.mjs` tries them behind a balancer.
 import test from "node:test";
 import assert from "node:assert/strict";
 import { writeFileSync } from "node:fs";

@@ -6,10 +6,10 @@ use crate::script_runner::{snapshot_scripts::SnapshotScriptRunner, state_machine
 
 #[test]
 fn commands_match_the_golden_scripts() {
-    run_golden_scripts("scripts/state", StateScriptRunner::default);
+    run_golden_scripts("state", StateScriptRunner::default);
 }
 
 #[test]
 fn snapshots_match_the_golden_scripts() {
-    run_golden_scripts("scripts/snapshot", SnapshotScriptRunner::default);
+    run_golden_scripts("snapshot", SnapshotScriptRunner::default);
 }

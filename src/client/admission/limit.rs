@@ -14,7 +14,7 @@
 //! A node also looks idle while its balancer stalls, and then gets the requests of all admitted clients at once. As in TCP, the limit
 //! therefore grows exponentially only until the node is congested, and linearly for a few seconds after that.
 //!
-//! This module does no I/O and reads no clock. The scripts in `tests/admission` are its specification.
+//! This module does no I/O and reads no clock. The scripts in `tests/scripts/admission` are its specification.
 
 #[cfg(test)]
 mod tests;

@@ -1,4 +1,4 @@
-//! Runs the golden scripts in `tests/gate`.
+//! Runs the golden scripts in `tests/scripts/gate`.
 //!
 //! | command | effect |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Runs the golden scripts in `tests/pace`. They simulate a drain whose clients all return to one peer. Times are seconds.
+//! Runs the golden scripts in `tests/scripts/pace`. They simulate a drain whose clients all return to one peer. Times are seconds.
 //!
 //! | command | effect |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Runs the golden scripts in `tests/verdict`, and a seeded test with strangers. The node `new` judges itself beside `a` and `b`.
+//! Runs the golden scripts in `tests/scripts/verdict`, and a seeded test with strangers. The node `new` judges itself beside `a` and `b`.
 //!
 //! | command | effect |
 //! | --- | --- |

@@ -1,4 +1,4 @@
-//! Runs the golden scripts in `tests/router`. Each command prints what the workers and the clients get.
+//! Runs the golden scripts in `tests/scripts/router`. Each command prints what the workers and the clients get.
 //!
 //! | command | effect |
 //! | --- | --- |

@@ -130,7 +130,7 @@ impl Cluster {
 
 #[test]
 fn elections_match_the_golden_scripts() {
-    run_golden_scripts("scripts/election", || Cluster::new(3, 1));
+    run_golden_scripts("election", || Cluster::new(3, 1));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Runs the golden scripts in `tests/admission`. Delays are milliseconds.
+//! Runs the golden scripts in `tests/scripts/admission`. Delays are milliseconds.
 //!
 //! | command | effect |
 //! | --- | --- |

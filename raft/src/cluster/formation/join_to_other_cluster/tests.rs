@@ -95,7 +95,7 @@ impl goldenscript::Runner for JoinRunner {
 fn join_check_matches_the_golden_scripts() {
     let runner =
         || JoinRunner { history: History::new(false), has_mark: false, is_alone: true, predecessors: Vec::new() };
-    run_golden_scripts("scripts/join", runner);
+    run_golden_scripts("join", runner);
 }
 
 #[test]
