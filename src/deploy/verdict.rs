@@ -38,7 +38,7 @@ const KNOWN_USERS_MIN: usize = 2;
 const REFUSALS_MIN: usize = 3;
 
 #[derive(Clone, Debug, PartialEq)]
-pub enum Verdict {
+pub enum DeployVerdict {
     RefusesUsers(RefusedUsers<ConnectCause>),
     /// The node turns away every handshake with a property that most clients of the old nodes have.
     RefusesHandshakes(HandshakeProperty),
@@ -140,7 +140,7 @@ impl Judge {
         (old.iter().map(|old| old.sockets).sum::<usize>() >= KNOWN_USERS_MIN).then_some(handshake)
     }
 
-    pub fn verdict(&mut self, own: &mut OwnNode, others: &[OtherNode]) -> Option<Verdict> {
+    pub fn verdict(&mut self, own: &mut OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
         let rules = &own.service.rules;
         if self.rules.replace(rules.clone()).is_some_and(|former| former != *rules) {
             own.evidence.connects.restart();
@@ -169,7 +169,7 @@ impl Judge {
         found.into_iter().flatten().next()
     }
 
-    fn judge_connects(&mut self, own: &mut OwnNode, old: &[&OtherNode]) -> Option<Verdict> {
+    fn judge_connects(&mut self, own: &mut OwnNode, old: &[&OtherNode]) -> Option<DeployVerdict> {
         if old.is_empty() {
             return None;
         }
@@ -183,10 +183,10 @@ impl Judge {
         self.unnamed_acquittals = self.unnamed_acquittals.max(unnamed as usize);
 
         if let Some(users) = own.evidence.connects.refused_majority(KNOWN_USERS_MIN, self.unnamed_acquittals) {
-            return Some(Verdict::RefusesUsers(users));
+            return Some(DeployVerdict::RefusesUsers(users));
         }
         if let Some((property, _)) = own.refused_handshakes.iter().find(|(_, count)| *count >= REFUSALS_MIN as u64) {
-            return Some(Verdict::RefusesHandshakes(property.clone()));
+            return Some(DeployVerdict::RefusesHandshakes(property.clone()));
         }
         if own.evidence.connects.has_served_anybody() {
             return None;
@@ -195,7 +195,7 @@ impl Judge {
     }
 
     /// Judges the node by its users' messages. An unchanged node is judged too, because its rules omit the backend's credentials.
-    fn judge_messages(&self, own: &mut OwnNode, others: &[OtherNode]) -> Option<Verdict> {
+    fn judge_messages(&self, own: &mut OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
         let older: Vec<_> = others.iter().filter(|other| other.is_older).collect();
         let baselines = || older.iter().filter_map(|older| older.baseline.as_ref());
         let has_failing_backend = |other: &&OtherNode| other.has_problem(problem_kind::BACKEND);
@@ -208,25 +208,25 @@ impl Judge {
         if !own.is_only_member && !older.iter().any(serves) {
             return None;
         }
-        let found = own.evidence.messages.refused_majority(REFUSALS_MIN, 0).map(Verdict::RefusesMessages);
+        let found = own.evidence.messages.refused_majority(REFUSALS_MIN, 0).map(DeployVerdict::RefusesMessages);
         found.or_else(|| self.inherited_verdict(own, Proof::Message))
     }
 
     /// The settings by which workers reach a node differ on each one, so an unchanged node is judged too.
-    fn judge_workers(&mut self, own: &OwnNode, old: &[&OtherNode], others: &[OtherNode]) -> Option<Verdict> {
+    fn judge_workers(&mut self, own: &OwnNode, old: &[&OtherNode], others: &[OtherNode]) -> Option<DeployVerdict> {
         let recent = &own.service.recent.clients;
         let waiting = recent.refused_for(cause::NO_WORKER);
         self.waits_for_worker |= waiting >= REFUSALS_MIN as u64 && waiting > recent.accepted;
         self.waits_for_worker |= self.inherited_verdict(own, Proof::Worker).is_some();
         self.waits_for_worker &= own.lacks_worker;
         let is_served_elsewhere = !old.is_empty() || others.iter().any(|other| other.has_worker);
-        (self.waits_for_worker && is_served_elsewhere).then_some(Verdict::LacksWorker)
+        (self.waits_for_worker && is_served_elsewhere).then_some(DeployVerdict::LacksWorker)
     }
 
-    fn inherited_verdict(&self, own: &OwnNode, until: Proof) -> Option<Verdict> {
+    fn inherited_verdict(&self, own: &OwnNode, until: Proof) -> Option<DeployVerdict> {
         let inherited = self.inherited.as_ref()?;
         let is_unchanged = inherited.rules == own.service.rules && inherited.program == own.service.program;
-        (is_unchanged && inherited.until == until).then(|| Verdict::Inherited(inherited.clone()))
+        (is_unchanged && inherited.until == until).then(|| DeployVerdict::Inherited(inherited.clone()))
     }
 }
 
@@ -234,7 +234,7 @@ impl Judge {
 ///
 /// An old node without a baseline cannot tell which clients are its users. Beside such a node every refusal counts too, but only
 /// if the settings change together with the version.
-fn judge_early_refusals(own: &OwnNode, old: &[&OtherNode]) -> Option<Verdict> {
+fn judge_early_refusals(own: &OwnNode, old: &[&OtherNode]) -> Option<DeployVerdict> {
     let lacks_baseline = old.iter().any(|old| old.baseline.is_none() && old.has_other_settings);
     let is_lasting = |label: &str| match ClientCause::from_label(label) {
         Some(cause) => !matches!(cause.class(), CauseClass::Unrelated | CauseClass::NoResponse),
@@ -243,24 +243,24 @@ fn judge_early_refusals(own: &OwnNode, old: &[&OtherNode]) -> Option<Verdict> {
     let refused = own.clients.refused.iter().filter(|(label, _)| lacks_baseline && is_lasting(label));
     let unanswered = own.service.recent.clients.refused.get_key_value(cause::NO_REPLY);
     let (cause, refused) = refused.chain(unanswered).max_by_key(|(_, count)| **count)?;
-    (*refused >= REFUSALS_MIN as u64).then(|| Verdict::AdmitsNobody { refused: *refused, cause: cause.clone() })
+    (*refused >= REFUSALS_MIN as u64).then(|| DeployVerdict::AdmitsNobody { refused: *refused, cause: cause.clone() })
 }
 
 /// A client that rejects a certificate sends nothing that could be counted, so the certificates themselves are compared.
-fn judge_certificate(own: &OwnNode, others: &[OtherNode]) -> Option<Verdict> {
+fn judge_certificate(own: &OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
     let older = others.iter().filter(|other| other.is_older && !other.is_faulty());
     let flaws = older
         .filter_map(|other| other.baseline.as_ref())
         .filter_map(|older| Some(own.certificate?.flaw_compared_to(older.certificate.as_ref()?, older.shares_name)));
     // A single older node that serves with such a certificate shows that the change is intended.
-    flaws.collect::<Option<Vec<_>>>()?.pop().map(Verdict::HasWorseCertificate)
+    flaws.collect::<Option<Vec<_>>>()?.pop().map(DeployVerdict::HasWorseCertificate)
 }
 
 fn deploy_of(node: &OtherNode) -> Option<(String, String)> {
     node.service.as_ref().map(|service| (service.rules.clone(), service.program.clone()))
 }
 
-impl Verdict {
+impl DeployVerdict {
     pub fn refused_users(&self) -> &[User] {
         match self {
             Self::RefusesUsers(users) => &users.refused,
@@ -282,7 +282,7 @@ impl Verdict {
     }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for DeployVerdict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::RefusesUsers(users) => {

@@ -18,7 +18,7 @@ use crate::{
     config::comparison,
     deploy::{
         other_node::{Baseline, OtherNode},
-        verdict::{InheritedVerdict, Judge, OwnNode, Verdict},
+        verdict::{DeployVerdict, InheritedVerdict, Judge, OwnNode},
         withdrawal::{describe_withdrawal, withdrawal_cause},
     },
     limits::{
@@ -60,7 +60,7 @@ pub struct ServiceMonitor {
     /// True once another node has had a certificate for the same name.
     shares_name: AtomicBool,
     judge: Mutex<Judge>,
-    verdict: Mutex<Option<Verdict>>,
+    verdict: Mutex<Option<DeployVerdict>>,
     /// The kinds of problems for which an operator has ended the withdrawal of this process.
     overridden: Mutex<BTreeSet<String>>,
     settings_fingerprint: OnceLock<String>,

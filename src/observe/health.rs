@@ -15,7 +15,7 @@ use moim_raft::{NodeId, Store, StoreStatus, cluster::limits::READY_WITHOUT_LEADE
 use parking_lot::Mutex;
 
 pub(crate) use self::decision::Cause;
-use self::decision::{ClientService, Reason, Sample, Verdict, decide};
+use self::decision::{ClientService, HealthDecision, Reason, Sample, decide};
 use crate::limits::capacity::ConnectionCapacity;
 
 /// Interval at which [`NodeHealth::watch_leader_silence`] checks whether the leader is silent.
@@ -123,7 +123,7 @@ impl NodeHealth {
     /// All reasons why balancers should send no clients, the most important one first. A full node and a withdrawn one are
     /// healthy, but cannot take them.
     pub fn balancer_unready_reasons(&self) -> Vec<NotReadyReason> {
-        with_words(self.verdict(self.0.capacity.full_reason()).reasons)
+        with_words(self.decision(self.0.capacity.full_reason()).reasons)
     }
 
     /// All reasons why the node is not ready, the most important one first.
@@ -133,23 +133,23 @@ impl NodeHealth {
 
     /// The same reasons with their causes, for code that has to tell them apart.
     pub(crate) fn not_ready_causes(&self) -> Vec<Reason> {
-        let mut reasons = self.verdict(None).reasons;
+        let mut reasons = self.decision(None).reasons;
         reasons.retain(|reason| !reason.cause.is_only_for_balancers());
         reasons
     }
 
     /// Reason why this node must disconnect its clients, if there is one. It is not ready then either.
     pub fn release_reason(&self) -> Option<&'static str> {
-        let ClientService::Release { why, .. } = self.verdict(None).service else { return None };
+        let ClientService::Release { why, .. } = self.decision(None).service else { return None };
         Some(why)
     }
 
     /// Decides from a new sample. Only readiness for balancers depends on `full`, which can cost a system call.
-    fn verdict(&self, full: Option<String>) -> Verdict {
+    fn decision(&self, full: Option<String>) -> HealthDecision {
         let NodeHealthInner { store, was_ready, .. } = &*self.0;
         let is_set = |flag: &AtomicBool| flag.load(Ordering::Relaxed);
         let withdrawal = self.0.withdrawal.lock().clone();
-        let verdict = decide(&Sample {
+        let decision = decide(&Sample {
             status: store.status(),
             progress: store.progress(),
             has_yielded_address: store.has_yielded_address(),
@@ -164,10 +164,10 @@ impl NodeHealth {
             withdrawal,
             full,
         });
-        if verdict.reasons.iter().all(|reason| reason.cause.is_only_for_balancers()) {
+        if decision.reasons.iter().all(|reason| reason.cause.is_only_for_balancers()) {
             was_ready.store(true, Ordering::Relaxed);
         }
-        verdict
+        decision
     }
 
     /// Runs forever. Declares the node not ready after a silence of the leader, until the node has caught up.
@@ -203,7 +203,7 @@ impl NodeHealth {
 
     /// Checks whether a new client may connect.
     pub fn check_admission(&self) -> Result<(), &'static str> {
-        match self.verdict(None).service {
+        match self.decision(None).service {
             ClientService::Admit => Ok(()),
             ClientService::Refuse(cause) | ClientService::Release { cause, .. } => Err(cause.word()),
         }

@@ -1,7 +1,7 @@
 //! Handles a CONNECT to a namespace of workers.
 //!
 //! ```text
-//! middleware   wait for a worker ─▶ resume the client's session, if it has one ─▶ the worker's verdict
+//! middleware   wait for a worker ─▶ resume the client's session, if it has one ─▶ the worker's decision
 //! handler      (socketioxide has written the reply) ─▶ missed events, those that have waited, then live ones
 //! ```
 
@@ -13,7 +13,8 @@ use socketioxide::socket::Socket;
 use tokio::time::timeout;
 
 use super::{
-    Workers, message::SocketId, recovery::RecoveryRequest, socket_handlers::SocketForwarder, socket_table::Verdict,
+    Workers, message::SocketId, recovery::RecoveryRequest, socket_handlers::SocketForwarder,
+    socket_table::ConnectDecision,
 };
 use crate::{
     limits::outcomes::ClientCause,
@@ -105,17 +106,17 @@ impl Workers {
             Some(request) if recovered.is_some() => request.pid,
             _ => random_text::<PID_CHARS>(),
         };
-        let verdict =
-            self.router().request_verdict(id, auth, pid_hashes::of_worker(&pid)).ok_or(ConnectRefusal::Cut)?;
+        let decision =
+            self.router().request_decision(id, auth, pid_hashes::of_worker(&pid)).ok_or(ConnectRefusal::Cut)?;
         let client = RefusedClient { pid: sent_pid, credentials: Some(connect.credentials), ..Default::default() };
-        match verdict.await.map_err(|_| ConnectRefusal::Cut)? {
-            Verdict::Accept(seat) => {
+        match decision.await.map_err(|_| ConnectRefusal::Cut)? {
+            ConnectDecision::Accept(seat) => {
                 let attached = recovered.unwrap_or_else(|| AttachedSeat::without_replay(seat));
                 self.sessions.evidence.lock().connects.record_served(&attached.seat.user);
                 self.prepare_socket(connect, id, attached, &ConnectReply::WithPid(pid));
                 Ok(())
             }
-            Verdict::Refuse(error) => {
+            ConnectDecision::Refuse(error) => {
                 connect.transport.settle_arrival();
                 let refusal = self.count_refusal(client);
                 if !matches!(refusal, ConnectRefusal::Cut) {
@@ -123,7 +124,7 @@ impl Workers {
                 }
                 Err(refusal)
             }
-            Verdict::RefuseTransport => {
+            ConnectDecision::RefuseTransport => {
                 self.count_refusal(client);
                 Err(self.refuse_transport(connect))
             }

@@ -36,7 +36,7 @@ pub struct Socket {
     #[serde(skip)]
     pub seat: Option<Arc<Seat>>,
     #[serde(skip)]
-    pub verdict: Option<oneshot::Sender<Verdict>>,
+    pub decision: Option<oneshot::Sender<ConnectDecision>>,
 }
 
 /// The receiver of a client's ack.
@@ -48,7 +48,7 @@ pub struct AckRoute {
 }
 
 /// A worker's decision on a CONNECT.
-pub enum Verdict {
+pub enum ConnectDecision {
     Accept(Arc<Seat>),
     /// Holds the JSON of the CONNECT_ERROR. The client does not retry.
     Refuse(String),
@@ -70,7 +70,7 @@ impl Socket {
             skipped: 0,
             rooms: JoinedRooms::default(),
             seat: None,
-            verdict: None,
+            decision: None,
         }
     }
 

@@ -39,7 +39,7 @@ const USUAL_ORIGIN: &str = "https://chat.example";
 struct VerdictRunner {
     reports: BTreeMap<&'static str, Value>,
     process: Process,
-    last: Option<Verdict>,
+    last: Option<DeployVerdict>,
 }
 
 /// The state of `new` that ends with its process.
@@ -115,7 +115,7 @@ impl VerdictRunner {
         service
     }
 
-    fn ask(&mut self) -> Option<Verdict> {
+    fn ask(&mut self) -> Option<DeployVerdict> {
         let sockets = |report: &Value| report["sockets"].as_u64().unwrap_or_default() as usize;
         let other = |report: &Value| OtherNode {
             is_older: report["older"] != false,
@@ -237,6 +237,6 @@ fn strangers_never_cause_a_verdict() {
         }
         // The same node does not overlook real victims.
         users(&["*41"])[20..].iter().for_each(|user| runner.refuse(ClientCause::Issuer, user, None));
-        assert!(matches!(runner.ask(), Some(Verdict::RefusesUsers(_))), "seed {seed}");
+        assert!(matches!(runner.ask(), Some(DeployVerdict::RefusesUsers(_))), "seed {seed}");
     }
 }

@@ -45,7 +45,7 @@ pub struct Sample {
     pub full: Option<String>,
 }
 
-pub struct Verdict {
+pub struct HealthDecision {
     pub service: ClientService,
     /// All reasons why the node is not ready, the most important one first.
     pub reasons: Vec<Reason>,
@@ -54,7 +54,7 @@ pub struct Verdict {
 /// The service that a node gives to clients. Each variant offers less than the one before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientService {
-    /// The node admits new clients. It is also ready if the verdict has no reasons.
+    /// The node admits new clients. It is also ready if the decision has no reasons.
     Admit,
     /// The node refuses new clients, and keeps those that it has.
     Refuse(Cause),
@@ -115,7 +115,7 @@ impl Cause {
     }
 }
 
-pub fn decide(sample: &Sample) -> Verdict {
+pub fn decide(sample: &Sample) -> HealthDecision {
     let reasons = sample.reasons();
     let refusal = reasons.iter().map(|reason| reason.cause).find(|cause| sample.refuses_clients_for(*cause));
     let service = match (refusal, sample.release_reason()) {
@@ -123,7 +123,7 @@ pub fn decide(sample: &Sample) -> Verdict {
         (Some(cause), None) => ClientService::Refuse(cause),
         (None, _) => ClientService::Admit,
     };
-    Verdict { service, reasons }
+    HealthDecision { service, reasons }
 }
 
 impl Sample {

@@ -11,7 +11,7 @@ use crate::{
     workers::{
         frame::Payload,
         message::{Call, WorkerMessage},
-        socket_table::{AckRoute, Socket, Verdict},
+        socket_table::{AckRoute, ConnectDecision, Socket},
     },
 };
 
@@ -57,8 +57,8 @@ impl Router {
             }
 
             Accept { socket, recovery } => self.accept_socket(socket, recovery),
-            Refuse { socket, retry: true } => self.refuse_socket(socket, Verdict::RefuseTransport),
-            Refuse { socket, retry: false } => self.refuse_socket(socket, Verdict::Refuse(payload.json)),
+            Refuse { socket, retry: true } => self.refuse_socket(socket, ConnectDecision::RefuseTransport),
+            Refuse { socket, retry: false } => self.refuse_socket(socket, ConnectDecision::Refuse(payload.json)),
             Describe { socket, handshake, data } => {
                 let Some(socket) = self.tables.sockets.get_mut(socket) else { return };
                 if let Some(handshake) = handshake {

@@ -76,8 +76,8 @@ impl Router {
     /// Gives a worker clients, unless the program that it states now is another one.
     pub(super) fn mark_ready(&mut self, worker: WorkerId, program: Program) {
         let Some(link) = self.tables.links.get(&worker) else { return };
-        let verdict = self.check_program(&link.hello, &program);
-        self.with_link(worker, |link| match verdict {
+        let decision = self.check_program(&link.hello, &program);
+        self.with_link(worker, |link| match decision {
             Ok(()) => (link.phase, link.hello.program) = (WorkerPhase::Ready, program),
             Err(message) => link.send(&NodeMessage::Refused { message: &message }),
         });

@@ -13,7 +13,7 @@ use crate::{
     workers::{
         frame::{Payload, encode_frame, to_json},
         message::{EndReason, Hello, NodeMessage, Recovered, SocketId},
-        socket_table::{AckRoute, Socket, Verdict},
+        socket_table::{AckRoute, ConnectDecision, Socket},
     },
 };
 
@@ -56,10 +56,15 @@ impl Router {
     }
 
     /// Asks the socket's worker to run its middleware. `pid` lets the worker open a session.
-    pub fn request_verdict(&mut self, id: SocketId, auth: String, pid: PidHash) -> Option<oneshot::Receiver<Verdict>> {
+    pub fn request_decision(
+        &mut self,
+        id: SocketId,
+        auth: String,
+        pid: PidHash,
+    ) -> Option<oneshot::Receiver<ConnectDecision>> {
         let socket = self.tables.sockets.get_mut(id)?;
-        let (sender, verdict) = oneshot::channel();
-        socket.verdict = Some(sender);
+        let (sender, decision) = oneshot::channel();
+        socket.decision = Some(sender);
         let (client, ns, sid) = (socket.client, &socket.ns, &socket.sid);
         let recovered = socket.generation.map(|_| Recovered { rooms: socket.rooms(), data: &socket.data });
         let session = WorkerSession {
@@ -77,13 +82,13 @@ impl Router {
         let message = NodeMessage::Connect { client, socket: id, ns, sid, generation, session, recovered };
         let frame = encode_frame(&message, &auth.into());
         self.enqueue_frame(client, frame);
-        Some(verdict)
+        Some(decision)
     }
 
     pub(super) fn accept_socket(&mut self, id: SocketId, recovery: bool) {
         let Some(socket) = self.tables.sockets.get_mut(id) else { return };
-        let (Some(verdict), Some(seat)) = (socket.verdict.take(), &socket.seat) else { return };
-        // The log has refused the session. The client reconnects, because it gets no verdict.
+        let (Some(decision), Some(seat)) = (socket.decision.take(), &socket.seat) else { return };
+        // The log has refused the session. The client reconnects, because it gets no decision.
         if recovery != socket.generation.is_some() {
             return;
         }
@@ -91,13 +96,13 @@ impl Router {
             self.awaited_sessions.remove(&socket.sid);
         }
         socket.is_accepted = true;
-        _ = verdict.send(Verdict::Accept(seat.clone()));
+        _ = decision.send(ConnectDecision::Accept(seat.clone()));
         self.tables.sockets.subscribe(id);
     }
 
-    pub(super) fn refuse_socket(&mut self, id: SocketId, refusal: Verdict) {
-        if let Some(verdict) = self.tables.sockets.get_mut(id).and_then(|socket| socket.verdict.take()) {
-            _ = verdict.send(refusal);
+    pub(super) fn refuse_socket(&mut self, id: SocketId, refusal: ConnectDecision) {
+        if let Some(decision) = self.tables.sockets.get_mut(id).and_then(|socket| socket.decision.take()) {
+            _ = decision.send(refusal);
             self.end_socket(id, EndReason::TransportClose);
         }
     }

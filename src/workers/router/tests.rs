@@ -8,7 +8,7 @@
 //! | `commit` | applies and plays the proposed commands |
 //! | `connect CLIENT` | a new connection sends its CONNECT. Its sid is made from its name |
 //! | `resume CLIENT SESSION` | a new connection proposes to resume the session of the client `SESSION` |
-//! | `verdict CLIENT`, `renew CLIENT` | the CONNECT goes to the worker; it continues as a new socket, because its replay is refused |
+//! | `decision CLIENT`, `renew CLIENT` | the CONNECT goes to the worker; it continues as a new socket, because its replay is refused |
 //! | `event CLIENT PAYLOAD [ID]`, `ack CLIENT PAYLOAD ID` | a client sends a packet |
 //! | `leave CLIENT`, `lose CLIENT` | a client sends DISCONNECT; its transport fails |
 //! | `drain CLIENT` | the node waits for the client's events |
@@ -34,7 +34,7 @@ use crate::{
     workers::{
         frame::{Payload, read_frame},
         message::EndReason,
-        socket_table::Verdict,
+        socket_table::ConnectDecision,
     },
 };
 
@@ -55,7 +55,7 @@ struct RouterRunner {
 struct ScriptClient {
     transport: Transport,
     socket: SocketId,
-    verdict: Option<oneshot::Receiver<Verdict>>,
+    decision: Option<oneshot::Receiver<ConnectDecision>>,
     /// Set once the worker has accepted the client.
     seat: Option<Arc<Seat>>,
     drained: Option<oneshot::Receiver<()>>,
@@ -132,8 +132,8 @@ impl RouterRunner {
         let payload = Payload::from(args.first().copied().unwrap_or_default().to_owned());
         let id = args.get(1).map(|id| id.parse()).transpose()?;
         match command {
-            "verdict" => {
-                client.verdict = router.request_verdict(client.socket, String::new(), pid_hashes::of_worker(name))
+            "decision" => {
+                client.decision = router.request_decision(client.socket, String::new(), pid_hashes::of_worker(name))
             }
             "renew" => {
                 router.release_session(client.socket, false);
@@ -153,7 +153,7 @@ impl RouterRunner {
         let (transport, ns) = (self.transports.open_for_test(), Namespace::new("/").expect("a name"));
         let socket = self.router.add_socket(&ns, sid_of(name), &transport, None, |_| String::new());
         self.clients
-            .insert(name.to_owned(), ScriptClient { transport, socket, verdict: None, seat: None, drained: None });
+            .insert(name.to_owned(), ScriptClient { transport, socket, decision: None, seat: None, drained: None });
         socket
     }
 
@@ -241,13 +241,13 @@ impl ScriptClient {
     /// Describes what has happened to this client since the last call.
     fn take_news(&mut self) -> Vec<String> {
         let mut news = Vec::new();
-        match take_if_ready(&mut self.verdict) {
-            Some(Ok(Verdict::Accept(seat))) => {
+        match take_if_ready(&mut self.decision) {
+            Some(Ok(ConnectDecision::Accept(seat))) => {
                 news.push(format!("◀ CONNECT {}", seat.holder.sid));
                 self.seat = Some(seat);
             }
-            Some(Ok(Verdict::Refuse(error))) => news.push(format!("◀ CONNECT_ERROR {error}")),
-            Some(Ok(Verdict::RefuseTransport) | Err(_)) => news.push("has to retry".to_owned()),
+            Some(Ok(ConnectDecision::Refuse(error))) => news.push(format!("◀ CONNECT_ERROR {error}")),
+            Some(Ok(ConnectDecision::RefuseTransport) | Err(_)) => news.push("has to retry".to_owned()),
             None => {}
         }
         news.extend(self.seat.iter().flat_map(|seat| seat.take_waiting_packets()).map(|packet| format!("◀ {packet}")));

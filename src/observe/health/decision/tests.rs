@@ -129,7 +129,7 @@ const CASES: &[(&str, &str, &str)] = &[
 #[test]
 fn each_condition_has_its_service_and_its_words() {
     for (conditions, expected_service, expected_words) in CASES {
-        let Verdict { service, reasons } = decide(&sample_with(conditions));
+        let HealthDecision { service, reasons } = decide(&sample_with(conditions));
         let service = match service {
             ClientService::Admit if reasons.is_empty() => "ready".to_owned(),
             ClientService::Admit => "admit".to_owned(),
