@@ -6,7 +6,7 @@
 
 use std::{collections::BTreeMap, env, fs, io, path::Path, process::Command};
 
-const NPM_PACKAGE_FOLDER: &str = "src/workers/npm";
+const NPM_PACKAGE_DIRECTORY: &str = "src/workers/npm";
 const NPM_EXCLUDED_NAMES: [&str; 2] = ["jsconfig.json", "node_modules"];
 const LICENSE_FILES: [&str; 2] = ["LICENSE-APACHE", "LICENSE-MIT"];
 
@@ -22,20 +22,20 @@ fn main() -> io::Result<()> {
 
 /// Writes the expression that `src/cli/npm_package.rs` includes.
 fn write_npm_file_list() -> io::Result<()> {
-    println!("cargo::rerun-if-changed={NPM_PACKAGE_FOLDER}");
+    println!("cargo::rerun-if-changed={NPM_PACKAGE_DIRECTORY}");
     let mut files = BTreeMap::from(LICENSE_FILES.map(|name| (name.to_owned(), name.to_owned())));
     find_npm_files("", &mut files)?;
     let row = |(path, source)| {
         format!(r#"({path:?}, include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/", {source:?}))),"#)
     };
     let rows: String = files.iter().map(row).collect();
-    let folder = env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("OUT_DIR is not set"))?;
-    fs::write(Path::new(&folder).join("npm_package_files.rs"), format!("&[{rows}]"))
+    let directory = env::var_os("OUT_DIR").ok_or_else(|| io::Error::other("OUT_DIR is not set"))?;
+    fs::write(Path::new(&directory).join("npm_package_files.rs"), format!("&[{rows}]"))
 }
 
 /// Maps the path of each file in the package to its path in the repository. Hidden files, as of an editor, are left out.
 fn find_npm_files(prefix: &str, files: &mut BTreeMap<String, String>) -> io::Result<()> {
-    for entry in fs::read_dir(format!("{NPM_PACKAGE_FOLDER}/{prefix}"))? {
+    for entry in fs::read_dir(format!("{NPM_PACKAGE_DIRECTORY}/{prefix}"))? {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         if name.starts_with('.') || NPM_EXCLUDED_NAMES.contains(&name.as_str()) {
@@ -44,7 +44,7 @@ fn find_npm_files(prefix: &str, files: &mut BTreeMap<String, String>) -> io::Res
         if entry.file_type()?.is_dir() {
             find_npm_files(&format!("{prefix}{name}/"), files)?;
         } else {
-            files.insert(format!("{prefix}{name}"), format!("{NPM_PACKAGE_FOLDER}/{prefix}{name}"));
+            files.insert(format!("{prefix}{name}"), format!("{NPM_PACKAGE_DIRECTORY}/{prefix}{name}"));
         }
     }
     Ok(())

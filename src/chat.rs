@@ -1,8 +1,8 @@
 //! The chat translates between Socket.IO events and replicated commands. `src/docs/reference/events.md` has its events.
 //!
-//! The chat uses the session layer (`src/session/`). Its folders are layers (`tests/program/layers.rs`). From the top:
+//! The chat uses the session layer (`src/session/`). Its directories are layers (`tests/program/layers.rs`). From the top:
 //!
-//! | folder | purpose |
+//! | directory | purpose |
 //! | --- | --- |
 //! | `owner` | the chat's part in a drain and in an upgrade in place |
 //! | `external` | changes and events of operators and applications |
@@ -48,7 +48,7 @@
 //! No check asks for the following, because they depend on the feature:
 //!
 //! - A new table stands in `raft/src/keys.rs`, and its functions in a file of `raft/src/state/`. Its rows must be deleted with their
-//!   room, message or user: see `delete_room_records` and `operator_deletions.rs` in that folder. A backup has every new table, unless
+//!   room, message or user: see `delete_room_records` and `operator_deletions.rs` in that directory. A backup has every new table, unless
 //!   a list in `raft/src/backup/rows_to_back_up.rs` says otherwise.
 //! - A client that was away gets the event only if the state keeps it for `raft/src/state/replay.rs`, and `connect/replay.rs` encodes it.
 

@@ -2,7 +2,7 @@
 //!
 //! Exit codes: 0 done, 1 failed, 2 wrong usage or configuration, 3 refused as unsafe. Every error message ends with
 //! what to do next. The commands know nothing of how a node works: they talk to nodes through the admin
-//! port. Only `restore` and `node recover` open a data folder, while no node uses it.
+//! port. Only `restore` and `node recover` open a data directory, while no node uses it.
 
 mod admin_client;
 mod bench;

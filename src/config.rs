@@ -47,7 +47,7 @@ pub struct Config {
     /// The node's name, unique in its cluster. The default is the host name, followed by the client port if that is
     /// not the usual one.
     pub name: String,
-    /// Folder with this node's log, snapshots and state. Nodes never share one.
+    /// Directory with this node's log, snapshots and state. Nodes never share one.
     pub data: PathBuf,
     /// Address for chat clients.
     pub client: SocketAddr,
@@ -294,7 +294,7 @@ impl Limits {
     }
 }
 
-/// Percentages of the data folder's disk that may be in use.
+/// Percentages of the data directory's disk that may be in use.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Disk {
     /// Percentage above which the operator is warned.

@@ -39,7 +39,7 @@
 //! | emit from a game loop or an HTTP route, with `io` | [`Cluster::io`] |
 //! | serve your own [`axum`] routes on the same port | [`Server::serve`] |
 //! | read the settings from the environment, like `moim serve` | [`FullConfig`] |
-//! | test your handlers on one node or several, with free ports and a temporary folder | [`TestCluster`] |
+//! | test your handlers on one node or several, with free ports and a temporary directory | [`TestCluster`] |
 //! | write moim's log with a subscriber of your own | [`TRACE_FILTER`]: `EnvFilter::new(format!("{TRACE_FILTER},info"))` |
 //!
 //! # Changing moim itself
@@ -84,8 +84,8 @@ pub mod packet;
 mod peer;
 mod protocol;
 #[cfg(test)]
-#[path = "../raft/tests/common/script_folder.rs"]
-mod script_folder;
+#[path = "../raft/tests/common/script_directory.rs"]
+mod script_directory;
 pub mod server;
 mod session;
 #[doc(hidden)]

@@ -169,7 +169,7 @@ impl Server {
             }
             Ok(Ended::Exit(ExitReason::Shutdown)) => Ok(()),
             Ok(Ended::Exit(ExitReason::Removed)) => Err(Error::Removed),
-            // The store is unavailable only while another process uses the data folder.
+            // The store is unavailable only while another process uses the data directory.
             Ok(Ended::Exit(ExitReason::Unsafe(why))) | Err(moim_raft::Error::Unavailable(why)) => {
                 Err(Error::Unsafe(why))
             }

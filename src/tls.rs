@@ -253,8 +253,8 @@ mod tests {
 
     #[test]
     fn a_broken_certificate_does_not_replace_the_one_in_use() {
-        let folder = tempfile::tempdir().unwrap();
-        let (cert, key) = (folder.path().join("cert.pem"), folder.path().join("key.pem"));
+        let directory = tempfile::tempdir().unwrap();
+        let (cert, key) = (directory.path().join("cert.pem"), directory.path().join("key.pem"));
         let made = || rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         let (old, new) = (made(), made());
         std::fs::write(&cert, old.cert.pem()).unwrap();

@@ -52,7 +52,7 @@ fn main() -> ExitCode {
 }
 
 async fn run_members_bench(members: u64) -> ExitCode {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut report = BenchLimitChecker { limit_missed: false };
     let mut node = BenchStateMachine::open(&dir.path().join("a"));
     let mut workload = MemberWorkload::new(members);
@@ -83,7 +83,7 @@ async fn run_members_bench(members: u64) -> ExitCode {
         to_megabytes(raw as u64),
         to_megabytes(file)
     );
-    report.check_at_most("disk to raw bytes", folder_bytes(&dir.path().join("a/state")) as f64 / raw as f64, 4.0);
+    report.check_at_most("disk to raw bytes", directory_bytes(&dir.path().join("a/state")) as f64 / raw as f64, 4.0);
     report.check_peak_memory("snapshot built");
 
     let (hash, position) = node.machine().replica().read(|state| (state.hash(), state.position()));
@@ -122,7 +122,7 @@ async fn run_members_bench(members: u64) -> ExitCode {
     report.check_peak_memory("installed");
     report.check_at_most(
         "disk to raw bytes, installed",
-        folder_bytes(&dir.path().join("b/state")) as f64 / raw as f64,
+        directory_bytes(&dir.path().join("b/state")) as f64 / raw as f64,
         4.0,
     );
     other.close().await;
@@ -138,8 +138,8 @@ struct BenchStateMachine {
 
 impl BenchStateMachine {
     fn open(dir: &Path) -> Self {
-        let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a folder");
-        let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable folder");
+        let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a directory");
+        let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable directory");
         let index = found.point.as_ref().and_then(|point| point.index()).unwrap_or(0);
         let (feed, _nobody) = mpsc::channel(1);
         let proposals = Arc::new(Proposals::default());
@@ -292,7 +292,7 @@ fn to_megabytes(bytes: u64) -> u64 {
     bytes / 1_000_000
 }
 
-fn folder_bytes(path: &Path) -> u64 {
+fn directory_bytes(path: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(path) else { return fs::metadata(path).map_or(0, |file| file.len()) };
-    entries.flatten().map(|entry| folder_bytes(&entry.path())).sum()
+    entries.flatten().map(|entry| directory_bytes(&entry.path())).sum()
 }

@@ -13,7 +13,7 @@
 //! - A new cluster has a new id, and its positions continue far above the old ones. So no id names two messages, and a
 //!   client's offset in the old cluster is never mistaken for one in the new cluster ([`Predecessor`]).
 //! - An export is a backup in another form (`export`).
-//! - A folder holds the old node or the new one, never half of each (`disk::data_folder_replacement`).
+//! - A directory holds the old node or the new one, never half of each (`disk::data_directory_replacement`).
 //!
 //! [`Predecessor`]: crate::state::Predecessor
 

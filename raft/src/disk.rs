@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! DATA/identity     its node and cluster, and how often it was started     identity
-//! DATA/lock         held by the process that uses the folder               identity
+//! DATA/lock         held by the process that uses the directory               identity
 //! DATA/log/         Raft's log and vote                                    log, on wal
 //! DATA/snapshots/   the whole state at two points of the log               snapshot
 //! DATA/state/       the newest checkpoint, derived from the two above      checkpoint, kv
@@ -13,8 +13,8 @@
 //! DATA/addresses    the last good addresses of the names in use            address_file
 //! DATA/last-backup  the time of the cluster's last backup                  last_backup_file
 //! DATA/successor/   a new node that replaces all of this                   successor_node
-//! DATA/went-back-ID exists if the folder was found to be an old copy       cluster::rollback
-//! DATA.cluster      beside the folder: shows whether the folder was lost   folder_marker
+//! DATA/went-back-ID exists if the directory was found to be an old copy       cluster::rollback
+//! DATA.cluster      beside the directory: shows whether the directory was lost   folder_marker
 //! ```
 //!
 //! `cluster::log_retention` decides when a snapshot is written and how much of the log is kept behind it.
@@ -23,7 +23,7 @@
 pub mod address_file;
 pub mod checkpoint;
 pub(crate) mod compaction_mark;
-pub(crate) mod data_folder_replacement;
+pub(crate) mod data_directory_replacement;
 mod file_helpers;
 mod file_parts;
 pub mod folder_marker;

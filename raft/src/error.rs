@@ -10,7 +10,7 @@ use std::{fmt, io};
 pub enum Error {
     /// Transient: nothing was started, or the outcome is unknown. A later retry can succeed.
     Unavailable(String),
-    /// Permanent: a wrong flag, a foreign folder, a damaged file. The text says what to do.
+    /// Permanent: a wrong flag, a foreign directory, a damaged file. The text says what to do.
     Refused(String),
     /// The node cannot keep its promises any more and has to stop: a failed write or sync, or an inconsistent state.
     Fatal(String),

@@ -109,7 +109,7 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
 
     /// Checks that samples of all levels are decoded, and encoded to the same bytes again.
     fn check_all_levels(&self) {
-        for level in fs::read_dir(golden_dir()).expect("the golden folder").flatten() {
+        for level in fs::read_dir(golden_dir()).expect("the golden directory").flatten() {
             let path = level.path().join(format!("{}.txt", self.name));
             let Ok(text) = fs::read_to_string(&path) else { continue };
             for sample in text.split("\n\n").filter(|sample| !sample.is_empty()) {
@@ -138,7 +138,7 @@ fn write_golden_file(dir: &Path, name: &str, level: level::Level, text: &str) {
         level > RELEASED_LEVEL,
         "{name}: level {level} is released; give the feature a new one in raft/src/level.rs"
     );
-    fs::create_dir_all(dir.join(level.to_string())).expect("a folder");
+    fs::create_dir_all(dir.join(level.to_string())).expect("a directory");
     fs::write(dir.join(format!("{level}/{name}.txt")), text).expect("a golden file");
 }
 
@@ -205,8 +205,8 @@ fn a_forgotten_variant_is_noticed() {
 
 #[test]
 fn only_changed_files_of_an_unreleased_level_are_written() {
-    let folder = tempfile::tempdir().unwrap();
-    let (dir, next) = (folder.path(), RELEASED_LEVEL + 1);
+    let directory = tempfile::tempdir().unwrap();
+    let (dir, next) = (directory.path(), RELEASED_LEVEL + 1);
     let released = dir.join(format!("{RELEASED_LEVEL}/command.txt"));
     fs::create_dir(released.parent().unwrap()).unwrap();
     fs::write(&released, "old").unwrap();

@@ -55,8 +55,8 @@ pub mod raft;
 #[doc(hidden)]
 pub mod resolver;
 #[cfg(test)]
-#[path = "../tests/common/script_folder.rs"]
-mod script_folder;
+#[path = "../tests/common/script_directory.rs"]
+mod script_directory;
 #[cfg(test)]
 #[path = "../tests/process/seeded_rng.rs"]
 mod seeded_rng;

@@ -271,7 +271,7 @@ impl Proposals {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
             }
-            // The batch in flight was not applied yet, so another process has used its sequence number: the data folder
+            // The batch in flight was not applied yet, so another process has used its sequence number: the data directory
             // was restored from an older state.
             BatchOutcome::Skipped(BatchSkipReason::Repeated) if self.is_in_flight(batch) => {
                 self.end_incarnation(batch.incarnation);

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[doc(hidden)]
 pub use crate::aliases::raft::*;
 
-/// Id of a node in Raft: random, made together with its data folder, never used again.
+/// Id of a node in Raft: random, made together with its data directory, never used again.
 pub type NodeId = u64;
 
 /// One encoded [`crate::command::Batch`]. See [`crate::codec`] for its envelope.

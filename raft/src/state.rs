@@ -41,7 +41,7 @@
 //! | `dispatch`, `command_cost`, `command_events` | the function, the payers and the events of each command |
 //!
 //! The order does not hold for the methods of [`State`], because one command changes the rows of several subjects. For
-//! example, the end of a session makes a guest leave its rooms. Inside a folder, a method is `pub(super)` unless another
+//! example, the end of a session makes a guest leave its rooms. Inside a directory, a method is `pub(super)` unless another
 //! subject calls it.
 
 pub(crate) mod cluster;

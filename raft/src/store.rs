@@ -110,7 +110,7 @@ pub struct StoreConfig {
     /// `retention`). The log reaches back to the last snapshot but one, so this bounds the memory that many tiny
     /// entries take.
     pub snapshot_every: u64,
-    /// Bounds for the use of the data folder's disk.
+    /// Bounds for the use of the data directory's disk.
     pub disk: space::DiskThresholds,
 }
 
@@ -592,7 +592,7 @@ impl Store {
         self.0.consensus.run_machine_job(|machine| machine.checkpoint()).boxed()
     }
 
-    /// Closes the store: refuses proposals, syncs the log, writes a last checkpoint and unlocks the data folder.
+    /// Closes the store: refuses proposals, syncs the log, writes a last checkpoint and unlocks the data directory.
     pub fn close(&self) -> BoxFuture<'_, Result<()>> {
         async move {
             self.0.proposals.refuse("this node is stopping");

@@ -128,11 +128,11 @@ impl Der {
 }
 
 /// The path of a file with secrets, as errors show it. People sometimes give the secret itself instead of a path, and
-/// no error may repeat that. So a long text is redacted if none of the folders in it exists.
+/// no error may repeat that. So a long text is redacted if none of the directories in it exists.
 pub fn redacted_path(file: &Path) -> String {
     let text = file.to_string_lossy();
-    let mut folders = file.ancestors().filter(|folder| folder.parent().is_some());
-    if text.len() < REDACTED_PATH_LEN_MIN || folders.any(Path::exists) {
+    let mut directories = file.ancestors().filter(|directory| directory.parent().is_some());
+    if text.len() < REDACTED_PATH_LEN_MIN || directories.any(Path::exists) {
         return text.into_owned();
     }
     let length = text.chars().count();

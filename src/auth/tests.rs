@@ -498,8 +498,8 @@ fn key_url_with_plain_http_needs_its_setting() {
 
 #[tokio::test]
 async fn reload_applies_a_valid_key_file_and_ignores_an_invalid_one() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("key");
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().join("key");
     let (old, new) = (TEST_SECRET.to_owned(), TEST_SECRET.to_uppercase());
     std::fs::write(&path, &old).unwrap();
     let ring = Keyring::open(&[path.display().to_string()], false).unwrap();
@@ -521,36 +521,36 @@ async fn reload_applies_a_valid_key_file_and_ignores_an_invalid_one() {
     assert!(taken(&new).await && !taken(&old).await);
 }
 
-/// Two key files in one folder. The secret in each is its name, repeated.
+/// Two key files in one directory. The secret in each is its name, repeated.
 struct RotatedKeys {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
 }
 
 impl RotatedKeys {
     const NAMES: [&str; 2] = ["old", "new"];
 
     fn new() -> Self {
-        let keys = Self { folder: tempfile::tempdir().unwrap() };
+        let keys = Self { directory: tempfile::tempdir().unwrap() };
         Self::NAMES.into_iter().for_each(|name| keys.write(name));
         keys
     }
 
     fn write(&self, name: &str) {
-        std::fs::write(self.folder.path().join(name), name.repeat(16)).unwrap();
+        std::fs::write(self.directory.path().join(name), name.repeat(16)).unwrap();
     }
 
     fn delete(&self, name: &str) {
-        std::fs::remove_file(self.folder.path().join(name)).unwrap();
+        std::fs::remove_file(self.directory.path().join(name)).unwrap();
     }
 
     fn open(&self, names: [&str; 2]) -> Result<Keyring, String> {
-        Keyring::open(&names.map(|name| self.folder.path().join(name).display().to_string()), false)
+        Keyring::open(&names.map(|name| self.directory.path().join(name).display().to_string()), false)
     }
 
     /// Polls the files several times. Returns whether the old and the new key are valid then.
     async fn poll(&self, ring: &Keyring, polls: u32) -> [bool; 2] {
         for _ in 0..polls {
-            let files = Self::NAMES.map(|name| self.folder.path().join(name));
+            let files = Self::NAMES.map(|name| self.directory.path().join(name));
             ring.reload_key_files(&FileWatcher::open(files.into(), Duration::ZERO));
         }
         let [old, new] = Self::NAMES
@@ -600,7 +600,7 @@ async fn no_key_ends_while_no_other_file_is_usable() {
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
     RotatedKeys::NAMES.into_iter().for_each(|name| keys.delete(name));
     assert_eq!(keys.poll(&ring, 2 * DELETION_DEBOUNCE_POLLS).await, [true, true]);
-    let old = keys.folder.path().join("old");
+    let old = keys.directory.path().join("old");
     assert!(ring.keeps_keys_of_lost_file(&old));
     keys.write("new");
     assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS - 1).await, [true, true], "the other file may follow");
@@ -609,11 +609,11 @@ async fn no_key_ends_while_no_other_file_is_usable() {
 }
 
 #[test]
-fn node_starts_without_a_deleted_file_but_not_without_a_folder_or_any_key() {
+fn node_starts_without_a_deleted_file_but_not_without_a_directory_or_any_key() {
     let keys = RotatedKeys::new();
     assert!(keys.open(["odl", "new"]).unwrap().file_warnings().concat().contains("odl"));
     assert!(keys.open(["unmounted/old", "new"]).err().unwrap().contains("unmounted/old"));
     assert!(keys.open(["odl", "nwe"]).err().unwrap().contains("No such file"));
-    std::fs::write(keys.folder.path().join("broken"), "").unwrap();
+    std::fs::write(keys.directory.path().join("broken"), "").unwrap();
     assert!(keys.open(["odl", "broken"]).err().unwrap().contains("broken"));
 }

@@ -2,9 +2,9 @@
 
 pub mod backup;
 pub mod compact;
+pub mod directory_owner;
 pub mod export;
 pub mod file_argument;
-pub mod folder_owner;
 pub mod import;
 pub mod restore;
 pub mod retention;

@@ -112,10 +112,10 @@ impl DevClusterCommand {
         let listener = bind_loopback_port(self.port).await?;
         check_ports(self.port, generation).await?;
         let _lock = self.data.as_deref().map(|data| data_directory::lock(data, generation)).transpose()?;
-        let folder = tempfile::Builder::new().prefix(registry::DEV_FOLDER_PREFIX).tempdir();
-        let folder = folder
+        let directory = tempfile::Builder::new().prefix(registry::DEV_DIRECTORY_PREFIX).tempdir();
+        let directory = directory
             .map_err(|error| CliError::failed(format!("cannot create a temporary directory: {error}; see TMPDIR")))?;
-        let cluster = DevCluster::new(self.plan_nodes(&config, folder.path())?, generation)?;
+        let cluster = DevCluster::new(self.plan_nodes(&config, directory.path())?, generation)?;
         let mut worker = match &self.worker {
             Some(path) => tokio::select! {
                 worker = DevWorker::prepare(path, self.deploy, cluster.clone()) => Some(worker?),
@@ -132,7 +132,7 @@ impl DevClusterCommand {
         let balancer_task = tokio::spawn(balancer::run_balancer(listener, backends, pages, buttons, balancer.clone()));
 
         let outcome = tokio::select! {
-            outcome = run_dev_until_stopped(&cluster, worker.as_mut(), self.port, folder.path()) => outcome,
+            outcome = run_dev_until_stopped(&cluster, worker.as_mut(), self.port, directory.path()) => outcome,
             () = stop.recv() => Ok(()),
         };
         if let Some(worker) = &worker {
@@ -147,7 +147,7 @@ impl DevClusterCommand {
         }
         balancer.cancel();
         let _ = balancer_task.await;
-        remove_dev_data_folder(folder, outcome.is_err());
+        remove_dev_data_directory(directory, outcome.is_err());
         outcome
     }
 
@@ -169,7 +169,7 @@ impl DevClusterCommand {
         Ok(config)
     }
 
-    fn plan_nodes(&self, config: &FullConfig, folder: &Path) -> Result<NodePlan, CliError> {
+    fn plan_nodes(&self, config: &FullConfig, directory: &Path) -> Result<NodePlan, CliError> {
         let mut shared_flags = vec![OsString::from(self.mode().flag())];
         if let Some(file) = &self.config {
             shared_flags.extend(["--config".into(), file.into()]);
@@ -181,8 +181,8 @@ impl DevClusterCommand {
             port: self.port,
             program: program_path()
                 .map_err(|error| CliError::failed(format!("cannot find the moim binary: {error}")))?,
-            folder: folder.to_path_buf(),
-            data: self.data.as_deref().unwrap_or(folder).to_path_buf(),
+            directory: directory.to_path_buf(),
+            data: self.data.as_deref().unwrap_or(directory).to_path_buf(),
             shared_flags,
             has_history_grace: !config.history_grace.is_zero(),
         })
@@ -231,7 +231,7 @@ async fn run_dev_until_stopped(
     cluster: &Arc<DevCluster>,
     worker: Option<&mut DevWorker>,
     port: u16,
-    folder: &Path,
+    directory: &Path,
 ) -> Result<(), CliError> {
     let started = Instant::now();
     cluster.start().await?;
@@ -244,7 +244,7 @@ async fn run_dev_until_stopped(
         }
     };
     if let Some(worker) = worker {
-        print_stdout(&dev_worker_instructions(&cluster.nodes(), worker, port, folder, enter.is_some()));
+        print_stdout(&dev_worker_instructions(&cluster.nodes(), worker, port, directory, enter.is_some()));
         join(worker.supervise(enter), replacements).await;
         return Ok(());
     }
@@ -252,7 +252,7 @@ async fn run_dev_until_stopped(
     while !is_node_ready(port).await {
         sleep(READY_POLL_INTERVAL).await;
     }
-    print_stdout(&dev_cluster_instructions(cluster, started.elapsed(), port, folder, enter.is_some()).await);
+    print_stdout(&dev_cluster_instructions(cluster, started.elapsed(), port, directory, enter.is_some()).await);
     join(OptionFuture::from(enter.map(|enter| upgrade_at_each_enter(cluster, enter))), replacements).await;
     std::future::pending().await
 }
@@ -310,8 +310,14 @@ fn replace_key_instructions(nodes: &[DevNode], has_keys: bool) -> &'static str {
     }
 }
 
-fn dev_worker_instructions(nodes: &[DevNode], worker: &DevWorker, port: u16, folder: &Path, has_enter: bool) -> String {
-    let (sources, folder) = (worker.folder().display(), folder.display());
+fn dev_worker_instructions(
+    nodes: &[DevNode],
+    worker: &DevWorker,
+    port: u16,
+    directory: &Path,
+    has_enter: bool,
+) -> String {
+    let (sources, directory) = (worker.directory().display(), directory.display());
     let deploys = match worker.deploy_interval().as_ref().map(duration::show) {
         Some(interval) => format!(
             "The app is deployed every {interval}. Use it meanwhile, or run its end-to-end tests.\nEach deploy \
@@ -329,7 +335,7 @@ The nodes are ready. Open http://127.0.0.1:{port} in two tabs.
 {deploys}{enter}
 {replace}
 Dashboard: http://127.0.0.1:{dashboard}
-Node logs: {folder}/*.log. Ctrl-C stops everything.
+Node logs: {directory}/*.log. Ctrl-C stops everything.
 
 "
     )
@@ -339,11 +345,11 @@ async fn dev_cluster_instructions(
     cluster: &DevCluster,
     took: Duration,
     port: u16,
-    folder: &Path,
+    directory: &Path,
     has_enter: bool,
 ) -> String {
     let nodes = cluster.nodes();
-    let (program, folder) = (program_name(), folder.display());
+    let (program, directory) = (program_name(), directory.display());
     let dashboard = nodes.first().map_or(0, |node| node.admin_port);
     let admin = match AdminConnectionArgs::default().finds_dev_cluster().await {
         true => String::new(),
@@ -374,22 +380,22 @@ async fn dev_cluster_instructions(
 Each tab has buttons that restart its node{other_buttons}.
 {enter}{replace}Or use another terminal, and watch the page:
   {program} status{admin}
-{rolling}  kill -9 $(cat {folder}/{last}.pid)
+{rolling}  kill -9 $(cat {directory}/{last}.pid)
 
 Dashboard and admin HTTP: http://127.0.0.1:{dashboard}
 {data}
-Logs: {folder}/*.log (deleted on exit). Ctrl-C stops everything.
+Logs: {directory}/*.log (deleted on exit). Ctrl-C stops everything.
 ",
         nodes.len(),
         took.as_secs_f64()
     )
 }
 
-/// Deletes the temporary folder, unless the cluster never became ready: then the user needs its logs.
-fn remove_dev_data_folder(folder: TempDir, keep: bool) {
+/// Deletes the temporary directory, unless the cluster never became ready: then the user needs its logs.
+fn remove_dev_data_directory(directory: TempDir, keep: bool) {
     if keep {
-        let _ = folder.keep();
-    } else if let Err(error) = folder.close() {
+        let _ = directory.keep();
+    } else if let Err(error) = directory.close() {
         print_stdout(&format!("The temporary directory could not be removed: {error}\n"));
     }
 }

@@ -26,11 +26,11 @@ pub fn build_npm_tarball() -> io::Result<Vec<u8>> {
     archive.into_inner()?.finish()
 }
 
-/// Writes the files into `folder`, as `npm install` would.
-pub fn unpack_npm_package(folder: &Path) -> io::Result<()> {
+/// Writes the files into `directory`, as `npm install` would.
+pub fn unpack_npm_package(directory: &Path) -> io::Result<()> {
     for (path, content) in NPM_PACKAGE_FILES {
-        let file = folder.join(path);
-        fs::create_dir_all(file.parent().unwrap_or(folder))?;
+        let file = directory.join(path);
+        fs::create_dir_all(file.parent().unwrap_or(directory))?;
         fs::write(file, content)?;
     }
     Ok(())

@@ -30,23 +30,23 @@ enum WorkerAction {
     Package {
         /// Directory for the tarball; created if missing
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        directory: PathBuf,
     },
 }
 
 impl WorkerCommand {
     pub fn run(self) -> Result<(), CliError> {
-        let WorkerAction::Package { folder } = self.action;
-        if folder.is_file() {
+        let WorkerAction::Package { directory } = self.action;
+        if directory.is_file() {
             return Err(CliError::Usage(format!(
                 "{} is a file; specify a directory for {NPM_TARBALL_NAME}",
-                folder.display()
+                directory.display()
             )));
         }
         // A relative path gets "./", because npm may otherwise take it for a repository on GitHub.
-        let file: PathBuf = Path::new(".").join(&folder).join(NPM_TARBALL_NAME).components().collect();
+        let file: PathBuf = Path::new(".").join(&directory).join(NPM_TARBALL_NAME).components().collect();
         let shown = file.display().to_string();
-        fs::create_dir_all(&folder)
+        fs::create_dir_all(&directory)
             .and_then(|()| fs::write(&file, build_npm_tarball()?))
             .map_err(|error| CliError::failed(format!("cannot write {shown}: {error}; choose another directory")))?;
         print_stdout(&format!("Wrote {shown}. Add it to your app:\n  npm install {}\n", shell_quote(&shown)));

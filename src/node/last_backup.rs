@@ -34,7 +34,7 @@ impl LastBackup {
         });
     }
 
-    /// Saves each new record in the data folder. Never returns.
+    /// Saves each new record in the data directory. Never returns.
     pub async fn save_changes(&self, data: &Path) {
         let mut changes = self.0.subscribe();
         // A record may have arrived before this task began.

@@ -25,9 +25,9 @@ pub struct DiskUsage {
 pub struct DiskUsageReader(Mutex<(DiskUsage, Option<JoinHandle<DiskUsage>>)>);
 
 impl DiskUsageReader {
-    pub async fn read(&self, store: &Store, folder: &Path) -> DiskUsage {
-        let (store, folder) = (store.clone(), folder.to_owned());
-        self.query(move || DiskUsage { gauges: store.gauges(), used_percent: disk_used_percent(&folder) }).await
+    pub async fn read(&self, store: &Store, directory: &Path) -> DiskUsage {
+        let (store, directory) = (store.clone(), directory.to_owned());
+        self.query(move || DiskUsage { gauges: store.gauges(), used_percent: disk_used_percent(&directory) }).await
     }
 
     async fn query(&self, query: impl FnOnce() -> DiskUsage + Send + 'static) -> DiskUsage {

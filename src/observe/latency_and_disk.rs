@@ -52,9 +52,9 @@ impl RecentMaxWindows {
     }
 }
 
-/// Percentage of the file system of `folder` that is in use. `None` if the system does not report it.
-pub fn disk_used_percent(folder: &Path) -> Option<u8> {
-    space::used_percent(folder).ok()?.try_into().ok()
+/// Percentage of the file system of `directory` that is in use. `None` if the system does not report it.
+pub fn disk_used_percent(directory: &Path) -> Option<u8> {
+    space::used_percent(directory).ok()?.try_into().ok()
 }
 
 #[cfg(test)]

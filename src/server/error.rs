@@ -12,7 +12,7 @@ use crate::config::Problem;
 pub enum Error {
     /// The settings cannot be used. The text says which one, and what to do.
     Settings(String),
-    /// The data folder cannot be used safely: it is damaged, an old copy or in use. The text says what to do.
+    /// The data directory cannot be used safely: it is damaged, an old copy or in use. The text says what to do.
     Unsafe(String),
     /// The node was permanently removed from its cluster.
     Removed,

@@ -15,7 +15,7 @@ pub enum ExitReason {
     Shutdown,
     /// The node was permanently removed from its cluster.
     Removed,
-    /// The node cannot safely use its data folder: it is damaged, an old copy or in use. The text says what an
+    /// The node cannot safely use its data directory: it is damaged, an old copy or in use. The text says what an
     /// operator has to do.
     Unsafe(String),
 }

@@ -20,7 +20,7 @@ pub fn notify_systemd(state: NotifyState<'_>) {
     }
 }
 
-/// Awaits the opening of a data folder, and keeps extending systemd's start timeout meanwhile: a large folder may take
+/// Awaits the opening of a data directory, and keeps extending systemd's start timeout meanwhile: a large directory may take
 /// longer than `TimeoutStartSec`.
 pub async fn extend_systemd_timeout_while<T: Send + 'static>(
     opening: impl Future<Output = Result<T>> + Send + 'static,

@@ -18,7 +18,7 @@ use crate::{
 /// Timeout for all nodes to start.
 const TEST_CLUSTER_START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Nodes in this process, on free ports and in a temporary folder, so that tests can run side by side. They trust every
+/// Nodes in this process, on free ports and in a temporary directory, so that tests can run side by side. They trust every
 /// client unless `auth` is set, and their log is shown when a test fails. Dropping this value starts their shutdown.
 ///
 /// ```
@@ -50,7 +50,7 @@ impl TestCluster {
         Self::start_with(Config::default(), count, register).await
     }
 
-    /// The same as [`start`](Self::start), with these settings. Names, folders and addresses are replaced, and a node that
+    /// The same as [`start`](Self::start), with these settings. Names, directories and addresses are replaced, and a node that
     /// stops moves its clients at once.
     ///
     /// # Errors
@@ -66,14 +66,14 @@ impl TestCluster {
         (config.drain.delay, config.drain.window) = (Duration::ZERO, Duration::ZERO);
         config.auth.get_or_insert(Auth::Open);
         let built = (1..=count).map(|nth| {
-            let folder = tempfile::tempdir()?;
-            let config = Config { name: format!("node{nth}"), data: folder.path().join("data"), ..config.clone() };
-            Ok((register(Server::builder(config)).build()?, folder))
+            let directory = tempfile::tempdir()?;
+            let config = Config { name: format!("node{nth}"), data: directory.path().join("data"), ..config.clone() };
+            Ok((register(Server::builder(config)).build()?, directory))
         });
         let built = built.collect::<Result<Vec<_>, Error>>()?;
         let peers: Vec<String> = built.iter().map(|(server, _)| server.addresses().peer.to_string()).collect();
         let nodes: Vec<TestNode> =
-            built.into_iter().map(|(server, folder)| TestNode::run(server, folder, &peers)).collect();
+            built.into_iter().map(|(server, directory)| TestNode::run(server, directory, &peers)).collect();
         let started =
             timeout(TEST_CLUSTER_START_TIMEOUT, try_join_all(nodes.iter().map(|node| node.cluster.try_started())))
                 .await;
@@ -119,12 +119,12 @@ impl TestCluster {
 }
 
 impl TestNode {
-    fn run(mut server: Server, folder: TempDir, peers: &[String]) -> Self {
+    fn run(mut server: Server, directory: TempDir, peers: &[String]) -> Self {
         (server.config.join, server.config.expect) = (peers.to_vec(), Some(peers.len()));
         let (addresses, cluster, stop) = (server.addresses(), server.cluster(), CancellationToken::new());
         let server = server.with_graceful_shutdown(stop.clone().cancelled_owned());
         let task = tokio::spawn(async move {
-            let _folder = folder;
+            let _directory = directory;
             server.run().await
         });
         Self { addresses, cluster, running: Some((stop.drop_guard(), task)) }

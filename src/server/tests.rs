@@ -18,8 +18,8 @@ use crate::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_that_never_takes_its_seat_is_cut() {
-    let (folder, any) = (tempfile::tempdir().expect("a folder"), ([127, 0, 0, 1], 0).into());
-    let data = folder.path().join("data");
+    let (directory, any) = (tempfile::tempdir().expect("a directory"), ([127, 0, 0, 1], 0).into());
+    let data = directory.path().join("data");
     let config = Config { name: "node1".to_owned(), data, peer: any, expect: Some(1), ..Config::default() };
     let port = ports::bind_configured_port("peer", config.peer).and_then(ports::into_tokio_listener).expect("a port");
     let config_of_store = wiring::store_config(
@@ -29,7 +29,7 @@ async fn client_that_never_takes_its_seat_is_cut() {
         Secret::default(),
         Default::default(),
     );
-    let (store, feeds) = Store::open(config_of_store, port).await.expect("an empty folder");
+    let (store, feeds) = Store::open(config_of_store, port).await.expect("an empty directory");
     let (config, handlers) = (config.into(), Handlers::default());
     let node = Node::new(wiring::NodeParts {
         services: LoadedSettings::new(&config, &handlers).expect("it needs no file").services,

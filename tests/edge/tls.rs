@@ -26,7 +26,7 @@ use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 
 use crate::harness::{binary, client_port::*, in_process_node, ports};
 
-/// A folder with a certificate for `localhost` and its key.
+/// A directory with a certificate for `localhost` and its key.
 struct CertFiles(TempDir);
 
 impl CertFiles {
@@ -288,8 +288,9 @@ fn certificate_chain_is_sorted_leaf_first() {
     assert!(why.contains("is not the key of the certificate"), "{why}");
 }
 
-fn run_openssl(folder: &Path, arguments: &str) {
-    let output = Command::new("openssl").args(arguments.split(' ')).current_dir(folder).output().expect("openssl runs");
+fn run_openssl(directory: &Path, arguments: &str) {
+    let output =
+        Command::new("openssl").args(arguments.split(' ')).current_dir(directory).output().expect("openssl runs");
     assert!(output.status.success(), "{arguments}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -297,30 +298,30 @@ fn run_openssl(folder: &Path, arguments: &str) {
 #[ignore = "needs openssl"]
 fn common_key_and_certificate_formats_are_read() {
     let files = CertFiles::new();
-    let folder = files.0.path();
+    let directory = files.0.path();
     let make = |kind: &str| {
         run_openssl(
-            folder,
+            directory,
             &format!("req -x509 -newkey {kind} -nodes -keyout pkcs8.pem -out cert.pem -subj /CN=localhost -days 9"),
         );
     };
     make("rsa:2048");
-    run_openssl(folder, "rsa -in pkcs8.pem -traditional -out pkcs1.pem");
+    run_openssl(directory, "rsa -in pkcs8.pem -traditional -out pkcs1.pem");
     for key in ["pkcs8.pem", "pkcs1.pem"] {
-        PortTls::open(&folder.join("cert.pem"), &folder.join(key)).expect(key);
+        PortTls::open(&directory.join("cert.pem"), &directory.join(key)).expect(key);
     }
     make("ec -pkeyopt ec_paramgen_curve:P-256");
-    run_openssl(folder, "ec -in pkcs8.pem -out sec1.pem");
-    run_openssl(folder, "ecparam -name prime256v1 -out parameters.pem");
-    let read = |name: &str| std::fs::read_to_string(folder.join(name)).unwrap();
+    run_openssl(directory, "ec -in pkcs8.pem -out sec1.pem");
+    run_openssl(directory, "ecparam -name prime256v1 -out parameters.pem");
+    let read = |name: &str| std::fs::read_to_string(directory.join(name)).unwrap();
     files.write("both.pem", &(read("parameters.pem") + &read("sec1.pem")));
     for key in ["pkcs8.pem", "sec1.pem", "both.pem"] {
-        PortTls::open(&folder.join("cert.pem"), &folder.join(key)).expect(key);
+        PortTls::open(&directory.join("cert.pem"), &directory.join(key)).expect(key);
     }
     // HAProxy uses one file for key and certificates.
     files.write("all.pem", &(read("cert.pem") + &read("pkcs8.pem")));
-    PortTls::open(&folder.join("all.pem"), &folder.join("all.pem")).expect("all.pem");
-    run_openssl(folder, "pkcs8 -topk8 -in pkcs8.pem -out locked.pem -passout pass:secret");
+    PortTls::open(&directory.join("all.pem"), &directory.join("all.pem")).expect("all.pem");
+    run_openssl(directory, "pkcs8 -topk8 -in pkcs8.pem -out locked.pem -passout pass:secret");
     for (cert, key, why) in [
         ("cert.pem", "key.pem", "is not the key of the certificate"),
         ("cert.pem", "locked.pem", "is encrypted; \"openssl pkey"),
@@ -328,7 +329,7 @@ fn common_key_and_certificate_formats_are_read() {
         ("pkcs8.pem", "pkcs8.pem", "contains no PEM certificate"),
         ("cert.pem", "missing.pem", "missing.pem: No such file"),
     ] {
-        let error = PortTls::open(&folder.join(cert), &folder.join(key)).expect_err(key);
+        let error = PortTls::open(&directory.join(cert), &directory.join(key)).expect_err(key);
         assert!(error.contains(why), "{error}");
     }
 }

@@ -214,7 +214,7 @@ async fn register_work_events(socket: SocketRef) {
     socket.on("tick", async |cluster: Cluster| cluster.stopping().await);
 }
 
-/// Runs until the test makes a file of this name beside the data folder.
+/// Runs until the test makes a file of this name beside the data directory.
 async fn run_job(name: &str) {
     println!("{name} begins");
     let file = PathBuf::from(env::var_os("MOIM_DATA").unwrap_or_default()).with_file_name(name);

@@ -65,8 +65,8 @@ fn role_may_use_route(role: Role, method: &str, path: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn each_route_is_for_the_roles_that_may_use_it() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("operators");
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("operators");
     let tokens = Role::ALL.map(|role| (role, create_admin_token(role.as_str(), "ada")));
     fs::write(&file, tokens.each_ref().map(|(_, (_, line))| format!("{line}\n")).concat()).expect("written");
     let node = start_node_with_admin_tokens(&file).await;
@@ -120,8 +120,8 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn token_file_is_reloaded() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("operators");
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("operators");
     let ((old, old_line), (new, new_line)) = (create_admin_token("read", "old"), create_admin_token("read", "new"));
     fs::write(&file, &old_line).expect("written");
     let node = start_node_with_admin_tokens(&file).await;
@@ -152,8 +152,8 @@ async fn token_file_is_reloaded() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_take_a_token_from_a_file_or_the_environment() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (file, token_file) = (folder.path().join("operators"), folder.path().join("ada.token"));
+    let directory = tempfile::tempdir().expect("a directory");
+    let (file, token_file) = (directory.path().join("operators"), directory.path().join("ada.token"));
     let ((token, line), (reader, reader_line)) =
         (create_admin_token("operate", "ada"), create_admin_token("read", "eve"));
     fs::write(&file, format!("{line}\n{reader_line}")).expect("written");
@@ -192,11 +192,11 @@ async fn commands_take_a_token_from_a_file_or_the_environment() {
 
 #[test]
 fn invalid_token_file_fails_the_start() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("operators");
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("operators");
     let secret = "5ec4e7".repeat(10);
     fs::write(&file, format!("ada operate {secret}")).expect("written");
-    let data = folder.path().join("data").display().to_string();
+    let data = directory.path().join("data").display().to_string();
     let file = file.display().to_string();
     let local = ["--client", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"];
     let args = [&["serve", "--auth", "open", "--data", &data, "--admin-tokens-file", &file][..], &local].concat();

@@ -50,7 +50,7 @@ impl NodeWithAppHandlers {
     }
 
     async fn with_config(handlers: Handlers, change: impl FnOnce(&mut Config)) -> Self {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = tempfile::tempdir().expect("a directory");
         let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
         let mut config: Config =
             in_process_node::single_node_config("node1", data.path().join("data"), [client, admin, peer]);

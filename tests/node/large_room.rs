@@ -1,6 +1,6 @@
 //! A room of 20,000 members. A join costs only what its limits allow, however large the room is.
 //!
-//! The members are written directly through a store. Then a node is started on its folder, and clients connect.
+//! The members are written directly through a store. Then a node is started on its directory, and clients connect.
 
 use std::{
     collections::BTreeSet,
@@ -166,8 +166,8 @@ impl ChatTestClient {
 async fn join_cost_is_bounded_in_a_room_of_20_000() {
     let data = tempfile::tempdir().unwrap();
     let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
-    let folder = data.path().join("data");
-    let effects = fill_room_with_members(&folder, TcpListener::bind(peer).unwrap()).await;
+    let directory = data.path().join("data");
+    let effects = fill_room_with_members(&directory, TcpListener::bind(peer).unwrap()).await;
     assert_eq!(effects.len(), LARGE_ROOM_MEMBER_COUNT);
     for (count, effects) in (1..).zip(&effects) {
         match effects.as_slice() {
@@ -178,7 +178,8 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
         }
     }
 
-    let mut running = InProcessNode::start(in_process_node::single_node_config("one", folder, [client, admin, peer]));
+    let mut running =
+        InProcessNode::start(in_process_node::single_node_config("one", directory, [client, admin, peer]));
     http::wait_for_node_ready(admin).await;
 
     let mut watcher = ChatTestClient::connect(client, "watcher").await;

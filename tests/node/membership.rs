@@ -43,7 +43,7 @@ impl MembershipTestCluster {
     }
 
     fn add_node(&mut self, name: &str, addresses: &[SocketAddr], expect: Option<usize>) {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = tempfile::tempdir().expect("a directory");
         let [peer, client, admin] = addresses.try_into().expect("three");
         let alone = in_process_node::single_node_config(name, data.path().join("data"), [client, admin, peer]);
         let running = InProcessNode::start(Config { join: self.peers.clone(), expect, ..alone });

@@ -39,14 +39,15 @@ async fn http_get_until(admin: SocketAddr, path: &str, holds: impl Fn(u16, &str)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_cannot_reach_its_leader_is_not_ready_and_disconnects_clients() {
-    let (folder, links, all) = (tempfile::tempdir().expect("a folder"), Links::new(3).await, reserve_addresses(9));
+    let (directory, links, all) =
+        (tempfile::tempdir().expect("a directory"), Links::new(3).await, reserve_addresses(9));
     let mut running = Vec::new();
     for (i, three) in all.chunks(3).enumerate() {
         let [client, admin, peer] = three.try_into().expect("three");
         links.set_target(i, &peer.to_string());
         let name = format!("node{i}");
         let mut config: Config =
-            in_process_node::single_node_config(&name, folder.path().join(&name), [client, admin, peer]);
+            in_process_node::single_node_config(&name, directory.path().join(&name), [client, admin, peer]);
         (config.advertise_peer, config.join) = (Some(links.addrs[i].clone()), links.addrs.clone());
         (config.expect, config.node.isolation) = (Some(3), Duration::from_secs(6));
         running.push(InProcessNode::start(config));

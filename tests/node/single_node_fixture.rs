@@ -42,7 +42,7 @@ impl SingleNodeFixture {
 
     /// Starts a node after `change` has edited its configuration.
     pub async fn with_config(change: impl FnOnce(&mut Config)) -> Self {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = tempfile::tempdir().expect("a directory");
         let [client, admin, peer] = ports::reserve_addresses(3).try_into().expect("three");
         let mut config = in_process_node::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
         change(&mut config);

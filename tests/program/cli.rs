@@ -43,8 +43,8 @@ fn serve_requires_auth_settings() {
 
 #[test]
 fn invalid_config_file_is_refused_with_line_and_column() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("moim.toml");
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("moim.toml");
     std::fs::write(&file, "auth = \"open\"\n[drain]\nwindw = \"3s\"\n").expect("written");
     for command in [&["serve"][..], &["config", "check"]] {
         let mut command = moim_command(command);
@@ -57,7 +57,7 @@ fn invalid_config_file_is_refused_with_line_and_column() {
         );
     }
     let mut missing = moim_command(&["serve"]);
-    missing.env("MOIM_CONFIG", folder.path().join("none.toml"));
+    missing.env("MOIM_CONFIG", directory.path().join("none.toml"));
     let (code, error) = run_for_exit_code_and_stderr(missing);
     assert!(code == Some(1) && error.contains("none.toml"), "its disk may not be mounted yet: {error}");
 }
@@ -65,9 +65,9 @@ fn invalid_config_file_is_refused_with_line_and_column() {
 /// `config check` is what people run before a restart. So it must know every reason for which `serve` would not start.
 #[test]
 fn config_check_refuses_what_serve_refuses() {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let file = |name: &str, text: &str| {
-        let path = folder.path().join(name);
+        let path = directory.path().join(name);
         std::fs::write(&path, text).expect("written");
         path.display().to_string()
     };
@@ -87,7 +87,7 @@ fn config_check_refuses_what_serve_refuses() {
     for case in cases {
         let output = [&["config", "check"][..], &["serve"]].map(|command| {
             let mut command = moim_command(&[command, case].concat());
-            command.args(["--data"]).arg(folder.path().join("data"));
+            command.args(["--data"]).arg(directory.path().join("data"));
             run_for_exit_code_and_stderr(command)
         });
         // A missing file is a transient error, so a supervisor retries.
@@ -105,8 +105,8 @@ fn config_check_refuses_what_serve_refuses() {
 
 #[test]
 fn non_utf8_config_is_reported_and_an_empty_path_is_ignored() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("moim.toml");
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("moim.toml");
     let shown = |name: &Path| {
         let mut command = moim_command(&["config", "show"]);
         command.env("MOIM_CONFIG", name);
@@ -128,8 +128,8 @@ fn invalid_environment_variable_is_refused() {
 
 #[test]
 fn a_flag_wins_over_the_environment_and_that_over_the_file() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let file = folder.path().join("moim.toml");
+    let directory = tempfile::tempdir().expect("a directory");
+    let file = directory.path().join("moim.toml");
     std::fs::write(&file, "[drain]\nwindow = \"2s\"\ndelay = \"2s\"\ndeadline = \"20s\"\n").expect("written");
     let mut command = moim_command(&["config", "show", "--drain-window", "4s"]);
     command.env("MOIM_CONFIG", &file).env("MOIM_DRAIN_WINDOW", "3s").env("MOIM_DRAIN_DELAY", "3s");
@@ -222,8 +222,8 @@ pub const GOLDEN_BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/raft/tests
 
 /// Root restores, and the node runs as another user.
 #[test]
-fn a_restored_folder_belongs_to_the_owner_of_the_folder_above() {
-    let above = tempfile::tempdir().expect("a folder");
+fn a_restored_directory_belongs_to_the_owner_of_the_directory_above() {
+    let above = tempfile::tempdir().expect("a directory");
     let owner = |path: &Path| path.symlink_metadata().expect("it is there").uid();
     if owner(above.path()) == 0 {
         chown(above.path(), Some(65_534), Some(65_534)).expect("root may");
@@ -236,12 +236,12 @@ fn a_restored_folder_belongs_to_the_owner_of_the_folder_above() {
     };
     let (code, error) = restore();
     assert_eq!(code, Some(0), "{error}");
-    let (mut folders, mut seen) = (vec![above.path().to_owned()], 0);
-    while let Some(folder) = folders.pop() {
-        for path in std::fs::read_dir(folder).expect("a folder").map(|file| file.expect("a file").path()) {
+    let (mut directories, mut seen) = (vec![above.path().to_owned()], 0);
+    while let Some(directory) = directories.pop() {
+        for path in std::fs::read_dir(directory).expect("a directory").map(|file| file.expect("a file").path()) {
             assert_eq!(owner(&path), owner(above.path()), "{}", path.display());
             seen += 1;
-            folders.extend(path.is_dir().then_some(path));
+            directories.extend(path.is_dir().then_some(path));
         }
     }
     assert!(seen > 5, "{seen} files");
@@ -256,8 +256,8 @@ fn a_restored_folder_belongs_to_the_owner_of_the_folder_above() {
 
 #[test]
 fn a_backup_does_not_replace_another_file() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let letter = folder.path().join("letter");
+    let directory = tempfile::tempdir().expect("a directory");
+    let letter = directory.path().join("letter");
     std::fs::write(&letter, "dear").expect("written");
     let mut command = moim_command(&["backup", "--admin", &ports::reserve_address().to_string()]);
     command.arg(&letter);
@@ -307,7 +307,7 @@ fn rolling_restart_requires_a_method_and_shows_examples() {
 struct DevClusterFixture {
     process: Child,
     port: u16,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 /// A port with which `moim dev` finds all of its ports free.
@@ -326,11 +326,11 @@ impl DevClusterFixture {
         // Output that nobody reads would make the process fail when it prints.
         std::thread::spawn(move || lines.count());
         let file = hint.split("$(cat ").nth(1).and_then(|rest| rest.strip_suffix(')')).expect("a pid file");
-        Self { process, port, folder: Path::new(file).parent().expect("in a folder").to_path_buf() }
+        Self { process, port, directory: Path::new(file).parent().expect("in a directory").to_path_buf() }
     }
 
     fn node_pids(&self) -> Vec<String> {
-        let read = |n| std::fs::read_to_string(self.folder.join(format!("node{n}.pid"))).expect("a pid file");
+        let read = |n| std::fs::read_to_string(self.directory.join(format!("node{n}.pid"))).expect("a pid file");
         (1..=3).map(|n| read(n).trim().to_string()).collect()
     }
 
@@ -348,7 +348,7 @@ impl Drop for DevClusterFixture {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
-        let _ = std::fs::remove_dir_all(&self.folder);
+        let _ = std::fs::remove_dir_all(&self.directory);
     }
 }
 
@@ -382,7 +382,7 @@ fn dev_restarts_ended_nodes_and_cleans_up_at_exit() {
     }));
     assert_eq!(code.and_then(|code| code.code()), Some(0));
     assert!(after.iter().all(|pid| has_process_exited(pid)));
-    assert!(!dev.folder.exists(), "its data is gone");
+    assert!(!dev.directory.exists(), "its data is gone");
 }
 
 #[test]

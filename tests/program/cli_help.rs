@@ -58,13 +58,14 @@ fn boolean_flag_needs_no_value() {
 
 #[test]
 fn configuration_file_that_was_not_read_is_named() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let is_named = |args: &[&str]| printed(moim_command(args).current_dir(&folder)).contains("add --config moim.toml");
+    let directory = tempfile::tempdir().expect("a directory");
+    let is_named =
+        |args: &[&str]| printed(moim_command(args).current_dir(&directory)).contains("add --config moim.toml");
     let commands = [&["config", "check", "--auth", "open"][..], &["config", "check"], &["config", "show"], &["serve"]];
     assert_eq!(commands.map(is_named), [false; 4]);
-    std::fs::write(folder.path().join("moim.toml"), "auth = \"open\"").expect("written");
+    std::fs::write(directory.path().join("moim.toml"), "auth = \"open\"").expect("written");
     assert_eq!(commands.map(is_named), [true; 4]);
-    let checked = printed(moim_command(&["config", "check", "-c", "moim.toml"]).current_dir(&folder));
+    let checked = printed(moim_command(&["config", "check", "-c", "moim.toml"]).current_dir(&directory));
     assert!(checked.starts_with("The configuration is valid. Users: anybody can connect"), "{checked}");
 }
 

@@ -1,4 +1,4 @@
-//! The layers of both crates: a module uses only those below it, at the top level and inside the large folders.
+//! The layers of both crates: a module uses only those below it, at the top level and inside the large directories.
 //!
 //! A line that uses a higher layer puts two modules into a cycle, and neither can be understood or tested alone any more.
 //! Move what both need to the lower one.
@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// Folders, each with its modules from the ground up.
+/// Directories, each with its modules from the ground up.
 const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     (
         "src",
@@ -47,7 +47,7 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
         "name_set cluster session room read listing message user record_import replay dispatch command_cost command_events",
     ),
 ];
-/// Modules that stand above all layers of their folder.
+/// Modules that stand above all layers of their directory.
 const MODULES_ABOVE_ALL_LAYERS: [&str; 5] = ["lib", "main", "examples", "docs", "build"];
 
 /// A path from the root of its crate, such as `["chat", "wire", "payload"]`.
@@ -56,12 +56,12 @@ type ModulePath = Vec<String>;
 #[test]
 fn no_module_imports_from_a_higher_layer() {
     let mut wrong = Vec::new();
-    for (folder, order) in MODULE_LAYER_ORDER {
-        let layers = FolderModuleLayers::from_root_module(folder, order);
-        for_each_source_file(Path::new(folder), &mut |file, text| {
+    for (directory, order) in MODULE_LAYER_ORDER {
+        let layers = DirectoryModuleLayers::from_root_module(directory, order);
+        for_each_source_file(Path::new(directory), &mut |file, text| {
             let module = module_path_of_file(file);
             let Some(own) = layers.layer_of(&module) else { return };
-            // An import of the whole folder would give access to every layer under a name that this check does not follow.
+            // An import of the whole directory would give access to every layer under a name that this check does not follow.
             let is_upward = |path: &ModulePath| *path == layers.module || layers.layer_of(path) > Some(own);
             let upward = used_module_paths(text, &module).into_iter().filter(is_upward);
             wrong.extend(upward.map(|path| format!("{} uses {}", file.display(), path.join("::"))));
@@ -72,8 +72,8 @@ fn no_module_imports_from_a_higher_layer() {
 
 #[test]
 fn each_module_has_a_layer() {
-    for (folder, order) in MODULE_LAYER_ORDER {
-        let paths = fs::read_dir(folder).expect(folder).map(|entry| entry.expect(folder).path());
+    for (directory, order) in MODULE_LAYER_ORDER {
+        let paths = fs::read_dir(directory).expect(directory).map(|entry| entry.expect(directory).path());
         let sources = paths.filter(|path| path.extension().is_none_or(|extension| extension == "rs"));
         let mut found: Vec<_> = sources.map(|path| path.file_stem().unwrap().to_str().unwrap().to_owned()).collect();
         found.retain(|module| !MODULES_ABOVE_ALL_LAYERS.contains(&module.as_str()));
@@ -81,7 +81,7 @@ fn each_module_has_a_layer() {
         found.dedup();
         let mut listed: Vec<_> = order.split_whitespace().collect();
         listed.sort();
-        assert_eq!(found, listed, "{folder} differs from MODULE_LAYER_ORDER in tests/program/layers.rs");
+        assert_eq!(found, listed, "{directory} differs from MODULE_LAYER_ORDER in tests/program/layers.rs");
     }
 }
 
@@ -102,23 +102,26 @@ fn layer_check_parses_every_form_of_use_statement() {
 
 #[test]
 fn a_re_export_has_the_layer_of_its_module() {
-    let layers = FolderModuleLayers::from_root_module("src/client", "transport accept");
+    let layers = DirectoryModuleLayers::from_root_module("src/client", "transport accept");
     let layer_of = |name: &str| layers.layer_of(&["client".to_owned(), name.to_owned()]);
     assert_eq!(["Transport", "accept", "AllowedOrigins", "Unknown"].map(layer_of), [Some(0), Some(1), Some(1), None]);
 }
 
-/// The layers of one folder.
-struct FolderModuleLayers {
+/// The layers of one directory.
+struct DirectoryModuleLayers {
     module: ModulePath,
     order: Vec<&'static str>,
-    /// Paths that the folder's own module imports or re-exports from its layers.
+    /// Paths that the directory's own module imports or re-exports from its layers.
     re_exports: Vec<ModulePath>,
 }
 
-impl FolderModuleLayers {
-    fn from_root_module(folder: &str, order: &'static str) -> Self {
-        let root =
-            PathBuf::from(if folder.ends_with("src") { format!("{folder}/lib.rs") } else { format!("{folder}.rs") });
+impl DirectoryModuleLayers {
+    fn from_root_module(directory: &str, order: &'static str) -> Self {
+        let root = PathBuf::from(if directory.ends_with("src") {
+            format!("{directory}/lib.rs")
+        } else {
+            format!("{directory}.rs")
+        });
         let (module, order) = (module_path_of_file(&root), order.split_whitespace().collect::<Vec<_>>());
         let text = fs::read_to_string(root).expect("a source file");
         let text = order
@@ -127,7 +130,7 @@ impl FolderModuleLayers {
         Self { re_exports: used_module_paths(&text, &module), module, order }
     }
 
-    /// Number of the layer that a path leads into. `None` if it leads into none of this folder.
+    /// Number of the layer that a path leads into. `None` if it leads into none of this directory.
     fn layer_of(&self, path: &[String]) -> Option<usize> {
         let name = path.strip_prefix(&self.module[..])?.first()?;
         let position = |name: &str| self.order.iter().position(|layer| *layer == name);
@@ -137,9 +140,9 @@ impl FolderModuleLayers {
     }
 }
 
-/// Calls `visit` with the path and the text of each source file below a folder, except the files of tests.
-pub fn for_each_source_file(folder: &Path, visit: &mut impl FnMut(&Path, &str)) {
-    for entry in fs::read_dir(folder).expect("a folder") {
+/// Calls `visit` with the path and the text of each source file below a directory, except the files of tests.
+pub fn for_each_source_file(directory: &Path, visit: &mut impl FnMut(&Path, &str)) {
+    for entry in fs::read_dir(directory).expect("a directory") {
         let path = entry.expect("an entry").path();
         let is_test = path.file_stem().is_some_and(|stem| stem == "tests");
         if path.is_dir() {

@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 /// its name.
 struct MockAdminCluster {
     leader: &'static str,
-    folder: PathBuf,
+    directory: PathBuf,
     /// Every drain and upgrade is refused.
     refuses_requests: bool,
     /// Node that is not ready from the start.
@@ -46,7 +46,7 @@ type SharedMockCluster = Arc<Mutex<MockAdminCluster>>;
 impl MockAdminCluster {
     fn node_status(&self, name: &str) -> Value {
         let upgraded = self.upgraded.iter().any(|other| other == name);
-        let restarted = upgraded || self.folder.join(name).exists();
+        let restarted = upgraded || self.directory.join(name).exists();
         let drained = self.drained.iter().any(|other| other == name);
         let away = restarted && self.lost_node == Some(name);
         let ready = self.unready_node != Some(name) && (restarted || !drained);
@@ -126,10 +126,10 @@ struct RollingRestartTestOutcome {
 }
 
 async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> RollingRestartTestOutcome {
-    let folder = tempfile::tempdir().expect("a folder");
+    let directory = tempfile::tempdir().expect("a directory");
     let mut mock = MockAdminCluster {
         leader: "a",
-        folder: folder.path().to_path_buf(),
+        directory: directory.path().to_path_buf(),
         refuses_requests: false,
         unready_node: None,
         interrupt_during: None,
@@ -163,7 +163,7 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
         "test {{name}} != '{interrupted}' || {{ kill -{signal} $PPID; exec sleep 30; }}; \
          test {{name}} != '{stragglers}' || {{ sleep 0.5; kill -INT $PPID; }} >&- 2>&- & \
          test {{name}} != '{fails}' && echo {{name}} >> {0}/order && touch {0}/{{name}}",
-        folder.path().display()
+        directory.path().display()
     );
     let out = || match unread {
         true => Stdio::from(std::io::pipe().expect("a pipe").1),
@@ -178,7 +178,7 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
         .output()
         .await
         .expect("the binary runs");
-    let order = std::fs::read_to_string(folder.path().join("order")).unwrap_or_default();
+    let order = std::fs::read_to_string(directory.path().join("order")).unwrap_or_default();
     let mock = shared.lock().await;
     RollingRestartTestOutcome {
         code: output.status.code(),

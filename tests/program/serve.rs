@@ -27,8 +27,9 @@ use crate::{
 /// A supervisor restarts the node after this exit code, until the transient error is gone.
 #[test]
 fn serve_exits_1_on_transient_errors() {
-    let (taken, folder) = (TcpListener::bind("127.0.0.1:0").expect("a port"), tempfile::tempdir().expect("a folder"));
-    let (taken, data) = (taken.local_addr().expect("bound").to_string(), folder.path().join("node"));
+    let (taken, directory) =
+        (TcpListener::bind("127.0.0.1:0").expect("a port"), tempfile::tempdir().expect("a directory"));
+    let (taken, data) = (taken.local_addr().expect("bound").to_string(), directory.path().join("node"));
     let _taken = TcpListener::bind(&taken);
     std::fs::create_dir(&data).expect("made");
     let lock = File::create(data.join("lock")).expect("made");
@@ -54,9 +55,9 @@ fn serve_exits_1_on_transient_errors() {
 
 /// The exit code shows a supervisor that a retry does not help. It differs from that for a wrong flag.
 #[test]
-fn serve_exits_3_on_a_data_folder_that_it_must_not_use() {
+fn serve_exits_3_on_a_data_directory_that_it_must_not_use() {
     for (file, why) in [("identity", "cannot be used"), ("letter", "it contains letter")] {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = tempfile::tempdir().expect("a directory");
         std::fs::write(data.path().join(file), "dear").expect("written");
         let (code, error) = run_for_exit_code_and_stderr(serve_command(data.path()));
         assert!(code == Some(3) && error.contains(why) && error.lines().count() == 1, "{code:?} {error}");
@@ -107,8 +108,8 @@ impl Drop for NodeProcessWithLog {
 
 #[test]
 fn node_stays_in_its_cluster_and_warns_if_join_names_another() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (a, b) = (folder.path().join("a"), folder.path().join("b"));
+    let directory = tempfile::tempdir().expect("a directory");
+    let (a, b) = (directory.path().join("a"), directory.path().join("b"));
     let free = ports::reserve_address().to_string();
     let one = NodeProcessWithLog::start(&a, &free, &["--name", "a"]);
     one.wait_for_log("forming the cluster");
@@ -128,8 +129,8 @@ fn node_stays_in_its_cluster_and_warns_if_join_names_another() {
 
 #[test]
 fn node_warns_once_for_each_setting_that_differs_from_the_cluster() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let (a, b) = (folder.path().join("a"), folder.path().join("b"));
+    let directory = tempfile::tempdir().expect("a directory");
+    let (a, b) = (directory.path().join("a"), directory.path().join("b"));
     let [free, learner] = [(); 2].map(|()| ports::reserve_address().to_string());
     let leads = NodeProcessWithLog::start(&a, &free, &["--name", "a", "--history-ttl", "2d"]);
     // This node is a learner, so it never leads.
@@ -149,10 +150,10 @@ fn node_warns_once_for_each_setting_that_differs_from_the_cluster() {
 const NOBODY_UID: u32 = 65534;
 
 /// `moim serve` on `data`, run by a user who may write only where it is allowed.
-fn serve_as_nobody(folder: &Path, data: &Path) -> Command {
-    let binary = folder.join("binary");
+fn serve_as_nobody(directory: &Path, data: &Path) -> Command {
+    let binary = directory.join("binary");
     if !binary.exists() {
-        // The binary is copied, because this user may not be able to read the build folder. Another process copies
+        // The binary is copied, because this user may not be able to read the build directory. Another process copies
         // it: a file that this process has written could still be open in a child of another test, and then it cannot
         // be run.
         let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_moim")).arg(&binary).status();
@@ -162,53 +163,53 @@ fn serve_as_nobody(folder: &Path, data: &Path) -> Command {
     let mut command = Command::new(binary);
     command.args(built.get_args()).args(["--peer", "127.0.0.1:0", "--data"]).arg(data).stdin(Stdio::null());
     built.get_envs().for_each(|(name, _)| _ = command.env_remove(name));
-    if is_running_as_root(folder) {
+    if is_running_as_root(directory) {
         command.uid(NOBODY_UID).gid(NOBODY_UID);
     }
     command
 }
 
 /// True if files that this user creates belong to root.
-fn is_running_as_root(folder: &Path) -> bool {
-    folder.metadata().expect("it is there").uid() == 0
+fn is_running_as_root(directory: &Path) -> bool {
+    directory.metadata().expect("it is there").uid() == 0
 }
 
 #[test]
 fn unwritable_marker_is_refused_before_anything_is_written() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let data = folder.path().join("moim");
+    let directory = tempfile::tempdir().expect("a directory");
+    let data = directory.path().join("moim");
     std::fs::create_dir(&data).expect("made");
-    if is_running_as_root(folder.path()) {
+    if is_running_as_root(directory.path()) {
         chown(&data, Some(NOBODY_UID), Some(NOBODY_UID)).expect("root may");
     }
-    let copied = serve_as_nobody(folder.path(), &data);
-    std::fs::set_permissions(folder.path(), Permissions::from_mode(0o555)).expect("its owner may");
+    let copied = serve_as_nobody(directory.path(), &data);
+    std::fs::set_permissions(directory.path(), Permissions::from_mode(0o555)).expect("its owner may");
     let (code, error) = run_for_exit_code_and_stderr(copied);
     assert!(code == Some(3) && error.lines().count() == 1, "{code:?} {error}");
-    let (marker, better) = (folder.path().join("moim.cluster"), data.join("n1"));
+    let (marker, better) = (directory.path().join("moim.cluster"), data.join("n1"));
     assert!(error.contains(&format!("needs the marker file {}", marker.display())), "{error}");
     assert!(error.contains(&format!("--data {}", better.display())), "{error}");
-    assert_eq!(std::fs::read_dir(&data).expect("a folder").count(), 0);
+    assert_eq!(std::fs::read_dir(&data).expect("a directory").count(), 0);
 
-    let mut node = serve_as_nobody(folder.path(), &better).stderr(Stdio::null()).spawn().expect("the binary runs");
+    let mut node = serve_as_nobody(directory.path(), &better).stderr(Stdio::null()).spawn().expect("the binary runs");
     assert!(becomes_true_within(20, || data.join("n1.cluster").exists()), "as it says");
     node.kill().expect("it runs");
     node.wait().expect("it ends");
-    std::fs::set_permissions(folder.path(), Permissions::from_mode(0o755)).expect("its owner may");
+    std::fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).expect("its owner may");
 }
 
 /// A volume as Kubernetes mounts it with `fsGroup`: it belongs to root, and the group may write.
 #[test]
 #[ignore = "needs root"]
 fn writable_volume_of_another_user_is_accepted() {
-    let folder = tempfile::tempdir().expect("a folder");
-    // The marker lies beside the data folder.
-    std::fs::set_permissions(folder.path(), Permissions::from_mode(0o777)).expect("its owner may");
-    let data = folder.path().join("volume");
+    let directory = tempfile::tempdir().expect("a directory");
+    // The marker lies beside the data directory.
+    std::fs::set_permissions(directory.path(), Permissions::from_mode(0o777)).expect("its owner may");
+    let data = directory.path().join("volume");
     std::fs::create_dir(&data).expect("made");
     chown(&data, None, Some(NOBODY_UID)).expect("root may");
     std::fs::set_permissions(&data, Permissions::from_mode(0o2775)).expect("its owner may");
-    let mut node = serve_as_nobody(folder.path(), &data).stderr(Stdio::null()).spawn().expect("the binary runs");
+    let mut node = serve_as_nobody(directory.path(), &data).stderr(Stdio::null()).spawn().expect("the binary runs");
     assert!(becomes_true_within(20, || data.join("identity").exists()), "the node starts there");
     node.kill().expect("it runs");
     node.wait().expect("it ends");
@@ -300,7 +301,7 @@ fn node_that_always_runs_as_root_starts_in_the_directory_of_another_user() {
 
 #[test]
 fn node_stopped_before_serving_logs_no_lost_sessions() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let mut command = moim_command(&["serve", "--auth", "open", "--client", "127.0.0.1:0", "--admin", "127.0.0.1:0"]);
     command
         .args(["--peer", "127.0.0.1:0", "--join", "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3", "--expect", "3", "--data"])
@@ -316,7 +317,7 @@ fn node_stopped_before_serving_logs_no_lost_sessions() {
 
 #[test]
 fn clients_beyond_the_descriptor_limit_get_503_and_the_node_survives() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let client = ports::reserve_address();
     let node = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
     let mut command = Command::new("sh");
@@ -341,7 +342,7 @@ fn clients_beyond_the_descriptor_limit_get_503_and_the_node_survives() {
 fn unwritable_log_only_loses_its_lines() {
     let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
     for (nth, stderr) in [Stdio::from(full), Stdio::piped(), Stdio::piped()].into_iter().enumerate() {
-        let (data, client) = (tempfile::tempdir().expect("a folder"), ports::reserve_address());
+        let (data, client) = (tempfile::tempdir().expect("a directory"), ports::reserve_address());
         let mut command = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
         command.args(["--log-filter", "trace", "--client", &client.to_string(), "--data"]).arg(data.path());
         let mut node = command.stderr(stderr).spawn().expect("the binary runs");
@@ -368,14 +369,14 @@ fn unwritable_log_only_loses_its_lines() {
 
 #[test]
 fn cluster_secrets_listed_in_the_config_are_reloaded_on_sighup() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let [old, new, config] = ["old", "new", "moim.toml"].map(|name| folder.path().join(name));
+    let directory = tempfile::tempdir().expect("a directory");
+    let [old, new, config] = ["old", "new", "moim.toml"].map(|name| directory.path().join(name));
     for (file, letter) in [(&old, "o"), (&new, "n")] {
         std::fs::write(file, letter.repeat(32)).expect("written");
     }
     std::fs::write(&config, format!("cluster-secret-file = [{old:?}, {new:?}]\n")).expect("written");
     let node = NodeProcessWithLog::start(
-        &folder.path().join("data"),
+        &directory.path().join("data"),
         "127.0.0.1:0",
         &["--config", &config.display().to_string()],
     );
@@ -394,8 +395,8 @@ fn cluster_secrets_listed_in_the_config_are_reloaded_on_sighup() {
 /// The lines that somebody finds in the log after an incident, and the messages to systemd.
 #[test]
 fn node_logs_its_status_and_notifies_systemd() {
-    let folder = tempfile::tempdir().expect("a folder");
-    let socket = UnixDatagram::bind(folder.path().join("notify")).expect("a socket");
+    let directory = tempfile::tempdir().expect("a directory");
+    let socket = UnixDatagram::bind(directory.path().join("notify")).expect("a socket");
     socket.set_read_timeout(Some(TEST_WAIT_TIMEOUT)).expect("it is not zero");
     // The socket is read all the time, as systemd does. It holds ten messages, and a node that sends one more has to wait.
     let (sender, messages) = channel();
@@ -409,7 +410,7 @@ fn node_logs_its_status_and_notifies_systemd() {
     // Watchdog heartbeats may come at any time, and so may the request for more time on a busy machine.
     let is_due = |text: &String| !text.starts_with("WATCHDOG=") && !text.starts_with("EXTEND_TIMEOUT");
     let next_state = || std::iter::repeat_with(next).find(is_due).expect("the iterator is endless");
-    let data = folder.path().join("data");
+    let data = directory.path().join("data");
     std::fs::create_dir(&data).expect("made");
     let used = File::create(data.join("lock")).expect("made");
     used.lock().expect("nobody else has it");
@@ -418,10 +419,10 @@ fn node_logs_its_status_and_notifies_systemd() {
         moim_command(&["serve", "--auth", "open", "--name", "n1", "--client", "127.0.0.1:0", "--admin", &admin]);
     command.args(["--peer", "127.0.0.1:0", "--data"]).arg(data);
     let node = NodeProcessWithLog::spawn_from_command({
-        command.env("NOTIFY_SOCKET", folder.path().join("notify")).env("WATCHDOG_USEC", "300000");
+        command.env("NOTIFY_SOCKET", directory.path().join("notify")).env("WATCHDOG_USEC", "300000");
         command
     });
-    // The data folder is not free yet.
+    // The data directory is not free yet.
     while next() != "EXTEND_TIMEOUT_USEC=60000000\n" {}
     drop(used);
     let start = node.wait_for_log("moim starts");
@@ -444,7 +445,7 @@ fn node_logs_its_status_and_notifies_systemd() {
 
 #[test]
 fn final_error_is_logged_as_json_in_json_log_format() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     std::fs::write(data.path().join("letter"), "dear").expect("written");
     let any = ["--client", "127.0.0.1:0", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0", "--log-format", "json"];
     for (auth, code, why) in [("open", 3, "it contains letter"), ("jwt", 2, "--jwt-keys")] {
@@ -461,7 +462,7 @@ fn final_error_is_logged_as_json_in_json_log_format() {
 
 #[test]
 fn a_proxy_header_that_is_not_expected_is_reported_once() {
-    let (data, client) = (tempfile::tempdir().expect("a folder"), ports::reserve_address());
+    let (data, client) = (tempfile::tempdir().expect("a directory"), ports::reserve_address());
     let mut command = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
     command.args(["--client", &client.to_string(), "--data"]).arg(data.path());
     let node = NodeProcessWithLog::spawn_from_command(command);
@@ -486,8 +487,9 @@ fn a_proxy_header_that_is_not_expected_is_reported_once() {
 #[test]
 #[ignore = "needs systemd-analyze"]
 fn systemd_accepts_the_unit_file() {
-    let (folder, unit) = (tempfile::tempdir().expect("a folder"), include_str!("../../scripts/deploy/moim.service"));
-    let path = folder.path().join("moim.service");
+    let (directory, unit) =
+        (tempfile::tempdir().expect("a directory"), include_str!("../../scripts/deploy/moim.service"));
+    let path = directory.path().join("moim.service");
     std::fs::write(&path, unit.replace("/usr/bin/moim", env!("CARGO_BIN_EXE_moim"))).expect("written");
     let verify = Command::new("systemd-analyze").arg("verify").arg(&path).output().expect("systemd-analyze runs");
     let text = String::from_utf8_lossy(&verify.stderr);

@@ -32,7 +32,7 @@ const ALLOWED_LEVEL_COMPARISONS: [(&str, &str); 4] = [
     ("cluster.level >= Some(level::DEPLOY_MARKS)", "the command line has only the number from the admin port"),
     ("status.level.max(known_to_all) >= Some(level::IMPORT_IDS)", "a command has only the cluster's status"),
     ("former_max_level < Some(level::KNOWN.max)", "compares two programs, and asks for no feature"),
-    ("(level::BASE..=level).rev()", "lists the folders of golden files"),
+    ("(level::BASE..=level).rev()", "lists the directories of golden files"),
 ];
 
 /// Returns the files that contain one of `patterns` outside of their tests and comments, and whose path does not begin with one of

@@ -51,7 +51,7 @@ const SECRET_FILE_VARIANTS: [FileFormatVariant; 3] = [
 
 #[test]
 fn every_setting_accepts_its_file_in_each_form() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new(Vec::new()).unwrap());
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = params.self_signed(&key).unwrap().pem();
@@ -72,7 +72,7 @@ fn every_setting_accepts_its_file_in_each_form() {
         ("cluster-secret-file", &secret, &SECRET_FILE_VARIANTS),
         ("admin-tokens-file", &operator, &[]),
     ];
-    let path = |name: &str| folder.path().join(name);
+    let path = |name: &str| directory.path().join(name);
     for (name, clean, _) in &files {
         fs::write(path(name), clean).unwrap();
     }

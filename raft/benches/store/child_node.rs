@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 
 use crate::load_generator::{self, WriteStallProbe};
 
-/// Environment variables of a child: its data folder, the address at which to listen, and the secret of the cluster.
+/// Environment variables of a child: its data directory, the address at which to listen, and the secret of the cluster.
 pub const DATA_DIR_VAR: &str = "MOIM_BENCH_DATA";
 pub const LISTEN_ADDR_VAR: &str = "MOIM_BENCH_LISTEN";
 pub const CLUSTER_SECRET_VAR: &str = "MOIM_BENCH_SECRET";

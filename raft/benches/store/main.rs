@@ -255,7 +255,7 @@ impl StoreBench {
     }
 
     fn measure_etcd(&mut self) {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the data");
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the data");
         let Some(etcd) = EtcdCluster::start(3, dir.path()) else {
             return eprintln!("etcd is not installed: its figures are left out");
         };

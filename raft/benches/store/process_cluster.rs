@@ -43,7 +43,7 @@ struct BenchNodeProcess {
 pub type BenchNodeFigures = HashMap<String, f64>;
 
 impl BenchCluster {
-    /// Starts the nodes and waits until all have started and one leads. The data is below cargo's target folder,
+    /// Starts the nodes and waits until all have started and one leads. The data is below cargo's target directory,
     /// because `/tmp` may not be on a disk.
     pub fn start(size: usize) -> Self {
         Self::start_with_link_delay(size, Duration::ZERO)
@@ -60,7 +60,7 @@ impl BenchCluster {
     }
 
     fn start_with_link_options(size: usize, delay: Duration, secret: &'static str) -> Self {
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder for the data");
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory for the data");
         let mut cluster = Self { dir, listen: Vec::new(), peers: Vec::new(), nodes: Vec::new(), secret, sessions: 0 };
         for i in 0..size {
             let mut node = cluster.spawn_node(i, "127.0.0.1:0");

@@ -3,7 +3,7 @@
 //!
 //! Invariants:
 //!
-//! - Nothing changes in the folder while another voter responds, or a learner has a leader. Votes may have moved since this
+//! - Nothing changes in the directory while another voter responds, or a learner has a leader. Votes may have moved since this
 //!   node stopped.
 //! - The new cluster has every entry of the log, whether this node knew it to be committed or not: the lost majority may have
 //!   acknowledged it.
@@ -35,7 +35,7 @@ use crate::{
     disk::{
         address_file,
         checkpoint::Checkpoints,
-        data_folder_replacement::SuccessorNode,
+        data_directory_replacement::SuccessorNode,
         identity::{self, ClusterBinding, ClusterId},
         kv::Kv,
         log::Log,
@@ -55,7 +55,7 @@ use crate::{
     store::node_files::NodeFiles,
 };
 
-/// A stopped node whose cluster may have lost its majority. Its folder is locked.
+/// A stopped node whose cluster may have lost its majority. Its directory is locked.
 pub struct SurvivingNode {
     files: NodeFiles,
     pub cluster: ClusterId,
@@ -95,7 +95,7 @@ pub struct RecoveredCluster {
 }
 
 impl SurvivingNode {
-    /// Opens the folder as the node itself would.
+    /// Opens the directory as the node itself would.
     ///
     /// # Errors
     /// `Refused` when there is no node of a cluster in it, the node runs, or its files are damaged.
@@ -192,10 +192,10 @@ impl SurvivingNode {
         )))
     }
 
-    /// Makes the folder that of the first node of a new cluster. Call it only if no other voter can ever come back.
+    /// Makes the directory that of the first node of a new cluster. Call it only if no other voter can ever come back.
     ///
     /// # Errors
-    /// `Refused` while another voter responds, or its name cannot be resolved, or a learner has a leader. The folder is
+    /// `Refused` while another voter responds, or its name cannot be resolved, or a learner has a leader. The directory is
     /// unchanged after any error.
     pub fn recover(self) -> LocalBoxFuture<'static, Result<RecoveredCluster>> {
         async move {
@@ -209,10 +209,10 @@ impl SurvivingNode {
             }
             self.check_no_learner_has_leader().await?;
             let NodeFiles { identity, log, snapshots, mut checkpoints, initial_state: before, .. } = self.files;
-            let folder = identity.folder();
+            let directory = identity.directory();
             let size =
                 snapshots.newest_header().and_then(|(path, _)| path.metadata().ok()).map_or(0, |file| file.len());
-            check_space_for_node(&folder.path, size + log.entry_bytes())?;
+            check_space_for_node(&directory.path, size + log.entry_bytes())?;
             // The checkpoint holds committed entries only, so a snapshot of it changes nothing for the old node.
             let newest = snapshots.newest_header().and_then(|(_, point)| point.index());
             if before.point.as_ref().and_then(|point| point.index()) > newest {
@@ -220,7 +220,7 @@ impl SurvivingNode {
             }
             drop(before);
             checkpoints.close();
-            let successor = SuccessorNode::prepare(folder)?;
+            let successor = SuccessorNode::prepare(directory)?;
             let scratch = successor.dir.join("replay");
             std::fs::create_dir(&scratch).map_err(|e| crate::disk::fatal_io_error("create", &scratch, &e))?;
             let open_state = replay_log_onto_snapshot(&log, snapshots, &scratch).await?;
@@ -246,7 +246,7 @@ fn read_meta_row<T: DeserializeOwned + Default>(kv: &Kv, name: &str) -> Result<T
     Ok(kv.get(&keys::meta_row_key(name)).map(|row| decode_state_value(&row)).transpose()?.unwrap_or_default())
 }
 
-/// Applies the whole log to the newest snapshot, in a separate folder. Returns a function that opens the resulting
+/// Applies the whole log to the newest snapshot, in a separate directory. Returns a function that opens the resulting
 /// state; it can be called repeatedly while the file exists.
 async fn replay_log_onto_snapshot(
     log: &Log,

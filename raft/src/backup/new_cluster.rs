@@ -10,7 +10,7 @@ use crate::{
     disk::{
         self,
         checkpoint::{AppliedPoint, Checkpoints},
-        data_folder_replacement::SuccessorNode,
+        data_directory_replacement::SuccessorNode,
         identity::{ClusterId, StoredIdentity, new_cluster_id},
         log::Log,
         snapshot::{SnapshotReader, Snapshots},
@@ -27,7 +27,7 @@ const NEW_CLUSTER_FIRST_LOG_ID: WireLogId = WireLogId { term: 1, node: 0, index:
 /// from it.
 const NODE_TO_SNAPSHOT_SIZE_RATIO: u64 = 3;
 
-/// Prepares the first node of a new cluster, with these rows, and installs it. The folder is unchanged until the
+/// Prepares the first node of a new cluster, with these rows, and installs it. The directory is unchanged until the
 /// installation commits. Returns the new cluster's id.
 ///
 /// `peer` is the name and address that the node is known by until it starts.

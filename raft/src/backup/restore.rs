@@ -14,10 +14,10 @@ use super::{
 use crate::{
     cluster::clock::wall_clock,
     disk::{
-        data_folder_replacement::SuccessorNode,
+        data_directory_replacement::SuccessorNode,
         identity::{
             ClusterId,
-            data_folder::{DataFolder, check_folder_empty},
+            data_directory::{DataDirectory, check_directory_empty},
         },
     },
     error::{Error, Result},
@@ -37,13 +37,13 @@ pub struct RestoredBackup {
     pub cluster: ClusterId,
 }
 
-/// Makes `data` the folder of the first node of a new cluster, with everything that the backup holds. `old` are peer
+/// Makes `data` the directory of the first node of a new cluster, with everything that the backup holds. `old` are peer
 /// addresses of the cluster that it is to replace.
 ///
 /// # Errors
-/// `Refused`, before anything is written, when the file is damaged, truncated or from a newer version, when the folder
+/// `Refused`, before anything is written, when the file is damaged, truncated or from a newer version, when the directory
 /// is not empty, or when a node is at one of the addresses. `Unavailable` when the disk has too little free space. The
-/// folder is unchanged after any error.
+/// directory is unchanged after any error.
 pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFuture<'a, Result<RestoredBackup>> {
     async move { Backup::open(file)?.restore(data, old).await }.boxed()
 }
@@ -53,7 +53,7 @@ impl Backup {
     #[doc(hidden)]
     pub fn restore<'a>(self, data: &'a Path, old: &'a [String]) -> BoxFuture<'a, Result<RestoredBackup>> {
         async move {
-            check_folder_empty(data)?;
+            check_directory_empty(data)?;
             check_old_nodes_down(old).await?;
             let mut durable = self.summarize_rows()?;
             check_space_for_node(data, self.size_bytes())?;
@@ -63,12 +63,12 @@ impl Backup {
                 reason = "skips the positions that the old cluster may have used until now"
             )]
             durable.add_predecessor(Predecessor::new(cluster, position, clock, wall_clock(), false))?;
-            let folder = DataFolder::acquire(data)?;
+            let directory = DataDirectory::acquire(data)?;
             // Somebody may have started a node there meanwhile.
-            check_folder_empty(&folder.path)?;
+            check_directory_empty(&directory.path)?;
             // The node sets its own name and address when it starts.
             let cluster = create_cluster_from_rows(
-                SuccessorNode::prepare(&folder)?,
+                SuccessorNode::prepare(&directory)?,
                 &durable,
                 self.open_rows()?,
                 Peer::default(),

@@ -52,7 +52,7 @@ pub(crate) struct BatchSender {
     pub replica: Arc<Replica>,
     pub rollback: Arc<RollbackCheck>,
     pub own_vote: Arc<OwnVote>,
-    /// Tracks writes to the data folder, so that the store waits for them before it unlocks the folder.
+    /// Tracks writes to the data directory, so that the store waits for them before it unlocks the directory.
     pub tasks: TaskTracker,
     pub node_info: crate::command::NodeInfo,
     /// True while an incarnation of this node is live.

@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn the_advice_for_a_wrong_node_begins_with_keeping_its_folder() {
+    fn the_advice_for_a_wrong_node_begins_with_keeping_its_directory() {
         let found = find_divergence(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])], None).unwrap().unwrap();
         let text = describe_divergence(&found, |id| format!("n{id}"));
         assert!(text.starts_with("the state of n3 differs from that of the majority: stop it and keep"), "{text}");

@@ -25,7 +25,7 @@
 //! Crashes: every step is on disk before another node learns of it. A founder that stopped before step 3 sends the same
 //! cluster id again; after step 3 it returns [`FormationOutcome::Found`] again until Raft has been initialised. A
 //! member that stopped is still bound. If a founder loses its disk between steps 1 and 3, its members stay bound. They
-//! report that, and an operator empties their folders, which hold nothing yet. A folder that belonged to a cluster and
+//! report that, and an operator empties their directories, which hold nothing yet. A directory that belonged to a cluster and
 //! is found empty takes no part ([`Identity::check_may_form`]). A node that has lost its whole disk and has no `--join`
 //! cannot know that, and founds a cluster. It yields when its former cluster calls (`claimed_address`).
 //!
@@ -112,7 +112,7 @@ impl Formation {
     /// Runs until this node is in a cluster. May be dropped at any point and run again.
     ///
     /// # Errors
-    /// `Refused` when waiting cannot help, because the folder is empty beside a marker and there is nowhere to join.
+    /// `Refused` when waiting cannot help, because the directory is empty beside a marker and there is nowhere to join.
     /// `Fatal` when the disk fails.
     pub async fn run(&self, join: &[String]) -> Result<FormationOutcome> {
         if join.is_empty() && !self.local.identity().is_settled() {

@@ -7,7 +7,7 @@
 //! Invariants:
 //!
 //! * Purged entries are in a snapshot file that is synced and has its final name. (openraft only checks the snapshot
-//!   that it knows; this module also checks the folder.)
+//!   that it knows; this module also checks the directory.)
 //! * The log reaches back to the older of the two snapshots that are kept, or to its beginning while there is only one,
 //!   unless that is very far. If the newest snapshot and the checkpoint are both damaged, a start continues from there.
 //! * Trailing entries stay behind each snapshot, so that a restarted node catches up from the log and needs no

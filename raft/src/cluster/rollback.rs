@@ -185,7 +185,7 @@ impl RollbackCheck {
     }
 }
 
-/// Refuses a data folder in which an earlier process has found that this node went back.
+/// Refuses a data directory in which an earlier process has found that this node went back.
 pub(crate) fn check_stored_verdict(dir: &Path, node: NodeId) -> Result<()> {
     let path = verdict_path(dir, node);
     let stored = disk::read_if_exists(&path).map_err(|e| disk::fatal_io_error("read", &path, &e))?;
@@ -193,7 +193,7 @@ pub(crate) fn check_stored_verdict(dir: &Path, node: NodeId) -> Result<()> {
     Err(Error::refused(format!("{why}. If all nodes went back and you accept the loss, delete {}", path.display())))
 }
 
-/// The name has the node's id, because a folder gets a new node when it is recovered.
+/// The name has the node's id, because a directory gets a new node when it is recovered.
 fn verdict_path(dir: &Path, node: NodeId) -> PathBuf {
     dir.join(format!("went-back-{node:016x}"))
 }

@@ -10,7 +10,7 @@ use crate::{error::Result, resolver::KnownAddresses};
 
 pub(super) const ADDRESS_FILE: &str = "addresses";
 
-/// Reads the file of a data folder. Blocks.
+/// Reads the file of a data directory. Blocks.
 pub fn read(data: &Path) -> KnownAddresses {
     let bytes = read_if_exists(&data.join(ADDRESS_FILE)).ok().flatten().unwrap_or_default();
     let parse = |line: &str| {
@@ -20,7 +20,7 @@ pub fn read(data: &Path) -> KnownAddresses {
     String::from_utf8_lossy(&bytes).lines().filter_map(parse).collect()
 }
 
-/// Replaces the file of a data folder. Blocks.
+/// Replaces the file of a data directory. Blocks.
 ///
 /// # Errors
 /// If the disk fails or is full.

@@ -64,7 +64,7 @@ mod size_file;
 mod sled_directory;
 mod sled_point;
 mod sled_watchdog;
-mod state_folder;
+mod state_directory;
 mod thread_scheduling_delay;
 mod writer;
 
@@ -198,7 +198,7 @@ impl SledHealth {
 
     /// Reports damage. The directory is never used again.
     fn report_damage(&self, path: &Path, what: &str) {
-        if let Err(e) = state_folder::mark_sled_dir_unusable(path) {
+        if let Err(e) = state_directory::mark_sled_dir_unusable(path) {
             tracing::error!("the damage could not be recorded for the next start, which will check for it again: {e}");
         }
         self.report_failure(&format!(
@@ -243,7 +243,7 @@ impl Checkpoints {
     ) -> Result<(Self, LoadedCheckpoint)> {
         let health = SledHealth::new();
         let watchdog = spawn_sled_watchdog(dir, &health, timeouts)?;
-        let found = state_folder::open_or_rebuild_sled(dir, snapshots, &health.read_heartbeat)?;
+        let found = state_directory::open_or_rebuild_sled(dir, snapshots, &health.read_heartbeat)?;
         health.state_size.record_scan(size_file::read_or_estimate(dir, snapshots));
         let stopping = Arc::new(AtomicBool::new(false));
         let reader = found.reader(&health);

@@ -20,7 +20,7 @@ const DISK_HEADROOM_BYTES_MAX: u64 = 64 << 20;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Replaces the contents of `path` atomically: the file is old or new, never a mix, even after a power cut. Only this
-/// user can read the file. It is written under a temporary name, synced and renamed, and then the folder is synced.
+/// user can read the file. It is written under a temporary name, synced and renamed, and then the directory is synced.
 pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
     let mut temp_path = path.as_os_str().to_owned();
     temp_path.push(".tmp");
@@ -69,10 +69,10 @@ pub fn truncate_files(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a creation, renaming or removal in the folder of `path` survive a power cut.
+/// Makes a creation, renaming or removal in the directory of `path` survive a power cut.
 pub fn sync_parent_dir(path: &Path) -> Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    File::open(parent).and_then(|folder| folder.sync_all()).map_err(|e| fatal_io_error("sync", parent, &e))
+    File::open(parent).and_then(|directory| directory.sync_all()).map_err(|e| fatal_io_error("sync", parent, &e))
 }
 
 /// Retries `open` while another process holds the file's lock. That may happen briefly: a process that is being started
@@ -106,7 +106,7 @@ pub struct DiskCapacity {
 }
 
 impl DiskCapacity {
-    /// Capacity of the file system that a folder is on. `None` if the system does not report it.
+    /// Capacity of the file system that a directory is on. `None` if the system does not report it.
     pub fn of(dir: &Path) -> Option<Self> {
         let found = rustix::fs::statvfs(dir).ok()?;
         Some(Self {

@@ -1,6 +1,6 @@
-//! The marker: a file beside a data folder that reveals when the folder was lost, or replaced by an old copy of itself.
+//! The marker: a file beside a data directory that reveals when the directory was lost, or replaced by an old copy of itself.
 //!
-//! The file is text, with one line for the cluster and one for each node that has run in the folder, newest last:
+//! The file is text, with one line for the cluster and one for each node that has run in the directory, newest last:
 //!
 //! ```text
 //! abcdefghijklmnop
@@ -9,10 +9,10 @@
 //!
 //! Invariants:
 //!
-//! * The marker lags behind the folder, and is never ahead of it: an incarnation or an applied index is recorded only
-//!   after the folder has synced it. So a folder that is behind its marker is an older copy. A crash cannot cause that.
+//! * The marker lags behind the directory, and is never ahead of it: an incarnation or an applied index is recorded only
+//!   after the directory has synced it. So a directory that is behind its marker is an older copy. A crash cannot cause that.
 //! * A node on an older copy does not start. Its vote could make a majority that lacks acknowledged commands.
-//! * A copy of a folder at another path has no marker, and starts. So does a folder whose marker was deleted by an
+//! * A copy of a directory at another path has no marker, and starts. So does a directory whose marker was deleted by an
 //!   operator.
 //! * Fencing: a node that was given up for a successor gets an incarnation that it can never reach, so no copy of it
 //!   starts.
@@ -37,14 +37,14 @@ use crate::{
     raft::NodeId,
 };
 
-/// Number of nodes that are remembered for one folder. Each one but the newest is a disk that was lost.
+/// Number of nodes that are remembered for one directory. Each one but the newest is a disk that was lost.
 const FOLDER_MARKER_NODES_MAX: usize = 8;
 /// Incarnation that fences a node which was given up.
 const FENCED_INCARNATION: u64 = u64::MAX;
-/// Interval at which a running node updates its marker. A copy of the folder that lags by less is not recognised.
+/// Interval at which a running node updates its marker. A copy of the directory that lags by less is not recognised.
 const MARKER_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Progress of one node, as far as its folder has synced it.
+/// Progress of one node, as far as its directory has synced it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct MarkerNodeProgress {
     node: NodeId,
@@ -58,7 +58,7 @@ struct FolderMarkerContents {
     nodes: Vec<MarkerNodeProgress>,
 }
 
-/// The marker of one data folder. The process that holds the folder's lock also owns the marker.
+/// The marker of one data directory. The process that holds the directory's lock also owns the marker.
 #[derive(Debug)]
 pub struct FolderMarker {
     path: PathBuf,
@@ -67,7 +67,7 @@ pub struct FolderMarker {
 }
 
 impl FolderMarker {
-    /// Opens the marker of the folder `dir`. The last part of the path must be a name.
+    /// Opens the marker of the directory `dir`. The last part of the path must be a name.
     pub fn open(dir: &Path) -> Result<Self> {
         let path = path(dir);
         match fs::read(&path) {
@@ -88,7 +88,7 @@ impl FolderMarker {
         self.contents.lock().as_ref().map(|text| text.cluster.clone())
     }
 
-    /// Records that the folder belongs to that cluster. The marker is synced when this returns.
+    /// Records that the directory belongs to that cluster. The marker is synced when this returns.
     pub fn set_cluster(&self, cluster: &str) -> Result<()> {
         let mut held = self.contents.lock();
         if held.as_ref().is_some_and(|text| text.cluster == cluster) {
@@ -97,7 +97,7 @@ impl FolderMarker {
         self.write(&mut held, FolderMarkerContents { cluster: cluster.to_owned(), nodes: Vec::new() })
     }
 
-    /// Records that the folder continues with a new node in another cluster, and fences all earlier nodes.
+    /// Records that the directory continues with a new node in another cluster, and fences all earlier nodes.
     pub(crate) fn fence_old_nodes(&self, old: Option<NodeId>, cluster: &str) -> Result<()> {
         let mut held = self.contents.lock();
         if held.as_ref().is_some_and(|text| text.cluster == cluster) {
@@ -111,12 +111,12 @@ impl FolderMarker {
         self.write(&mut held, FolderMarkerContents { cluster: cluster.to_owned(), nodes })
     }
 
-    /// Records the start of an incarnation. The folder must have synced it.
+    /// Records the start of an incarnation. The directory must have synced it.
     pub fn record_incarnation_start(&self, node: NodeId, incarnation: u64) -> Result<()> {
         self.update_node(node, |progress| progress.incarnation = progress.incarnation.max(incarnation))
     }
 
-    /// Records how far the node has applied the log. The folder must have synced that.
+    /// Records how far the node has applied the log. The directory must have synced that.
     pub fn record_applied(&self, node: NodeId, applied: u64) -> Result<()> {
         self.update_node(node, |progress| progress.applied = progress.applied.max(applied))
     }
@@ -146,7 +146,7 @@ impl FolderMarker {
         }
     }
 
-    /// Checks that the folder was started at least as often as the marker has recorded.
+    /// Checks that the directory was started at least as often as the marker has recorded.
     ///
     /// # Errors
     /// `Refused` when it was not, so that it is an older copy.
@@ -167,7 +167,7 @@ impl FolderMarker {
         }
     }
 
-    /// Checks that the folder reaches the last index that the node is known to have applied.
+    /// Checks that the directory reaches the last index that the node is known to have applied.
     ///
     /// # Errors
     /// `Refused` when it does not, so that it is an older copy.
@@ -195,7 +195,7 @@ impl FolderMarker {
         self.contents.lock().as_ref().map(|text| text.progress_of(node)).unwrap_or_default()
     }
 
-    /// Updates the line of a node. Nothing is recorded before there is a cluster, because nothing relies on the folder
+    /// Updates the line of a node. Nothing is recorded before there is a cluster, because nothing relies on the directory
     /// yet.
     fn update_node(&self, node: NodeId, change: impl FnOnce(&mut MarkerNodeProgress)) -> Result<()> {
         let mut held = self.contents.lock();
@@ -219,17 +219,17 @@ impl FolderMarker {
     }
 }
 
-/// Refuses a data folder beside which no marker can be created. The check comes first, because a node that failed later
+/// Refuses a data directory beside which no marker can be created. The check comes first, because a node that failed later
 /// would have joined a cluster already.
 pub(crate) fn check_folder_marker_writable(dir: &Path) -> Result<()> {
     let marker = path(dir);
     if marker.exists() {
         return Ok(());
     }
-    // Missing folders will be created, so the nearest existing one counts.
+    // Missing directories will be created, so the nearest existing one counts.
     let mut above = marker.ancestors().skip(1).map(|above| if above == Path::new("") { Path::new(".") } else { above });
     let Some(above) = above.find(|above| above.exists()) else { return Ok(()) };
-    let may_write = |folder: &Path| access(folder, Access::WRITE_OK | Access::EXEC_OK);
+    let may_write = |directory: &Path| access(directory, Access::WRITE_OK | Access::EXEC_OK);
     may_write(above).map_err(|e| {
         // Suggest an example only if it would work.
         let example = match may_write(dir) {
@@ -252,7 +252,7 @@ pub(crate) fn warn_marker_not_updated(error: &Error) {
     tracing::warn!("moim cannot detect if an old copy of the data directory is used: {}", error.why());
 }
 
-/// Path of the marker: `<data>.cluster`. The file is outside of the folder, so that it survives the loss of the folder.
+/// Path of the marker: `<data>.cluster`. The file is outside of the directory, so that it survives the loss of the directory.
 pub fn path(dir: &Path) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(".cluster");

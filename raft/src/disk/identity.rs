@@ -1,15 +1,15 @@
-//! Identity of a data folder: its node, its cluster, and how often it was started.
+//! Identity of a data directory: its node, its cluster, and how often it was started.
 //!
-//! A node *is* its data folder. The id is made together with the folder and never used for another one. Invariants:
+//! A node *is* its data directory. The id is made together with the directory and never used for another one. Invariants:
 //!
-//! * one process at a time uses a folder, which a file lock ensures;
+//! * one process at a time uses a directory, which a file lock ensures;
 //! * everything in memory here is on disk: a change counts only after it was written to a new file, synced and renamed,
-//!   and the folder was synced;
-//! * a folder that has belonged to a cluster has a [*marker*](crate::disk::folder_marker) beside it. So an empty folder
+//!   and the directory was synced;
+//! * a directory that has belonged to a cluster has a [*marker*](crate::disk::folder_marker) beside it. So an empty directory
 //!   next to a marker is recognised as lost or not mounted, and forms no new cluster. An old copy that was put back is
 //!   recognised too, and refused.
 
-pub(crate) mod data_folder;
+pub(crate) mod data_directory;
 pub(crate) mod owner;
 #[cfg(test)]
 mod tests;
@@ -22,7 +22,7 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use self::data_folder::{DataFolder, discard_unfinished_successor};
+use self::data_directory::{DataDirectory, discard_unfinished_successor};
 use super::folder_marker::{self, FolderMarker};
 use crate::{
     codec::{self, EnvelopeKind},
@@ -34,10 +34,10 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::disk_identity::*;
 
-/// Name of the file in the data folder.
+/// Name of the file in the data directory.
 pub const IDENTITY_FILE: &str = "identity";
 
-/// Name of an empty file in the data folder: see [`Identity::has_served_clients`]. Versions before 0.2 ignore it.
+/// Name of an empty file in the data directory: see [`Identity::has_served_clients`]. Versions before 0.2 ignore it.
 const SERVED_CLIENTS_MARKER_FILE: &str = "identity.served";
 
 /// Id of a cluster: 16 random lower-case base-32 characters.
@@ -46,15 +46,15 @@ pub type ClusterId = String;
 /// Voters of a cluster that is being formed, by ascending id.
 pub type FoundingMembers = Vec<(NodeId, Peer)>;
 
-/// Binding of a folder to a cluster. The value is stored, so variants may only be added at the end.
+/// Binding of a directory to a cluster. The value is stored, so variants may only be added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterBinding {
-    /// The folder belongs to no cluster yet.
+    /// The directory belongs to no cluster yet.
     Nowhere,
     /// `founder`, which may be this node, has proposed to form this cluster. It is not known yet whether the cluster
     /// exists.
     Proposed { cluster: ClusterId, founder: NodeId, members: FoundingMembers },
-    /// The folder belongs to this cluster permanently. `founding` holds the members with which the founder initialises
+    /// The directory belongs to this cluster permanently. `founding` holds the members with which the founder initialises
     /// Raft, again after a crash; it is empty on all other nodes.
     Settled { cluster: ClusterId, founding: FoundingMembers },
 }
@@ -67,36 +67,36 @@ pub(crate) struct StoredIdentity {
     pub belongs: ClusterBinding,
 }
 
-/// Token for one opening of a data folder: 16 random bytes, which also distinguish a folder from its copy.
+/// Token for one opening of a data directory: 16 random bytes, which also distinguish a directory from its copy.
 pub type ProcessToken = [u8; 16];
 
-/// The identity of an opened, locked data folder.
+/// The identity of an opened, locked data directory.
 #[derive(Debug)]
 pub struct Identity {
-    folder: DataFolder,
+    directory: DataDirectory,
     stored: StoredIdentity,
     process: ProcessToken,
-    /// The cluster that the marker names, if the folder itself was found empty.
+    /// The cluster that the marker names, if the directory itself was found empty.
     lost: Option<ClusterId>,
 }
 
 impl Identity {
-    /// Unlocks the folder, once nothing in this process writes to it any more. Dropping does the same.
+    /// Unlocks the directory, once nothing in this process writes to it any more. Dropping does the same.
     pub fn unlock(&self) {
-        self.folder.unlock();
+        self.directory.unlock();
     }
 
-    /// Opens the folder and keeps it locked until the identity is dropped. A missing folder is created, with a new node
+    /// Opens the directory and keeps it locked until the identity is dropped. A missing directory is created, with a new node
     /// id.
     ///
     /// # Errors
-    /// `Refused` when another process uses the folder, the folder belongs to something else or is an older copy, its
+    /// `Refused` when another process uses the directory, the directory belongs to something else or is an older copy, its
     /// identity file is damaged, or no marker can be created beside it. `Fatal` when the disk fails.
     pub fn open(dir: impl Into<PathBuf>) -> Result<Self> {
-        let folder = DataFolder::acquire(dir)?;
-        let (dir, marker) = (&folder.path, &folder.marker);
+        let directory = DataDirectory::acquire(dir)?;
+        let (dir, marker) = (&directory.path, &directory.marker);
         let found = disk::read_if_exists(&dir.join(IDENTITY_FILE))
-            .map_err(|e| data_folder_error(dir, "read the identity in", &e))?;
+            .map_err(|e| data_directory_error(dir, "read the identity in", &e))?;
         let new = found.is_none();
         discard_unfinished_successor(dir, !new)?;
         let stored: StoredIdentity = match found {
@@ -105,15 +105,15 @@ impl Identity {
             }
             None => StoredIdentity { node: random_node_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
         };
-        // Decided by the contents and not by whether the folder is new, so that the second start still knows that the
-        // folder was lost.
+        // Decided by the contents and not by whether the directory is new, so that the second start still knows that the
+        // directory was lost.
         let lost = marker.cluster().filter(|_| stored.belongs == ClusterBinding::Nowhere);
         marker.check_incarnation(dir, stored.node, stored.incarnation)?;
         let mut process = ProcessToken::default();
         getrandom::fill(&mut process).map_err(Error::fatal)?;
-        let mut identity = Self { folder, stored: stored.clone(), process, lost };
+        let mut identity = Self { directory, stored: stored.clone(), process, lost };
         match &stored.belongs {
-            ClusterBinding::Settled { cluster, .. } => identity.folder.marker.set_cluster(cluster)?,
+            ClusterBinding::Settled { cluster, .. } => identity.directory.marker.set_cluster(cluster)?,
             _ if new => identity.write_to_disk(stored)?,
             _ => {}
         }
@@ -124,18 +124,18 @@ impl Identity {
         self.stored.node
     }
 
-    /// The unique token of this opening of the folder.
+    /// The unique token of this opening of the directory.
     pub fn process(&self) -> ProcessToken {
         self.process
     }
 
-    pub(crate) fn folder(&self) -> &DataFolder {
-        &self.folder
+    pub(crate) fn directory(&self) -> &DataDirectory {
+        &self.directory
     }
 
-    /// Path of the folder.
+    /// Path of the directory.
     pub fn dir(&self) -> &Path {
-        &self.folder.path
+        &self.directory.path
     }
 
     pub fn cluster_binding(&self) -> &ClusterBinding {
@@ -164,19 +164,19 @@ impl Identity {
         matches!(self.stored.belongs, ClusterBinding::Settled { .. })
     }
 
-    /// True if a node has run in this folder before. Then there must be a log of its votes and acknowledgements.
+    /// True if a node has run in this directory before. Then there must be a log of its votes and acknowledgements.
     pub fn is_used(&self) -> bool {
         self.stored.incarnation > 0 || self.stored.belongs != ClusterBinding::Nowhere
     }
 
-    /// Refuses to form a new cluster if the folder was lost. It may still join one.
+    /// Refuses to form a new cluster if the directory was lost. It may still join one.
     pub fn check_may_form_cluster(&self) -> Result<()> {
         refuse_if_lost(self.lost())
     }
 
-    /// Reason to believe that the folder was lost, and what to do; `None` if it was not.
+    /// Reason to believe that the directory was lost, and what to do; `None` if it was not.
     pub fn lost(&self) -> Option<String> {
-        self.lost.as_ref().map(|cluster| describe_lost_folder(self.dir(), cluster))
+        self.lost.as_ref().map(|cluster| describe_lost_directory(self.dir(), cluster))
     }
 
     /// Increments the node's incarnation and returns it. The new number is synced to the identity file first, and then
@@ -206,16 +206,16 @@ impl Identity {
         self.stored.incarnation = incarnation;
     }
 
-    /// The marker beside the folder.
+    /// The marker beside the directory.
     pub fn marker(&self) -> Arc<FolderMarker> {
-        Arc::clone(&self.folder.marker)
+        Arc::clone(&self.directory.marker)
     }
 
     /// Changes the binding to a cluster. The identity file, and the marker if the cluster is settled, are on disk when
     /// this returns.
     ///
     /// # Errors
-    /// `Refused` when the folder has settled in another cluster: that never changes.
+    /// `Refused` when the directory has settled in another cluster: that never changes.
     pub fn set_cluster_binding(&mut self, belongs: ClusterBinding) -> Result<()> {
         if let (ClusterBinding::Settled { cluster: old, .. }, new) = (&self.stored.belongs, &belongs)
             && !matches!(new, ClusterBinding::Settled { cluster, .. } if cluster == old)
@@ -225,14 +225,14 @@ impl Identity {
         if let ClusterBinding::Settled { cluster, .. } = &belongs {
             // The marker is written first. A needless marker causes a refusal with a reason, but a missing one would
             // allow a second cluster.
-            self.folder.marker.set_cluster(cluster)?;
+            self.directory.marker.set_cluster(cluster)?;
         }
         self.write_to_disk(StoredIdentity { belongs, ..self.stored.clone() })?;
         self.lost = None;
         Ok(())
     }
 
-    /// Leaves a cluster that never admitted this node, so the folder holds none of its data. The node may join another
+    /// Leaves a cluster that never admitted this node, so the directory holds none of its data. The node may join another
     /// cluster, but not form one.
     pub(crate) fn forget_cluster(&mut self) -> Result<()> {
         let lost = self.cluster().cloned();
@@ -248,12 +248,12 @@ impl Identity {
     }
 }
 
-/// [`Identity::check_may_form_cluster`] for an empty or missing folder, without writing to it.
-pub(crate) fn check_empty_folder_may_form_cluster(dir: &Path) -> Result<()> {
-    refuse_if_lost(FolderMarker::open(dir)?.cluster().map(|cluster| describe_lost_folder(dir, &cluster)))
+/// [`Identity::check_may_form_cluster`] for an empty or missing directory, without writing to it.
+pub(crate) fn check_empty_directory_may_form_cluster(dir: &Path) -> Result<()> {
+    refuse_if_lost(FolderMarker::open(dir)?.cluster().map(|cluster| describe_lost_directory(dir, &cluster)))
 }
 
-fn describe_lost_folder(dir: &Path, cluster: &str) -> String {
+fn describe_lost_directory(dir: &Path, cluster: &str) -> String {
     format!(
         "the data directory {} is empty, but {} says that it belonged to cluster {cluster}. Use the original directory \
          (is its disk mounted?)",
@@ -271,14 +271,14 @@ fn refuse_if_lost(lost: Option<String>) -> Result<()> {
 }
 
 impl StoredIdentity {
-    /// Reads the identity file of a folder, if it has one.
+    /// Reads the identity file of a directory, if it has one.
     pub fn read_from(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(IDENTITY_FILE);
         let found = disk::read_if_exists(&path).map_err(|e| disk::fatal_io_error("read", &path, &e))?;
         found.map(|bytes| codec::decode(EnvelopeKind::Identity, &bytes)).transpose()
     }
 
-    /// Writes and syncs the identity file of a folder.
+    /// Writes and syncs the identity file of a directory.
     pub fn write_to(&self, dir: &Path) -> Result<()> {
         disk::write_atomically(&dir.join(IDENTITY_FILE), &codec::encode_with_envelope(EnvelopeKind::Identity, self)?)
     }
@@ -305,7 +305,7 @@ fn random_node_id() -> Result<NodeId> {
     getrandom::u64().map_err(Error::fatal)
 }
 
-fn data_folder_error(dir: &Path, what: &str, error: &io::Error) -> Error {
+fn data_directory_error(dir: &Path, what: &str, error: &io::Error) -> Error {
     Error::fatal(format!("cannot {what} the data directory {}: {error}", dir.display()))
 }
 

@@ -9,13 +9,13 @@ use crate::{command::Stamp, error::Result};
 
 pub(super) const LAST_BACKUP_FILE: &str = "last-backup";
 
-/// Reads the file of a data folder. Blocks.
+/// Reads the file of a data directory. Blocks.
 pub fn read(data: &Path) -> Option<Stamp> {
     let bytes = read_if_exists(&data.join(LAST_BACKUP_FILE)).ok()??;
     str::from_utf8(&bytes).ok()?.trim().parse().ok()
 }
 
-/// Replaces the file of a data folder. Blocks.
+/// Replaces the file of a data directory. Blocks.
 ///
 /// # Errors
 /// If the disk fails or is full.

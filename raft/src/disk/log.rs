@@ -89,7 +89,7 @@ fn replay_wal_record(tail: &mut LogTail, record: WalRecord<'_>, position: WalPos
 }
 
 impl Log {
-    /// Opens the log in the folder `dir`. The folder is created if it is missing, its parent is not. Blocks while it
+    /// Opens the log in the directory `dir`. The directory is created if it is missing, its parent is not. Blocks while it
     /// reads.
     ///
     /// Refused if the log is damaged, in use, or shorter than what was acknowledged. The message is one line and says

@@ -55,7 +55,7 @@ mod tests {
         test_file_systems::Mount,
     };
 
-    /// Runs `test` with a data folder on a disk of 100 MiB.
+    /// Runs `test` with a data directory on a disk of 100 MiB.
     fn with_small_disk(test: impl FnOnce(&Path)) {
         let temp = tempfile::tempdir().unwrap();
         test(&Mount::tmpfs(temp.path().join("disk"), "100m").unwrap().path);

@@ -8,7 +8,7 @@
 //!
 //! Rows are written in parts of about a megabyte, in key order, each with its checksum. The header holds the point and
 //! the checksum of all pairs, and the end holds the checksum of what was written. A file is written under a temporary
-//! name, synced and renamed, and its folder is synced. So a file with its final name is complete; it is still verified
+//! name, synced and renamed, and its directory is synced. So a file with its final name is complete; it is still verified
 //! before a node uses it. Writer and reader never have more than one part in memory.
 
 mod file;
@@ -42,7 +42,7 @@ pub use crate::aliases::disk_snapshot::*;
 /// to that one (see `retention`).
 const SNAPSHOTS_KEPT: usize = 2;
 
-/// The folder of a node's snapshots.
+/// The directory of a node's snapshots.
 #[derive(Clone, Debug)]
 pub struct Snapshots {
     dir: PathBuf,
@@ -58,7 +58,7 @@ impl Snapshots {
         Ok(Self { dir: dir.to_path_buf(), last_failure: watch::Sender::default() })
     }
 
-    /// Folder for files that are being received or written.
+    /// Directory for files that are being received or written.
     pub fn dir(&self) -> &Path {
         &self.dir
     }

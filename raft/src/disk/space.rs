@@ -6,7 +6,7 @@
 //! write what its leader replicates, because the other nodes would have to wait for a follower that refused entries.
 //!
 //! Invariants: the thresholds have hysteresis, so a node near one of them does not switch back and forth. A start has
-//! to write some files (an incarnation, sled's own). So the data folder has a [reserve](RESERVE_BYTES) that is deleted
+//! to write some files (an incarnation, sled's own). So the data directory has a [reserve](RESERVE_BYTES) that is deleted
 //! when a node starts on a full disk.
 
 mod compaction_reserve;
@@ -87,7 +87,7 @@ impl DiskThresholds {
     }
 }
 
-/// Monitors the free space on the file system of the data folder. Cheap to clone.
+/// Monitors the free space on the file system of the data directory. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct SpaceMonitor(Arc<SpaceMonitorInner>);
 

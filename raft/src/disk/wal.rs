@@ -9,7 +9,7 @@
 //! * A commit point is a hint, and nobody waits for it. It is written with the next group or when the mark moves, after
 //!   the entries that it covers.
 //! * The first error of a write or sync is fatal: that job and all later ones get it. Nothing is retried.
-//! * A segment is synced before the next one is created. The folder is synced when a file is created or removed.
+//! * A segment is synced before the next one is created. The directory is synced when a file is created or removed.
 //! * The last segment may end with zeros ([`WalOptions::ahead_bytes`]); no record consists of zeros. Older segments, and
 //!   the last one of a log that was closed, end with their last record.
 //! * Each segment starts with the vote, the purge and the commit point of that time, and with the range of indexes in
@@ -242,7 +242,7 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Opens the log in `dir` and passes every record to `visit`, in order, with its position. A missing folder or log
+    /// Opens the log in `dir` and passes every record to `visit`, in order, with its position. A missing directory or log
     /// is created. Blocks while it reads, and has one segment in memory at a time.
     ///
     /// Refused if the log is damaged, in use, or shorter than what was synced. An error of `visit` is returned as it
@@ -391,9 +391,9 @@ impl Drop for Wal {
     }
 }
 
-/// True if the folder contains a log, intact or not. Once a log was opened there, the folder always has a segment.
+/// True if the directory contains a log, intact or not. Once a log was opened there, the directory always has a segment.
 ///
-/// Fatal if the folder cannot be read.
+/// Fatal if the directory cannot be read.
 pub fn folder_has_wal(dir: &Path) -> Result<bool> {
     match segment::list_segment_numbers(dir) {
         Ok(numbers) => Ok(!numbers.is_empty()),

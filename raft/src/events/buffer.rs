@@ -19,7 +19,7 @@ use crate::{
     error::Result,
 };
 
-/// File in the data folder of a node that has stopped cleanly.
+/// File in the data directory of a node that has stopped cleanly.
 const EVENTS_FILE: &str = "events";
 
 /// Selects the events that a reader gets: all, or only node events.

@@ -103,16 +103,16 @@ fn backfill_in_pages_gives_the_same_events_as_the_peer_has() {
 
 #[test]
 fn saved_events_are_loaded_once_and_only_for_the_same_state() {
-    let (folder, stopped) = (tempfile::tempdir().unwrap(), buffer_at(0));
+    let (directory, stopped) = (tempfile::tempdir().unwrap(), buffer_at(0));
     commands(&stopped, 1..=2, 1);
     let start = |hash| {
         let buffer = buffer_at(2);
-        buffer.load(super::SavedEvents::read(folder.path()), folder.path(), hash).unwrap();
+        buffer.load(super::SavedEvents::read(directory.path()), directory.path(), hash).unwrap();
         read(&buffer, &mut buffer.cursor_at_start(All), 9)
     };
-    stopped.save(folder.path(), 77);
+    stopped.save(directory.path(), 77);
     assert_eq!([start(77), start(77)], [vec![1, 2], vec![]]);
-    stopped.save(folder.path(), 77);
+    stopped.save(directory.path(), 77);
     assert!(start(78).is_empty());
 }
 

@@ -315,8 +315,8 @@ fn snapshot_file_matches_golden_file() {
     let mut sum = KvChecksum::default();
     pairs.iter().for_each(|(key, value)| sum.add(key, value));
     let samples = vec![Snapshot { point: sample_applied_point(sum.hash, sum.pairs), pairs }];
-    let dir = tempfile::tempdir().expect("a folder");
-    let snapshots = Snapshots::open(dir.path()).expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
+    let snapshots = Snapshots::open(dir.path()).expect("a directory");
     let encode = |snapshot: &Snapshot| {
         let path = snapshots.write(snapshot.pairs.iter().cloned().map(Ok), &snapshot.point).expect("a snapshot");
         fs::read(path).expect("a file")

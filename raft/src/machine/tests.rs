@@ -20,8 +20,8 @@ use crate::{
 const PROPOSER_ID: NodeId = 1;
 
 fn open_test_state_machine(dir: &Path) -> StateMachine {
-    let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a folder");
-    let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable folder");
+    let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a directory");
+    let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable directory");
     let (feed, _nobody) = mpsc::channel(1);
     let opened = StateMachine::open(
         2,
@@ -50,7 +50,7 @@ async fn apply_commands(machine: &mut StateMachine, index: u64, commands: Vec<Co
 
 #[tokio::test]
 async fn a_half_applied_entry_is_not_checkpointed_after_a_panic() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut machine = open_test_state_machine(dir.path());
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     let before = machine.replica.lock().state.hash();
@@ -69,7 +69,7 @@ async fn a_half_applied_entry_is_not_checkpointed_after_a_panic() {
 
 #[tokio::test]
 async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut machine = open_test_state_machine(dir.path());
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     let (file, point) = machine.snapshot().await.expect("there is space");
@@ -92,7 +92,7 @@ async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
 
 #[tokio::test]
 async fn a_requested_checkpoint_leaves_nothing_for_the_next_one() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut machine = open_test_state_machine(dir.path());
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     for _ in 0..2 {
@@ -103,7 +103,7 @@ async fn a_requested_checkpoint_leaves_nothing_for_the_next_one() {
 
 #[tokio::test]
 async fn an_entry_that_is_not_the_next_stops_the_node() {
-    let dir = tempfile::tempdir().expect("a folder");
+    let dir = tempfile::tempdir().expect("a directory");
     let mut machine = open_test_state_machine(dir.path());
     machine.replica.refuse_gaps();
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;

@@ -276,7 +276,7 @@ impl LocalNode {
     }
 
     /// Reason why this node must stop, once there is one: its cluster has a successor, or has another history than its
-    /// data folder.
+    /// data directory.
     pub fn superseded(&self) -> watch::Receiver<Option<String>> {
         self.superseded.subscribe()
     }

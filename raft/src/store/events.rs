@@ -1,4 +1,4 @@
-//! Connects the [`EventBuffer`] to Raft, to compactions and to the data folder.
+//! Connects the [`EventBuffer`] to Raft, to compactions and to the data directory.
 
 use std::time::Duration;
 

@@ -10,7 +10,7 @@ pub struct StoreGauges {
     pub queued_commands: usize,
     /// Size of the newest snapshot file.
     pub snapshot_bytes: u64,
-    /// Size of the file system that holds the data folder.
+    /// Size of the file system that holds the data directory.
     pub disk_bytes: u64,
     /// Bytes of it that this node may still use.
     pub disk_free_bytes: u64,

@@ -20,7 +20,7 @@ use crate::{
     raft::{LogId, NodeId, Vote},
 };
 
-/// Everything in the data folder.
+/// Everything in the data directory.
 pub(crate) struct NodeFiles {
     pub identity: Identity,
     pub space: SpaceMonitor,
@@ -36,22 +36,22 @@ impl NodeFiles {
     /// Opens all files and repairs what a crash has left half done.
     ///
     /// # Errors
-    /// `Refused` for a folder that is in use, damaged, foreign or an old copy; `Fatal` when the disk fails.
+    /// `Refused` for a directory that is in use, damaged, foreign or an old copy; `Fatal` when the disk fails.
     pub async fn open(data: &Path, disk: DiskThresholds, observer: &MetricsObserverHandle) -> Result<Self> {
         let identity = Identity::open(data)?;
         SpaceMonitor::make_space_for_start(data, disk)?;
         let snapshots = Snapshots::open(&data.join("snapshots"))?;
-        let folder = data.join("log");
-        if identity.is_used() && !wal::folder_has_wal(&folder)? {
-            return Err(missing_log_error(&folder));
+        let directory = data.join("log");
+        if identity.is_used() && !wal::folder_has_wal(&directory)? {
+            return Err(missing_log_error(&directory));
         }
         // The checkpoint and the events are read on other threads, in parallel with the log. sled also needs most of a stack,
         // and the caller has used part of this one.
         let (state, files) = (data.join("state"), snapshots.clone());
         let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&state, &files));
-        let data_folder = data.to_path_buf();
-        let reading_events = tokio::task::spawn_blocking(move || SavedEvents::read(&data_folder));
-        let log = Log::open(&folder, wal::WalOptions::default());
+        let data_directory = data.to_path_buf();
+        let reading_events = tokio::task::spawn_blocking(move || SavedEvents::read(&data_directory));
+        let log = Log::open(&directory, wal::WalOptions::default());
         let opened = opening.await;
         let events = reading_events.await.unwrap_or_default();
         let log = log?;
@@ -74,11 +74,11 @@ impl NodeFiles {
 }
 
 /// A node without its log would vote again, and could elect a leader that lacks what this node had acknowledged.
-fn missing_log_error(folder: &Path) -> Error {
+fn missing_log_error(directory: &Path) -> Error {
     Error::refused(format!(
         "the log in {} is gone, and with it what this node voted and acknowledged. Do not use an old copy, but move the whole data directory \
          away: then the node joins its cluster as a new one",
-        folder.display()
+        directory.display()
     ))
 }
 

@@ -25,8 +25,8 @@ use crate::{
     disk::{
         checkpoint::SledHealth,
         identity::{
-            check_empty_folder_may_form_cluster,
-            data_folder::{is_unused, wait_until_folder_unlocked},
+            check_empty_directory_may_form_cluster,
+            data_directory::{is_unused, wait_until_directory_unlocked},
             owner::check_owner,
         },
         log::Log,
@@ -60,13 +60,13 @@ impl StoreOptions {
 }
 
 impl Store {
-    /// Opens the data folder and starts the node. It serves its peers on `listener`, forms or finds its cluster,
+    /// Opens the data directory and starts the node. It serves its peers on `listener`, forms or finds its cluster,
     /// catches up with it, and starts its incarnation.
     ///
     /// The store's tasks run on the runtime that polls this future. Tunnels run on the runtime of this call.
     ///
     /// # Errors
-    /// `Refused` for a folder that is damaged or foreign; `Unavailable` while another process uses it; `Fatal` when the disk
+    /// `Refused` for a directory that is damaged or foreign; `Unavailable` while another process uses it; `Fatal` when the disk
     /// fails.
     pub fn open(config: StoreConfig, listener: TcpListener) -> BoxFuture<'static, Result<(Self, Feeds)>> {
         Self::open_with_options(config, StoreOptions::default(), listener)
@@ -92,7 +92,7 @@ impl Store {
         let caller_runtime = Handle::try_current().ok();
         async move {
             check_before_writing(&config)?;
-            wait_until_folder_unlocked(&config.data).await?;
+            wait_until_directory_unlocked(&config.data).await?;
             let (proposals, tasks) = (Arc::new(Proposals::default()), StoreTasks::default());
             let files = NodeFiles::open(&config.data, config.disk, &proposals.observer).await?;
             rollback::check_stored_verdict(&config.data, files.identity.node())?;
@@ -111,10 +111,10 @@ impl Store {
     }
 }
 
-/// Refuses a start that cannot succeed, while the data folder is still untouched.
+/// Refuses a start that cannot succeed, while the data directory is still untouched.
 fn check_before_writing(config: &StoreConfig) -> Result<()> {
     if config.join.is_empty() && is_unused(&config.data) {
-        check_empty_folder_may_form_cluster(&config.data)?;
+        check_empty_directory_may_form_cluster(&config.data)?;
         config.secret.check_strength()?;
     }
     check_owner(&config.data)

@@ -22,7 +22,7 @@ impl StoreTasks {
         self.tracker.spawn(task);
     }
 
-    /// Runs file operations on another thread. The store waits for them before it unlocks the data folder.
+    /// Runs file operations on another thread. The store waits for them before it unlocks the data directory.
     pub async fn run_blocking<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> Result<T> + Send + 'static,

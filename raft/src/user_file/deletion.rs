@@ -1,7 +1,7 @@
-//! Tells a file that was deleted from one whose folder is missing.
+//! Tells a file that was deleted from one whose directory is missing.
 //!
-//! An operator deletes a file to end its key. A folder that is missing is a fault, and must end none. An unmounted volume
-//! leaves its mount point behind, so an empty folder counts as missing if it is another one than the file was in.
+//! An operator deletes a file to end its key. A directory that is missing is a fault, and must end none. An unmounted volume
+//! leaves its mount point behind, so an empty directory counts as missing if it is another one than the file was in.
 //!
 //! A file that is mounted alone, as containers often do, stays readable after the host has deleted or replaced it. Only its
 //! link count shows that.
@@ -17,16 +17,16 @@ use super::link_chain;
 /// Finds out whether one file was deleted.
 #[derive(Clone, Default)]
 pub(super) struct DeletionDetector {
-    /// The folders of the file and of the links to it, when it was last read. Empty if it never was.
-    folders: Vec<FolderId>,
-    /// True if the file does not exist, while its folder does.
+    /// The directories of the file and of the links to it, when it was last read. Empty if it never was.
+    directories: Vec<DirectoryId>,
+    /// True if the file does not exist, while its directory does.
     pub is_deleted: bool,
     /// Number of consecutive polls at which the file had a link count of 0.
     unlinked_polls: u8,
 }
 
 #[derive(Clone, Copy, PartialEq)]
-struct FolderId {
+struct DirectoryId {
     device: u64,
     inode: u64,
 }
@@ -34,12 +34,12 @@ struct FolderId {
 impl DeletionDetector {
     /// Takes note of an attempt to read `file`.
     pub fn observe(&mut self, file: &Path, was_read: bool) {
-        let folders = Vec::from_iter(link_chain(file).map(|file| folder_of(&file)));
+        let directories = Vec::from_iter(link_chain(file).map(|file| directory_of(&file)));
         self.is_deleted = !was_read
             && matches!(file.try_exists(), Ok(false))
-            && folders.last().is_some_and(|folder| is_folder_present(folder, &self.folders));
+            && directories.last().is_some_and(|directory| is_directory_present(directory, &self.directories));
         if was_read {
-            self.folders = folders.iter().filter_map(|folder| FolderId::of(folder)).collect();
+            self.directories = directories.iter().filter_map(|directory| DirectoryId::of(directory)).collect();
         }
         let is_unlinked = was_read && fs::metadata(file).is_ok_and(|found| found.nlink() == 0);
         self.unlinked_polls = if is_unlinked { self.unlinked_polls.saturating_add(1) } else { 0 };
@@ -51,20 +51,20 @@ impl DeletionDetector {
     }
 }
 
-impl FolderId {
-    fn of(folder: &Path) -> Option<Self> {
-        fs::metadata(folder).ok().map(|found| Self { device: found.dev(), inode: found.ino() })
+impl DirectoryId {
+    fn of(directory: &Path) -> Option<Self> {
+        fs::metadata(directory).ok().map(|found| Self { device: found.dev(), inode: found.ino() })
     }
 }
 
-fn folder_of(file: &Path) -> PathBuf {
-    // A bare file name has an empty parent, which names no folder.
+fn directory_of(file: &Path) -> PathBuf {
+    // A bare file name has an empty parent, which names no directory.
     Path::new(".").join(file.parent().unwrap_or(file))
 }
 
-fn is_folder_present(folder: &Path, known: &[FolderId]) -> bool {
-    let has_entries = || fs::read_dir(folder).is_ok_and(|mut entries| entries.next().is_some());
-    FolderId::of(folder).is_some_and(|id| known.is_empty() || known.contains(&id) || has_entries())
+fn is_directory_present(directory: &Path, known: &[DirectoryId]) -> bool {
+    let has_entries = || fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some());
+    DirectoryId::of(directory).is_some_and(|id| known.is_empty() || known.contains(&id) || has_entries())
 }
 
 #[cfg(test)]
@@ -84,34 +84,34 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_deleted_only_while_its_folder_is_present() {
+    fn a_file_is_deleted_only_while_its_directory_is_present() {
         let temp = tempfile::tempdir().unwrap();
-        let [folder, away] = ["keys", "away"].map(|name| temp.path().join(name));
-        let key = folder.join("key");
-        fs::create_dir(&folder).unwrap();
+        let [directory, away] = ["keys", "away"].map(|name| temp.path().join(name));
+        let key = directory.join("key");
+        fs::create_dir(&directory).unwrap();
         fs::write(&key, "key").unwrap();
         let mut detector = DeletionDetector::default();
         let mut is_deleted = || poll(&mut detector, &key);
         assert!(!is_deleted());
-        fs::rename(&folder, &away).unwrap();
-        assert!(!is_deleted() && !is_deleted_at_start(&key), "the folder is missing");
-        fs::create_dir(&folder).unwrap();
+        fs::rename(&directory, &away).unwrap();
+        assert!(!is_deleted() && !is_deleted_at_start(&key), "the directory is missing");
+        fs::create_dir(&directory).unwrap();
         assert!(!is_deleted() && !is_deleted(), "only its mount point is left");
-        fs::write(folder.join("other"), "other").unwrap();
-        assert!(is_deleted(), "a folder with other files has replaced it");
-        fs::remove_dir_all(&folder).unwrap();
-        fs::rename(&away, &folder).unwrap();
+        fs::write(directory.join("other"), "other").unwrap();
+        assert!(is_deleted(), "a directory with other files has replaced it");
+        fs::remove_dir_all(&directory).unwrap();
+        fs::rename(&away, &directory).unwrap();
         fs::remove_file(&key).unwrap();
-        assert!(is_deleted() && is_deleted_at_start(&key), "it was the only file in its folder");
+        assert!(is_deleted() && is_deleted_at_start(&key), "it was the only file in its directory");
     }
 
     /// Kubernetes links each file of a secret through `..data`, and swaps that link.
     #[test]
-    fn the_folder_of_a_link_is_that_of_its_target() {
+    fn the_directory_of_a_link_is_that_of_its_target() {
         let temp = tempfile::tempdir().unwrap();
         let path = |name| temp.path().join(name);
-        for (folder, file) in [("..1", "..1/old"), ("..2", "..2/new")] {
-            fs::create_dir(path(folder)).unwrap();
+        for (directory, file) in [("..1", "..1/old"), ("..2", "..2/new")] {
+            fs::create_dir(path(directory)).unwrap();
             fs::write(path(file), "key").unwrap();
         }
         symlink("..1", path("..data")).unwrap();
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_name_is_in_the_working_folder() {
+    fn a_bare_name_is_in_the_working_directory() {
         assert!(is_deleted_at_start(Path::new("no-such-key")));
     }
 }

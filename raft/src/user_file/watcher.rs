@@ -62,7 +62,7 @@ impl FileWatcher {
         self.logged.lock().clone()
     }
 
-    /// True if the file at this index does not exist, while its folder does. A missing folder is a fault, not a deletion.
+    /// True if the file at this index does not exist, while its directory does. A missing directory is a fault, not a deletion.
     pub fn is_deleted(&self, index: usize) -> bool {
         self.deletions[index].is_deleted
     }
@@ -210,8 +210,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_change_before_the_watcher_runs_is_not_missed() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = folder.path().join("file");
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join("file");
         fs::write(&file, "old").unwrap();
         let watcher = FileWatcher::open(vec![file.clone()], Duration::from_millis(1));
         assert_eq!(watcher.contents(), [Ok("old".into())]);

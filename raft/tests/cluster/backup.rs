@@ -56,7 +56,7 @@ async fn write_backup(node: &InProcessNode, file: &Path) {
     taken.write(fs::File::create(file).unwrap()).unwrap();
 }
 
-/// Restarts node `i` on a folder that is restored from `file`.
+/// Restarts node `i` on a directory that is restored from `file`.
 async fn restart_from_backup(c: &mut InProcessCluster, i: usize, file: &Path) {
     c.stop_node(i).await;
     fs::remove_dir_all(c.data_dir(i)).unwrap();
@@ -219,7 +219,7 @@ async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_restore_into_a_non_empty_folder_is_refused() {
+async fn a_restore_into_a_non_empty_directory_is_refused() {
     let temp = tempfile::tempdir().unwrap();
     let refused = async |data: &Path| match restore(&golden_backup_path(), data, &[]).await {
         Err(Error::Refused(why)) => why,

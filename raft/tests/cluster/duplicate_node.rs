@@ -1,4 +1,4 @@
-//! A copy of a data folder that is started beside its original, so that two processes claim to be the same node.
+//! A copy of a data directory that is started beside its original, so that two processes claim to be the same node.
 
 use std::{fs, path::Path};
 
@@ -95,7 +95,7 @@ async fn a_copy_that_claims_the_address_of_its_original_is_refused() {
     copy.store.close().await.unwrap();
 }
 
-/// A folder was moved by copying it, and the original is started again by mistake.
+/// A directory was moved by copying it, and the original is started again by mistake.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_original_is_refused_once_its_copy_has_become_the_node() {
     let (mut c, by) = cluster_with_copied_node().await;

@@ -1,12 +1,12 @@
-//! A cluster in one process: stores on loopback listeners, data in temporary folders, and a player for each that
+//! A cluster in one process: stores on loopback listeners, data in temporary directories, and a player for each that
 //! records what it plays.
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
 #[path = "../common/ports.rs"]
 pub mod ports;
-#[path = "../common/temp_folder.rs"]
-pub mod temp_folder;
+#[path = "../common/temp_directory.rs"]
+pub mod temp_directory;
 
 use std::{
     path::PathBuf,
@@ -132,7 +132,7 @@ impl InProcessCluster {
         election: Duration,
     ) -> Self {
         let listens = listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
-        let dir = temp_folder::temp_dir();
+        let dir = temp_directory::temp_dir();
         let names = (0..addrs.len()).map(|i| format!("n{i}")).collect();
         let levels = vec![levels; addrs.len()];
         let limits = Limits::default();

@@ -15,7 +15,7 @@ mod session_status;
 mod test_size;
 
 mod backup;
-mod data_folder_golden;
+mod data_directory_golden;
 mod divergence;
 mod duplicate_node;
 mod election;

@@ -261,9 +261,9 @@ async fn a_removal_that_would_lose_the_quorum_is_refused_but_the_dead_node_can_b
     assert!(c.store(leader).read(|state| state.is_removed(dead_id)));
 }
 
-/// The folder of a removed node is put back. It must not take part again.
+/// The directory of a removed node is put back. It must not take part again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_old_folder_of_a_removed_node_is_refused_and_an_empty_one_is_a_new_node() {
+async fn the_old_directory_of_a_removed_node_is_refused_and_an_empty_one_is_a_new_node() {
     let mut c = InProcessCluster::new(3).await;
     let leader = c.leader_index().await;
     let gone = (leader + 1) % 3;

@@ -73,14 +73,14 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
     c.node(1).execute_with_retry(publish_command(&by, "after")).await;
     c.assert_converged().await;
 
-    // Now no node can go back. The old version refuses its own folder.
+    // Now no node can go back. The old version refuses its own directory.
     c.stop_node(2).await;
     c.levels[2] = CURRENT_RELEASE_LEVELS;
     let listener = ports::listen(&c.listen_addrs[2]).await;
     let Err(Error::Refused(why)) = c.try_open_node(2, listener).await else { panic!("must be refused") };
     assert!(why.contains(&format!("{}: it needs a newer version", next_level_is_unknown_to("this node"))), "{why}");
 
-    // The old version cannot join with an empty folder either.
+    // The old version cannot join with an empty directory either.
     let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
     c.listen_addrs.push(listener.local_addr().unwrap().to_string());
     c.addrs.push(c.listen_addrs[3].clone());
@@ -92,7 +92,7 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
     late.store.close().await.unwrap();
     drop(late);
 
-    // The new version starts on the same folders.
+    // The new version starts on the same directories.
     c.levels = vec![NEXT_RELEASE_LEVELS; 4];
     c.nodes.push(None);
     for i in [2, 3] {

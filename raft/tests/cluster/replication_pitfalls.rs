@@ -78,10 +78,13 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     },
     ReplicationPitfall {
         problem: "a wiped disk comes back under its old id",
-        solution: "the id is made with the folder; a marker beside it tells an emptied folder from a new one",
+        solution: "the id is made with the directory; a marker beside it tells an emptied directory from a new one",
         tests: &[
-            ("tests/net/cluster_formation.rs", "a_single_node_that_lost_its_data_folder_is_refused_with_advice"),
-            ("tests/net/cluster_formation.rs", "nodes_that_lost_their_data_folders_form_no_cluster_but_may_join_one"),
+            ("tests/net/cluster_formation.rs", "a_single_node_that_lost_its_data_directory_is_refused_with_advice"),
+            (
+                "tests/net/cluster_formation.rs",
+                "nodes_that_lost_their_data_directories_form_no_cluster_but_may_join_one",
+            ),
             ("src/disk/identity/tests.rs", "a_damaged_identity_is_refused_not_replaced"),
             (
                 "tests/cluster/membership_changes.rs",
@@ -97,7 +100,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
             ("tests/state/golden_scripts.rs", "commands_match_the_golden_scripts"),
             (
                 "tests/cluster/membership_changes.rs",
-                "the_old_folder_of_a_removed_node_is_refused_and_an_empty_one_is_a_new_node",
+                "the_old_directory_of_a_removed_node_is_refused_and_an_empty_one_is_a_new_node",
             ),
         ],
     },
@@ -358,7 +361,10 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
             ("src/golden.rs", "a_forgotten_variant_is_noticed"),
             ("src/golden/storage_samples.rs", "commands_match_golden_files"),
             ("src/golden/peer_message_samples.rs", "peer_calls_match_golden_files"),
-            ("tests/cluster/data_folder_golden.rs", "the_data_folder_of_the_first_version_opens_with_its_contents"),
+            (
+                "tests/cluster/data_directory_golden.rs",
+                "the_data_directory_of_the_first_version_opens_with_its_contents",
+            ),
             ("tests/log/golden.rs", "the_log_of_format_1_opens"),
         ],
     },
@@ -380,7 +386,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     },
 ];
 
-fn crate_folder() -> &'static Path {
+fn crate_directory() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
@@ -391,7 +397,7 @@ fn every_pitfall_names_tests_that_exist() {
         assert!(seen.insert(trap), "twice: {trap}");
         assert!(!design.is_empty() && !shown_by.is_empty(), "{trap}");
         for (file, name) in *shown_by {
-            let source = fs::read_to_string(crate_folder().join(file)).unwrap_or_else(|e| panic!("{file}: {e}"));
+            let source = fs::read_to_string(crate_directory().join(file)).unwrap_or_else(|e| panic!("{file}: {e}"));
             assert!(
                 has_test_function(&source, name),
                 "\"{trap}\" is said to be shown by {name}, which is no test in {file}"
@@ -422,13 +428,13 @@ fn only_functions_with_a_test_attribute_count_as_tests() {
 
 /// All sources of the crate, without comments.
 fn crate_sources() -> Vec<(PathBuf, String)> {
-    fn collect_files_below(folder: &Path, found: &mut Vec<PathBuf>) {
-        for path in fs::read_dir(folder).unwrap().map(|file| file.unwrap().path()) {
+    fn collect_files_below(directory: &Path, found: &mut Vec<PathBuf>) {
+        for path in fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()) {
             if path.is_dir() { collect_files_below(&path, found) } else { found.push(path) }
         }
     }
     let mut files = Vec::new();
-    collect_files_below(&crate_folder().join("src"), &mut files);
+    collect_files_below(&crate_directory().join("src"), &mut files);
     let code = |path: &Path| {
         let text = fs::read_to_string(path).unwrap();
         let lines = text.lines().filter(|line| !line.trim_start().starts_with("//"));
@@ -446,7 +452,7 @@ fn dangerous_openraft_features_are_not_used() {
         assert!(found.is_empty(), "{word} in {found:?}");
     }
     // An address is changed in place only for a node that has proved, by its id and the secret, that it is there.
-    assert!(users("SetNodes").eq([crate_folder().join("src/cluster/members.rs")]));
+    assert!(users("SetNodes").eq([crate_directory().join("src/cluster/members.rs")]));
 }
 
 #[test]

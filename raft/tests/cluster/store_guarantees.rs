@@ -189,7 +189,7 @@ async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
     c.assert_converged().await;
 }
 
-/// Number of times that `text` occurs in the log files of a data folder.
+/// Number of times that `text` occurs in the log files of a data directory.
 fn count_in_log(data: &Path, text: &str) -> usize {
     let files = fs::read_dir(data.join("log")).unwrap().filter_map(|file| fs::read(file.ok()?.path()).ok());
     files.map(|bytes| String::from_utf8_lossy(&bytes).matches(text).count()).sum()
@@ -546,7 +546,7 @@ async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
     cluster.wait_started().await;
 }
 
-/// The node's next incarnation number was used before, by a start that its folder does not know.
+/// The node's next incarnation number was used before, by a start that its directory does not know.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
     let mut cluster = InProcessCluster::new(3).await;
@@ -568,7 +568,7 @@ async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
     cluster.assert_converged().await;
 }
 
-/// Copies a folder, and replaces the target if it exists.
+/// Copies a directory, and replaces the target if it exists.
 fn copy_dir(from: &Path, to: &Path) {
     _ = fs::remove_dir_all(to);
     fs::create_dir(to).unwrap();
@@ -589,7 +589,7 @@ async fn expect_node_open_error(cluster: &InProcessCluster, i: usize) -> String 
 
 /// The old copy and another node that lagged behind would be a majority that lacks acknowledged commands.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_old_copy_of_a_data_folder_does_not_start() {
+async fn an_old_copy_of_a_data_directory_does_not_start() {
     let mut c = InProcessCluster::new(1).await;
     let data = c.data_dir(0);
     let [early, running, last] = ["early", "running", "last"].map(|name| data.with_extension(name));

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::{
     log_test_rig::{self, LogContents, LogTestRig, options, segments},
-    temp_folder,
+    temp_directory,
 };
 
 /// Size of a segment, so small that every bit can be tried.
@@ -21,7 +21,7 @@ const SEGMENT_BYTES: u64 = 600;
 
 /// Writes at least three segments, with votes, a truncation, a purge and commit points, all acknowledged.
 async fn write_sample_log(dir: &Path) -> (LogTestRig, LogContents) {
-    let mut rig = LogTestRig::new(Log::open(dir, options(SEGMENT_BYTES)).expect("an empty folder opens"));
+    let mut rig = LogTestRig::new(Log::open(dir, options(SEGMENT_BYTES)).expect("an empty directory opens"));
     rig.vote(1).await;
     for index in 0..30 {
         rig.append(1, index..index + 1).await;
@@ -48,7 +48,7 @@ struct LogDamageFixture {
 impl LogDamageFixture {
     /// A log after [`moim_raft::disk::log::Log::close`]. The mark is at its end.
     async fn after_close() -> Self {
-        let dir = temp_folder::temp_dir();
+        let dir = temp_directory::temp_dir();
         let (rig, written) = write_sample_log(&dir.path().join("log")).await;
         rig.log.close().await.unwrap();
         drop(rig);
@@ -57,10 +57,10 @@ impl LogDamageFixture {
 
     /// A log as a killed process leaves it: copied while it was open, with the mark somewhere before its end.
     async fn after_kill() -> Self {
-        let dir = temp_folder::temp_dir();
+        let dir = temp_directory::temp_dir();
         let (rig, written) = write_sample_log(&dir.path().join("log")).await;
-        let image = temp_folder::temp_dir();
-        copy_folder(&dir.path().join("log"), &image.path().join("log")).unwrap();
+        let image = temp_directory::temp_dir();
+        copy_directory(&dir.path().join("log"), &image.path().join("log")).unwrap();
         drop(rig);
         Self::new(image, written)
     }
@@ -68,8 +68,8 @@ impl LogDamageFixture {
     fn new(dir: TempDir, written: LogContents) -> Self {
         let segments = segments(&dir.path().join("log"));
         assert!(segments.len() >= 3, "the history must fill some segments, not {}", segments.len());
-        let backup = temp_folder::temp_dir();
-        copy_folder(&dir.path().join("log"), &backup.path().join("log")).unwrap();
+        let backup = temp_directory::temp_dir();
+        copy_directory(&dir.path().join("log"), &backup.path().join("log")).unwrap();
         Self { dir, backup, segments, expected: written }
     }
 
@@ -94,7 +94,7 @@ impl LogDamageFixture {
         };
         if found.is_ok() {
             fs::remove_dir_all(&dir).unwrap();
-            copy_folder(&self.backup.path().join("log"), &dir).unwrap();
+            copy_directory(&self.backup.path().join("log"), &dir).unwrap();
         } else {
             fs::copy(self.backup.path().join("log").join(path.file_name().unwrap()), path).unwrap();
             assert_eq!(segments(&dir), self.segments, "a refused log is not changed");
@@ -108,7 +108,7 @@ impl LogDamageFixture {
     }
 }
 
-fn copy_folder(from: &Path, to: &Path) -> io::Result<()> {
+fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
     fs::create_dir(to)?;
     for file in fs::read_dir(from)? {
         let file = file?;
@@ -258,7 +258,7 @@ async fn preallocated_zeros_are_overwritten() {
 /// If the same blocks held this log before, a power cut can make old groups appear after its end.
 #[tokio::test]
 async fn records_of_an_earlier_log_at_the_same_offset_are_ignored() {
-    let dirs = [temp_folder::temp_dir(), temp_folder::temp_dir()];
+    let dirs = [temp_directory::temp_dir(), temp_directory::temp_dir()];
     // Read while the logs are open, so that both have the same groups.
     let rigs = dirs.each_ref().map(|dir| LogTestRig::new(Log::open(dir.path(), options(1 << 20)).unwrap()));
     let [mut earlier, mut now] = rigs;
@@ -271,7 +271,7 @@ async fn records_of_an_earlier_log_at_the_same_offset_are_ignored() {
     let [earlier_file, file] = dirs.each_ref().map(|dir| segments(dir.path()).remove(0));
     let bytes = fs::read(&file).unwrap();
     let tail = fs::read(earlier_file).unwrap().split_off(bytes.len());
-    let image = temp_folder::temp_dir();
+    let image = temp_directory::temp_dir();
     fs::copy(dirs[1].path().join("mark"), image.path().join("mark")).unwrap();
     fs::write(image.path().join(file.file_name().unwrap()), [bytes, tail].concat()).unwrap();
     assert_eq!(LogContents::read_from(&Log::open(image.path(), options(1 << 20)).unwrap()).await, now.expected);
@@ -301,7 +301,7 @@ async fn unfinished_segment_is_recreated() {
         fs::write(dir.join(format!("{:016}.wal", number + 1)), half).unwrap();
         assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, image.expected);
     }
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     fs::write(dir.path().join("mark"), b"").unwrap();
     assert_eq!(
         LogContents::read_from(&Log::open(dir.path(), options(SEGMENT_BYTES)).unwrap()).await,
@@ -323,7 +323,7 @@ async fn purged_segments_that_come_back_are_removed_again() {
 
 #[tokio::test]
 async fn a_log_in_use_refuses_a_second_owner() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let log = Log::open(dir.path(), options(SEGMENT_BYTES)).unwrap();
     let second = Log::open(dir.path(), options(SEGMENT_BYTES)).err().unwrap().to_string();
     assert!(second.contains("in use"), "{second}");
@@ -333,7 +333,7 @@ async fn a_log_in_use_refuses_a_second_owner() {
 
 #[tokio::test]
 async fn sync_mark_catches_up_when_the_log_is_idle() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let quick = || moim_raft::disk::log::WalOptions {
         mark_every: Duration::from_millis(5),
         ahead_bytes: 0,
@@ -358,8 +358,8 @@ async fn sync_mark_catches_up_when_the_log_is_idle() {
     // Nothing is written any more, and nobody would wake the thread for this.
     rig.log.save_committed(Some(log_test_rig::log_id(1, 2))).await.unwrap();
     caught_up(before).await;
-    let killed = temp_folder::temp_dir();
-    copy_folder(dir.path(), &killed.path().join("copy")).unwrap();
+    let killed = temp_directory::temp_dir();
+    copy_directory(dir.path(), &killed.path().join("copy")).unwrap();
     let mut again = Log::open(&killed.path().join("copy"), quick()).unwrap();
     assert_eq!(again.read_committed().await.unwrap(), Some(log_test_rig::log_id(1, 2)));
 }

@@ -12,7 +12,7 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 use crate::{
     log_test_rig::{self, LogContents, LogTestRig, entry, options, queue_append, segments},
-    temp_folder,
+    temp_directory,
 };
 
 const ENTRY_CACHE_BYTES: usize = 4 << 10;
@@ -27,7 +27,7 @@ fn expected_entries(term: u64, indexes: Range<u64>) -> Vec<LogEntry> {
 
 #[tokio::test]
 async fn memory_is_bounded_and_evicted_entries_are_read_back() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let mut log = Log::open(dir.path(), small_cache_options()).unwrap();
     for index in 0..1000 {
         queue_append(&mut log, 1, index..index + 1).await.unwrap().await.unwrap().unwrap();
@@ -47,7 +47,7 @@ async fn memory_is_bounded_and_evicted_entries_are_read_back() {
 
 #[tokio::test]
 async fn reopened_log_indexes_all_entries_but_caches_none() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let mut log = Log::open(dir.path(), small_cache_options()).unwrap();
     for index in 0..300 {
         queue_append(&mut log, 1, index..index + 1).await.unwrap().await.unwrap().unwrap();
@@ -62,7 +62,7 @@ async fn reopened_log_indexes_all_entries_but_caches_none() {
 /// The last entry was truncated at the end, so only the file knows the term of the one before it.
 #[tokio::test]
 async fn a_log_that_ends_in_a_truncation_knows_its_last_id_after_a_start() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let mut rig = LogTestRig::new(Log::open(dir.path(), small_cache_options()).unwrap());
     rig.append(2, 0..5).await;
     rig.append(7, 5..90).await;
@@ -79,7 +79,7 @@ async fn a_log_that_ends_in_a_truncation_knows_its_last_id_after_a_start() {
 /// Apply reads the whole log after a start: in parts, each of which begins after the last one.
 #[tokio::test]
 async fn apply_reads_a_long_log_in_parts() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let mut log = Log::open(dir.path(), WalOptions { segment_bytes: 3 << 20, ..small_cache_options() }).unwrap();
     let big = |index| {
         let payload = moim_raft::wire::WirePayload::Normal(vec![index as u8; 1 << 20].into());
@@ -99,7 +99,7 @@ async fn apply_reads_a_long_log_in_parts() {
 /// A conflict is resolved while both versions of an entry still wait for the disk.
 #[tokio::test]
 async fn entries_that_replace_queued_entries_are_read_from_the_file() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     // Dropped after the gate, because the log waits for the sync that waits at the gate.
     let mut log;
     let (open_gate, gate) = mpsc::channel::<()>();
@@ -127,7 +127,7 @@ async fn entries_that_replace_queued_entries_are_read_from_the_file() {
 /// Flips every bit of an entry in the middle of an open log.
 #[tokio::test]
 async fn a_stored_entry_that_is_not_what_was_written_is_fatal() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let closed = dir.path().join("log");
     let mut log = Log::open(&closed, options(1 << 20)).unwrap();
     queue_append(&mut log, 1, 0..10).await.unwrap().await.unwrap().unwrap();

@@ -1,4 +1,4 @@
-//! Logs that released versions have written must open forever. Never change one of these folders.
+//! Logs that released versions have written must open forever. Never change one of these directories.
 
 use std::{fs, path::Path};
 
@@ -7,10 +7,10 @@ use openraft::storage::RaftLogStorage;
 
 use crate::{
     log_test_rig::{self, LogContents, LogTestRig, options, segments},
-    temp_folder,
+    temp_directory,
 };
 
-/// Runs the operations that are in the golden folder.
+/// Runs the operations that are in the golden directory.
 async fn write_golden_log_records(rig: &mut LogTestRig) {
     rig.vote(1).await;
     rig.append(1, 0..6).await;
@@ -25,12 +25,12 @@ async fn write_golden_log_records(rig: &mut LogTestRig) {
 #[tokio::test]
 async fn the_log_of_format_1_opens() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/log-1");
-    let copied = temp_folder::temp_dir();
+    let copied = temp_directory::temp_dir();
     for file in fs::read_dir(golden).unwrap() {
         let file = file.unwrap();
         fs::copy(file.path(), copied.path().join(file.file_name())).unwrap();
     }
-    let fresh = temp_folder::temp_dir();
+    let fresh = temp_directory::temp_dir();
     let mut rig = LogTestRig::new(Log::open(fresh.path(), options(400)).unwrap());
     write_golden_log_records(&mut rig).await;
 
@@ -40,11 +40,11 @@ async fn the_log_of_format_1_opens() {
     assert!(segments(copied.path()).len() > 1);
 }
 
-/// Writes the folder for a new format: `MOIM_GOLDEN=<folder> cargo test --test log write_golden -- --ignored`.
+/// Writes the directory for a new format: `MOIM_GOLDEN=<directory> cargo test --test log write_golden -- --ignored`.
 #[tokio::test]
 #[ignore = "run by hand when the format changes"]
 async fn write_golden() {
-    let dir = std::env::var_os("MOIM_GOLDEN").expect("the folder to write");
+    let dir = std::env::var_os("MOIM_GOLDEN").expect("the directory to write");
     let mut rig = LogTestRig::new(Log::open(Path::new(&dir), options(400)).unwrap());
     write_golden_log_records(&mut rig).await;
     rig.log.close().await.unwrap();

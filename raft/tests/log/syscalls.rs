@@ -12,7 +12,7 @@ use openraft::storage::RaftLogStorage;
 
 use crate::{
     log_test_rig::{self, LogContents, LogTestRig, options, queue_append},
-    temp_folder,
+    temp_directory,
 };
 
 /// Size of a segment, so small that files are created and removed all the time.
@@ -65,7 +65,7 @@ async fn an_error_at_the_nth_write_or_sync_is_final_and_loses_nothing_acknowledg
     let mut disturbed = HashMap::new();
     for fault in ["pwrite64:error=EIO", "pwrite64:error=ENOSPC", "fdatasync:error=EIO", "fsync:error=EIO"] {
         for n in (1..6).chain([9, 14, 23]) {
-            let dir = temp_folder::temp_dir();
+            let dir = temp_directory::temp_dir();
             let log = dir.path().join("log");
             let inject = format!("inject={fault}:when={n}");
             let child = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync", "-e", &inject], &log);
@@ -94,7 +94,7 @@ enum TracedSyscall {
     Created(String),
     Wrote(String),
     Synced(String),
-    FolderSynced,
+    DirectorySynced,
     Removed,
     Acknowledged,
 }
@@ -125,7 +125,7 @@ fn parse_strace_output(trace: &str) -> Vec<TracedSyscall> {
             Some(file) if write && !resumed => out.push(TracedSyscall::Wrote(file)),
             Some(file) if sync && done => out.push(TracedSyscall::Synced(file)),
             Some(_) if call.starts_with("unlink") && done => out.push(TracedSyscall::Removed),
-            None if sync && done && call.contains("/log>") => out.push(TracedSyscall::FolderSynced),
+            None if sync && done && call.contains("/log>") => out.push(TracedSyscall::DirectorySynced),
             None if call.starts_with("write(1") && call.contains("acknowledged") && !resumed => {
                 out.push(TracedSyscall::Acknowledged)
             }
@@ -137,34 +137,34 @@ fn parse_strace_output(trace: &str) -> Vec<TracedSyscall> {
 
 #[tokio::test]
 #[ignore = "needs strace"]
-async fn files_and_folder_are_synced_in_order_and_nothing_is_acknowledged_before_its_sync() {
-    let dir = temp_folder::temp_dir();
+async fn files_and_directory_are_synced_in_order_and_nothing_is_acknowledged_before_its_sync() {
+    let dir = temp_directory::temp_dir();
     let calls = "trace=openat,pwrite64,fdatasync,fsync,unlink,write";
     let child = run_under_strace(&["-e", calls], &dir.path().join("log"));
     assert!(child.status.success());
     let trace = String::from_utf8_lossy(&child.stderr).into_owned();
-    let (mut unsynced, mut in_folder, mut fresh) = (HashSet::new(), true, None);
+    let (mut unsynced, mut in_directory, mut fresh) = (HashSet::new(), true, None);
     let mut counts = [0; 3];
     for (at, syscall) in parse_strace_output(&trace).into_iter().enumerate() {
         match syscall {
             TracedSyscall::Created(file) => {
                 assert!(unsynced.is_empty(), "{at}: {file} is made while {unsynced:?} is not synced");
-                (in_folder, fresh) = (false, Some(file));
+                (in_directory, fresh) = (false, Some(file));
                 counts[0] += 1;
             }
             TracedSyscall::Wrote(file) => {
-                // The header is written before the folder is synced, a group is not.
+                // The header is written before the directory is synced, a group is not.
                 assert!(
-                    in_folder || fresh.take() == Some(file.clone()),
+                    in_directory || fresh.take() == Some(file.clone()),
                     "{at}: a group in {file}, its name not synced"
                 );
                 assert!(unsynced.iter().all(|other| *other == file), "{at}: {file} before {unsynced:?} is synced");
                 unsynced.insert(file);
             }
             TracedSyscall::Synced(file) => _ = unsynced.remove(&file),
-            TracedSyscall::FolderSynced => in_folder = true,
+            TracedSyscall::DirectorySynced => in_directory = true,
             TracedSyscall::Removed => {
-                in_folder = false;
+                in_directory = false;
                 counts[1] += 1;
             }
             TracedSyscall::Acknowledged => {
@@ -173,7 +173,7 @@ async fn files_and_folder_are_synced_in_order_and_nothing_is_acknowledged_before
             }
         }
     }
-    assert!(in_folder, "the last removal is not synced");
+    assert!(in_directory, "the last removal is not synced");
     assert!(counts[0] > 5 && counts[1] > 2 && counts[2] == ENTRY_COUNT, "{counts:?}\n{trace}");
 }
 
@@ -181,7 +181,7 @@ async fn files_and_folder_are_synced_in_order_and_nothing_is_acknowledged_before
 #[tokio::test]
 #[ignore = "needs strace"]
 async fn data_of_a_failed_sync_is_rewritten_at_reopening() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let log = dir.path().join("log");
     let child = run_under_strace(&["-e", "trace=fdatasync", "-e", "inject=fdatasync:error=EIO:when=4"], &log);
     assert!(String::from_utf8_lossy(&child.stdout).contains("final: "), "the fault must hit");

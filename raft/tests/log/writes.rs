@@ -22,7 +22,7 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 use crate::{
     log_test_rig::{self, LogContents, LogTestRig, entry, options, queue_append, segments},
-    temp_folder,
+    temp_directory,
 };
 
 /// Options with which each sync first calls `gate`.
@@ -36,7 +36,7 @@ fn options_with_sync_hook(
 #[tokio::test]
 async fn appends_queued_during_a_sync_are_batched_and_complete_in_order() {
     const APPEND_COUNT: u64 = 100;
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let (open_gate, gate) = mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);
     let syncs = Arc::new(AtomicUsize::new(0));
@@ -66,7 +66,7 @@ async fn appends_queued_during_a_sync_are_batched_and_complete_in_order() {
 
 #[tokio::test]
 async fn first_failed_sync_fails_all_pending_and_later_writes() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let syncs = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&syncs);
     // Only the second sync fails, so a log that retried would succeed.
@@ -103,7 +103,7 @@ async fn first_failed_sync_fails_all_pending_and_later_writes() {
 
 #[tokio::test]
 async fn flusher_panic_fails_all_pending_writes() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let mut log;
     let (open_gate, gate) = mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);
@@ -126,7 +126,7 @@ async fn flusher_panic_fails_all_pending_writes() {
 
 #[tokio::test]
 async fn writes_to_a_closed_log_fail() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let mut log = Log::open(dir.path(), options(1 << 20)).unwrap();
     log.close().await.unwrap();
     log.close().await.unwrap();
@@ -157,7 +157,7 @@ async fn child_that_writes() {
 /// The kernel writes as much as it may and then refuses, as on a full disk. That leaves a real torn write.
 #[tokio::test]
 async fn a_full_disk_stops_the_log_and_loses_nothing_acknowledged() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let child = Command::new("sh")
         .args(["-c", "trap '' XFSZ; ulimit -f 16; exec \"$0\" writes::child_that_writes --exact --ignored --nocapture"])
         .arg(env::current_exe().unwrap())
@@ -177,7 +177,7 @@ async fn a_full_disk_stops_the_log_and_loses_nothing_acknowledged() {
 
 #[tokio::test]
 async fn a_killed_process_loses_nothing_acknowledged() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let mut child = Command::new(env::current_exe().unwrap())
         .args(["writes::child_that_writes", "--exact", "--ignored", "--nocapture"])
         .env("MOIM_TEST_DIR", dir.path())
@@ -199,7 +199,7 @@ async fn a_killed_process_loses_nothing_acknowledged() {
 async fn entries_that_replace_a_longer_conflicting_tail_are_readable() {
     for (segment_bytes, cache_bytes) in [1, 300, 1 << 20].into_iter().flat_map(|s| [0, 700, 1 << 20].map(|c| (s, c))) {
         let options = |segment_bytes| WalOptions { cache_bytes, ..options(segment_bytes) };
-        let dir = temp_folder::temp_dir();
+        let dir = temp_directory::temp_dir();
         let mut rig = LogTestRig::new(Log::open(dir.path(), options(segment_bytes)).unwrap());
         rig.append(2, 0..10).await;
         for index in 10..22 {
@@ -221,7 +221,7 @@ async fn entries_that_replace_a_longer_conflicting_tail_are_readable() {
 
 #[tokio::test]
 async fn purge_removes_segments_and_keeps_the_vote() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let mut rig = LogTestRig::new(Log::open(dir.path(), options(300)).unwrap());
     rig.vote(7).await;
     for index in 0..100 {
@@ -240,7 +240,7 @@ async fn purge_removes_segments_and_keeps_the_vote() {
 
 #[tokio::test]
 async fn a_purge_beyond_the_last_entry_advances_the_logs_end() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let mut rig = LogTestRig::new(Log::open(dir.path(), options(100)).unwrap());
     rig.append(1, 0..5).await;
     rig.purge(40).await;
@@ -253,7 +253,7 @@ async fn a_purge_beyond_the_last_entry_advances_the_logs_end() {
 
 #[tokio::test]
 async fn commit_point_survives_reopening_and_costs_no_sync() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let syncs = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&syncs);
     let options = options_with_sync_hook(1 << 20, move |_| {
@@ -274,7 +274,7 @@ async fn commit_point_survives_reopening_and_costs_no_sync() {
 
 #[tokio::test]
 async fn one_read_is_bounded_in_bytes_but_never_empty() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let mut log = Log::open(dir.path(), options(64 << 20)).unwrap();
     let big = |index| {
         let payload = moim_raft::wire::WirePayload::Normal(vec![7; 3 << 19].into());
@@ -300,7 +300,7 @@ impl SeededRng {
 #[tokio::test]
 async fn random_log_operations_agree_with_the_model() {
     for seed in 0..20 {
-        let dir = temp_folder::temp_dir();
+        let dir = temp_directory::temp_dir();
         let mut rng = SeededRng(seed);
         let cache_bytes = [0, 400, 1 << 20, 1500][seed as usize % 4];
         let options = || WalOptions { cache_bytes, ..options([1, 200, 2000][seed as usize % 3]) };

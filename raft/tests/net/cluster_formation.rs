@@ -21,14 +21,14 @@ use moim_raft::{
 use tempfile::TempDir;
 use tokio::{task::JoinHandle, time::timeout};
 
-use crate::{node_fixture::NetworkTestNode, ports, temp_folder};
+use crate::{node_fixture::NetworkTestNode, ports, temp_directory};
 
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const CLUSTER_SECRET: &str = "a secret that is long enough for a new cluster";
 
-/// Folder, address and id of a node, which stay the same over restarts.
+/// Directory, address and id of a node, which stay the same over restarts.
 #[derive(Clone)]
-struct NodeFolderAndAddress {
+struct NodeDirectoryAndAddress {
     dir: PathBuf,
     addr: String,
     id: NodeId,
@@ -41,24 +41,24 @@ struct FormingNode {
 }
 
 /// Makes `n` setups, ordered by the ids of their nodes.
-fn make_node_setups(temp: &TempDir, n: usize) -> Vec<NodeFolderAndAddress> {
-    let mut setups: Vec<NodeFolderAndAddress> = (0..n)
+fn make_node_setups(temp: &TempDir, n: usize) -> Vec<NodeDirectoryAndAddress> {
+    let mut setups: Vec<NodeDirectoryAndAddress> = (0..n)
         .map(|i| {
             let dir = temp.path().join(format!("n{i}"));
             let id = Identity::open(&dir).unwrap().node();
-            NodeFolderAndAddress { dir, addr: ports::reserve_address().to_string(), id }
+            NodeDirectoryAndAddress { dir, addr: ports::reserve_address().to_string(), id }
         })
         .collect();
     setups.sort_by_key(|setup| setup.id);
     setups
 }
 
-fn node_setup_addresses(setups: &[&NodeFolderAndAddress]) -> Vec<String> {
+fn node_setup_addresses(setups: &[&NodeDirectoryAndAddress]) -> Vec<String> {
     setups.iter().map(|setup| setup.addr.clone()).collect()
 }
 
 impl FormingNode {
-    async fn start(setup: &NodeFolderAndAddress, join: &[String], expect: usize) -> FormingNode {
+    async fn start(setup: &NodeDirectoryAndAddress, join: &[String], expect: usize) -> FormingNode {
         let node = NetworkTestNode::start(&setup.dir, &setup.addr, CLUSTER_SECRET, expect).await;
         let formation = spawn_formation(&node, join);
         FormingNode { node, formation }
@@ -126,7 +126,7 @@ async fn assert_one_cluster_formed(nodes: &mut [FormingNode]) -> (String, Vec<No
 #[tokio::test]
 async fn three_nodes_form_one_cluster_in_every_order_of_starts() {
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
-        let temp = temp_folder::temp_dir();
+        let temp = temp_directory::temp_dir();
         let setups = make_node_setups(&temp, 3);
         let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
         let mut nodes = Vec::new();
@@ -143,7 +143,7 @@ async fn three_nodes_form_one_cluster_in_every_order_of_starts() {
 
 #[tokio::test]
 async fn a_waiting_node_names_the_missing_node() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 3);
     let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
     let _a = FormingNode::start(&setups[0], &join, 3).await;
@@ -157,7 +157,7 @@ async fn a_waiting_node_names_the_missing_node() {
 #[tokio::test]
 async fn a_restart_during_formation_continues_with_the_same_cluster() {
     for stopped in 0..3 {
-        let temp = temp_folder::temp_dir();
+        let temp = temp_directory::temp_dir();
         let setups = make_node_setups(&temp, 3);
         let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
         let mut nodes = Vec::new();
@@ -180,7 +180,7 @@ async fn a_restart_during_formation_continues_with_the_same_cluster() {
 
 #[tokio::test]
 async fn a_founder_stopped_before_raft_init_founds_the_same_cluster() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let setup = make_node_setups(&temp, 1).remove(0);
     let mut forming = FormingNode::start(&setup, &[], 1).await;
     let first = forming.wait_for_formation().await;
@@ -197,7 +197,7 @@ async fn a_founder_stopped_before_raft_init_founds_the_same_cluster() {
 #[tokio::test]
 async fn a_lower_id_founder_that_starts_during_formation_makes_no_second_cluster() {
     for _ in 0..5 {
-        let temp = temp_folder::temp_dir();
+        let temp = temp_directory::temp_dir();
         let setups = make_node_setups(&temp, 4);
         let three = node_setup_addresses(&[&setups[1], &setups[2], &setups[3]]);
         let four = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
@@ -214,7 +214,7 @@ async fn a_lower_id_founder_that_starts_during_formation_makes_no_second_cluster
 #[tokio::test]
 async fn two_founders_that_share_only_one_member_make_one_cluster() {
     for round in 0..6 {
-        let temp = temp_folder::temp_dir();
+        let temp = temp_directory::temp_dir();
         let setups = make_node_setups(&temp, 5);
         let one = node_setup_addresses(&[&setups[0], &setups[2], &setups[4]]);
         let two = node_setup_addresses(&[&setups[1], &setups[3], &setups[4]]);
@@ -232,7 +232,7 @@ async fn two_founders_that_share_only_one_member_make_one_cluster() {
 /// As above, but the shared node is bound to a proposal that cannot be completed. No other founder may take the node.
 #[tokio::test]
 async fn a_bound_node_accepts_no_other_founder() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 5);
     let one = node_setup_addresses(&[&setups[0], &setups[2], &setups[4]]);
     let two = node_setup_addresses(&[&setups[1], &setups[3], &setups[4]]);
@@ -269,7 +269,7 @@ async fn bind_to_other_founder(of: &FormingNode, cluster: &str) {
 /// All members have accepted. But while the last response was in flight, the founder itself accepted another proposal.
 #[tokio::test]
 async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 3);
     let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
     let second = FormingNode::start(&setups[1], &join, 3).await;
@@ -293,7 +293,7 @@ async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
 /// A node saw a formed cluster, and accepts a proposal before it acts on that.
 #[tokio::test]
 async fn a_node_bound_meanwhile_ignores_an_earlier_probe() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 1);
     let formed = NetworkTestNode::start_in_cluster(&temp.path().join("formed"), "formed", CLUSTER_SECRET).await;
     formed.app.delay_ms.store(500, Ordering::SeqCst);
@@ -319,7 +319,7 @@ async fn wait_until(done: impl Fn() -> bool) {
 
 #[tokio::test]
 async fn a_short_secret_forms_no_cluster_but_joins_one() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 2);
     let alone = NetworkTestNode::start(&setups[0].dir, &setups[0].addr, "short", 1).await;
     let refused = timeout(WAIT_TIMEOUT, spawn_formation(&alone, &[])).await.unwrap().unwrap().unwrap_err();
@@ -335,7 +335,7 @@ async fn a_short_secret_forms_no_cluster_but_joins_one() {
 
 #[tokio::test]
 async fn with_surplus_nodes_the_lowest_ids_form_and_the_others_join() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 6);
     let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
     let mut nodes = Vec::new();
@@ -355,7 +355,7 @@ async fn with_surplus_nodes_the_lowest_ids_form_and_the_others_join() {
 /// Five pods share a list of three. The two others have the lowest ids, and are there before the last listed one.
 #[tokio::test]
 async fn nodes_that_no_list_names_do_not_found_the_cluster() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 5);
     let join = node_setup_addresses(&setups[2..].iter().collect::<Vec<_>>());
     let mut nodes = Vec::new();
@@ -374,7 +374,7 @@ async fn nodes_that_no_list_names_do_not_found_the_cluster() {
 #[tokio::test]
 async fn random_restarts_while_forming_make_one_cluster() {
     for seed in 0..8_u64 {
-        let temp = temp_folder::temp_dir();
+        let temp = temp_directory::temp_dir();
         let setups = make_node_setups(&temp, 4);
         let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
         let mut random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
@@ -400,8 +400,8 @@ async fn random_restarts_while_forming_make_one_cluster() {
 }
 
 #[tokio::test]
-async fn nodes_that_lost_their_data_folders_form_no_cluster_but_may_join_one() {
-    let temp = temp_folder::temp_dir();
+async fn nodes_that_lost_their_data_directories_form_no_cluster_but_may_join_one() {
+    let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 3);
     let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
     let mut nodes = Vec::new();
@@ -438,8 +438,8 @@ async fn nodes_that_lost_their_data_folders_form_no_cluster_but_may_join_one() {
 }
 
 #[tokio::test]
-async fn a_single_node_that_lost_its_data_folder_is_refused_with_advice() {
-    let temp = temp_folder::temp_dir();
+async fn a_single_node_that_lost_its_data_directory_is_refused_with_advice() {
+    let temp = temp_directory::temp_dir();
     let setup = make_node_setups(&temp, 1).remove(0);
     let mut forming = FormingNode::start(&setup, &[], 1).await;
     forming.wait_for_formation().await;
@@ -455,7 +455,7 @@ async fn a_single_node_that_lost_its_data_folder_is_refused_with_advice() {
 
 #[tokio::test]
 async fn differing_expected_voter_counts_are_reported() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 2);
     let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
     let a = FormingNode::start(&setups[0], &join, 2).await;

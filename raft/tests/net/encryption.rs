@@ -33,7 +33,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::node_fixture::NetworkTestNode;
 use crate::ports;
-use crate::temp_folder;
+use crate::temp_directory;
 
 const CLUSTER_SECRET: &str = "secret";
 /// Timeout of each wait. It only ends a test that hangs.
@@ -105,7 +105,7 @@ where
 
 #[tokio::test]
 async fn nodes_with_a_secret_encrypt_every_lane_and_nodes_without_one_do_not() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     for (secret, encrypted) in [(CLUSTER_SECRET, true), ("", false)] {
         let a = start_node_with_secret(&temp.path().join(format!("a{encrypted}")), secret).await;
         let b = start_node_with_secret(&temp.path().join(format!("b{encrypted}")), secret).await;
@@ -119,7 +119,7 @@ async fn nodes_with_a_secret_encrypt_every_lane_and_nodes_without_one_do_not() {
 /// An eavesdropper finds neither names nor messages.
 #[tokio::test]
 async fn an_eavesdropper_sees_no_plaintext() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = (
         start_node_with_secret(&temp.path().join("alice"), CLUSTER_SECRET).await,
         start_node_with_secret(&temp.path().join("bob"), CLUSTER_SECRET).await,
@@ -156,7 +156,7 @@ async fn an_eavesdropper_sees_no_plaintext() {
 /// One bit is changed on the way, in either direction. The connection ends, and the next one works.
 #[tokio::test]
 async fn an_altered_byte_ends_the_connection() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = (
         start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await,
         start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await,
@@ -200,7 +200,7 @@ async fn an_altered_byte_ends_the_connection() {
 /// The steps of a rotation: the new secret is added last, moved to the front, and the old one is dropped.
 #[tokio::test]
 async fn nodes_one_step_apart_in_a_secret_rotation_reach_each_other() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let [old, new] = ["old", "new"].map(|name| temp.path().join(name));
     std::fs::write(&old, "the old secret\n").unwrap();
     std::fs::write(&new, "the new secret\n").unwrap();
@@ -288,7 +288,7 @@ fn impostor_tls_endpoints() -> (TlsAcceptor, TlsConnector) {
 /// secret.
 #[tokio::test]
 async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = (
         start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await,
         start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await,
@@ -320,7 +320,7 @@ async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
 /// An attacker forwards only plain connections, as if the other node were an old one.
 #[tokio::test]
 async fn a_downgrade_to_plaintext_is_refused() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = (
         start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await,
         start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await,
@@ -444,7 +444,7 @@ async fn pre_tls_accept_handshake(stream: &mut TcpStream, understood: &Mutex<Vec
 
 #[tokio::test]
 async fn an_old_node_is_admitted_until_the_whole_cluster_supports_tls() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let [before, after] = ["before", "after"].map(|name| temp.path().join(name));
     let (before, after) =
         (start_node_with_secret(&before, CLUSTER_SECRET).await, start_node_with_secret(&after, CLUSTER_SECRET).await);
@@ -468,7 +468,7 @@ async fn an_old_node_is_admitted_until_the_whole_cluster_supports_tls() {
 
 #[tokio::test]
 async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let (addr, understood) = (listener.local_addr().unwrap().to_string(), Arc::new(Mutex::new(Vec::new())));
     let recorded = understood.clone();
@@ -506,7 +506,7 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
 /// The log still says that the other node runs an old version.
 #[tokio::test]
 async fn a_node_that_was_upgraded_is_reached_with_tls_before_it_has_announced_anything() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = (
         start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await,
         start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await,

@@ -6,8 +6,8 @@ mod node_fixture;
 mod open_file_limit;
 #[path = "../common/ports.rs"]
 mod ports;
-#[path = "../common/temp_folder.rs"]
-mod temp_folder;
+#[path = "../common/temp_directory.rs"]
+mod temp_directory;
 
 mod cluster_formation;
 mod encryption;

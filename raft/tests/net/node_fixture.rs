@@ -162,7 +162,7 @@ pub struct NetworkTestNode {
 }
 
 impl NetworkTestNode {
-    /// Starts a node on the data folder `dir` that listens on `addr` (port 0 for any free port).
+    /// Starts a node on the data directory `dir` that listens on `addr` (port 0 for any free port).
     pub async fn start(dir: &Path, addr: &str, secret: &str, expect: usize) -> NetworkTestNode {
         Self::start_with_identity(Identity::open(dir).unwrap(), addr, Secret::new(secret), expect).await
     }
@@ -216,7 +216,7 @@ impl NetworkTestNode {
     pub async fn stop(self) {
         self.stop.cancel();
         self.task.await.unwrap();
-        // The end of a process also unlocks its folder. Here, a connection that is being made keeps the node's `LocalNode` for a moment.
+        // The end of a process also unlocks its directory. Here, a connection that is being made keeps the node's `LocalNode` for a moment.
         self.local.identity().unlock();
     }
 

@@ -35,7 +35,7 @@ use tokio::{
 
 use crate::node_fixture::NetworkTestNode;
 use crate::ports;
-use crate::temp_folder;
+use crate::temp_directory;
 
 const ONE_SECOND: Duration = Duration::from_secs(1);
 /// Timeout of each wait. It only ends a test that hangs.
@@ -81,7 +81,7 @@ fn append_entries_request(payloads: &[Bytes]) -> AppendEntriesRequest<TypeConfig
 
 #[tokio::test]
 async fn a_wrong_secret_is_refused_on_every_lane() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
     for (name, secret) in [("b", "wrong"), ("c", "")] {
         let b = NetworkTestNode::start_in_cluster(&temp.path().join(name), "one", secret).await;
@@ -95,7 +95,7 @@ async fn a_wrong_secret_is_refused_on_every_lane() {
 
 #[tokio::test]
 async fn a_byte_order_mark_does_not_change_the_secret() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
     let b = NetworkTestNode::start_in_cluster(&temp.path().join("b"), "one", "\u{feff}secret").await;
     dial(&b.local, &a.addr, Lane::Call, Some(a.id)).await.unwrap();
@@ -104,7 +104,7 @@ async fn a_byte_order_mark_does_not_change_the_secret() {
 
 #[tokio::test]
 async fn a_foreign_cluster_is_refused_in_both_directions_with_both_names() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
     let b = NetworkTestNode::start_in_cluster(&temp.path().join("b"), "two", "secret").await;
     for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
@@ -118,7 +118,7 @@ async fn a_foreign_cluster_is_refused_in_both_directions_with_both_names() {
 /// The new address of a node is only a hint: it is tried first, and forgotten if the node is not reached there.
 #[tokio::test]
 async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let nobody = "127.0.0.1:1";
     assert!(matches!(dial(&a.local, nobody, Lane::Raft, Some(b.id)).await, Err(Error::Unavailable(_))));
@@ -132,10 +132,10 @@ async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
     }
     // The node was not reached there. If it is there after all, it announces the address again.
     a.peers.set_address_hint(b.id, &b.addr);
-    let (id, addr, folder) = (b.id, b.addr.clone(), temp.path().join("b"));
+    let (id, addr, directory) = (b.id, b.addr.clone(), temp.path().join("b"));
     b.stop().await;
     assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err());
-    let b = NetworkTestNode::start_in_cluster_at(&folder, &addr, "one", "secret").await;
+    let b = NetworkTestNode::start_in_cluster_at(&directory, &addr, "one", "secret").await;
     assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err());
     a.peers.set_address_hint(b.id, &b.addr);
     assert_eq!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.unwrap().1.node, b.id);
@@ -144,7 +144,7 @@ async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
 /// A node of another cluster is refused, and backs off however often its caller retries.
 #[tokio::test]
 async fn a_refused_dialer_backs_off_and_keeps_retrying() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
     let b = NetworkTestNode::start_in_cluster(&temp.path().join("b"), "two", "secret").await;
     let (proxy, dials) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicUsize::new(0)));
@@ -193,7 +193,7 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
 
 #[tokio::test]
 async fn a_node_without_a_cluster_may_use_only_the_call_lane() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
     let b = NetworkTestNode::start(&temp.path().join("b"), &ports::reserve_address().to_string(), "secret", 3).await;
     dial(&b.local, &a.addr, Lane::Call, None).await.unwrap();
@@ -204,7 +204,7 @@ async fn a_node_without_a_cluster_may_use_only_the_call_lane() {
 
 #[tokio::test]
 async fn a_node_is_never_its_own_peer() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, _b) = start_node_pair(&temp).await;
     assert!(refusal_reason(dial(&a.local, &a.addr, Lane::Raft, None).await).contains("both ends"));
 }
@@ -212,7 +212,7 @@ async fn a_node_is_never_its_own_peer() {
 /// The addresses of two nodes are mixed up. Nothing reaches the wrong one.
 #[tokio::test]
 async fn a_dialer_detects_another_node_at_the_expected_address() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let c = NetworkTestNode::start_in_cluster(&temp.path().join("c"), "one", "secret").await;
     let mut network = PeerClientFactory::new(Arc::clone(&a.local));
@@ -230,7 +230,7 @@ async fn a_dialer_detects_another_node_at_the_expected_address() {
 
 #[tokio::test]
 async fn another_protocol_version_is_refused_and_named_at_both_ends() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, _b) = start_node_pair(&temp).await;
     // A later version connects to us.
     let mut stream = TcpStream::connect(&a.addr).await.unwrap();
@@ -258,7 +258,7 @@ async fn another_protocol_version_is_refused_and_named_at_both_ends() {
 
 #[tokio::test]
 async fn a_connection_that_sends_garbage_is_closed_without_a_response() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     for garbage in [&b"GET / HTTP/1.1\r\nHost: a\r\n\r\n"[..], &[0; 64], &[0xff; 64]] {
         let mut stream = TcpStream::connect(&a.addr).await.unwrap();
@@ -272,7 +272,7 @@ async fn a_connection_that_sends_garbage_is_closed_without_a_response() {
 
 #[tokio::test]
 async fn a_4_gib_frame_length_is_refused_before_and_after_the_handshake() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let declared = [1, 5, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
     let mut unauthenticated = TcpStream::connect(&a.addr).await.unwrap();
@@ -288,7 +288,7 @@ async fn a_4_gib_frame_length_is_refused_before_and_after_the_handshake() {
 
 #[tokio::test]
 async fn a_silent_handshake_times_out_at_both_ends() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let mut silent = TcpStream::connect(&a.addr).await.unwrap();
     let closes = async { timeout(WAIT_TIMEOUT, silent.read_to_end(&mut Vec::new())).await.is_ok() };
@@ -302,7 +302,7 @@ async fn a_silent_handshake_times_out_at_both_ends() {
 /// Sends 300 requests over one connection. The first one gets its response last.
 #[tokio::test]
 async fn responses_out_of_order_reach_their_callers() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let first = a.call_peer(&b, "gate", WAIT_TIMEOUT);
     let others = (1..300_u64).map(|n| {
@@ -323,7 +323,7 @@ async fn responses_out_of_order_reach_their_callers() {
 
 #[tokio::test]
 async fn a_call_times_out_at_its_deadline_and_a_broken_link_reconnects() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let late = a.call_peer(&b, "gate", Duration::from_millis(100)).await;
     assert!(matches!(late, Err(Error::Unavailable(_))), "it gets no response");
@@ -342,7 +342,7 @@ async fn a_call_times_out_at_its_deadline_and_a_broken_link_reconnects() {
 /// The dialer's bytes are held back until its first call has ended.
 #[tokio::test]
 async fn a_handshake_that_outlasts_its_call_is_reused_by_the_next_call() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let proxy = TcpListener::bind(ports::reserve_address()).await.unwrap();
     let addr = proxy.local_addr().unwrap().to_string();
@@ -362,7 +362,7 @@ async fn restart_node(dir: &std::path::Path, addr: &str) -> NetworkTestNode {
 
 #[tokio::test]
 async fn raft_requests_and_responses_arrive_unchanged() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let mut network = PeerClientFactory::new(Arc::clone(&a.local));
     let mut client = network.new_client(b.id, &peer_info(&b)).await;
@@ -389,7 +389,7 @@ async fn raft_requests_and_responses_arrive_unchanged() {
 /// Every second write would need two round trips if the leader waited for a response to each new commit index.
 #[tokio::test]
 async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_client(b.id, &peer_info(&b)).await;
     let (entry, committed) = (append_entries_request(&[Bytes::from_static(b"x")]), append_entries_request(&[]));
@@ -408,7 +408,7 @@ async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
 /// openraft only limits the number of entries in an append.
 #[tokio::test]
 async fn entries_over_the_byte_limit_are_sent_in_several_requests() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_client(b.id, &peer_info(&b)).await;
     let entries = vec![Bytes::from(vec![1; 6 << 20]); 7];
@@ -419,7 +419,7 @@ async fn entries_over_the_byte_limit_are_sent_in_several_requests() {
 
 #[tokio::test]
 async fn a_stopped_peer_is_unreachable() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let (id, at) = (b.id, peer_info(&b));
     b.stop().await;
@@ -446,7 +446,7 @@ fn count_incoming_snapshots(node: &NetworkTestNode) -> usize {
 
 #[tokio::test]
 async fn a_snapshot_of_20_mib_arrives_byte_for_byte() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer_info(&b)).await;
     for len in [20 << 20, 0, 1, (1 << 20) + 1] {
@@ -467,7 +467,7 @@ async fn a_snapshot_of_20_mib_arrives_byte_for_byte() {
 /// A snapshot without enough free disk space is refused, because a failed installation would end the node.
 #[tokio::test]
 async fn a_snapshot_is_refused_without_enough_free_space() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let (_, snapshot) = make_patterned_snapshot(&temp, 1);
     // The file is sparse: it takes no disk space here, but would on the receiver.
@@ -483,7 +483,7 @@ async fn a_snapshot_is_refused_without_enough_free_space() {
 
 #[tokio::test]
 async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_snapshot_client(b.id, &peer_info(&b)).await;
     let (_, snapshot) = make_patterned_snapshot(&temp, 20 << 20);
@@ -514,7 +514,7 @@ async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it() {
 
 #[tokio::test]
 async fn the_bus_delivers_in_order() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, mut b) = start_node_pair(&temp).await;
     a.peers.set_peers([(a.id, peer_info(&a)), (b.id, peer_info(&b))]);
     for n in 0..500_u32 {
@@ -529,7 +529,7 @@ async fn the_bus_delivers_in_order() {
 
 #[tokio::test]
 async fn a_bus_broadcast_is_delivered_or_refused_but_never_dropped() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, mut b) = start_node_pair(&temp).await;
     a.peers.set_peers([(b.id, peer_info(&b))]);
     // Nothing is sent before this test waits, so the queue fills.
@@ -546,7 +546,7 @@ async fn a_bus_broadcast_is_delivered_or_refused_but_never_dropped() {
 /// A peer accepts the connection and never reads. Nobody waits while 200 MB are offered to it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_bus_drops_and_counts_frames_without_blocking() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
@@ -571,7 +571,7 @@ async fn a_full_bus_drops_and_counts_frames_without_blocking() {
 
 #[tokio::test]
 async fn a_tunnel_is_a_plain_stream_of_bytes_for_as_long_as_both_hold_it() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, mut b) = start_node_pair(&temp).await;
     let mut here = a.peers.tunnel(b.id, &b.addr).await.unwrap();
     let mut there = timeout(WAIT_TIMEOUT, b.tunnels.recv()).await.unwrap().unwrap();

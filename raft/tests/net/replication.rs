@@ -24,7 +24,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::{
     memory_storage::{InMemoryRaftLog, InMemoryStateMachine},
-    temp_folder,
+    temp_directory,
 };
 
 struct NoopPeerApp;
@@ -111,7 +111,7 @@ async fn wait_until(what: &str, done: impl Fn() -> bool) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rafts_elect_replicate_transfer_leadership_and_send_a_snapshot() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let nodes = [
         start_in_memory_raft(&temp, "a").await,
         start_in_memory_raft(&temp, "b").await,

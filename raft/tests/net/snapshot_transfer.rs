@@ -31,7 +31,7 @@ use tokio::{
 };
 
 use crate::node_fixture::NetworkTestNode;
-use crate::temp_folder;
+use crate::temp_directory;
 
 const MIB: u64 = 1 << 20;
 /// Timeout of each wait. It only ends a test that hangs.
@@ -119,7 +119,7 @@ fn take_installed_snapshots(node: &NetworkTestNode) -> Vec<SnapshotFile> {
 
 #[tokio::test]
 async fn a_broken_transfer_resumes_at_its_offset() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let (network, proxy) = (PeerClientFactory::new(Arc::clone(&a.local)), start_disconnecting_proxy(&b.addr).await);
     for break_at in [12 * MIB, 20 * MIB] {
@@ -140,7 +140,7 @@ async fn a_broken_transfer_resumes_at_its_offset() {
 
 #[tokio::test]
 async fn a_transfer_does_not_resume_from_another_file_of_the_same_name() {
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let (network, proxy) = (PeerClientFactory::new(Arc::clone(&a.local)), start_disconnecting_proxy(&b.addr).await);
     proxy.breaks_at.store(5 * MIB, Ordering::SeqCst);
@@ -189,7 +189,7 @@ fn a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats() {
 
 async fn send_snapshot_and_heartbeats() {
     const SNAPSHOT_BYTES: u64 = 150 * MIB;
-    let temp = temp_folder::temp_dir();
+    let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let network = PeerClientFactory::new(Arc::clone(&a.local));
     let what = make_sparse_snapshot(&temp, 3, SNAPSHOT_BYTES);

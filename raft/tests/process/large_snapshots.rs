@@ -95,7 +95,7 @@ impl FleetWithLaggingNode {
     async fn wait_for_install(&self) {
         let (mut stored, mut since) = (0, Instant::now());
         while self.status_field::<u64>(self.lagging, "applied").await <= self.applied {
-            let now = folder_size_bytes(&self.fleet.data_dirs[self.lagging]);
+            let now = directory_size_bytes(&self.fleet.data_dirs[self.lagging]);
             if now > stored {
                 (stored, since) = (now, Instant::now());
             }
@@ -143,11 +143,11 @@ fn list_files(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect()
 }
 
-/// Size of all files in a folder and below it. Files that are removed meanwhile do not count.
-fn folder_size_bytes(dir: &Path) -> u64 {
+/// Size of all files in a directory and below it. Files that are removed meanwhile do not count.
+fn directory_size_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let bytes = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(found) if found.is_dir() => folder_size_bytes(&entry.path()),
+        Ok(found) if found.is_dir() => directory_size_bytes(&entry.path()),
         found => found.map_or(0, |file| file.len()),
     };
     entries.map(bytes).sum()

@@ -13,8 +13,8 @@ mod process_cluster;
 mod seeded_rng;
 #[path = "../common/signals.rs"]
 mod signals;
-#[path = "../common/temp_folder.rs"]
-mod temp_folder;
+#[path = "../common/temp_directory.rs"]
+mod temp_directory;
 mod test_file_systems;
 #[path = "../common/nightly_test_sizes.rs"]
 mod test_size;

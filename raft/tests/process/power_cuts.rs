@@ -17,7 +17,7 @@ use crate::{
     process_cluster::{FleetOptions, ProcessFleet},
     seeded_rng::FaultRng,
     signals::Signal,
-    temp_folder,
+    temp_directory,
     test_file_systems::{self, DiskImage},
 };
 
@@ -72,7 +72,7 @@ struct PowerCutRun {
 
 impl PowerCutRun {
     async fn new(kind: &'static str, seed: u64) -> Self {
-        let dir = temp_folder::temp_dir();
+        let dir = temp_directory::temp_dir();
         let disks: Vec<DiskImage> =
             (0..3).map(|i| DiskImage::new(dir.path(), &format!("n{i}"), kind).unwrap()).collect();
         let data = disks.iter().map(|disk| disk.mount.path.join("data")).collect();

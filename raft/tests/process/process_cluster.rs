@@ -15,7 +15,7 @@ use crate::{
     child_handle::{NodeProcess, WAIT_TIMEOUT, find_key_value, parse_key_value},
     fault_proxy::Links,
     load_generator::WriteLoadOptions,
-    ports, temp_folder,
+    ports, temp_directory,
     write_ledger::WriteOutcomeLedger,
 };
 
@@ -30,7 +30,7 @@ pub struct FleetOptions {
     /// Time after which a node without its disk is replaced.
     pub replace_after: Duration,
     pub snapshot_every: u64,
-    /// Data folders of the nodes. They are in a temporary folder by default.
+    /// Data directories of the nodes. They are in a temporary directory by default.
     pub data_dirs: Option<Vec<PathBuf>>,
     /// Load that every node's proposers create after [`ProcessFleet::start_load`].
     pub load: WriteLoadOptions,
@@ -71,7 +71,7 @@ pub struct ProcessFleet {
 impl ProcessFleet {
     /// Starts all nodes and waits until they are a cluster.
     pub async fn new(options: FleetOptions) -> Self {
-        let (n, dir) = (options.nodes, temp_folder::temp_dir());
+        let (n, dir) = (options.nodes, temp_directory::temp_dir());
         let data = options.data_dirs.clone();
         let data = data.unwrap_or_else(|| (0..n).map(|i| dir.path().join(format!("n{i}"))).collect());
         let links = if options.links { Some(Links::new(n).await) } else { None };
@@ -90,7 +90,7 @@ impl ProcessFleet {
         fleet
     }
 
-    /// Starts a process. It listens, but does not open its data folder yet.
+    /// Starts a process. It listens, but does not open its data directory yet.
     pub async fn spawn_process(&mut self, i: usize) {
         let ledger = self.ledger.clone();
         let listen = match &self.links {

@@ -10,7 +10,7 @@ use std::{
 const IMAGE_BYTES: u64 = 320 << 20;
 
 fn run_program(program: &str, args: &[&str]) -> Result<(), String> {
-    // A user's `PATH` may lack the folders of system programs.
+    // A user's `PATH` may lack the directories of system programs.
     let output = Command::new(program)
         .args(args)
         .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")

@@ -1,4 +1,4 @@
-//! A state in its own folder, with the log from which it was made.
+//! A state in its own directory, with the log from which it was made.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,7 +17,7 @@ use moim_raft::{
 };
 use tempfile::TempDir;
 
-use crate::temp_folder;
+use crate::temp_directory;
 
 pub struct DiskStateFixture {
     dir: PathBuf,
@@ -35,7 +35,7 @@ pub struct DiskStateFixture {
 
 impl DiskStateFixture {
     pub fn new() -> Self {
-        let dir = temp_folder::temp_dir();
+        let dir = temp_directory::temp_dir();
         let mut disk = Self::open(dir.path(), Vec::new(), SledTimeouts::default());
         disk._temporary = Some(dir);
         disk

@@ -1,7 +1,7 @@
 //! Golden scripts: commands with their output, which shows what each command does to the state, and what a snapshot
 //! consists of.
 
-use crate::script_folder::run_golden_scripts;
+use crate::script_directory::run_golden_scripts;
 use crate::script_runner::{snapshot_scripts::SnapshotScriptRunner, state_machine_scripts::StateScriptRunner};
 
 #[test]

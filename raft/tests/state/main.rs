@@ -3,13 +3,13 @@
 mod disk_state_fixture;
 #[path = "../common/open_file_limit.rs"]
 mod open_file_limit;
-#[path = "../common/script_folder.rs"]
-mod script_folder;
+#[path = "../common/script_directory.rs"]
+mod script_directory;
 mod script_runner;
 #[path = "../common/session_status.rs"]
 mod session_status;
-#[path = "../common/temp_folder.rs"]
-mod temp_folder;
+#[path = "../common/temp_directory.rs"]
+mod temp_directory;
 #[path = "../common/nightly_test_sizes.rs"]
 mod test_size;
 

@@ -30,7 +30,7 @@ use openraft::{
 use tempfile::TempDir;
 use tokio::sync::{MappedMutexGuard, Mutex, MutexGuard, mpsc, oneshot};
 
-use crate::temp_folder;
+use crate::temp_directory;
 
 type RaftSnapshot = SnapshotOf<TypeConfig, SnapshotFile>;
 
@@ -52,7 +52,7 @@ struct SuiteStorageBuilder(WalOptions);
 
 impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for SuiteStorageBuilder {
     async fn build(&self) -> Result<(TempDir, Log, StateMachine), StorageError<TypeConfig>> {
-        let dir = temp_folder::temp_dir();
+        let dir = temp_directory::temp_dir();
         let (log, machine) = (open_log(dir.path(), &self.0), open_state_machine(dir.path()).0);
         Ok((dir, log, machine))
     }
@@ -179,7 +179,7 @@ struct ReopenEachStepBuilder;
 
 impl StoreBuilder<TypeConfig, ReopenEachStepLog, ReopenEachStepMachine, TempDir> for ReopenEachStepBuilder {
     async fn build(&self) -> Result<(TempDir, ReopenEachStepLog, ReopenEachStepMachine), StorageError<TypeConfig>> {
-        let dir = temp_folder::temp_dir();
+        let dir = temp_directory::temp_dir();
         let machine = ReopenEachStepMachine { dir: dir.path().to_path_buf(), open: None };
         let log = ReopenEachStepLog { dir: dir.path().to_path_buf(), log: Arc::default() };
         Ok((dir, log, machine))

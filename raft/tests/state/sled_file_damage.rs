@@ -18,7 +18,7 @@ use moim_raft::{
 };
 use tempfile::TempDir;
 
-use crate::{disk_state_fixture::DiskStateFixture, temp_folder, test_size::test_size};
+use crate::{disk_state_fixture::DiskStateFixture, temp_directory, test_size::test_size};
 
 const ROOM_COUNT: u8 = 8;
 
@@ -55,9 +55,9 @@ fn sample_batches() -> (Vec<(Batch, BatchOutcome)>, State) {
     (batches.collect(), state)
 }
 
-/// A folder with checkpoints, two snapshots, and a checkpoint that is newer than both.
-fn folder_with_checkpoints() -> TempDir {
-    let dir = temp_folder::temp_dir();
+/// A directory with checkpoints, two snapshots, and a checkpoint that is newer than both.
+fn directory_with_checkpoints() -> TempDir {
+    let dir = temp_directory::temp_dir();
     let mut disk = DiskStateFixture::open(dir.path(), Vec::new(), SledTimeouts::default());
     let (batches, _) = sample_batches();
     for (nth, (batch, outcome)) in batches.iter().enumerate() {
@@ -118,13 +118,13 @@ fn list_files_recursively(dir: &Path) -> Vec<PathBuf> {
     files
 }
 
-const STATE_FOLDER_VAR: &str = "MOIM_TEST_FOLDER";
+const STATE_DIRECTORY_VAR: &str = "MOIM_TEST_DIRECTORY";
 
 /// Makes one start in its own process, and prints the sum of the state once all of it was read and found intact.
 #[test]
 #[ignore = "a child of other tests"]
 fn one_start() {
-    let Some(dir) = std::env::var_os(STATE_FOLDER_VAR).map(PathBuf::from) else { return };
+    let Some(dir) = std::env::var_os(STATE_DIRECTORY_VAR).map(PathBuf::from) else { return };
     let (batches, _) = sample_batches();
     let timeouts = SledTimeouts { read: Duration::from_millis(400), write: Duration::from_secs(2) };
     // A read of damaged data ends the reader with a panic.
@@ -144,7 +144,9 @@ fn start_until_recovered(dir: &Path) -> (usize, String) {
     let mut errors = Vec::new();
     for nth in 1..=2 {
         let mut start = process::Command::new(std::env::current_exe().unwrap());
-        start.args(["--exact", "sled_file_damage::one_start", "--ignored", "--nocapture"]).env(STATE_FOLDER_VAR, dir);
+        start
+            .args(["--exact", "sled_file_damage::one_start", "--ignored", "--nocapture"])
+            .env(STATE_DIRECTORY_VAR, dir);
         let output = start.output().unwrap();
         errors.push(format!("start {nth}, {}: {}", output.status, String::from_utf8_lossy(&output.stderr)));
         if let Ok(sum) = fs::read_to_string(dir.join("sum")) {
@@ -166,7 +168,7 @@ fn copy_dir(from: &Path, to: &Path) {
 
 #[test]
 fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
-    let intact = folder_with_checkpoints();
+    let intact = directory_with_checkpoints();
     let sum = format!("{:?}", sample_batches().1.kv().sum());
     let state = intact.path().join("state");
     let (mut tries, mut starts) = (0, 0);
@@ -175,7 +177,7 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
         let empty = fs::metadata(&file).unwrap().len() == 0;
         let file = file.strip_prefix(&state).unwrap();
         for damage in FileDamage::ALL.into_iter().take(if empty { 1 } else { usize::MAX }) {
-            let dir = temp_folder::temp_dir();
+            let dir = temp_directory::temp_dir();
             copy_dir(intact.path(), dir.path());
             damage.inflict(&dir.path().join("state").join(file));
             let (took, found) = start_until_recovered(dir.path());
@@ -205,7 +207,7 @@ fn slot_with_unrelated_leaf(slot_bytes: usize) -> Vec<u8> {
 /// sled reads a slot again and again if it holds another leaf. That happens when damage has cut off the newest metadata.
 #[test]
 fn a_start_that_hangs_in_its_first_read_ends_and_the_next_one_recovers() {
-    let dir = folder_with_checkpoints();
+    let dir = directory_with_checkpoints();
     for file in list_files_recursively(&dir.path().join("state/1/slabs")) {
         let slot_bytes: usize = file.file_name().unwrap().to_str().unwrap().parse().unwrap();
         let slots = fs::metadata(&file).unwrap().len() as usize / slot_bytes;
@@ -216,7 +218,7 @@ fn a_start_that_hangs_in_its_first_read_ends_and_the_next_one_recovers() {
 
 #[test]
 fn a_missing_checkpoint_is_rebuilt_and_a_damaged_snapshot_is_skipped() {
-    let intact = folder_with_checkpoints();
+    let intact = directory_with_checkpoints();
     fs::remove_dir_all(intact.path().join("state")).unwrap();
     FileDamage::Flipped(7).inflict(&list_files_recursively(&intact.path().join("snapshots")).pop().unwrap());
     assert_eq!(start_until_recovered(intact.path()), (1, format!("{:?}", sample_batches().1.kv().sum())));

@@ -15,7 +15,7 @@ use moim_raft::{
     wire::{WireLogId, WireMembership, WireStoredMembership},
 };
 
-use crate::{temp_folder, test_size::test_size};
+use crate::{temp_directory, test_size::test_size};
 
 /// Number of pairs that are added, and deleted, in a round. They fill a dozen leaves.
 const KV_PAIRS_PER_ROUND: u64 = 1500;
@@ -35,7 +35,7 @@ fn checkpoint_point(kv: &Kv, index: u64) -> AppliedPoint {
 
 #[test]
 fn repeatedly_emptied_sled_leaves_block_neither_writers_nor_readers() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
     let timeouts = SledTimeouts { read: Duration::from_secs(5), write: Duration::from_secs(20) };
     let (mut checkpoints, LoadedCheckpoint { mut kv, .. }) =

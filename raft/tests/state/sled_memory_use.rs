@@ -6,7 +6,7 @@ use moim_raft::disk::checkpoint::LoadedCheckpoint;
 
 use crate::{
     snapshot_memory_use::{MIB, block_on, checkpoint_point, open_checkpoints, process_memory_bytes},
-    temp_folder,
+    temp_directory,
 };
 
 const STATE_BYTES: u64 = 512 * MIB;
@@ -17,7 +17,7 @@ fn key_of(n: u64) -> Vec<u8> {
     [&[0x30][..], &n.to_be_bytes()].concat()
 }
 
-/// Runs one step in the current folder.
+/// Runs one step in the current directory.
 #[test]
 #[ignore = "a child of other tests"]
 fn one_step() {
@@ -56,7 +56,7 @@ fn one_step() {
 }
 
 fn run_steps(steps: [&str; 2]) {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     for step in steps {
         let mut child = Command::new(env::current_exe().unwrap());
         child

@@ -11,7 +11,7 @@ use moim_raft::{
     wire::{WireMembership, WireStoredMembership},
 };
 
-use crate::temp_folder;
+use crate::temp_directory;
 
 const KEYS: u32 = 2003;
 
@@ -63,7 +63,7 @@ impl ModelledState {
 
 #[tokio::test]
 async fn sled_is_reopened_after_many_changes_and_keeps_its_pairs() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let mut state = ModelledState::open(dir.path(), BTreeMap::new());
     for round in 0..9 {
         state.change(round, 1900).await;
@@ -74,7 +74,7 @@ async fn sled_is_reopened_after_many_changes_and_keeps_its_pairs() {
 
 #[tokio::test]
 async fn a_rewrite_has_the_changes_that_were_made_meanwhile() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let mut state = ModelledState::open(dir.path(), BTreeMap::new());
     state.change(0, KEYS).await;
     let rewritten = state.checkpoints.rewrite();

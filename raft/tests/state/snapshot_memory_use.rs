@@ -19,7 +19,7 @@ use moim_raft::{
     wire::{WireLogId, WireMembership, WireStoredMembership},
 };
 
-use crate::{temp_folder, test_size::test_size};
+use crate::{temp_directory, test_size::test_size};
 
 pub const MIB: u64 = 1 << 20;
 const KV_VALUE_BYTES: usize = 4096;
@@ -27,7 +27,7 @@ const CHECKPOINT_BYTES: u64 = 16 * MIB;
 /// Memory that an installation may take, whatever the size of the snapshot.
 const INSTALL_MEMORY_MAX: u64 = 192 * MIB;
 
-const STATE_FOLDER_VAR: &str = "MOIM_TEST_FOLDER";
+const STATE_DIRECTORY_VAR: &str = "MOIM_TEST_DIRECTORY";
 const CHILD_STEP_VAR: &str = "MOIM_TEST_STEP";
 
 /// Size of the state.
@@ -125,7 +125,7 @@ fn write_memory_measurement(dir: &Path, before: u64, grown: u64) {
 #[test]
 #[ignore = "a child of other tests"]
 fn one_step() {
-    let Some(dir) = std::env::var_os(STATE_FOLDER_VAR).map(PathBuf::from) else { return };
+    let Some(dir) = std::env::var_os(STATE_DIRECTORY_VAR).map(PathBuf::from) else { return };
     match std::env::var(CHILD_STEP_VAR).unwrap().as_str() {
         "build" => build_snapshot(&dir),
         _ => install_snapshot(&dir),
@@ -138,7 +138,7 @@ fn measure_step_memory(dir: &Path, step: &str) -> (u64, u64) {
     let mut child = Command::new(std::env::current_exe().unwrap());
     let child = child
         .args(["--exact", "snapshot_memory_use::one_step", "--ignored"])
-        .env(STATE_FOLDER_VAR, dir)
+        .env(STATE_DIRECTORY_VAR, dir)
         .env(CHILD_STEP_VAR, step);
     assert!(child.stdout(Stdio::null()).status().unwrap().success(), "{step}");
     let measurement = fs::read_to_string(dir.join("said")).unwrap();
@@ -148,7 +148,7 @@ fn measure_step_memory(dir: &Path, step: &str) -> (u64, u64) {
 
 #[test]
 fn a_large_snapshot_is_built_and_installed_in_a_fraction_of_its_size() {
-    let dir = temp_folder::temp_dir();
+    let dir = temp_directory::temp_dir();
     let (held, built) = measure_step_memory(&dir.path().join("one"), "build");
     let bytes = fs::metadata(dir.path().join("one").join("built")).unwrap().len();
     assert!(bytes >= test_state_size_bytes(), "{bytes}");

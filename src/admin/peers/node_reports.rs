@@ -82,7 +82,7 @@ pub struct NodeStatusReport {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[schemars(rename = "Vitals")]
 pub struct NodeVitals {
-    /// Percentage of the disk with the data folder that is in use.
+    /// Percentage of the disk with the data directory that is in use.
     disk: Option<u8>,
     /// Slowest commit and slowest sync to disk of the last 15 to 30 seconds, in milliseconds.
     commit_ms: u64,
@@ -208,7 +208,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .collect()
 }
 
-/// Warns of a member whose `join` names no other node. It would not find its cluster without its data folder.
+/// Warns of a member whose `join` names no other node. It would not find its cluster without its data directory.
 fn missing_join_warning(join: &[String], status: &StoreStatus) -> Option<String> {
     let is_own = |addr: &String| status.peers.iter().any(|(id, peer)| *id == status.node && peer.addr == *addr);
     (status.peers.len() > 1 && join.iter().all(is_own)).then(|| {

@@ -18,8 +18,8 @@ use crate::cli::{
     settings::setting_flags::INSTALLED_SETTINGS_FILE,
 };
 
-/// Folder that systemd makes at the first start of the installed node.
-const INSTALLED_STATE_FOLDER: &str = "/var/lib/moim";
+/// Directory that systemd makes at the first start of the installed node.
+const INSTALLED_STATE_DIRECTORY: &str = "/var/lib/moim";
 
 /// The cluster that a command uses, and how it was chosen.
 pub enum Target {
@@ -44,7 +44,7 @@ pub struct Caller {
 struct Machine {
     settings: InstalledSettings,
     is_default_in_use: bool,
-    has_state_folder: bool,
+    has_state_directory: bool,
     /// The first admin address of each running `moim dev`.
     dev_addresses: Vec<String>,
 }
@@ -88,7 +88,7 @@ pub async fn find_target(caller: Caller) -> Result<Target, CliError> {
     let machine = Machine {
         settings,
         is_default_in_use,
-        has_state_folder: Path::new(INSTALLED_STATE_FOLDER).exists(),
+        has_state_directory: Path::new(INSTALLED_STATE_DIRECTORY).exists(),
         dev_addresses: dev_clusters.iter().map(|dev| dev.first_address().to_owned()).collect(),
     };
     let target = match machine.choose(caller).map_err(CliError::Usage)? {
@@ -146,7 +146,7 @@ impl Machine {
                 ));
             }
             InstalledSettings::Usable { address, .. } => {
-                (Choice::InstalledNode, self.has_state_folder || *address != default)
+                (Choice::InstalledNode, self.has_state_directory || *address != default)
             }
         };
         if is_node_expected || self.is_default_in_use || caller.has_token {
@@ -182,7 +182,7 @@ mod tests {
     /// A machine on which one `moim dev` runs, and no node has ever run.
     fn with_dev(settings: InstalledSettings) -> Machine {
         let dev_addresses = vec!["127.0.0.1:3101".to_owned()];
-        Machine { settings, is_default_in_use: false, has_state_folder: false, dev_addresses }
+        Machine { settings, is_default_in_use: false, has_state_directory: false, dev_addresses }
     }
 
     fn with_default_in_use(settings: InstalledSettings) -> Machine {
@@ -202,7 +202,7 @@ mod tests {
         for settings in [InstalledSettings::Missing, node_down("127.0.0.1:3100")] {
             assert_eq!(with_dev(settings).choose(CHANGE), Ok(Choice::Dev));
         }
-        let uninstalled = Machine { has_state_folder: true, ..with_dev(InstalledSettings::Missing) };
+        let uninstalled = Machine { has_state_directory: true, ..with_dev(InstalledSettings::Missing) };
         assert_eq!(uninstalled.choose(CHANGE), Ok(Choice::Dev));
     }
 
@@ -221,7 +221,7 @@ mod tests {
 
     #[test]
     fn node_that_is_down_does_not_lead_to_dev() {
-        let has_run = Machine { has_state_folder: true, ..with_dev(node_down("127.0.0.1:3100")) };
+        let has_run = Machine { has_state_directory: true, ..with_dev(node_down("127.0.0.1:3100")) };
         for machine in [has_run, with_dev(node_down("127.0.0.1:3110")), with_dev(node_down("127.0.0.2:3100"))] {
             assert_eq!(machine.choose(READ), Ok(Choice::InstalledNode));
         }

@@ -14,7 +14,7 @@ use crate::cli::{
     CliError,
     data::{
         backup::describe_backup_contents,
-        folder_owner,
+        directory_owner,
         restore::{undone_changes_warning, warn_of_unknown_name},
     },
     format_table, print_stdout,
@@ -44,8 +44,8 @@ impl RecoverClusterCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let data = self.data.clone();
         let done = self.recover().await;
-        // The owner is set after a refusal too, because a folder is written to when it is opened.
-        folder_owner::chown_data_folder(&data)?;
+        // The owner is set after a refusal too, because a directory is written to when it is opened.
+        directory_owner::chown_data_directory(&data)?;
         done
     }
 

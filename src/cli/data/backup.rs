@@ -15,7 +15,7 @@ use http::Method;
 use moim_raft::backup::{Backup, BackupCounts, BackupHeader};
 use serde::de::IgnoredAny;
 
-use self::rotation::BackupFolder;
+use self::rotation::BackupDirectory;
 use super::file_argument::{Output, STANDARD_STREAM_ARGUMENT, output_name};
 use crate::cli::{
     CliError,
@@ -61,14 +61,14 @@ impl BackupCommand {
                 "{name} is a directory; specify a file, or add --keep N to keep the last N backups in it"
             )));
         }
-        let folder = self.keep.map(|keep| BackupFolder::open(&self.file, keep)).transpose()?;
-        let mut path = folder.as_ref().map_or(Ok(self.file.clone()), BackupFolder::provisional_path)?;
+        let directory = self.keep.map(|keep| BackupDirectory::open(&self.file, keep)).transpose()?;
+        let mut path = directory.as_ref().map_or(Ok(self.file.clone()), BackupDirectory::provisional_path)?;
         let output = Output::open(&path, refuse_non_backup);
         let mut output = output.map_err(|error| CliError::Usage(format!("cannot write {name}: {error}")))?;
         let from = download_backup(&admin, self.stale, output.draft(), &output.draft_name()).await?;
         let about = verify_download(&output)?;
-        if let Some(folder) = &folder {
-            path = folder.final_path(&about)?;
+        if let Some(directory) = &directory {
+            path = directory.final_path(&about)?;
             output.set_path(&path);
         }
         let name = output_name(&path).display();
@@ -83,8 +83,8 @@ impl BackupCommand {
             omitted_sessions_text(&about.counts),
             stale_backup_warning(&about),
         ));
-        if let Some(folder) = &folder {
-            folder.delete_oldest(&about.cluster)?;
+        if let Some(directory) = &directory {
+            directory.delete_oldest(&about.cluster)?;
         }
         if output.is_file() && !about.is_stale() {
             // The addresses before this node have just failed, and may hang.

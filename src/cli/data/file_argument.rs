@@ -135,7 +135,7 @@ impl Output {
         matches!(self.target, Target::File { .. })
     }
 
-    /// Changes the path that a file gets at the commit, within its folder.
+    /// Changes the path that a file gets at the commit, within its directory.
     pub fn set_path(&mut self, new_path: &Path) {
         if let Target::File { path, .. } = &mut self.target {
             new_path.clone_into(path);
@@ -177,8 +177,8 @@ impl Output {
             Target::File { path, draft_path } => {
                 self.draft.sync_all()?;
                 fs::rename(draft_path, path)?;
-                let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-                File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
+                let directory = path.parent().filter(|directory| !directory.as_os_str().is_empty());
+                File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
             }
             Target::Stream(stream) => {
                 io::copy(&mut self.read_draft()?, &mut &*stream)?;

@@ -238,9 +238,9 @@ fn report_with_outcome(error: CliError, outcome: &str) -> CliError {
 }
 
 fn sort_error(error: io::Error) -> CliError {
-    let folder = std::env::temp_dir();
+    let directory = std::env::temp_dir();
     CliError::failed(format!(
         "cannot sort the messages in {}: {error}; set TMPDIR to another directory",
-        folder.display()
+        directory.display()
     ))
 }

@@ -1,4 +1,4 @@
-//! `moim restore`: makes the data folder of a new cluster's first node from a backup.
+//! `moim restore`: makes the data directory of a new cluster's first node from a backup.
 
 use std::{
     io,
@@ -15,8 +15,8 @@ use moim_raft::{
 
 use super::{
     backup::{describe_backup_contents, stale_backup_warning},
+    directory_owner,
     file_argument::{input_name, open_input, refuse_compressed, temporary_file},
-    folder_owner,
 };
 use crate::cli::{
     CliError, chat::listing::format_utc, cluster::status::format_duration, print_error, print_stdout, terminal::output,
@@ -48,7 +48,7 @@ impl RestoreCommand {
             failure => failure,
         })?;
         self.join.iter().for_each(|address| warn_of_unknown_name(address));
-        folder_owner::chown_data_folder(&self.data)?;
+        directory_owner::chown_data_directory(&self.data)?;
         let (about, data) = (&restored.about, self.data.display());
         let argument = output::shell_quote(&data.to_string());
         let last_change_at = about.clock.min(about.made_at);

@@ -47,8 +47,8 @@ pub struct NodePlan {
     /// Port of the balancer.
     pub port: u16,
     pub program: PathBuf,
-    /// The temporary folder for logs and pid files.
-    pub folder: PathBuf,
+    /// The temporary directory for logs and pid files.
+    pub directory: PathBuf,
     /// The directory that contains the nodes' data directories.
     pub data: PathBuf,
     /// The flags that all nodes get.
@@ -102,7 +102,7 @@ impl NodePlan {
                 admin_port,
                 peer_port,
                 program: self.program.clone(),
-                folder: self.folder.clone(),
+                directory: self.directory.clone(),
                 data: self.data.join(node_name(number)),
                 flags: flags.clone(),
                 stop: DevNodeStopTriggers::default(),
@@ -160,8 +160,8 @@ impl DevCluster {
     /// Prepares the nodes of a generation, and starts none.
     pub fn new(plan: NodePlan, generation: Generation) -> Result<Arc<Self>, CliError> {
         let current = RunningGeneration::new(&plan, generation);
-        let registration = Registration::new(&plan.folder, &admin_addresses(&current.nodes))
-            .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", plan.folder.display())))?;
+        let registration = Registration::new(&plan.directory, &admin_addresses(&current.nodes))
+            .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", plan.directory.display())))?;
         Ok(Arc::new(Self {
             plan,
             registration,
@@ -188,7 +188,7 @@ impl DevCluster {
 
     /// The directory of `--data`, if it was given.
     pub fn kept_data(&self) -> Option<&Path> {
-        (self.plan.data != self.plan.folder).then_some(&self.plan.data)
+        (self.plan.data != self.plan.directory).then_some(&self.plan.data)
     }
 
     /// Waits for other actions on the nodes, and excludes them. If two of three nodes were down, nobody could write.
@@ -290,7 +290,8 @@ impl DevCluster {
         let registered = self.registration.update(&admin_addresses(&nodes));
         self.client_addresses.send_replace(client_addresses(&nodes));
         *self.nodes.lock() = nodes;
-        registered.map_err(|error| CliError::failed(format!("cannot write to {}: {error}", self.plan.folder.display())))
+        registered
+            .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", self.plan.directory.display())))
     }
 
     /// Removes the nodes that `current` has replaced from the cluster, and deletes their data. Idempotent.

@@ -41,8 +41,8 @@ pub struct DevNode {
     pub peer_port: u16,
     /// Path of this program. It leads to a new one after a build.
     pub program: PathBuf,
-    /// The temporary folder for logs and pid files.
-    pub folder: PathBuf,
+    /// The temporary directory for logs and pid files.
+    pub directory: PathBuf,
     pub data: PathBuf,
     /// The flags besides the name, the directory and the ports.
     pub flags: Vec<OsString>,
@@ -60,11 +60,11 @@ pub struct DevNodeStopTriggers {
 
 impl DevNode {
     pub fn log_path(&self) -> PathBuf {
-        self.folder.join(format!("{}.log", self.name))
+        self.directory.join(format!("{}.log", self.name))
     }
 
     pub fn pid_path(&self) -> PathBuf {
-        self.folder.join(format!("{}.pid", self.name))
+        self.directory.join(format!("{}.pid", self.name))
     }
 
     /// Keeps the node running until `shutdown`, then stops it.

@@ -1,7 +1,7 @@
 //! Lets other commands find the clusters of `moim dev` that run on this machine.
 //!
-//! `moim dev` writes its admin addresses into its temporary folder, and holds a lock on that file. The system releases the lock
-//! however the process ends, so a folder that was left behind is never taken for a cluster.
+//! `moim dev` writes its admin addresses into its temporary directory, and holds a lock on that file. The system releases the lock
+//! however the process ends, so a directory that was left behind is never taken for a cluster.
 
 use std::{
     env,
@@ -13,13 +13,13 @@ use std::{
 
 use crate::cli::shell_quote;
 
-pub const DEV_FOLDER_PREFIX: &str = "moim-dev-";
+pub const DEV_DIRECTORY_PREFIX: &str = "moim-dev-";
 const ADDRESSES_FILE: &str = "admin-addresses";
 
 /// A cluster of `moim dev` that runs now.
 pub struct RunningDevCluster {
     pub admin_addresses: Vec<String>,
-    folder: PathBuf,
+    directory: PathBuf,
 }
 
 impl RunningDevCluster {
@@ -30,7 +30,7 @@ impl RunningDevCluster {
 
     /// The shell command that restarts the node `{name}`. `moim dev` starts each node again that has ended.
     pub fn restart_command(&self) -> String {
-        format!("kill -TERM $(cat {}/{{name}}.pid)", shell_quote(&self.folder.to_string_lossy()))
+        format!("kill -TERM $(cat {}/{{name}}.pid)", shell_quote(&self.directory.to_string_lossy()))
     }
 }
 
@@ -38,8 +38,8 @@ impl RunningDevCluster {
 pub struct Registration(File);
 
 impl Registration {
-    pub fn new(folder: &Path, admin_addresses: &[String]) -> io::Result<Self> {
-        let registration = Self(File::create(folder.join(ADDRESSES_FILE))?);
+    pub fn new(directory: &Path, admin_addresses: &[String]) -> io::Result<Self> {
+        let registration = Self(File::create(directory.join(ADDRESSES_FILE))?);
         registration.update(admin_addresses)?;
         registration.0.lock()?;
         Ok(registration)
@@ -56,22 +56,22 @@ impl Registration {
 /// The clusters of this user, in the order of their ports.
 pub fn running_dev_clusters() -> Vec<RunningDevCluster> {
     let entries = fs::read_dir(env::temp_dir()).into_iter().flatten().flatten();
-    let mut clusters: Vec<_> = entries.filter(is_own_dev_folder).filter_map(|entry| read(entry.path())).collect();
+    let mut clusters: Vec<_> = entries.filter(is_own_dev_directory).filter_map(|entry| read(entry.path())).collect();
     clusters.sort_by(|a, b| a.admin_addresses.cmp(&b.admin_addresses));
     clusters
 }
 
-/// Checks the name and the owner. Every user can make a folder here, and its files name the processes that get a signal.
-fn is_own_dev_folder(entry: &DirEntry) -> bool {
+/// Checks the name and the owner. Every user can make a directory here, and its files name the processes that get a signal.
+fn is_own_dev_directory(entry: &DirEntry) -> bool {
     let is_own = |metadata: fs::Metadata| metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw();
-    entry.file_name().to_string_lossy().starts_with(DEV_FOLDER_PREFIX) && entry.metadata().is_ok_and(is_own)
+    entry.file_name().to_string_lossy().starts_with(DEV_DIRECTORY_PREFIX) && entry.metadata().is_ok_and(is_own)
 }
 
-fn read(folder: PathBuf) -> Option<RunningDevCluster> {
-    let file = File::open(folder.join(ADDRESSES_FILE)).ok()?;
+fn read(directory: PathBuf) -> Option<RunningDevCluster> {
+    let file = File::open(directory.join(ADDRESSES_FILE)).ok()?;
     if !matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)) {
         return None;
     }
     let admin_addresses = io::read_to_string(file).ok()?.lines().map(str::to_owned).collect();
-    Some(RunningDevCluster { admin_addresses, folder })
+    Some(RunningDevCluster { admin_addresses, directory })
 }

@@ -117,13 +117,13 @@ impl DevWorker {
         self.options.deploy_every
     }
 
-    pub fn folder(&self) -> &Path {
-        &self.program.folder
+    pub fn directory(&self) -> &Path {
+        &self.program.directory
     }
 
     /// Deploys the program now, and again at each [`DeployTrigger`] or Enter. Never returns.
     pub async fn supervise(&mut self, mut enter: Option<mpsc::Receiver<()>>) {
-        let mut trigger = DeployTrigger::new(self.deploy_interval(), self.folder());
+        let mut trigger = DeployTrigger::new(self.deploy_interval(), self.directory());
         loop {
             self.deploy().await;
             let deploy_end = Instant::now();

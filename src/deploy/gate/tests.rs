@@ -18,7 +18,7 @@ use goldenscript::{Argument, Command};
 use serde_json::{Value, json};
 
 use super::*;
-use crate::{admin::status_types::ClusterStatus, script_folder};
+use crate::{admin::status_types::ClusterStatus, script_directory};
 
 type ScriptResult<T> = Result<T, Box<dyn Error>>;
 
@@ -134,5 +134,5 @@ impl goldenscript::Runner for GateRunner {
 
 #[test]
 fn gate_matches_the_golden_scripts() {
-    script_folder::run_golden_scripts("gate", GateRunner::default);
+    script_directory::run_golden_scripts("gate", GateRunner::default);
 }

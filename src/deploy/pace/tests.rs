@@ -14,7 +14,7 @@ use std::{collections::VecDeque, error::Error};
 use goldenscript::Command;
 
 use super::*;
-use crate::script_folder;
+use crate::script_directory;
 
 const STEPS_PER_REPORT: u32 = 5;
 const STEPS_PER_SECOND: u32 = 100;
@@ -139,5 +139,5 @@ impl goldenscript::Runner for PaceRunner {
 
 #[test]
 fn pace_matches_the_golden_scripts() {
-    script_folder::run_golden_scripts("pace", PaceRunner::default);
+    script_directory::run_golden_scripts("pace", PaceRunner::default);
 }

@@ -29,7 +29,7 @@ use crate::{
         outcomes::{RECENT_WINDOW, event_cause},
         usual_handshake::HandshakeWatch,
     },
-    script_folder::run_golden_scripts,
+    script_directory::run_golden_scripts,
 };
 
 const USUAL_PATH: &str = "/ws";

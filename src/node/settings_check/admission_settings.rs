@@ -145,11 +145,11 @@ mod tests {
 
     #[test]
     fn keys_are_compared_and_not_the_names_of_their_files() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let open = |files: &[(&str, &str)]| {
             let mut config = FullConfig::default();
             for (name, secret) in files {
-                let path = folder.path().join(name);
+                let path = directory.path().join(name);
                 std::fs::write(&path, secret.repeat(32)).unwrap();
                 config.jwt.keys.push(path.display().to_string());
             }

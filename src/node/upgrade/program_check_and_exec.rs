@@ -55,7 +55,7 @@ pub struct UpgradableProgram {
 pub struct ProgramCapabilities {
     /// Version of the [record](successor_record).
     record: u32,
-    /// Format of the data folder.
+    /// Format of the data directory.
     format: u8,
     pub(super) levels: Levels,
     /// Earlier versions report neither their version nor the fingerprint of their build.
@@ -101,7 +101,7 @@ impl ProgramCapabilities {
         Err(UpgradeRefused::NotNow(why))
     }
 
-    /// Checks that the program reads the record and the data folder as this one leaves them.
+    /// Checks that the program reads the record and the data directory as this one leaves them.
     fn check_formats(&self) -> Result<(), UpgradeRefused> {
         match (self.record, self.format) == (successor_record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION) {
             true => Ok(()),
@@ -240,10 +240,10 @@ fn clear_cloexec<'a>(kept: impl Iterator<Item = BorrowedFd<'a>>) -> io::Result<(
     Ok(())
 }
 
-/// The working directory as the shell names it. A symlink in that path may lead to the folder of a new release by the
+/// The working directory as the shell names it. A symlink in that path may lead to the directory of a new release by the
 /// time of an upgrade.
 fn logical_current_dir() -> io::Result<PathBuf> {
-    let id = |folder: &Path| folder.metadata().map(|folder| (folder.dev(), folder.ino())).ok();
+    let id = |directory: &Path| directory.metadata().map(|directory| (directory.dev(), directory.ino())).ok();
     let named = std::env::var_os("PWD").map(PathBuf::from).filter(|named| named.is_absolute());
     match named.filter(|named| id(named).is_some() && id(named) == id(Path::new("."))) {
         Some(named) => Ok(named),
@@ -286,8 +286,8 @@ fn notify_systemd_reloading() {
 
 /// Finds a program that was called by its name alone.
 fn find_program_in_path(name: &Path) -> Option<PathBuf> {
-    let folders = std::env::var_os("PATH")?;
-    std::env::split_paths(&folders).map(|folder| folder.join(name)).find(|path| path.is_file())
+    let directories = std::env::var_os("PATH")?;
+    std::env::split_paths(&directories).map(|directory| directory.join(name)).find(|path| path.is_file())
 }
 
 #[cfg(test)]

@@ -67,7 +67,7 @@ impl SuccessorSettings {
     pub async fn validate(&self, node: &Node, in_place: bool) -> Result<(), UpgradeRefused> {
         let refused =
             |why: &str| UpgradeRefused::Settings(format!("with its new settings this node could not continue: {why}"));
-        if !is_same_folder(&self.data, &node.config.data) {
+        if !is_same_directory(&self.data, &node.config.data) {
             return Err(refused(&format!(
                 "--data is now {}, and this node's data is in {}. To move it, stop the node, move the directory and \
                  start it",
@@ -131,8 +131,8 @@ impl SuccessorSettings {
     }
 }
 
-fn is_same_folder(one: &Path, other: &Path) -> bool {
-    let id = |folder: Metadata| (folder.dev(), folder.ino());
-    let [one, other] = [one, other].map(|folder| folder.metadata().ok().map(id));
+fn is_same_directory(one: &Path, other: &Path) -> bool {
+    let id = |directory: Metadata| (directory.dev(), directory.ino());
+    let [one, other] = [one, other].map(|directory| directory.metadata().ok().map(id));
     one.is_some() && one == other
 }

@@ -44,7 +44,7 @@ use crate::{
 
 impl NodeLauncher {
     /// # Errors
-    /// `Refused` if the data folder cannot be used.
+    /// `Refused` if the data directory cannot be used.
     pub(super) async fn start_node(self) -> Result<RunningNode> {
         let Self { config, defaults, handlers, loaded, ports, app, program, from_predecessor: inheritance } = self;
         let LoadedSettings { services, origins, proxies, tls, secret } = loaded;

@@ -302,5 +302,5 @@ impl goldenscript::Runner for RouterRunner {
 
 #[test]
 fn golden_scripts() {
-    crate::script_folder::run_golden_scripts("router", RouterRunner::new);
+    crate::script_directory::run_golden_scripts("router", RouterRunner::new);
 }

@@ -128,7 +128,7 @@ async fn a_wait_for_a_node_that_has_failed_ends_with_the_reason() {
     let server = Server::builder(config).build().expect("nothing is missing");
     let (cluster, waits) = (server.cluster(), server.cluster());
     let waiting = tokio::spawn(async move { waits.started().await });
-    let why = server.run().await.expect_err("a file is no folder").to_string();
+    let why = server.run().await.expect_err("a file is no directory").to_string();
     assert!(timeout(TEST_WAIT_TIMEOUT, waiting).await.expect("it ends").is_err_and(|ended| ended.is_panic()));
     assert!(cluster.try_started().await.is_err_and(|error| error.message.ends_with(&why)));
 }

@@ -45,7 +45,7 @@ fn game_app_handlers(n: usize, ended: mpsc::UnboundedSender<(usize, SessionEnd)>
 
 impl GameTestCluster {
     fn new() -> Self {
-        let data = tempfile::tempdir().expect("a folder");
+        let data = tempfile::tempdir().expect("a directory");
         let addresses = ports::reserve_addresses(9);
         let join: Vec<String> = addresses[6..].iter().map(ToString::to_string).collect();
         let config = |n: usize| Config {

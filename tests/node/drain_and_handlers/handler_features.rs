@@ -111,7 +111,7 @@ async fn a_fallback_handler_gets_the_name_and_the_arguments_of_an_event() {
 #[tokio::test(flavor = "multi_thread")]
 async fn missing_handler_state_fails_the_start() {
     let handlers = Handlers::default().event("/game", "move", async |_: SocketRef, _: State<u64>| {});
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let addresses = ports::reserve_addresses(3).try_into().expect("three");
     let run = |handlers| {
         InProcessNode::with_handlers(

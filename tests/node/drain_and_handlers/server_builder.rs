@@ -24,7 +24,7 @@ fn minimal_config(data: &TempDir) -> Config {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn app_serves_its_routes_and_handlers_on_one_port() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let (stop, stopped) = oneshot::channel::<()>();
     let server = Server::builder(minimal_config(&data))
         .on("/game", async |socket: SocketRef| socket.join("table"))
@@ -79,7 +79,7 @@ async fn app_serves_its_routes_and_handlers_on_one_port() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn startup_errors_explain_the_fix() {
-    let data = tempfile::tempdir().expect("a folder");
+    let data = tempfile::tempdir().expect("a directory");
     let why = |config: Config| Server::builder(config).build().err().map(|error| format!("{error:?}"));
     let unknown = why(Config { auth: None, ..minimal_config(&data) }).expect("nobody is known");
     assert!(unknown.starts_with("the settings do not say how to authenticate users. Set `auth`"), "{unknown}");
@@ -89,12 +89,12 @@ async fn startup_errors_explain_the_fix() {
     let why = why(Config { admin: taken.admin, ..minimal_config(&data) }).expect("the port is taken");
     assert!(why.starts_with(&format!("`admin` {}: ", taken.admin)) && why.contains("choose another"), "{why}");
 
-    // A data folder belongs to one node. `main` exits with the reason, and not with 0.
+    // A data directory belongs to one node. `main` exits with the reason, and not with 0.
     let other = Server::builder(minimal_config(&data)).build().expect("it has ports of its own");
     let (stop, stopped) = oneshot::channel::<()>();
     let first = tokio::spawn(server.with_graceful_shutdown(async { _ = stopped.await }).run());
     http::wait_for_node_ready(taken.client).await;
-    let refused = timeout(TEST_WAIT_TIMEOUT, other.run()).await.expect("it ends").expect_err("the folder is in use");
+    let refused = timeout(TEST_WAIT_TIMEOUT, other.run()).await.expect("it ends").expect_err("the directory is in use");
     assert!(matches!(refused, Error::Unsafe(_)), "{refused}");
     drop(stop);
     assert_eq!(timeout(TEST_WAIT_TIMEOUT, first).await.expect("it ends").expect("no panic"), Ok(()));

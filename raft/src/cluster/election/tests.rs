@@ -26,7 +26,9 @@ use std::{error::Error, fmt::Write, time::Duration};
 use goldenscript::Command;
 
 use self::simulation::{Cluster, Link, Node, name};
-use crate::{cluster::leadership::UnfitToLead, raft::NodeId, script_folder::run_golden_scripts, seeded_rng::FaultRng};
+use crate::{
+    cluster::leadership::UnfitToLead, raft::NodeId, script_directory::run_golden_scripts, seeded_rng::FaultRng,
+};
 
 type ScriptResult<T> = Result<T, Box<dyn Error>>;
 

@@ -1,6 +1,6 @@
 //! The reaction of a node to another cluster that has a member at the node's address.
 //!
-//! A member without `--join` founds a cluster of its own when it starts with an empty folder. Its former cluster keeps calling
+//! A member without `--join` founds a cluster of its own when it starts with an empty directory. Its former cluster keeps calling
 //! it, and each such call is a [claim](AddressClaim). A claim counts only with a proof of the secret. Nodes without a secret
 //! listen on loopback and trust every process of their machine, which could join them and change everything anyway.
 //!
@@ -29,14 +29,14 @@ use tokio_util::task::TaskTracker;
 
 use crate::{
     cluster::{limits::HEARTBEAT_INTERVAL, raft_handle::RaftHandle},
-    disk::{self, identity::data_folder::data_folder_age},
+    disk::{self, identity::data_directory::data_directory_age},
     error::{Error, Result},
     machine::Replica,
     net::{AddressClaim, LocalNode, yielded_refusal},
     propose::Proposals,
 };
 
-/// Name of the file in the data folder of a node that has yielded. It describes the claim. Earlier versions ignore it.
+/// Name of the file in the data directory of a node that has yielded. It describes the claim. Earlier versions ignore it.
 const CLAIM_FILE: &str = "identity.claimed";
 /// Time after its founding for which a cluster yields although it holds data. The other nodes may return minutes later.
 const NEW_CLUSTER_AGE_MAX: Duration = Duration::from_secs(10 * 60);
@@ -70,7 +70,7 @@ pub(crate) struct AddressClaimMonitor {
     consensus: RaftHandle,
     replica: Arc<Replica>,
     proposals: Arc<Proposals>,
-    /// Tracks writes to the data folder, so that the store waits for them before it unlocks the folder.
+    /// Tracks writes to the data directory, so that the store waits for them before it unlocks the directory.
     tasks: TaskTracker,
     opened_at: Instant,
     warning: watch::Sender<Option<String>>,
@@ -95,7 +95,7 @@ impl AddressClaimMonitor {
         }
     }
 
-    /// Reads the claim to which an earlier process in this data folder has yielded, if one has.
+    /// Reads the claim to which an earlier process in this data directory has yielded, if one has.
     ///
     /// # Errors
     /// `Fatal` when the disk fails.
@@ -144,7 +144,7 @@ impl AddressClaimMonitor {
         };
         let own = ClaimedCluster {
             is_alone: self.is_alone(),
-            age: if is_founder { Some(self.opened_at.elapsed()) } else { data_folder_age(self.local.dir()) },
+            age: if is_founder { Some(self.opened_at.elapsed()) } else { data_directory_age(self.local.dir()) },
             has_data: self.replica.read(|state| state.namespaces_after(None).next().is_some()),
             has_predecessor: self.replica.read(|state| !state.predecessors().is_empty()),
         };
@@ -161,11 +161,11 @@ impl AddressClaimMonitor {
     pub fn stop_serving(&self, claim: &str) {
         let why = format!(
             "{claim}, and this node has founded a cluster of its own: this would cause a split brain, so it serves no \
-             clients. Stop it. If {folder} is the wrong data directory or its disk is not mounted, correct that and \
+             clients. Stop it. If {directory} is the wrong data directory or its disk is not mounted, correct that and \
              start it. If its data is lost, move that directory aside, start it with --join and the peer addresses of \
              that cluster, and run \"moim node replace {name}\" there once it has caught up. If this node should run \
              alone, remove the member from that cluster, delete {file} and start it",
-            folder = self.local.dir().display(),
+            directory = self.local.dir().display(),
             name = self.local.peer.name,
             file = self.claim_file().display(),
         );

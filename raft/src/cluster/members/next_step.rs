@@ -339,7 +339,7 @@ impl MembershipView {
     }
 
     /// True for the leftover of a voter that was once started before its disk was mounted. It joined as a learner then, in
-    /// the folder beneath the disk. Now the voter is back on its disk, and that learner never returns. Where votes move,
+    /// the directory beneath the disk. Now the voter is back on its disk, and that learner never returns. Where votes move,
     /// the learner may instead be the former voter.
     fn is_orphaned_learner(&self, learner: NodeId) -> bool {
         let is_gone = !self.is_up(learner) && self.members[&learner].silent_for >= DEAD_NODE_TIMEOUT;

@@ -14,7 +14,7 @@ use super::{
     leaf_repair::flush_and_repair,
     leaf_split::SplittingBatch,
     leak_guard::LeakGuard,
-    sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS, SLED_LEAF_FOLDER, SledDb, open_sled_db},
+    sled_directory::{self, APPLIED_POINT_KEY, SLED_BATCH_PAIRS, SLED_LEAF_DIRECTORY, SledDb, open_sled_db},
     sled_point::SledPoint,
 };
 use crate::{
@@ -149,7 +149,7 @@ impl Drop for SledBulkLoader {
         let Some(db) = self.db.take().map(LeakGuard::new) else { return };
         if !self.has_failed.get() && !std::thread::panicking() && db.flush().is_ok() {
             drop(db.disarm());
-        } else if let Err(e) = disk::truncate_files(&self.path.join(SLED_LEAF_FOLDER)) {
+        } else if let Err(e) = disk::truncate_files(&self.path.join(SLED_LEAF_DIRECTORY)) {
             tracing::warn!("the disk space of {} is not freed until this node restarts: {e}", self.path.display());
         }
     }

@@ -27,7 +27,7 @@ use std::{
 use super::{
     CheckpointReader, SledCallHeartbeat,
     leaf_split::split_leaf_after,
-    sled_directory::{SLED_LEAF_FOLDER, SledDb},
+    sled_directory::{SLED_LEAF_DIRECTORY, SledDb},
 };
 
 /// Size of the slots in which sled damages leaves. It is also the name of their file.
@@ -101,7 +101,7 @@ struct SlotFile(File);
 
 impl SlotFile {
     fn open(sled_dir: &Path) -> io::Result<Self> {
-        let path = sled_dir.join(SLED_LEAF_FOLDER).join(SLOT_BYTES.to_string());
+        let path = sled_dir.join(SLED_LEAF_DIRECTORY).join(SLOT_BYTES.to_string());
         File::options().read(true).write(true).open(path).map(Self)
     }
 

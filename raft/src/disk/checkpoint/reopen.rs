@@ -16,7 +16,7 @@ use super::{
     SledCallHeartbeat,
     leak_guard::LeakGuard,
     sled_directory::{self, SledDb, SledDirectory},
-    state_folder,
+    state_directory,
 };
 use crate::{
     disk,
@@ -46,9 +46,9 @@ pub fn is_reopen_due(db: &SledDb, changed_bytes: u64, state_bytes: u64) -> bool 
 
 /// Opens a second instance on the files of `current`, which must be flushed. Nothing has changed after an error.
 pub fn open_linked_copy(current: &SledDirectory) -> Result<SledDirectory> {
-    let path = state_folder::next_sled_dir_path(current.parent(), Some(&current.path));
+    let path = state_directory::next_sled_dir_path(current.parent(), Some(&current.path));
     let open = || {
-        link_folder(&current.path, &path).map_err(|e| disk::fatal_io_error("link files into", &path, &e))?;
+        link_directory(&current.path, &path).map_err(|e| disk::fatal_io_error("link files into", &path, &e))?;
         disk::sync_parent_dir(&path)?;
         let copy = sled_directory::load_sled_dir(&path, &SledCallHeartbeat::default())?;
         if copy.sled_point == current.sled_point {
@@ -61,14 +61,14 @@ pub fn open_linked_copy(current: &SledDirectory) -> Result<SledDirectory> {
     open().inspect_err(|_| _ = disk::remove_dir_if_exists(&path))
 }
 
-/// Links all files below `from` into the new folder `to`. sled merges its metadata files once after a flush, on a thread
+/// Links all files below `from` into the new directory `to`. sled merges its metadata files once after a flush, on a thread
 /// of its own, so this repeats until the names have not changed meanwhile.
-fn link_folder(from: &Path, to: &Path) -> io::Result<()> {
+fn link_directory(from: &Path, to: &Path) -> io::Result<()> {
     loop {
         let names = file_names(from)?;
         fs::create_dir(to)?;
         let linked = names.iter().try_for_each(|name| match from.join(name) {
-            folder if folder.is_dir() => link_folder(&folder, &to.join(name)),
+            directory if directory.is_dir() => link_directory(&directory, &to.join(name)),
             file => fs::hard_link(file, to.join(name)),
         });
         if file_names(from)? == names {

@@ -9,7 +9,7 @@ use super::{
     SledCallHeartbeat,
     bulk_load::SledBulkLoader,
     sled_directory::{self, SledDirectory},
-    state_folder,
+    state_directory,
 };
 use crate::{
     disk::{self, kv::Overlay},
@@ -38,7 +38,7 @@ impl Drop for UnfinishedDirectory {
 
 impl CheckpointRewrite {
     pub fn begin(current: &SledDirectory, heartbeat: &SledCallHeartbeat) -> Result<Self> {
-        let path = state_folder::next_sled_dir_path(current.parent(), Some(&current.path));
+        let path = state_directory::next_sled_dir_path(current.parent(), Some(&current.path));
         let unfinished = UnfinishedDirectory(Some(path.clone()));
         let loader = SledBulkLoader::new(&path, heartbeat)?;
         Ok(Self { loader, cursor: sled_directory::APPLIED_POINT_KEY.to_vec(), unfinished })

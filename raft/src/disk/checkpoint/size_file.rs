@@ -16,7 +16,7 @@ use crate::{
 
 const SIZE_FILE: &str = "size";
 
-/// Reads the size from the folder `dir`. `None` if the file is missing or damaged.
+/// Reads the size from the directory `dir`. `None` if the file is missing or damaged.
 pub fn read(dir: &Path) -> Option<u64> {
     codec::decode(EnvelopeKind::Meta, &fs::read(dir.join(SIZE_FILE)).ok()?).ok().map(u64::from_be_bytes)
 }
@@ -39,7 +39,7 @@ pub fn write(dir: &Path, bytes: u64) -> io::Result<()> {
 mod tests {
     use super::*;
     use crate::{
-        disk::checkpoint::{AppliedPoint, Checkpoints, bulk_load::SledBulkLoader, state_folder},
+        disk::checkpoint::{AppliedPoint, Checkpoints, bulk_load::SledBulkLoader, state_directory},
         raft::StoredMembership,
     };
 
@@ -51,7 +51,7 @@ mod tests {
         let point =
             AppliedPoint { applied: None, membership: (&StoredMembership::default()).into(), hash: 1, pairs: 1 };
         let loader = SledBulkLoader::new(&dir.join("1"), &Default::default()).unwrap();
-        state_folder::set_current_sled_dir(&dir, &loader.finish(point).unwrap()).unwrap();
+        state_directory::set_current_sled_dir(&dir, &loader.finish(point).unwrap()).unwrap();
         write(&dir, 12_345).unwrap();
         let (checkpoints, _) = Checkpoints::open(&dir, &snapshots).unwrap();
         assert_eq!(checkpoints.state_size().bytes(), 12_345);

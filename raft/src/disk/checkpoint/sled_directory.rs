@@ -46,8 +46,8 @@ const SLED_FLUSH_INTERVAL_MS: usize = 1 << 50;
 pub const SLED_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// Level of zstd. Higher ones save little on such small pairs.
 const ZSTD_LEVEL: i32 = 1;
-/// Folder in which sled keeps the files with its leaves.
-pub const SLED_LEAF_FOLDER: &str = "slabs";
+/// Directory in which sled keeps the files with its leaves.
+pub const SLED_LEAF_DIRECTORY: &str = "slabs";
 
 /// Pairs in one batch of a bulk load.
 pub const SLED_BATCH_PAIRS: usize = 1024;
@@ -85,9 +85,9 @@ impl SledDirectory {
         CheckpointReader::new(self.clone(), health)
     }
 
-    /// The folder of all directories.
+    /// The directory of all directories.
     pub fn parent(&self) -> &Path {
-        self.path.parent().expect("made below a folder")
+        self.path.parent().expect("made below a directory")
     }
 
     /// Creates an empty directory.
@@ -251,7 +251,7 @@ mod tests {
 
     #[test]
     fn damaged_directory_is_not_closed() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         open_sled_db(dir.path()).expect("an empty one").insert(APPLIED_POINT_KEY, b"no point").expect("it is written");
         assert!(load_sled_dir(dir.path(), &SledCallHeartbeat::default()).is_err());
         let lock = fs::File::open(dir.path()).expect("it is there");

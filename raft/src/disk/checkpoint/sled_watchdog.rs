@@ -23,7 +23,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use super::{SledHealth, state_folder};
+use super::{SledHealth, state_directory};
 
 /// Timeouts for calls into sled.
 #[derive(Clone, Copy, Debug)]
@@ -100,7 +100,7 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
         let elapsed = poll_interval.saturating_sub(waited.saturating_sub(before));
         if find_stuck_sled_call(&mut calls, elapsed, || is_disk_responsive(dir)).is_some() {
             let hang = warning_timers.iter().map(|timer| timer.stuck_for).max().unwrap_or_default();
-            let path = state_folder::current_sled_dir_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
+            let path = state_directory::current_sled_dir_path(dir).ok().flatten().unwrap_or_else(|| PathBuf::from(dir));
             health.report_damage(&path, &format!("sled has not responded for {hang:.0?}"));
             std::thread::sleep(LOG_FLUSH_DELAY);
             std::process::exit(SLED_FAILURE_EXIT_CODE);

@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use super::{
     AppliedPoint, CheckpointReader, LoadedCheckpoint, SledDirectory, SledHealth, checksum_verifier::CheckpointVerifier,
     leak_guard::LeakGuard, memtable, merge_policy::MergePolicy, reopen, rewrite::CheckpointRewrite, scan::SledPair,
-    size_file, sled_directory::APPLIED_POINT_KEY, state_folder,
+    size_file, sled_directory::APPLIED_POINT_KEY, state_directory,
 };
 use crate::{
     disk::{
@@ -167,7 +167,7 @@ impl CheckpointWriter {
                 // Dropped before the files are deleted: the last handle flushes, and aborts the process if its files
                 // are gone.
                 drop(before);
-                state_folder::remove_other_sled_dirs(self.current.parent(), Some(&self.current.path))?;
+                state_directory::remove_other_sled_dirs(self.current.parent(), Some(&self.current.path))?;
             }
         }
         Ok(())
@@ -312,17 +312,21 @@ impl CheckpointWriter {
         drop(db);
         self.changed_bytes = 0;
         self.publish_journal();
-        state_folder::set_current_sled_dir(self.current.parent(), &self.current)?;
+        state_directory::set_current_sled_dir(self.current.parent(), &self.current)?;
         disk::remove_dir_if_exists(&path)
     }
 
-    /// Installs a snapshot. A start can continue from the folder after each step: with the old state before
+    /// Installs a snapshot. A start can continue from the directory after each step: with the old state before
     /// `add_received`, and once the file has its final name, by building the new state again. The old directory stays
     /// until it is retired.
     fn install_snapshot(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<LoadedCheckpoint> {
         let dir = self.current.parent().to_path_buf();
-        let built =
-            state_folder::build_sled_from_snapshot(&dir, Some(&self.current.path), file, &self.health.write_heartbeat)?;
+        let built = state_directory::build_sled_from_snapshot(
+            &dir,
+            Some(&self.current.path),
+            file,
+            &self.health.write_heartbeat,
+        )?;
         let point = built.point.clone().expect("a built one has its point");
         if point.applied.map(LogId::from) != expected.map(LogId::from) {
             let path = built.path.clone();
@@ -332,7 +336,7 @@ impl CheckpointWriter {
         }
         let kept = self.snapshots.add_received(file, &point)?;
         fail::point("install-before-current")?;
-        state_folder::set_current_sled_dir(&dir, &built)?;
+        state_directory::set_current_sled_dir(&dir, &built)?;
         fail::point("install-after-current")?;
         (self.reader, self.current, self.changed_bytes) = (built.reader(&self.health), built, 0);
         self.merge_policy = MergePolicy::for_pairs(point.pairs);

@@ -1,9 +1,9 @@
-//! The identity of a folder across several openings.
+//! The identity of a directory across several openings.
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
 use super::{
-    data_folder::{DATA_FOLDER_LOCK_FILE, DATA_SUBFOLDERS, LOST_AND_FOUND},
+    data_directory::{DATA_DIRECTORY_LOCK_FILE, DATA_SUBDIRECTORIES, LOST_AND_FOUND},
     *,
 };
 
@@ -26,7 +26,7 @@ fn an_identity_survives_reopening_and_incarnations_only_grow() {
 }
 
 #[test]
-fn second_process_on_a_folder_is_refused_with_the_reason() {
+fn second_process_on_a_directory_is_refused_with_the_reason() {
     let temp = tempfile::tempdir().unwrap();
     let first = Identity::open(temp.path()).unwrap();
     let Err(Error::Refused(why)) = Identity::open(temp.path()) else { panic!("must be refused") };
@@ -36,7 +36,7 @@ fn second_process_on_a_folder_is_refused_with_the_reason() {
 }
 
 #[test]
-fn an_empty_folder_beside_a_marker_may_not_form_but_may_join() {
+fn an_empty_directory_beside_a_marker_may_not_form_but_may_join() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
     Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
@@ -51,13 +51,13 @@ fn an_empty_folder_beside_a_marker_may_not_form_but_may_join() {
     identity.check_may_form_cluster().unwrap();
 }
 
-/// Reads the identity file, which counts how often the folder was started.
+/// Reads the identity file, which counts how often the directory was started.
 fn read_identity_file(dir: &Path) -> Vec<u8> {
     fs::read(dir.join(IDENTITY_FILE)).unwrap()
 }
 
 #[test]
-fn an_old_copy_of_the_folder_is_refused_unless_the_marker_is_deleted() {
+fn an_old_copy_of_the_directory_is_refused_unless_the_marker_is_deleted() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
     let mut identity = Identity::open(&dir).unwrap();
@@ -88,7 +88,7 @@ fn an_old_copy_of_the_folder_is_refused_unless_the_marker_is_deleted() {
 }
 
 #[test]
-fn lagging_marker_does_not_refuse_the_folder() {
+fn lagging_marker_does_not_refuse_the_directory() {
     let temp = tempfile::tempdir().unwrap();
     let (dir, marker) = (temp.path().join("n1"), temp.path().join("n1.cluster"));
     Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
@@ -101,7 +101,7 @@ fn lagging_marker_does_not_refuse_the_folder() {
 }
 
 #[test]
-fn the_marker_is_beside_the_folder_however_it_is_named() {
+fn the_marker_is_beside_the_directory_however_it_is_named() {
     let temp = tempfile::tempdir().unwrap();
     for (i, tail) in [".", "", "x/..", "./."].iter().enumerate() {
         let dir = temp.path().join(format!("n{i}"));
@@ -116,7 +116,7 @@ fn the_marker_is_beside_the_folder_however_it_is_named() {
 }
 
 #[test]
-fn a_settled_folder_never_changes_its_cluster() {
+fn a_settled_directory_never_changes_its_cluster() {
     let temp = tempfile::tempdir().unwrap();
     let mut identity = Identity::open(temp.path().join("n1")).unwrap();
     identity.set_cluster_binding(settled_binding("abc")).unwrap();
@@ -138,7 +138,7 @@ fn a_damaged_identity_is_refused_not_replaced() {
 }
 
 #[test]
-fn foreign_folder_is_refused_and_left_unchanged() {
+fn foreign_directory_is_refused_and_left_unchanged() {
     let temp = tempfile::tempdir().unwrap();
     fs::set_permissions(temp.path(), fs::Permissions::from_mode(0o755)).unwrap();
     fs::write(temp.path().join("letter"), "dear").unwrap();
@@ -157,12 +157,12 @@ fn foreign_folder_is_refused_and_left_unchanged() {
 }
 
 #[test]
-fn folder_with_data_but_no_identity_file_is_refused() {
+fn directory_with_data_but_no_identity_file_is_refused() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
     Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     fs::remove_file(dir.join(IDENTITY_FILE)).unwrap();
-    for name in DATA_SUBFOLDERS {
+    for name in DATA_SUBDIRECTORIES {
         let inside = dir.join(name).join("1");
         fs::create_dir_all(dir.join(name).join(LOST_AND_FOUND)).unwrap();
         Identity::open(&dir).unwrap();
@@ -176,13 +176,13 @@ fn folder_with_data_but_no_identity_file_is_refused() {
 }
 
 #[test]
-fn only_the_owner_can_read_folder_and_files() {
+fn only_the_owner_can_read_directory_and_files() {
     let temp = tempfile::tempdir().unwrap();
     let dir = temp.path().join("n1");
     Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
     assert_eq!(mode(&dir), 0o700);
-    for path in [dir.join(IDENTITY_FILE), dir.join(DATA_FOLDER_LOCK_FILE), folder_marker::path(&dir)] {
+    for path in [dir.join(IDENTITY_FILE), dir.join(DATA_DIRECTORY_LOCK_FILE), folder_marker::path(&dir)] {
         assert_eq!(mode(&path), 0o600, "{}", path.display());
     }
 }

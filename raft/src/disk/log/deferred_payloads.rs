@@ -82,9 +82,9 @@ mod tests {
 
     #[tokio::test]
     async fn batches_are_loaded_in_parts_and_never_beyond_the_commit_point() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let options = WalOptions { cache_bytes: 1 << 20, ..WalOptions::default() };
-        let mut log = Log::open(&folder.path().join("log"), options).unwrap();
+        let mut log = Log::open(&directory.path().join("log"), options).unwrap();
         log.blocking_append((0..12).map(|index| entry(1, index))).await.unwrap();
         log.save_committed(Some(entry(1, 8).log_id)).await.unwrap();
         let mut loader = log.defer_payloads();

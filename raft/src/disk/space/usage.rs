@@ -32,7 +32,7 @@ impl DiskResource {
     }
 }
 
-/// Percentage of a folder's file system that is in use, as `df` counts it: of its bytes or of its files, whichever is more.
+/// Percentage of a directory's file system that is in use, as `df` counts it: of its bytes or of its files, whichever is more.
 ///
 /// # Errors
 /// If the file system cannot be queried.

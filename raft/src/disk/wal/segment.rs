@@ -107,7 +107,7 @@ pub fn list_segment_numbers(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Creates a segment with its header and the records that must outlive the earlier segments. File and folder are synced
+/// Creates a segment with its header and the records that must outlive the earlier segments. File and directory are synced
 /// when this returns. Returns the file and its length.
 pub fn create_segment(dir: &Path, header: &SegmentHeader, carry: &LatestVotePurgeCommit) -> io::Result<(File, u64)> {
     let mut bytes = header.encode();

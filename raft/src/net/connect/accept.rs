@@ -128,7 +128,7 @@ fn record_address_claim(local: &LocalNode, stream: &PeerStream, theirs: &Hello) 
 /// Ends the handshake if this node has yielded its address, so that no new node joins its cluster.
 ///
 /// The claiming cluster gets no refusal, because it would back off. The next process at this address, which may have an empty
-/// folder again, must get its claim at once.
+/// directory again, must get its claim at once.
 async fn check_not_yielded(local: &LocalNode, stream: &mut PeerStream, theirs: &Hello) -> Result<()> {
     if !local.address_claims.has_yielded() {
         return Ok(());

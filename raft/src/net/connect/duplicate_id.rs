@@ -1,7 +1,7 @@
 //! Detection of a cloned node: of two processes that claim the same id, only the original is served.
 //!
-//! Two processes have one node id when a data folder is copied and started beside its original: a cloned machine, or a
-//! folder copied "to add a node". Both know the secret, but neither has the other's votes and acknowledged entries, so
+//! Two processes have one node id when a data directory is copied and started beside its original: a cloned machine, or a
+//! directory copied "to add a node". Both know the secret, but neither has the other's votes and acknowledged entries, so
 //! a quorum that counts both is no quorum. Therefore, before a process is served for the first time, this node checks
 //! which process responds at the address where the cluster knows the node.
 //!

@@ -448,10 +448,10 @@ mod tests {
 
     #[test]
     fn conflict_of_an_append_that_has_overtaken_another_is_retried() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let peer = Peer { name: "a".to_owned(), addr: "a:1".to_owned() };
         let local =
-            LocalNode::new(Identity::open(folder.path().join("data")).unwrap(), peer.clone(), Secret::default());
+            LocalNode::new(Identity::open(directory.path().join("data")).unwrap(), peer.clone(), Secret::default());
         let mut client = PeerClientFactory::new(Arc::new(local)).build_client(2, &peer, Lane::Raft);
         let entry = |index| Some(LogId::from(WireLogId { term: 1, node: 1, index }));
         let append_after = |index| SentAppend {

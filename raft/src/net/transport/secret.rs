@@ -220,7 +220,7 @@ mod tests {
             assert!(!why.why().contains("hunter") && why.why().contains("put it in a file"), "{why}");
         }
         let temp = tempfile::tempdir().unwrap();
-        for missing in [temp.path().join("no-folder").join("and-no-file-with-a-secret"), "secret".into()] {
+        for missing in [temp.path().join("no-directory").join("and-no-file-with-a-secret"), "secret".into()] {
             let why = Secret::open(vec![missing.clone()]).unwrap_err();
             assert!(why.why().contains(missing.to_str().unwrap()), "{why}");
         }

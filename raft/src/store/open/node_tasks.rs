@@ -222,7 +222,7 @@ impl StartedRaftParts {
         tasks.spawn(cluster.own_vote.clone().run());
     }
 
-    /// Starts the tasks that reload the secret, update the folder's marker, and purge the log.
+    /// Starts the tasks that reload the secret, update the directory's marker, and purge the log.
     fn spawn_file_tasks(&self, config: &StoreConfig, tasks: &StoreTasks) -> Arc<LogRetention> {
         let Self { local, consensus, network, replica, log, snapshots, .. } = self;
         let node = local.node();

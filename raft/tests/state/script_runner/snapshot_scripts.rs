@@ -110,8 +110,8 @@ impl Runner for SnapshotScriptRunner {
                 name
             }
             "files" => {
-                let folder = self.newest_snapshot()?.parent().expect("its folder");
-                let mut files: Vec<PathBuf> = fs::read_dir(folder)?.map(|file| file.unwrap().path()).collect();
+                let directory = self.newest_snapshot()?.parent().expect("its directory");
+                let mut files: Vec<PathBuf> = fs::read_dir(directory)?.map(|file| file.unwrap().path()).collect();
                 files.sort();
                 files.iter().map(|path| describe_snapshot(path)).collect::<Vec<_>>().join("\n")
             }
@@ -142,7 +142,7 @@ impl Runner for SnapshotScriptRunner {
                 let read = SnapshotReader::open(&copy).and_then(|reading| reading.for_each(|_, _| Ok(())));
                 fs::remove_file(&copy)?;
                 let why = read.err().ok_or("it was read all the same")?.to_string();
-                // The folder is left out, because it has another name in each run.
+                // The directory is left out, because it has another name in each run.
                 why.replace(&copy.display().to_string(), "the file")
             }
             other => return Err(format!("{other} is no command of these scripts").into()),

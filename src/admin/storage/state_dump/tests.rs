@@ -76,8 +76,8 @@ fn batched_reads_are_bounded_and_equal_a_single_read() {
 #[ignore = "a measurement"]
 async fn measure_large_state_dump() {
     let sids = std::env::var("MOIM_SIDS").ok().and_then(|count| count.parse().ok()).unwrap_or(1_000_000);
-    let folder = tempfile::tempdir().expect("a folder");
-    let (store, feeds) = open_store(folder.path()).await;
+    let directory = tempfile::tempdir().expect("a directory");
+    let (store, feeds) = open_store(directory.path()).await;
     let playing = tokio::spawn(ack_proposals(feeds));
     store.started().wait_for(|started| *started).await.expect("it starts");
     let mut callers = JoinSet::new();
@@ -148,11 +148,11 @@ fn resident_bytes() -> usize {
     pages.split(' ').nth(1).and_then(|pages| pages.parse::<usize>().ok()).expect("a number") * 4096
 }
 
-async fn open_store(folder: &std::path::Path) -> (Store, Feeds) {
+async fn open_store(directory: &std::path::Path) -> (Store, Feeds) {
     let port = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let peer = port.local_addr().expect("it is bound").to_string();
     let config = StoreConfig {
-        data: folder.join("data"),
+        data: directory.join("data"),
         info: NodeInfo { name: "node1".to_owned(), peer: peer.clone(), ..NodeInfo::default() },
         expect: 1,
         join: vec![peer],
@@ -168,7 +168,7 @@ async fn open_store(folder: &std::path::Path) -> (Store, Feeds) {
         snapshot_every: 1_000_000,
         disk: Default::default(),
     };
-    Store::open(config, port).await.expect("an empty folder")
+    Store::open(config, port).await.expect("an empty directory")
 }
 
 /// Completes the tickets of proposals, as the player does.

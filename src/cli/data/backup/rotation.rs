@@ -1,10 +1,10 @@
-//! The folder of `moim backup --keep`: names each new backup, and deletes the oldest ones.
+//! The directory of `moim backup --keep`: names each new backup, and deletes the oldest ones.
 //!
 //! Invariants:
 //! - A sequence number in the name orders the backups. The time is only for people, because a clock may be wrong.
 //! - Only regular files with such a name are deleted, and only those of the new backup's cluster. So a cluster that has
 //!   lost its data and begun anew does not replace the good backups with empty ones.
-//! - One run uses the folder at a time. Its lock ends with its process, and the next run deletes its draft.
+//! - One run uses the directory at a time. Its lock ends with its process, and the next run deletes its draft.
 
 use std::{
     fs::{self, DirBuilder, File, TryLockError},
@@ -26,8 +26,8 @@ use crate::cli::{
 const ROTATION_DRAFT_PREFIX: &str = ".moim-backup-";
 const NAME_TIME_FORMAT: &str = "%Y%m%dT%H%M%SZ";
 
-/// A locked folder of backups.
-pub struct BackupFolder {
+/// A locked directory of backups.
+pub struct BackupDirectory {
     path: PathBuf,
     keep: NonZeroUsize,
     /// The backups from before this run, oldest first.
@@ -35,8 +35,8 @@ pub struct BackupFolder {
     _lock: File,
 }
 
-impl BackupFolder {
-    /// Locks the folder, and deletes the drafts of killed runs. Creates the folder, but not its parent, which may be a disk
+impl BackupDirectory {
+    /// Locks the directory, and deletes the drafts of killed runs. Creates the directory, but not its parent, which may be a disk
     /// that is not mounted.
     pub fn open(path: &Path, keep: NonZeroUsize) -> Result<Self, CliError> {
         let name = path.display();
@@ -99,9 +99,9 @@ impl BackupFolder {
     }
 }
 
-fn list_regular_files(folder: &Path) -> io::Result<Vec<String>> {
+fn list_regular_files(directory: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
-    for entry in fs::read_dir(folder)? {
+    for entry in fs::read_dir(directory)? {
         let entry = entry?;
         if entry.file_type()?.is_file() {
             names.extend(entry.file_name().into_string());

@@ -13,20 +13,20 @@ const SOCKET_IO_PACKAGE: &str = "socket.io@4.8";
 const DEV_PACKAGE_MARKER: &str = ".moim-dev";
 
 pub async fn install_missing_packages(program: &WorkerProgram) -> Result<(), CliError> {
-    let folder = &program.folder;
+    let directory = &program.directory;
     if let Err(error) = Command::new("node").arg("--version").kill_on_drop(true).output().await {
         return Err(CliError::failed(format!("cannot run \"node\": {error}; --worker needs Node.js in PATH")));
     }
-    if program.dependencies.iter().any(|name| name != "moim" && !is_installed(folder, name)) {
-        npm_install(folder, &[]).await?;
+    if program.dependencies.iter().any(|name| name != "moim" && !is_installed(directory, name)) {
+        npm_install(directory, &[]).await?;
     }
-    if !is_installed(folder, "socket.io") {
-        npm_install(folder, &[SOCKET_IO_PACKAGE]).await?;
+    if !is_installed(directory, "socket.io") {
+        npm_install(directory, &[SOCKET_IO_PACKAGE]).await?;
     }
     // This comes last, because npm removes packages that `package.json` does not name.
-    let package = folder.join("node_modules/moim");
+    let package = directory.join("node_modules/moim");
     let marker = package.join(DEV_PACKAGE_MARKER);
-    if marker.exists() || !is_installed(folder, "moim") {
+    if marker.exists() || !is_installed(directory, "moim") {
         fs::create_dir_all(&package)
             .and_then(|()| fs::write(marker, ""))
             .and_then(|()| unpack_npm_package(&package))
@@ -36,19 +36,19 @@ pub async fn install_missing_packages(program: &WorkerProgram) -> Result<(), Cli
 }
 
 /// Looks where Node.js does.
-fn is_installed(folder: &Path, name: &str) -> bool {
-    folder.ancestors().any(|folder| folder.join("node_modules").join(name).join("package.json").exists())
+fn is_installed(directory: &Path, name: &str) -> bool {
+    directory.ancestors().any(|directory| directory.join("node_modules").join(name).join("package.json").exists())
 }
 
-async fn npm_install(folder: &Path, packages: &[&str]) -> Result<(), CliError> {
+async fn npm_install(directory: &Path, packages: &[&str]) -> Result<(), CliError> {
     let arguments = [&["install", "--no-save"], packages].concat();
-    let shown = format!("\"npm {}\" in {}", arguments.join(" "), folder.display());
+    let shown = format!("\"npm {}\" in {}", arguments.join(" "), directory.display());
     print_stdout(&format!("Running {shown}\n"));
     let mut command = Command::new("npm");
-    command.args(arguments).args(["--no-audit", "--no-fund", "--no-progress"]).current_dir(folder);
-    if !folder.join("package.json").exists() {
-        // npm would otherwise prune the `node_modules` of a folder above.
-        command.arg("--prefix").arg(folder);
+    command.args(arguments).args(["--no-audit", "--no-fund", "--no-progress"]).current_dir(directory);
+    if !directory.join("package.json").exists() {
+        // npm would otherwise prune the `node_modules` of a directory above.
+        command.arg("--prefix").arg(directory);
     }
     match async { ProcessGroup::spawn(command)?.wait().await }.await {
         Ok(status) if status.success() => Ok(()),

@@ -11,13 +11,13 @@ use super::source_watcher::SourceWatcher;
 
 pub enum DeployTrigger {
     SourceChange(SourceWatcher),
-    /// No file is watched, so a program that writes into its own folder cannot shorten the interval.
+    /// No file is watched, so a program that writes into its own directory cannot shorten the interval.
     Interval(Duration),
 }
 
 impl DeployTrigger {
-    pub fn new(interval: Option<Duration>, folder: &Path) -> Self {
-        interval.map_or_else(|| Self::SourceChange(SourceWatcher::new(folder)), Self::Interval)
+    pub fn new(interval: Option<Duration>, directory: &Path) -> Self {
+        interval.map_or_else(|| Self::SourceChange(SourceWatcher::new(directory)), Self::Interval)
     }
 
     /// Waits until a deploy is due. Cancel safe.

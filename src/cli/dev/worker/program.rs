@@ -13,8 +13,8 @@ use tokio::process::Command;
 const START_SCRIPT_PRELUDE: &str = r#"trap : TERM; PATH="$PWD/node_modules/.bin:$PATH""#;
 
 pub struct WorkerProgram {
-    /// The folder with its `package.json`, or that of a script without one.
-    pub folder: PathBuf,
+    /// The directory with its `package.json`, or that of a script without one.
+    pub directory: PathBuf,
     /// Names of the packages that `package.json` requires.
     pub dependencies: Vec<String>,
     entry: EntryPoint,
@@ -39,29 +39,30 @@ struct PackageScripts {
 }
 
 impl WorkerProgram {
-    /// `path` is a script, or a folder with a `package.json`.
+    /// `path` is a script, or a directory with a `package.json`.
     pub fn find(path: &Path) -> Result<Self, String> {
         let explain =
             |why: &str| format!("{}: {why}; specify a script, or a directory with a package.json", path.display());
         let path = path.canonicalize().map_err(|error| explain(&error.to_string()))?;
-        let package_folder = path.ancestors().find(|folder| folder.join("package.json").is_file());
-        if path.is_dir() && package_folder != Some(&path) {
+        let package_directory = path.ancestors().find(|directory| directory.join("package.json").is_file());
+        if path.is_dir() && package_directory != Some(&path) {
             return Err(explain("it has no package.json"));
         }
-        let package = package_folder.map(read_package_json).transpose()?.unwrap_or_default();
-        let folder = package_folder.or(path.parent()).unwrap_or(&path).to_owned();
+        let package = package_directory.map(read_package_json).transpose()?.unwrap_or_default();
+        let directory = package_directory.or(path.parent()).unwrap_or(&path).to_owned();
         let entry = match package.scripts.start {
             _ if !path.is_dir() => EntryPoint::File(path),
             Some(script) => EntryPoint::StartScript(script),
             None => {
                 let names = package.main.as_deref().into_iter().chain(["server.js", "index.js"]);
-                let file = names.map(|name| folder.join(name)).find(|file| file.exists());
-                let why =
-                    || format!("{} has no \"start\" script and no \"main\" file; specify the script", folder.display());
+                let file = names.map(|name| directory.join(name)).find(|file| file.exists());
+                let why = || {
+                    format!("{} has no \"start\" script and no \"main\" file; specify the script", directory.display())
+                };
                 EntryPoint::File(file.ok_or_else(why)?)
             }
         };
-        Ok(Self { folder, dependencies: package.dependencies.into_keys().collect(), entry })
+        Ok(Self { directory, dependencies: package.dependencies.into_keys().collect(), entry })
     }
 
     pub fn command(&self) -> Command {
@@ -72,13 +73,13 @@ impl WorkerProgram {
             }
         };
         let mut command = Command::new(program);
-        command.args(arguments).current_dir(&self.folder);
+        command.args(arguments).current_dir(&self.directory);
         command
     }
 }
 
-fn read_package_json(folder: &Path) -> Result<PackageJson, String> {
-    let file = folder.join("package.json");
+fn read_package_json(directory: &Path) -> Result<PackageJson, String> {
+    let file = directory.join("package.json");
     let text = user_file::read(&file).and_then(|content| user_file::text(&content));
     let text = text.map_err(|why| format!("{}: {why}", file.display()))?;
     serde_json::from_str(&text).map_err(|error| format!("{} is invalid: {error}", file.display()))

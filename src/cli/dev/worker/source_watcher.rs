@@ -1,4 +1,4 @@
-//! Watches the source files of a folder. It polls, which also works in containers and on network file systems.
+//! Watches the source files of a directory. It polls, which also works in containers and on network file systems.
 
 use std::{
     collections::BTreeMap,
@@ -18,7 +18,7 @@ const SOURCE_EXTENSIONS: [&str; 10] = ["js", "mjs", "cjs", "jsx", "ts", "mts", "
 type ModificationTimes = BTreeMap<PathBuf, SystemTime>;
 
 pub struct SourceWatcher {
-    folder: PathBuf,
+    directory: PathBuf,
     times: ModificationTimes,
     /// Contents are compared too, or a program that compiles itself at its start would be deployed without end.
     digest: u64,
@@ -26,9 +26,9 @@ pub struct SourceWatcher {
 }
 
 impl SourceWatcher {
-    pub fn new(folder: &Path) -> Self {
-        let times = scan_sources(folder);
-        Self { folder: folder.to_owned(), digest: digest_contents(&times), times, is_dirty: false }
+    pub fn new(directory: &Path) -> Self {
+        let times = scan_sources(directory);
+        Self { directory: directory.to_owned(), digest: digest_contents(&times), times, is_dirty: false }
     }
 
     /// Waits for a change. It is debounced, because an editor may save in several steps. Cancel safe.
@@ -39,7 +39,7 @@ impl SourceWatcher {
     }
 
     fn poll(&mut self) -> bool {
-        let times = scan_sources(&self.folder);
+        let times = scan_sources(&self.directory);
         let was_dirty = mem::replace(&mut self.is_dirty, times != self.times);
         self.times = times;
         if self.is_dirty || !was_dirty {
@@ -50,17 +50,17 @@ impl SourceWatcher {
     }
 }
 
-/// Skips `node_modules`, hidden names, links to folders, and whatever cannot be read.
-fn scan_sources(folder: &Path) -> ModificationTimes {
-    let (mut times, mut folders) = (ModificationTimes::new(), vec![folder.to_owned()]);
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+/// Skips `node_modules`, hidden names, links to directories, and whatever cannot be read.
+fn scan_sources(directory: &Path) -> ModificationTimes {
+    let (mut times, mut directories) = (ModificationTimes::new(), vec![directory.to_owned()]);
+    while let Some(directory) = directories.pop() {
+        for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let (name, path) = (entry.file_name(), entry.path());
             if name == "node_modules" || name.as_encoded_bytes().starts_with(b".") {
                 continue;
             }
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                folders.push(path);
+                directories.push(path);
             } else if path.extension().is_some_and(|found| SOURCE_EXTENSIONS.iter().any(|known| found == *known))
                 && let Ok(time) = path.metadata().and_then(|metadata| metadata.modified())
             {
@@ -83,8 +83,8 @@ mod tests {
 
     #[test]
     fn only_new_content_of_a_source_file_is_a_change() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let (mut watcher, mut time) = (SourceWatcher::new(folder.path()), SystemTime::UNIX_EPOCH);
+        let directory = tempfile::tempdir().expect("a directory");
+        let (mut watcher, mut time) = (SourceWatcher::new(directory.path()), SystemTime::UNIX_EPOCH);
         for (name, content, is_change) in [
             ("src/a.js", "1", true),
             ("src/a.js", "1", false),
@@ -93,8 +93,8 @@ mod tests {
             ("node_modules/a.js", "1", false),
             (".cache/a.js", "1", false),
         ] {
-            let file = folder.path().join(name);
-            fs::create_dir_all(file.parent().expect("a folder"))
+            let file = directory.path().join(name);
+            fs::create_dir_all(file.parent().expect("a directory"))
                 .and_then(|()| fs::write(&file, content))
                 .expect("written");
             time += Duration::from_secs(1);

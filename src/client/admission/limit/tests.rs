@@ -10,7 +10,7 @@ use std::error::Error;
 use goldenscript::Command;
 
 use super::*;
-use crate::script_folder;
+use crate::script_directory;
 
 #[derive(Default)]
 struct LimitRunner {
@@ -47,5 +47,5 @@ impl goldenscript::Runner for LimitRunner {
 
 #[test]
 fn limit_matches_the_golden_scripts() {
-    script_folder::run_golden_scripts("admission", LimitRunner::default);
+    script_directory::run_golden_scripts("admission", LimitRunner::default);
 }

@@ -15,7 +15,7 @@ use super::*;
 use crate::{
     net::{Lane, REFUSAL_HAS_MAJORITY_SUFFIX, RemoteNode, connect::handshake::ListenerAtAddress},
     raft::NodeId,
-    script_folder::run_golden_scripts,
+    script_directory::run_golden_scripts,
 };
 
 type ScriptResult<T> = Result<T, Box<dyn Error>>;

@@ -42,7 +42,7 @@ impl ModelledWriter {
     fn open(dir: TempDir, model: Pairs, rng: FaultRng) -> Box<Self> {
         let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
         let current =
-            state_folder::open_or_rebuild_sled(&dir.path().join("state"), &snapshots, &Default::default()).unwrap();
+            state_directory::open_or_rebuild_sled(&dir.path().join("state"), &snapshots, &Default::default()).unwrap();
         let health = SledHealth::new();
         let reader = current.reader(&health);
         let kv =
@@ -316,7 +316,7 @@ fn a_merge_a_rewrite_and_a_rebuild_leave_no_damaged_leaf() {
     state.check();
 
     state.writer.write_snapshot().unwrap();
-    state_folder::mark_sled_dir_unusable(&state.writer.current.path).unwrap();
+    state_directory::mark_sled_dir_unusable(&state.writer.current.path).unwrap();
     state = state.restart();
     state.writer.reopen().unwrap();
     state.check();

@@ -25,7 +25,7 @@ fn with_rewrite_on_full_disk(test: impl FnOnce(CheckpointWriter, &mut Kv)) {
     let disk = Mount::tmpfs(temp.path().join("disk"), "16m").unwrap();
     let (dir, snapshots) = (disk.path.join("state"), Snapshots::open(&disk.path.join("snapshots")).unwrap());
     let (current, health) =
-        (state_folder::open_or_rebuild_sled(&dir, &snapshots, &Default::default()).unwrap(), SledHealth::new());
+        (state_directory::open_or_rebuild_sled(&dir, &snapshots, &Default::default()).unwrap(), SledHealth::new());
     let reader = current.reader(&health);
     let mut writer = CheckpointWriter::new(current, reader, snapshots, health, Arc::default());
     let (mut kv, (respond, mut response)) = (Kv::default(), oneshot::channel());

@@ -1,7 +1,7 @@
-//! The data folder of a released version must open forever, with its contents. `tests/golden/folder-1` is one, with an
+//! The data directory of a released version must open forever, with its contents. `tests/golden/folder-1` is one, with an
 //! identity, a log whose beginning is purged, and snapshots. Everything that is derived from them is left out.
 //!
-//! `MOIM_GOLDEN=write cargo test --test cluster folder_golden` rewrites it, as long as its format was not released.
+//! `MOIM_GOLDEN=write cargo test --test cluster directory_golden` rewrites it, as long as its format was not released.
 
 use std::{
     env, fs,
@@ -23,7 +23,7 @@ use crate::harness::{InProcessNode, TEST_WAIT_TIMEOUT, lobby_room, ports, publis
 /// Number of messages, each in its own entry: enough that the log is purged behind a snapshot.
 const GOLDEN_MESSAGE_COUNT: usize = 40;
 
-async fn open_node_on_folder(data: &Path) -> InProcessNode {
+async fn open_node_on_directory(data: &Path) -> InProcessNode {
     let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
     let info = NodeInfo { name: "n1".to_owned(), peer: "127.0.0.1:3200".to_owned(), ..NodeInfo::default() };
     let config = StoreConfig {
@@ -43,14 +43,14 @@ async fn open_node_on_folder(data: &Path) -> InProcessNode {
         snapshot_every: 10,
         disk: Default::default(),
     };
-    let (store, feeds) = Store::open(config, listener).await.expect("the folder opens");
+    let (store, feeds) = Store::open(config, listener).await.expect("the directory opens");
     let node = InProcessNode::new(store, feeds);
     let mut started = node.store.started();
     timeout(TEST_WAIT_TIMEOUT, started.wait_for(|started| *started)).await.expect("it starts").unwrap();
     node
 }
 
-fn golden_data_folder_path() -> PathBuf {
+fn golden_data_directory_path() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/folder-1")
 }
 
@@ -59,16 +59,16 @@ fn nth_message_text(n: usize) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_data_folder_of_the_first_version_opens_with_its_contents() {
+async fn the_data_directory_of_the_first_version_opens_with_its_contents() {
     if env::var_os("MOIM_GOLDEN").is_some_and(|what| what == "write") {
         write_golden().await;
     }
-    let known = fs::read_to_string(golden_data_folder_path().join("known")).unwrap();
+    let known = fs::read_to_string(golden_data_directory_path().join("known")).unwrap();
     let (index, hash) = known.trim().split_once(' ').expect("an index and a hash");
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("n1");
-    copy_dir(&golden_data_folder_path().join("data"), &data);
-    let node = open_node_on_folder(&data).await;
+    copy_dir(&golden_data_directory_path().join("data"), &data);
+    let node = open_node_on_directory(&data).await;
     let found = node.store.hash_at(Some(index.parse().unwrap())).expect("it came by that index");
     assert_eq!(format!("{:032x}", found.1), hash);
     assert_eq!(node.lobby_texts(), (0..GOLDEN_MESSAGE_COUNT).map(nth_message_text).collect::<Vec<_>>());
@@ -76,7 +76,7 @@ async fn the_data_folder_of_the_first_version_opens_with_its_contents() {
         assert_eq!(state.members(&test_ns(), &lobby_room(), None, 9), [User::new("bob").unwrap()]);
         assert!(state.level() >= Some(1));
     });
-    // The node does not only read the folder. It also continues from there, like any node of this version.
+    // The node does not only read the directory. It also continues from there, like any node of this version.
     wait_until(|| node.store.status().level == Some(KNOWN.max)).await;
     let by = node.open_lobby_session("carol").await;
     node.execute_with_retry(publish_command(&by, "\"after\"")).await;
@@ -86,7 +86,7 @@ async fn the_data_folder_of_the_first_version_opens_with_its_contents() {
 async fn write_golden() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("n1");
-    let node = open_node_on_folder(&data).await;
+    let node = open_node_on_directory(&data).await;
     let (ann, bob) = (node.open_lobby_session("ann").await, node.open_lobby_session("bob").await);
     for n in 0..GOLDEN_MESSAGE_COUNT {
         let mid = Some(format!("mid {n}"));
@@ -100,12 +100,12 @@ async fn write_golden() {
     wait_until(|| snapshots() > 0).await;
     node.store.close().await.unwrap();
     let (index, hash) = node.store.hash_at(None).unwrap();
-    _ = fs::remove_dir_all(golden_data_folder_path());
-    copy_dir(&data, &golden_data_folder_path().join("data"));
+    _ = fs::remove_dir_all(golden_data_directory_path());
+    copy_dir(&data, &golden_data_directory_path().join("data"));
     // The checkpoint is derived from the rest, and built again.
-    _ = fs::remove_dir_all(golden_data_folder_path().join("data/state"));
-    _ = fs::remove_file(golden_data_folder_path().join("data/reserve"));
-    fs::write(golden_data_folder_path().join("known"), format!("{index} {hash:032x}\n")).unwrap();
+    _ = fs::remove_dir_all(golden_data_directory_path().join("data/state"));
+    _ = fs::remove_file(golden_data_directory_path().join("data/reserve"));
+    fs::write(golden_data_directory_path().join("known"), format!("{index} {hash:032x}\n")).unwrap();
 }
 
 fn copy_dir(from: &Path, to: &Path) {

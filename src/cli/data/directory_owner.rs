@@ -1,4 +1,4 @@
-//! Owner of a data folder. `restore` and `node recover` are often run as root. The node runs as a user of its own, and must be able to
+//! Owner of a data directory. `restore` and `node recover` are often run as root. The node runs as a user of its own, and must be able to
 //! use what they wrote. If the parent directory is root's too, systemd sets the owner at the node's first start.
 
 use std::{
@@ -17,14 +17,14 @@ struct Owner {
     group: u32,
 }
 
-/// Changes the owner of a node's folder, its contents and its marker to the owner of the folder, or of its parent if
-/// the folder is root's. Changes nothing if this process is not root, or there is no node in the folder.
-pub fn chown_data_folder(data: &Path) -> Result<(), CliError> {
+/// Changes the owner of a node's directory, its contents and its marker to the owner of the directory, or of its parent if
+/// the directory is root's. Changes nothing if this process is not root, or there is no node in the directory.
+pub fn chown_data_directory(data: &Path) -> Result<(), CliError> {
     if !rustix::process::geteuid().is_root() || !data.join(identity::IDENTITY_FILE).exists() {
         return Ok(());
     }
     let marker = folder_marker::path(data);
-    let changed = find_folder_owner(data).and_then(|owner| match owner {
+    let changed = find_directory_owner(data).and_then(|owner| match owner {
         Some(owner) => {
             [data, &marker].into_iter().filter(|path| path.exists()).try_for_each(|path| chown_recursive(path, owner))
         }
@@ -36,8 +36,8 @@ pub fn chown_data_folder(data: &Path) -> Result<(), CliError> {
     })
 }
 
-/// User and group of the folder, or else of its parent; `None` if both are root's.
-fn find_folder_owner(data: &Path) -> io::Result<Option<Owner>> {
+/// User and group of the directory, or else of its parent; `None` if both are root's.
+fn find_directory_owner(data: &Path) -> io::Result<Option<Owner>> {
     let data = data.canonicalize()?;
     for dir in data.ancestors().take(2) {
         let found = fs::metadata(dir)?;

@@ -1,4 +1,4 @@
-//! A data folder: the checks that a path is usable as one, its lock, and its marker.
+//! A data directory: the checks that a path is usable as one, its lock, and its marker.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -11,26 +11,26 @@ use std::{
 
 use tokio::task::spawn_blocking;
 
-use super::{ClusterBinding, IDENTITY_FILE, StoredIdentity, data_folder_error};
+use super::{ClusterBinding, IDENTITY_FILE, StoredIdentity, data_directory_error};
 use crate::{
     disk::{
         self,
-        data_folder_replacement::{self, SUCCESSOR_READY_DIR, SUCCESSOR_STAGING_DIR},
+        data_directory_replacement::{self, SUCCESSOR_READY_DIR, SUCCESSOR_STAGING_DIR},
         folder_marker::{self, FolderMarker},
     },
     error::{Error, Result},
 };
 
-pub(super) const DATA_FOLDER_LOCK_FILE: &str = "lock";
-/// Timeout for acquiring the lock of a folder.
-const FOLDER_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
+pub(super) const DATA_DIRECTORY_LOCK_FILE: &str = "lock";
+/// Timeout for acquiring the lock of a directory.
+const DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
 /// Timeout for the previous process to exit, when a node starts.
 const PREDECESSOR_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
 /// `lost+found`: some file systems create it in their root. Ignored.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
-/// Names that may exist in a folder without an identity file: those that a node creates, and that of a file system.
-const DATA_FOLDER_ALLOWED_NAMES: [&str; 12] = [
-    DATA_FOLDER_LOCK_FILE,
+/// Names that may exist in a directory without an identity file: those that a node creates, and that of a file system.
+const DATA_DIRECTORY_ALLOWED_NAMES: [&str; 12] = [
+    DATA_DIRECTORY_LOCK_FILE,
     disk::address_file::ADDRESS_FILE,
     disk::last_backup_file::LAST_BACKUP_FILE,
     "reserve",
@@ -43,35 +43,35 @@ const DATA_FOLDER_ALLOWED_NAMES: [&str; 12] = [
     SUCCESSOR_READY_DIR,
     SUCCESSOR_STAGING_DIR,
 ];
-/// Subfolders that a node creates after its identity file.
-pub(super) const DATA_SUBFOLDERS: [&str; 3] = ["log", "state", "snapshots"];
+/// Subdirectories that a node creates after its identity file.
+pub(super) const DATA_SUBDIRECTORIES: [&str; 3] = ["log", "state", "snapshots"];
 
-/// A data folder that this process holds exclusively until the value is dropped.
+/// A data directory that this process holds exclusively until the value is dropped.
 #[derive(Debug)]
-pub(crate) struct DataFolder {
+pub(crate) struct DataDirectory {
     pub path: PathBuf,
     pub marker: Arc<FolderMarker>,
     lock: File,
 }
 
-impl DataFolder {
-    /// Locks the folder, which is created if it is missing, and finishes installing a successor node that is ready in
+impl DataDirectory {
+    /// Locks the directory, which is created if it is missing, and finishes installing a successor node that is ready in
     /// it.
     ///
     /// # Errors
-    /// `Refused` when another process uses the folder, it belongs to something else, or no marker can be created beside it.
+    /// `Refused` when another process uses the directory, it belongs to something else, or no marker can be created beside it.
     pub fn acquire(path: impl Into<PathBuf>) -> Result<Self> {
         let path = path_ending_in_name(path.into())?;
-        refuse_foreign_folder(&path)?;
+        refuse_foreign_directory(&path)?;
         folder_marker::check_folder_marker_writable(&path)?;
-        create_private_folder(&path).map_err(|e| data_folder_error(&path, "make", &e))?;
-        let lock = acquire_folder_lock(&path)?;
+        create_private_directory(&path).map_err(|e| data_directory_error(&path, "make", &e))?;
+        let lock = acquire_directory_lock(&path)?;
         let marker = Arc::new(FolderMarker::open(&path)?);
-        data_folder_replacement::finish_successor_install(&path, &marker)?;
+        data_directory_replacement::finish_successor_install(&path, &marker)?;
         Ok(Self { path, marker, lock })
     }
 
-    /// Unlocks the folder, once nothing in this process writes to it any more. Dropping does the same.
+    /// Unlocks the directory, once nothing in this process writes to it any more. Dropping does the same.
     pub fn unlock(&self) {
         if let Err(e) = self.lock.unlock() {
             tracing::warn!("the lock on {} is held until this process exits: {e}", self.path.display());
@@ -79,56 +79,56 @@ impl DataFolder {
     }
 }
 
-impl Drop for DataFolder {
+impl Drop for DataDirectory {
     fn drop(&mut self) {
         self.unlock();
     }
 }
 
-/// Waits until no other process uses the folder: the previous process may still be exiting.
+/// Waits until no other process uses the directory: the previous process may still be exiting.
 ///
 /// # Errors
-/// `Unavailable` if the folder is still in use after [`PREDECESSOR_EXIT_TIMEOUT`].
-pub(crate) async fn wait_until_folder_unlocked(dir: &Path) -> Result<()> {
-    // Opening the folder reports all other errors.
-    let Ok(lock) = OpenOptions::new().write(true).open(dir.join(DATA_FOLDER_LOCK_FILE)) else { return Ok(()) };
+/// `Unavailable` if the directory is still in use after [`PREDECESSOR_EXIT_TIMEOUT`].
+pub(crate) async fn wait_until_directory_unlocked(dir: &Path) -> Result<()> {
+    // Opening the directory reports all other errors.
+    let Ok(lock) = OpenOptions::new().write(true).open(dir.join(DATA_DIRECTORY_LOCK_FILE)) else { return Ok(()) };
     let free = move || {
         disk::retry_while_locked(PREDECESSOR_EXIT_TIMEOUT, || lock.try_lock().map_err(io::Error::from))
             .and_then(|()| lock.unlock())
     };
     match spawn_blocking(free).await {
-        Ok(Err(e)) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::unavailable(folder_in_use_message(dir))),
+        Ok(Err(e)) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::unavailable(directory_in_use_message(dir))),
         _ => Ok(()),
     }
 }
 
-/// Time since a node first opened this folder, by the wall clock. The lock file has that time, because it is never written.
+/// Time since a node first opened this directory, by the wall clock. The lock file has that time, because it is never written.
 #[expect(clippy::disallowed_methods, reason = "a file's time is by the wall clock")]
-pub(crate) fn data_folder_age(dir: &Path) -> Option<Duration> {
-    dir.join(DATA_FOLDER_LOCK_FILE).metadata().ok()?.modified().ok()?.elapsed().ok()
+pub(crate) fn data_directory_age(dir: &Path) -> Option<Duration> {
+    dir.join(DATA_DIRECTORY_LOCK_FILE).metadata().ok()?.modified().ok()?.elapsed().ok()
 }
 
-fn folder_in_use_message(dir: &Path) -> String {
+fn directory_in_use_message(dir: &Path) -> String {
     format!("another process is using the data directory {}; each node needs its own directory", dir.display())
 }
 
-/// True if the folder is missing, or nothing was ever stored in it.
+/// True if the directory is missing, or nothing was ever stored in it.
 pub(crate) fn is_unused(path: &Path) -> bool {
-    let is_ignored = |name: &String| name == DATA_FOLDER_LOCK_FILE || name == LOST_AND_FOUND;
+    let is_ignored = |name: &String| name == DATA_DIRECTORY_LOCK_FILE || name == LOST_AND_FOUND;
     list_file_names(path).is_ok_and(|names| names.iter().all(is_ignored))
 }
 
-/// Checks that a new node may be made in a folder, and writes nothing. A node that has only waited for a cluster holds no
-/// data, so its folder counts as empty.
+/// Checks that a new node may be made in a directory, and writes nothing. A node that has only waited for a cluster holds no
+/// data, so its directory counts as empty.
 ///
 /// # Errors
 /// `Refused` when it is not empty.
-pub(crate) fn check_folder_empty(path: &Path) -> Result<()> {
-    const EMPTY_FOLDER_IGNORED_NAMES: [&str; 3] = [DATA_FOLDER_LOCK_FILE, LOST_AND_FOUND, SUCCESSOR_STAGING_DIR];
+pub(crate) fn check_directory_empty(path: &Path) -> Result<()> {
+    const EMPTY_DIRECTORY_IGNORED_NAMES: [&str; 3] = [DATA_DIRECTORY_LOCK_FILE, LOST_AND_FOUND, SUCCESSOR_STAGING_DIR];
     let names = list_file_names(path)?;
     let has_only_waited = StoredIdentity::read_from(path)
         .is_ok_and(|found| found.is_some_and(|identity| identity.belongs == ClusterBinding::Nowhere));
-    let is_ignored = |name: &str| EMPTY_FOLDER_IGNORED_NAMES.contains(&name) || has_only_waited && is_own_name(name);
+    let is_ignored = |name: &str| EMPTY_DIRECTORY_IGNORED_NAMES.contains(&name) || has_only_waited && is_own_name(name);
     let Some(found) = names.iter().find(|name| !is_ignored(name)) else {
         return folder_marker::check_folder_marker_writable(path);
     };
@@ -143,15 +143,15 @@ pub(crate) fn check_folder_empty(path: &Path) -> Result<()> {
     )))
 }
 
-/// Deletes an unfinished successor node, if the folder has a node to continue with.
+/// Deletes an unfinished successor node, if the directory has a node to continue with.
 ///
 /// # Errors
-/// `Refused` when it has none: a backup was being restored into an empty folder.
+/// `Refused` when it has none: a backup was being restored into an empty directory.
 pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Result<()> {
     let unfinished = path.join(SUCCESSOR_STAGING_DIR);
     match unfinished.exists() {
         false => Ok(()),
-        true if has_node => data_folder_replacement::discard_staged_successor(path),
+        true if has_node => data_directory_replacement::discard_staged_successor(path),
         true => Err(Error::refused(format!(
             "a restore into {} did not finish: run it again, or delete {}",
             path.display(),
@@ -160,9 +160,9 @@ pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Resul
     }
 }
 
-/// Lists the file names in a folder; none if the folder is missing.
+/// Lists the file names in a directory; none if the directory is missing.
 fn list_file_names(path: &Path) -> Result<Vec<String>> {
-    let failed = |e: io::Error| data_folder_error(path, "list", &e);
+    let failed = |e: io::Error| data_directory_error(path, "list", &e);
     let files = match fs::read_dir(path) {
         Ok(files) => files.collect::<io::Result<Vec<_>>>().map_err(failed)?,
         Err(e) if e.kind() == io::ErrorKind::NotFound => Vec::new(),
@@ -171,9 +171,9 @@ fn list_file_names(path: &Path) -> Result<Vec<String>> {
     Ok(files.iter().map(|file| file.file_name().to_string_lossy().into_owned()).collect())
 }
 
-/// Refuses a folder that holds other people's files, before anything is written or locked there; and one that has lost
+/// Refuses a directory that holds other people's files, before anything is written or locked there; and one that has lost
 /// its identity file, because its log needs the old id.
-fn refuse_foreign_folder(dir: &Path) -> Result<()> {
+fn refuse_foreign_directory(dir: &Path) -> Result<()> {
     let names = list_file_names(dir)?;
     if names.iter().any(|name| name == IDENTITY_FILE || name == SUCCESSOR_READY_DIR) {
         return Ok(());
@@ -184,21 +184,21 @@ fn refuse_foreign_folder(dir: &Path) -> Result<()> {
             dir.display()
         )));
     }
-    // An empty subfolder may be a mount point.
-    let left = DATA_SUBFOLDERS.iter().map(|name| dir.join(name)).find(|path| folder_has_files(path));
+    // An empty subdirectory may be a mount point.
+    let left = DATA_SUBDIRECTORIES.iter().map(|name| dir.join(name)).find(|path| directory_has_files(path));
     left.map_or(Ok(()), |left| Err(missing_identity_error(dir, &left)))
 }
 
 fn is_own_name(name: &str) -> bool {
-    name.starts_with(IDENTITY_FILE) || name.starts_with('.') || DATA_FOLDER_ALLOWED_NAMES.contains(&name)
+    name.starts_with(IDENTITY_FILE) || name.starts_with('.') || DATA_DIRECTORY_ALLOWED_NAMES.contains(&name)
 }
 
-fn folder_has_files(dir: &Path) -> bool {
+fn directory_has_files(dir: &Path) -> bool {
     fs::read_dir(dir).is_ok_and(|files| files.flatten().any(|file| file.file_name() != LOST_AND_FOUND))
 }
 
-/// Error for a folder with data but no identity file. A node with a new id would not know its cluster, and would not be
-/// bound by the votes in this folder.
+/// Error for a directory with data but no identity file. A node with a new id would not know its cluster, and would not be
+/// bound by the votes in this directory.
 fn missing_identity_error(dir: &Path, left: &Path) -> Error {
     Error::refused(format!(
         "the data directory {} has lost its {IDENTITY_FILE} file, which identifies the node; {} is still there. Put \
@@ -209,9 +209,9 @@ fn missing_identity_error(dir: &Path, left: &Path) -> Error {
     ))
 }
 
-/// Creates the folder. Only its owner may read it, because it holds users' messages. A mounted volume may belong to
+/// Creates the directory. Only its owner may read it, because it holds users' messages. A mounted volume may belong to
 /// another user who lets this one write; its mode cannot be changed then, and is the operator's choice.
-fn create_private_folder(dir: &Path) -> io::Result<()> {
+fn create_private_directory(dir: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     match fs::set_permissions(dir, fs::Permissions::from_mode(0o700)) {
         Err(e) if e.kind() == io::ErrorKind::PermissionDenied => {
@@ -223,21 +223,25 @@ fn create_private_folder(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns a path to the folder that ends in a name, because the marker is named after it. `.` and `..` are no names.
+/// Returns a path to the directory that ends in a name, because the marker is named after it. `.` and `..` are no names.
 fn path_ending_in_name(dir: PathBuf) -> Result<PathBuf> {
     match dir.file_name() {
         Some(_) => Ok(dir),
-        None => dir.canonicalize().map_err(|e| data_folder_error(&dir, "find", &e)),
+        None => dir.canonicalize().map_err(|e| data_directory_error(&dir, "find", &e)),
     }
 }
 
-fn acquire_folder_lock(dir: &Path) -> Result<File> {
-    let file =
-        OpenOptions::new().create(true).truncate(false).write(true).mode(0o600).open(dir.join(DATA_FOLDER_LOCK_FILE));
-    let file = file.map_err(|e| data_folder_error(dir, "open the lock in", &e))?;
-    match disk::retry_while_locked(FOLDER_LOCK_TIMEOUT, || file.try_lock().map_err(io::Error::from)) {
+fn acquire_directory_lock(dir: &Path) -> Result<File> {
+    let file = OpenOptions::new()
+        .create(true)
+        .truncate(false)
+        .write(true)
+        .mode(0o600)
+        .open(dir.join(DATA_DIRECTORY_LOCK_FILE));
+    let file = file.map_err(|e| data_directory_error(dir, "open the lock in", &e))?;
+    match disk::retry_while_locked(DIRECTORY_LOCK_TIMEOUT, || file.try_lock().map_err(io::Error::from)) {
         Ok(()) => Ok(file),
-        Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::refused(folder_in_use_message(dir))),
-        Err(e) => Err(data_folder_error(dir, "lock", &e)),
+        Err(e) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::refused(directory_in_use_message(dir))),
+        Err(e) => Err(data_directory_error(dir, "lock", &e)),
     }
 }

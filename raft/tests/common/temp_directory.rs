@@ -1,4 +1,4 @@
-//! Temporary folders for tests. They are in memory, where a sync takes no time and no other program interferes.
+//! Temporary directories for tests. They are in memory, where a sync takes no time and no other program interferes.
 
 #![allow(dead_code, reason = "each program uses its part")]
 
@@ -6,11 +6,11 @@ use std::{env, path::Path};
 
 use tempfile::TempDir;
 
-/// Creates a temporary folder, in memory if there is enough free space for large states. Only a power cut shows the
+/// Creates a temporary directory, in memory if there is enough free space for large states. Only a power cut shows the
 /// difference to a disk.
 pub fn temp_dir() -> TempDir {
     const TMPFS_FREE_BYTES_MIN: u64 = 4 << 30;
     let shm = Path::new("/dev/shm");
     let has_space = rustix::fs::statvfs(shm).is_ok_and(|all| all.f_bavail * all.f_frsize >= TMPFS_FREE_BYTES_MIN);
-    tempfile::tempdir_in(if has_space { shm.to_owned() } else { env::temp_dir() }).expect("a temporary folder")
+    tempfile::tempdir_in(if has_space { shm.to_owned() } else { env::temp_dir() }).expect("a temporary directory")
 }

@@ -1,16 +1,16 @@
-//! The successor node: a new node that replaces whatever its data folder held.
+//! The successor node: a new node that replaces whatever its data directory held.
 //!
 //! ```text
 //! DATA/successor.tmp/    staging: being prepared, and may be deleted
-//! DATA/successor/        ready: the next process that opens the folder installs it
+//! DATA/successor/        ready: the next process that opens the directory installs it
 //! ```
 //!
 //! A restored backup and a recovered node are both made in this way. Invariants:
 //!
-//! - A folder holds the old node or the new one, never a mix: renaming `successor.tmp` is the commit point, and each
+//! - A directory holds the old node or the new one, never a mix: renaming `successor.tmp` is the commit point, and each
 //!   step after it is idempotent.
-//! - The marker beside the folder then fences the old node. So a copy of the old folder, if it is put back, is refused.
-//! - Everything happens inside the folder, which may be a mount point.
+//! - The marker beside the directory then fences the old node. So a copy of the old directory, if it is put back, is refused.
+//! - Everything happens inside the directory, which may be a mount point.
 
 use std::{
     fs, io,
@@ -19,49 +19,49 @@ use std::{
 
 use super::{
     folder_marker::FolderMarker,
-    identity::{self, ClusterBinding, StoredIdentity, data_folder::DataFolder},
+    identity::{self, ClusterBinding, StoredIdentity, data_directory::DataDirectory},
 };
 use crate::{
     disk,
     error::{Error, Result},
 };
 
-/// Folder of a complete successor.
+/// Directory of a complete successor.
 pub(crate) const SUCCESSOR_READY_DIR: &str = "successor";
-/// Staging folder of a successor that is being prepared.
+/// Staging directory of a successor that is being prepared.
 pub(crate) const SUCCESSOR_STAGING_DIR: &str = "successor.tmp";
-/// Folders of a successor, beside its identity file.
-const SUCCESSOR_SUBFOLDERS: [&str; 3] = ["log", "snapshots", "state"];
+/// Directories of a successor, beside its identity file.
+const SUCCESSOR_SUBDIRECTORIES: [&str; 3] = ["log", "snapshots", "state"];
 
 /// A successor that is being prepared. If it is dropped before it is installed, its files are deleted.
 pub(crate) struct SuccessorNode<'a> {
-    folder: &'a DataFolder,
-    /// Folder for its files while it is being prepared.
+    directory: &'a DataDirectory,
+    /// Directory for its files while it is being prepared.
     pub dir: PathBuf,
 }
 
 impl<'a> SuccessorNode<'a> {
-    /// Makes an empty folder for its files. An unfinished successor is deleted.
-    pub fn prepare(folder: &'a DataFolder) -> Result<Self> {
-        let dir = folder.path.join(SUCCESSOR_STAGING_DIR);
+    /// Makes an empty directory for its files. An unfinished successor is deleted.
+    pub fn prepare(directory: &'a DataDirectory) -> Result<Self> {
+        let dir = directory.path.join(SUCCESSOR_STAGING_DIR);
         remove_dir_if_exists(&dir)?;
         fs::create_dir(&dir).map_err(|e| disk::fatal_io_error("create", &dir, &e))?;
-        Ok(Self { folder, dir })
+        Ok(Self { directory, dir })
     }
 
-    /// Installs the successor as the node of the folder. The old files must not be in use any more.
+    /// Installs the successor as the node of the directory. The old files must not be in use any more.
     pub fn install(self) -> Result<()> {
-        let ready = self.folder.path.join(SUCCESSOR_READY_DIR);
+        let ready = self.directory.path.join(SUCCESSOR_READY_DIR);
         disk::sync_parent_dir(&self.dir.join(identity::IDENTITY_FILE))?;
         rename_or_fatal_error(&self.dir, &ready)?;
         disk::sync_parent_dir(&ready)?;
-        finish_successor_install(&self.folder.path, &self.folder.marker)
+        finish_successor_install(&self.directory.path, &self.directory.marker)
     }
 }
 
 impl Drop for SuccessorNode<'_> {
     fn drop(&mut self) {
-        // If this fails, the next process that opens the folder deletes it.
+        // If this fails, the next process that opens the directory deletes it.
         _ = fs::remove_dir_all(&self.dir);
     }
 }
@@ -81,12 +81,12 @@ pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Res
         let ClusterBinding::Settled { cluster, .. } = &successor.belongs else {
             return Err(Error::refused(format!("{} belongs to no cluster: delete it", ready.display())));
         };
-        // The marker is changed first: if it were not, a copy of the old folder could start again.
+        // The marker is changed first: if it were not, a copy of the old directory could start again.
         marker.fence_old_nodes(StoredIdentity::read_from(dir).ok().flatten().map(|old| old.node), cluster)?;
-        // Versions that know nothing of a successor refuse a folder without an identity.
+        // Versions that know nothing of a successor refuse a directory without an identity.
         ignore_not_found(fs::remove_file(&old)).map_err(|e| disk::fatal_io_error("remove", &old, &e))?;
         disk::sync_parent_dir(&old)?;
-        for part in SUCCESSOR_SUBFOLDERS.iter().filter(|part| ready.join(part).exists()) {
+        for part in SUCCESSOR_SUBDIRECTORIES.iter().filter(|part| ready.join(part).exists()) {
             remove_dir_if_exists(&dir.join(part))?;
             rename_or_fatal_error(&ready.join(part), &dir.join(part))?;
         }
@@ -106,7 +106,7 @@ fn remove_dir_if_exists(path: &Path) -> Result<()> {
     ignore_not_found(fs::remove_dir_all(path)).map_err(|e| disk::fatal_io_error("remove", path, &e))
 }
 
-/// Treats the deletion of a missing file or folder as a success.
+/// Treats the deletion of a missing file or directory as a success.
 fn ignore_not_found(deleted: io::Result<()>) -> io::Result<()> {
     match deleted {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(()),

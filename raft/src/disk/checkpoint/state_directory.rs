@@ -1,4 +1,4 @@
-//! The folder of sled's directories: which one is current, how one is built from a snapshot, and how old ones are removed.
+//! The directory of sled's directories: which one is current, how one is built from a snapshot, and how old ones are removed.
 
 use std::{
     ffi::OsStr,
@@ -249,9 +249,9 @@ mod tests {
 
     #[test]
     fn briefly_locked_directory_is_not_rebuilt() {
-        let temp = tempfile::tempdir().expect("a folder");
+        let temp = tempfile::tempdir().expect("a directory");
         let (dir, snapshots) = (temp.path().join("state"), temp.path().join("snapshots"));
-        let snapshots = Snapshots::open(&snapshots).expect("a folder");
+        let snapshots = Snapshots::open(&snapshots).expect("a directory");
         let path = open_or_rebuild_sled(&dir, &snapshots, &Default::default()).expect("an empty one").path;
         let lock = fs::File::open(&path).expect("it is there");
         let take = || flock(&lock, FlockOperation::NonBlockingLockExclusive).map_err(io::Error::from);
