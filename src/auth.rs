@@ -239,8 +239,8 @@ impl TokenVerifier {
             },
         };
         let allows_any_origin = AllowedOrigins::new(&config.origins)? == AllowedOrigins::Any;
-        let (keys, refusal_log) =
-            (Keyring::open(&settings.keys, settings.plain_http)?, LogThrottle::new(Duration::from_secs(3600)));
+        let keys = Keyring::open(&settings.keys, settings.plain_http)?;
+        let refusal_log = LogThrottle::new(Duration::from_secs(3600));
         Ok(Self { keys, rules, allows_guests: settings.guests, allows_any_origin, refusal_log })
     }
 
@@ -275,7 +275,8 @@ impl TokenVerifier {
             None => Err(TokenRefusal::Missing),
         };
         admitted.inspect_err(|why| {
-            let (is_logged, why) = (*why == TokenRefusal::NoKeys, why.to_string());
+            let is_logged = *why == TokenRefusal::NoKeys;
+            let why = why.to_string();
             // The keyring has already logged that there are no keys, and the client retries.
             if !is_logged && self.refusal_log.is_due(&why) {
                 tracing::info!("a client was refused: {why}. Others with the same reason are not logged for an hour");

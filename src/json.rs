@@ -122,7 +122,9 @@ pub fn minify_json(json: &str) -> String {
 /// True if arrays and objects are nested deeper than [`JSON_DEPTH_MAX`].
 pub fn is_nested_too_deep(json: &str) -> bool {
     let opens = json.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
-    let (mut depth, mut deepest, mut rest) = (0_usize, 0, if opens > JSON_DEPTH_MAX { json } else { "" });
+    let mut depth = 0_usize;
+    let mut deepest = 0;
+    let mut rest = if opens > JSON_DEPTH_MAX { json } else { "" };
     while let Some(at) = rest.find(['[', '{', ']', '}', '"']) {
         match rest.as_bytes()[at] {
             b'[' | b'{' => depth += 1,
@@ -149,7 +151,8 @@ fn is_surrogate(unit: u16) -> bool {
 
 /// Replaces the escapes of these UTF-16 code units with U+FFFD, in JSON that is minified.
 fn replace_code_units(short: &str, is_replaced: impl Fn(u16) -> bool) -> String {
-    let (mut readable, mut rest) = (String::with_capacity(short.len()), short);
+    let mut readable = String::with_capacity(short.len());
+    let mut rest = short;
     while let Some(at) = rest.find('\\') {
         readable.push_str(&rest[..at]);
         let is_match = parse_unicode_escape(&rest[at..]).is_some_and(&is_replaced);

@@ -129,7 +129,8 @@ impl Server {
         client: Result<std::net::TcpListener, Error>,
         app: Option<Router>,
     ) -> Result<(), Error> {
-        let (handlers, upgrade) = (self.handlers.clone(), self.upgrade.clone());
+        let handlers = self.handlers.clone();
+        let upgrade = self.upgrade.clone();
         let ran = async {
             log::init_default_subscriber(&self.config.log, std::io::stderr).map_err(Error::Settings)?;
             self.run_node(client?, app).await

@@ -254,9 +254,11 @@ mod tests {
     #[test]
     fn a_broken_certificate_does_not_replace_the_one_in_use() {
         let directory = tempfile::tempdir().unwrap();
-        let (cert, key) = (directory.path().join("cert.pem"), directory.path().join("key.pem"));
+        let cert = directory.path().join("cert.pem");
+        let key = directory.path().join("key.pem");
         let made = || rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let (old, new) = (made(), made());
+        let old = made();
+        let new = made();
         std::fs::write(&cert, old.cert.pem()).unwrap();
         std::fs::write(&key, old.signing_key.serialize_pem()).unwrap();
         let tls = PortTls::open(&cert, &key).unwrap();

@@ -69,7 +69,8 @@ async fn run_members_bench(members: u64) -> ExitCode {
     report.check_at_least("joins a second through apply", rate_per_second(joins, workload.apply_time), 60_000.0);
     report.check_peak_memory("filled");
 
-    let (began, spent) = (Instant::now(), own_cpu_seconds());
+    let began = Instant::now();
+    let spent = own_cpu_seconds();
     let snapshot = node.build_snapshot().await;
     report.check_at_most("snapshot built, s", began.elapsed().as_secs_f64(), 5.0);
     println!("  of CPU: {:.2} s", own_cpu_seconds() - spent);
@@ -113,7 +114,8 @@ async fn run_members_bench(members: u64) -> ExitCode {
     let mut other = BenchStateMachine::open(&dir.path().join("b"));
     let received = dir.path().join("received");
     fs::copy(&snapshot.snapshot.path, &received).expect("a copy");
-    let (began, spent) = (Instant::now(), own_cpu_seconds());
+    let began = Instant::now();
+    let spent = own_cpu_seconds();
     let installed = other.machine().install_snapshot(&snapshot.meta, SnapshotFile { path: received }).await;
     installed.expect("it is whole");
     report.check_at_most("snapshot installed, s", began.elapsed().as_secs_f64(), 10.0);

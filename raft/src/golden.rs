@@ -206,7 +206,8 @@ fn a_forgotten_variant_is_noticed() {
 #[test]
 fn only_changed_files_of_an_unreleased_level_are_written() {
     let directory = tempfile::tempdir().unwrap();
-    let (dir, next) = (directory.path(), RELEASED_LEVEL + 1);
+    let dir = directory.path();
+    let next = RELEASED_LEVEL + 1;
     let released = dir.join(format!("{RELEASED_LEVEL}/command.txt"));
     fs::create_dir(released.parent().unwrap()).unwrap();
     fs::write(&released, "old").unwrap();

@@ -159,7 +159,8 @@ impl StateMachine {
             if !now && kv.changed_bytes() < CHECKPOINT_AFTER_BYTES {
                 return;
             }
-            let (point, level) = (inner.applied_point(), inner.state.level());
+            let point = inner.applied_point();
+            let level = inner.state.level();
             (inner.state.kv_mut().freeze(), point, level)
         };
         self.checkpointed_id = point.applied.map(LogId::from);

@@ -271,7 +271,8 @@ impl State {
         let mut changed_keys = Vec::new();
         let mut applied = Vec::with_capacity(batch.commands.len());
         for command in &batch.commands {
-            let (payers, before) = (self.payers(command), self.kv.cost());
+            let payers = self.payers(command);
+            let before = self.kv.cost();
             let result = self.apply_command(proposer, command);
             let mut changed = self.kv.take_watched_keys();
             self.update_user_index(&changed);

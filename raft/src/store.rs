@@ -358,7 +358,9 @@ impl Store {
                 return Ok(());
             }
             let has_other_certificates = certificates.is_some();
-            let (now, next, me) = (&self.0.local, &self.0.local.with_credentials(secret, certificates), self.node());
+            let now = &self.0.local;
+            let next = &self.0.local.with_credentials(secret, certificates);
+            let me = self.node();
             let others = self.status().peers.into_iter().filter(|(id, _)| *id != me);
             let refused = join_all(others.map(async |(id, peer)| {
                 let refused = dial(next, &peer.addr, Lane::Call, Some(id)).await.err();
@@ -568,8 +570,10 @@ impl Store {
     /// Waits until the node cannot keep its promises any more, and returns the reason. The process has to exit then.
     pub fn wait_for_fatal_error(&self) -> BoxFuture<'_, Error> {
         async move {
-            let (mut raft_error, mut apply) = (self.0.fatal.subscribe(), self.0.replica.failed());
-            let (mut expelled, mut superseded) = (self.0.local.expelled(), self.0.local.superseded());
+            let mut raft_error = self.0.fatal.subscribe();
+let mut apply = self.0.replica.failed();
+            let mut expelled = self.0.local.expelled();
+let mut superseded = self.0.local.superseded();
             tokio::select! {
                 biased;
                 // This reason comes before openraft's own report of the same failure.

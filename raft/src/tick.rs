@@ -11,7 +11,8 @@ static ORIGIN: LazyLock<Instant> = LazyLock::new(Instant::now);
 
 /// Waits for the next multiple of `period`, which is at most one period away.
 pub fn next_tick(period: Duration) -> Sleep {
-    let (origin, now) = (*ORIGIN, Instant::now());
+    let origin = *ORIGIN;
+    let now = Instant::now();
     sleep_until(now + time_to_next_tick(now - origin, period))
 }
 

@@ -33,7 +33,8 @@ const MISSING_PEM_HEADER_ERROR: &str =
 /// # Errors
 /// The cause, as the end of a sentence that begins with the file's name. It contains nothing of the text.
 pub fn parse_hmac_secrets(text: &str) -> Result<Vec<TokenKey>, String> {
-    let (whole, secret) = (text.trim(), user_file::extract_bare_secret(text));
+    let whole = text.trim();
+    let secret = user_file::extract_bare_secret(text);
     let is_line = |text: &str| !text.contains(char::is_control);
     if secret.is_empty() {
         return Err("it is empty".to_owned());

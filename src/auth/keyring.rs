@@ -120,13 +120,15 @@ impl Keyring {
     /// If a file holds no usable key, or a URL is invalid. The text names it, and says what to do. A deleted file is an
     /// error only if there is no other source.
     pub fn open(names: &[String], plain_http: bool) -> Result<Self, String> {
-        let (mut sources, mut endpoints) = (Vec::new(), Vec::new());
+        let mut sources = Vec::new();
+        let mut endpoints = Vec::new();
         // Files come first, because a key that is also in a file counts as the file's.
         let (uris, paths): (Vec<&String>, Vec<&String>) = names.iter().partition(|name| name.contains("://"));
         let watcher = FileWatcher::open(paths.iter().map(PathBuf::from).collect(), KEY_FILE_POLL_INTERVAL);
         let has_source = !uris.is_empty() || (0..paths.len()).any(|index| !watcher.is_deleted(index));
         for (index, content) in watcher.contents().iter().enumerate() {
-            let (name, is_deleted) = (redacted_path(&watcher.files()[index]), watcher.is_deleted(index));
+            let name = redacted_path(&watcher.files()[index]);
+            let is_deleted = watcher.is_deleted(index);
             let (KeySet { keys, warnings: key_warnings }, failure) = match content
                 .clone()
                 .and_then(|content| parse_public_keys(&name, &content))
@@ -153,7 +155,8 @@ impl Keyring {
             let endpoint = JwksEndpoint::new(name, plain_http)
                 .map_err(|why| format!("jwt.keys: {}: {why}", strip_url_query(name)));
             endpoints.push((sources.len(), endpoint?));
-            let (version, failure) = (KeySourceDigest::Unreadable(String::new()), Some(String::new()));
+            let version = KeySourceDigest::Unreadable(String::new());
+            let failure = Some(String::new());
             sources.push(KeySource {
                 name: name.clone(),
                 keys: Vec::new(),
@@ -403,7 +406,8 @@ impl KeySource {
     }
 
     fn file_warning(&self) -> Option<String> {
-        let (name, why) = (&self.name, self.failure.as_ref()?);
+        let name = &self.name;
+        let why = self.failure.as_ref()?;
         Some(match self.keys.is_empty() {
             true => format!(
                 "jwt.keys names {name}, which provides no key: {why}. Correct the name, or remove it from the setting \

@@ -220,7 +220,8 @@ mod tests {
 
     #[test]
     fn operator_is_found_by_exact_token() {
-        let (ada, probe) = (Operator::new("ada", Role::Operate, "one"), Operator::new("probe", Role::Metrics, "two"));
+        let ada = Operator::new("ada", Role::Operate, "one");
+        let probe = Operator::new("probe", Role::Metrics, "two");
         let text = format!("{ada}\n\n# Prometheus\n  {probe}\r\n");
         assert_eq!(parse_operators(&text), Ok(vec![ada.clone(), probe.clone()]));
         let operators = Operators { known: RwLock::new(vec![ada.clone(), probe.clone()]), ..Operators::default() };
@@ -233,7 +234,8 @@ mod tests {
 
     #[test]
     fn invalid_file_revokes_no_token() {
-        let (old, new) = (Operator::new("old", Role::Read, "one"), Operator::new("new", Role::Read, "two"));
+        let old = Operator::new("old", Role::Read, "one");
+        let new = Operator::new("new", Role::Read, "two");
         let operators = Operators { known: RwLock::new(vec![old.clone()]), ..Operators::default() };
         for broken in [String::new(), "nonsense".to_owned(), format!("{new}\nnonsense\n")] {
             assert!(operators.reload(&broken).is_err());

@@ -198,7 +198,8 @@ mod tests {
 
     #[test]
     fn only_a_pattern_that_begins_with_an_at_sign_is_a_user_pattern() {
-        let (rooms, read) = (GlobPatterns::new(["@support", " @sales", "*@b"]), GlobPatterns::new(["@*", "*les"]));
+        let rooms = GlobPatterns::new(["@support", " @sales", "*@b"]);
+        let read = GlobPatterns::new(["@*", "*les"]);
         let rights = Rights { rooms, read, ..Rights::default() };
         let listed = ["@support", "@sales", "@other", "@b"].map(|room| rights.without_user_patterns(room).listed);
         assert_eq!(listed, [Right::None, Right::Read, Right::None, Right::Write]);

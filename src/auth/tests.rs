@@ -91,7 +91,8 @@ fn invalid_key_file_is_never_used_as_a_secret() {
 fn public_text_is_never_used_as_a_secret() {
     let [_, ed25519] = generate_key_pairs();
     let spki = public_key_der(&ed25519);
-    let (base64, pem) = (STANDARD.encode(&spki), pem::encode(&Pem::new("PUBLIC KEY", spki.clone())));
+    let base64 = STANDARD.encode(&spki);
+    let pem = pem::encode(&Pem::new("PUBLIC KEY", spki.clone()));
     let set =
         json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(&spki[12..]) }] }).to_string();
     let hex: String = spki.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -321,7 +322,8 @@ fn key_and_not_token_header_decides_the_algorithm() {
 #[test]
 fn kid_selects_the_key_and_keys_without_id_match_any_kid() {
     let jwk = |kid: &str, secret: &str| json!({ "kty": "oct", "kid": kid, "k": URL_SAFE_NO_PAD.encode(secret) });
-    let (old, new) = (TEST_SECRET, TEST_SECRET.to_uppercase());
+    let old = TEST_SECRET;
+    let new = TEST_SECRET.to_uppercase();
     let set = keys_from_file_text(&json!({ "keys": [jwk("old", old), jwk("new", &new)] }).to_string());
     let claims = json!({});
     let signed = |kid: Option<&str>, secret: &str| {
@@ -350,7 +352,8 @@ fn claims_are_checked_for_time_issuer_audience_and_user() {
         leeway: Duration::from_secs(30),
         ..ClaimRules::default()
     };
-    let (any, strict) = (rules(&[], &[]), rules(&["login", "old"], &["chat"]));
+    let any = rules(&[], &[]);
+    let strict = rules(&["login", "old"], &["chat"]);
     let full = |issuer: Value, audience: Value| json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9, "iss": issuer, "aud": audience });
     let cases = [
         (&any, json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9 }), Ok("ada")),
@@ -500,7 +503,8 @@ fn key_url_with_plain_http_needs_its_setting() {
 async fn reload_applies_a_valid_key_file_and_ignores_an_invalid_one() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("key");
-    let (old, new) = (TEST_SECRET.to_owned(), TEST_SECRET.to_uppercase());
+    let old = TEST_SECRET.to_owned();
+    let new = TEST_SECRET.to_uppercase();
     std::fs::write(&path, &old).unwrap();
     let ring = Keyring::open(&[path.display().to_string()], false).unwrap();
     let taken = async |secret: &str| {

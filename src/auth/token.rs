@@ -118,7 +118,9 @@ pub fn verify_token_with_signer<'k>(
     let (signed, signature) = token.rsplit_once('.').ok_or(TokenRefusal::Malformed)?;
     let (header, claims) = signed.split_once('.').ok_or(TokenRefusal::Malformed)?;
     let decode = |part: &str| BASE64.decode(part).map_err(|_| TokenRefusal::Malformed);
-    let (header, claims, signature) = (decode(header)?, decode(claims)?, decode(signature)?);
+    let header = decode(header)?;
+    let claims = decode(claims)?;
+    let signature = decode(signature)?;
     let header: TokenHeader = serde_json::from_slice(&header).map_err(|_| TokenRefusal::Malformed)?;
     if header.crit.is_some() {
         return Err(TokenRefusal::Malformed);

@@ -96,7 +96,8 @@ impl EventHooks {
     ) -> Result<(StatusCode, Bytes), RequestFailure> {
         let _user_slot =
             timeout(self.timeout(), user_slots.acquire()).await.map_err(|_| RequestFailure::Busy("one user"))?;
-        let (_slot, _in_flight) = (self.endpoint.acquire_slot(address).await?, self.in_flight.begin());
+        let _slot = self.endpoint.acquire_slot(address).await?;
+        let _in_flight = self.in_flight.begin();
         if self.cutoff().is_some_and(|cutoff| cutoff <= Instant::now()) {
             return Err(RequestFailure::Other(
                 "a request was not sent, because an upgrade in place could not wait for it".to_owned(),

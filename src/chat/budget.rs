@@ -178,8 +178,8 @@ impl UserBudget {
             Ok(added) => self.stored.spend(added, self.rates.stored, now),
             Err(_) => self.stored.refund(stored.unsigned_abs(), self.rates.stored),
         }
-        let (read, average) =
-            (read.saturating_sub(FREE_READ_BYTES_PER_COMMAND), self.average_command_read.load(SeqCst));
+        let read = read.saturating_sub(FREE_READ_BYTES_PER_COMMAND);
+        let average = self.average_command_read.load(SeqCst);
         self.average_command_read.store((average * (AVERAGED_COMMANDS - 1) + read) / AVERAGED_COMMANDS, SeqCst);
         if self.read.delay(self.rates.read, now) < COMMAND_DELAY_MAX {
             self.charge_read(read, now);

@@ -78,7 +78,8 @@ impl EventWorker {
         self.event_began = Instant::now();
         let ClientEvent { json, is_binary, ack } = event;
         let (name, payload) = event_name_and_payload(&json);
-        let (chat, ns) = (self.chat.clone(), self.seat.ns.clone());
+        let chat = self.chat.clone();
+        let ns = self.seat.ns.clone();
         if let Some(hooks) = chat.hooks.as_ref().filter(|hooks| hooks.forwards(&name)) {
             return Box::pin(self.forward_to_backend(hooks, &name, ClientEvent { json, is_binary, ack })).await;
         }
@@ -101,7 +102,8 @@ impl EventWorker {
 
     /// Validates an event, and returns its kind if the server accepts it from this client.
     async fn check_event(&self, payload: &EventPayload<'_>, is_binary: bool) -> Result<EventKind, ChatRefusal> {
-        let (name, settings) = (payload.event_name(), &self.chat.settings);
+        let name = payload.event_name();
+        let settings = &self.chat.settings;
         let kind = payload.kind();
         if !self.is_chat_enabled() && kind != Some(EventKind::Token) {
             return Err(ChatRefusal::no_handler(name));
@@ -134,9 +136,12 @@ impl EventWorker {
             self.count_budget_refusal();
             return self.acks.write_ack(slot, &event, ack, Err(BUDGET_EXHAUSTED));
         };
-        let (acks, ns, chat, budget) =
-            (self.acks.clone(), self.seat.ns.clone(), self.chat.clone(), self.budget.clone());
-        let (sid, arrived_at) = (self.seat.holder.sid.clone(), self.event_began);
+        let acks = self.acks.clone();
+        let ns = self.seat.ns.clone();
+        let chat = self.chat.clone();
+        let budget = self.budget.clone();
+        let sid = self.seat.holder.sid.clone();
+        let arrived_at = self.event_began;
         let ticket = Ticket::new(move |outcome| {
             drop(reservation);
             let result = match outcome {

@@ -236,7 +236,8 @@ impl AdminClient {
         struct PreflightResponse {
             plan: Option<FullNodePlan>,
         }
-        let (path, body) = (format!("/v1/nodes/{name}/check"), serde_json::json!({ "in_place": in_place }));
+        let path = format!("/v1/nodes/{name}/check");
+        let body = serde_json::json!({ "in_place": in_place });
         match self.send_change_request::<PreflightResponse>(Method::POST, &path, Some(&body)).await {
             // `Usage` is the 404 of an earlier version, which cannot check its settings.
             Err(CliError::Usage(_)) => Ok(None),
@@ -312,7 +313,8 @@ impl AdminClient {
         body: Bytes,
         timeout: Duration,
     ) -> Result<AdminResponse, CliError> {
-        let (mut tried, mut has_response) = (Vec::new(), false);
+        let mut tried = Vec::new();
+        let mut has_response = false;
         let extra = HttpRequestOptions { body, authorization: self.authorization.clone() };
         let mut nodes = Failover::new(&self.addresses, ADMIN_REQUEST_TIMEOUT);
         while let Some(address) = nodes.next(&mut tried).await {
@@ -341,7 +343,8 @@ impl AdminClient {
         last_id: &mut String,
         mut on_event: impl FnMut(&ServerSentEvent),
     ) -> Result<usize, CliError> {
-        let (mut tried, mut has_response) = (Vec::new(), false);
+        let mut tried = Vec::new();
+        let mut has_response = false;
         for number in (first..).take(self.addresses.len()) {
             let index = number % self.addresses.len();
             let mut nodes = Failover::new(&self.addresses[index..=index], ADMIN_REQUEST_TIMEOUT);
@@ -396,7 +399,8 @@ impl AdminClient {
         timeouts: DownloadTimeouts,
         mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
     ) -> Result<Endpoint, CliError> {
-        let (mut begun, mut tried) = (false, Vec::new());
+        let mut begun = false;
+        let mut tried = Vec::new();
         let mut nodes = Failover::new(&self.addresses, LIVENESS_PROBE_TIMEOUT);
         while let Some(address) = nodes.next(&mut tried).await {
             // A frozen node would otherwise cost the long timeout of the download's head.
@@ -511,7 +515,9 @@ mod tests {
         let bind = async || TcpListener::bind("127.0.0.1:0").await.unwrap();
         let [dying, hanging, healthy] = [bind().await, bind().await, bind().await];
         let addresses = [&dying, &hanging, &healthy].map(|node| node.local_addr().unwrap().to_string()).to_vec();
-        let (admin, mut last_id, mut seen) = (AdminClient::for_addresses(addresses), "1".to_owned(), Vec::new());
+        let admin = AdminClient::for_addresses(addresses);
+        let mut last_id = "1".to_owned();
+        let mut seen = Vec::new();
         let read = admin.stream_events(0, "/v1/events?type=", &mut last_id, |event| seen.push(event.data.clone()));
         let all = async {
             tokio::join!(

@@ -317,7 +317,8 @@ fn dev_worker_instructions(
     directory: &Path,
     has_enter: bool,
 ) -> String {
-    let (sources, directory) = (worker.directory().display(), directory.display());
+    let sources = worker.directory().display();
+    let directory = directory.display();
     let deploys = match worker.deploy_interval().as_ref().map(duration::show) {
         Some(interval) => format!(
             "The app is deployed every {interval}. Use it meanwhile, or run its end-to-end tests.\nEach deploy \
@@ -349,7 +350,8 @@ async fn dev_cluster_instructions(
     has_enter: bool,
 ) -> String {
     let nodes = cluster.nodes();
-    let (program, directory) = (program_name(), directory.display());
+    let program = program_name();
+    let directory = directory.display();
     let dashboard = nodes.first().map_or(0, |node| node.admin_port);
     let admin = match AdminConnectionArgs::default().finds_dev_cluster().await {
         true => String::new(),

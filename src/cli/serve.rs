@@ -65,7 +65,8 @@ impl ServeCommand {
         if let (Some(legacy), Some(file)) = (&legacy, self.settings.file()) {
             legacy.note_settings_file(file);
         }
-        let (mut format, mut log) = (self.settings.log_format(), None);
+        let mut format = self.settings.log_format();
+        let mut log = None;
         let Err(failure) = self.serve(legacy.clone(), &mut format, &mut log).await else { return Ok(()) };
         let Some(legacy) = legacy.filter(InheritedState::can_roll_back) else {
             return Err(log_setup::log_final_error(failure, format));

@@ -153,7 +153,8 @@ mod tests {
 
     #[test]
     fn each_client_address_has_its_own_limit() {
-        let (limit, proxies) = (AddressConnectionLimit::new(2, LimitHits::default()), TrustedProxies::default());
+        let limit = AddressConnectionLimit::new(2, LimitHits::default());
+        let proxies = TrustedProxies::default();
         let first = acquire_test_address_slot(&limit, "203.0.113.9", &proxies).unwrap();
         let _second = acquire_test_address_slot(&limit, "::ffff:203.0.113.9", &proxies).unwrap();
         assert!(acquire_test_address_slot(&limit, "203.0.113.9", &proxies).is_err());

@@ -103,7 +103,8 @@ impl ClientAppWork {
         const CLIENT_ACK_TIMEOUT_MAX: Duration = Duration::from_secs(86_400);
         let now = Instant::now();
         self.expire_acks(now);
-        let (mut acks, deadline) = (self.acks.lock(), now + timeout.min(CLIENT_ACK_TIMEOUT_MAX));
+        let mut acks = self.acks.lock();
+        let deadline = now + timeout.min(CLIENT_ACK_TIMEOUT_MAX);
         let index = acks.partition_point(|(other, _)| *other <= deadline);
         acks.insert(index, (deadline, self.handlers.begin()));
     }
@@ -145,7 +146,8 @@ mod tests {
     #[test]
     fn later_jobs_do_not_make_a_wait_longer() {
         let work = JobTracker::default();
-        let (first, second) = (work.begin(), work.begin());
+        let first = work.begin();
+        let second = work.begin();
         let mut running = Box::pin(work.wait_for_current_jobs());
         let _later = work.begin();
         drop(second);

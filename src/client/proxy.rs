@@ -138,10 +138,14 @@ impl Proxy {
         is_up: IsNodeUpFn,
         close_transport: CloseTransportFn,
     ) -> Self {
-        let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+        let tasks = TaskTracker::new();
+        let stop = CancellationToken::new();
         let tunnels = TunnelPool::new(open_tunnel, tasks.clone(), stop.clone());
-        let (in_flight, watched) = (Mutex::default(), Mutex::default());
-        let (next_key, detach_signal, detached_tx) = (AtomicU64::new(0), CancellationToken::new(), OnceLock::new());
+        let in_flight = Mutex::default();
+        let watched = Mutex::default();
+        let next_key = AtomicU64::new(0);
+        let detach_signal = CancellationToken::new();
+        let detached_tx = OnceLock::new();
         let is_upgrading = OnceLock::new();
         Self(Arc::new(ProxyInner {
             node_id,
@@ -233,7 +237,8 @@ impl Proxy {
         }
         let from = from.ok_or("it was not an upgrade")?;
         let upstream = hyper::upgrade::on(&mut response);
-        let (proxy, stop) = (self.clone(), self.0.stop.clone());
+        let proxy = self.clone();
+        let stop = self.0.stop.clone();
         in_flight.set_kind(if is_plain {
             ProxiedTrafficKind::PlainWebSocket
         } else {
@@ -294,7 +299,8 @@ impl Proxy {
         self.0.in_flight.lock().insert(key, in_flight);
         let mut watched = self.0.watched.lock();
         let watch = watched.entry(to).or_insert_with(|| {
-            let (watch_ended, stop) = (CancellationToken::new(), self.0.stop.clone());
+            let watch_ended = CancellationToken::new();
+            let stop = self.0.stop.clone();
             self.0
                 .tasks
                 .spawn(stop.run_until_cancelled_owned(self.clone().watch_node_liveness(to, watch_ended.clone())));

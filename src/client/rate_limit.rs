@@ -43,7 +43,8 @@ struct ClientRateLimitsInner {
 impl ClientRateLimits {
     /// Allows this many events and bytes per second.
     pub fn new(events: usize, bytes: usize, limit_hits: LimitHits) -> Self {
-        let (events, bytes) = (events as u64, bytes as u64);
+        let events = events as u64;
+        let bytes = bytes as u64;
         let burst = events.saturating_mul(EVENT_BURST_SECONDS).max(EVENT_BURST_MIN);
         Self(Arc::new(ClientRateLimitsInner {
             packets: RateLimit { per_second: events.saturating_mul(THROTTLED_READ_RATE_FACTOR), burst: burst / 2 },
@@ -107,8 +108,8 @@ mod tests {
 
     #[test]
     fn reads_are_throttled_before_events_are_refused() {
-        let (limiter, now) =
-            (ClientRateLimiter::new(ClientRateLimits::new(10, 1000, LimitHits::default())), Instant::now());
+        let limiter = ClientRateLimiter::new(ClientRateLimits::new(10, 1000, LimitHits::default()));
+        let now = Instant::now();
         let delay = |limiter: &ClientRateLimiter, packets, bytes| {
             limiter.record_read(packets, bytes, now).map(|delay| delay.as_millis())
         };

@@ -109,7 +109,8 @@ impl FullConfig {
         let explicit = self.limit_settings(defaults);
         let unset = unset_values(cluster);
         let difference = |(name, key)| {
-            let (here, there) = (explicit.get(key), cluster.get(key));
+            let here = explicit.get(key);
+            let there = cluster.get(key);
             (here.unwrap_or(unset.get(key)) != there && cluster.pending_value(key).is_none()).then(|| {
                 let here = here.map_or("not set".to_owned(), |here| show_value(key, here));
                 format!("{name} is {here} here and {} there", show_value(key, there))

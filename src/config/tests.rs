@@ -84,7 +84,8 @@ fn every_key_is_set_from_every_source_in_order_of_precedence() {
             "node.take-votes" => base_settings().file("group.toml", "join = ['a:1']\nhistory.grace = '1d'").unwrap(),
             _ => base_settings(),
         };
-        let (text, default) = (non_default_value(key), (key.show)(&FullConfig::default()));
+        let text = non_default_value(key);
+        let default = (key.show)(&FullConfig::default());
         assert_ne!(text, default, "{}", key.name);
         let file = || base_settings().file("moim.toml", &toml_for_setting(key, text)).expect(key.name);
         let variable = |text: &str| [(key.variable(), text.to_string())];

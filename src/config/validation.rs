@@ -45,7 +45,9 @@ impl Config {
 
     /// Warnings about limits that cannot be reached, because another one applies first.
     fn contradicting_limits(&self, history_bytes: usize) -> Vec<String> {
-        let (bytes, time, mut found) = (value::bytes::show, value::duration::show, Vec::new());
+        let bytes = value::bytes::show;
+        let time = value::duration::show;
+        let mut found = Vec::new();
         let capacity = history_bytes / ORDINARY_MESSAGE_BYTES;
         if capacity < self.history.size {
             found.push(format!(

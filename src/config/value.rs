@@ -23,7 +23,8 @@ pub mod duration {
 
     /// The sum of all parts in milliseconds. `None` if a part is wrong, or there is none.
     fn parse_duration_millis(text: &str) -> Option<u64> {
-        let (mut rest, mut sum) = (text.trim(), None);
+        let mut rest = text.trim();
+        let mut sum = None;
         while !rest.is_empty() {
             let (number, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
             let tail = tail.trim_start();

@@ -158,7 +158,8 @@ impl Gate {
             });
         }
         self.held_since.retain(|key, _| objections.iter().any(|objection| objection.key == *key));
-        let (mut stopping, mut waiting) = (Vec::new(), Vec::new());
+        let mut stopping = Vec::new();
+        let mut waiting = Vec::new();
         for objection in &objections {
             let is_doubt = objection.kind == ObjectionKind::Doubt;
             let times = if is_doubt { &mut self.doubted_at } else { &mut self.held_since };

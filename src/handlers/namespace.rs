@@ -100,9 +100,11 @@ impl Namespace {
     /// # Errors
     /// `too_many_rooms` if the user is in as many as `limits.rooms-per-user` allows.
     pub async fn join(&self, user: &str, room: &str) -> Result<u64, CallError> {
-        let (user, room) = (parse_user(user)?, parse_room(room)?);
+        let user = parse_user(user)?;
+        let room = parse_room(room)?;
         let (chat, ns) = self.wait_for_serving_node().await?;
-        let (user, room) = (chat.canonical_user_in(&ns, user), chat.canonical_room(&ns, room));
+        let user = chat.canonical_user_in(&ns, user);
+        let room = chat.canonical_room(&ns, room);
         match chat.commit_external_change(Command::Grant { ns, user, room }).await?.reply {
             Reply::Joined { count } => Ok(count),
             other => Err(CallError::transient(format!("the log gave an unexpected reply: {other:?}"))),
@@ -114,9 +116,11 @@ impl Namespace {
     /// # Errors
     /// If a name is invalid, or there is no majority.
     pub async fn leave(&self, user: &str, room: &str) -> Result<(), CallError> {
-        let (user, room) = (parse_user(user)?, parse_room(room)?);
+        let user = parse_user(user)?;
+        let room = parse_room(room)?;
         let (chat, ns) = self.wait_for_serving_node().await?;
-        let (user, room) = (chat.canonical_user_in(&ns, user), chat.canonical_room(&ns, room));
+        let user = chat.canonical_user_in(&ns, user);
+        let room = chat.canonical_room(&ns, room);
         match chat.commit_external_change(Command::Revoke { ns, user, room }).await {
             Ok(_) | Err(ExternalChangeError::Refused(Refusal::NotMember)) => Ok(()),
             Err(why) => Err(why.into()),
@@ -164,7 +168,8 @@ impl Namespace {
         let json = serde_json::to_string(message).map_err(|why| CallError::refused("bad_request", why))?;
         let room = parse_room(room)?;
         let (chat, ns) = self.wait_for_serving_node().await?;
-        let (user, room) = (chat.canonical_user_in(&ns, user), chat.canonical_room(&ns, room));
+        let user = chat.canonical_user_in(&ns, user);
+        let room = chat.canonical_room(&ns, room);
         let command = post_command_from_json(ns, room, user, &json, chat.settings.text_bytes_max)?;
         let has_mid = matches!(command, Command::Post { mid: Some(_), .. });
         match chat.post_message(command, "(the application)").await {
@@ -188,7 +193,8 @@ impl Namespace {
         event: &str,
         data: &(impl Serialize + ?Sized),
     ) -> Result<usize, CallError> {
-        let (user, args) = (parse_user(user)?, encode_event_arguments(event, data)?);
+        let user = parse_user(user)?;
+        let args = encode_event_arguments(event, data)?;
         let (chat, ns) = self.wait_for_serving_node().await?;
         Ok(EmitRequest::to_user(ns, user, event.to_owned(), args).send(&chat).await?.sockets)
     }
@@ -203,7 +209,8 @@ impl Namespace {
         event: &str,
         data: &(impl Serialize + ?Sized),
     ) -> Result<usize, CallError> {
-        let (room, args) = (parse_room(room)?, encode_event_arguments(event, data)?);
+        let room = parse_room(room)?;
+        let args = encode_event_arguments(event, data)?;
         let (chat, ns) = self.wait_for_serving_node().await?;
         Ok(EmitRequest::to_room(ns, room, event.to_owned(), args).send(&chat).await?.sockets)
     }
@@ -229,7 +236,8 @@ impl Namespace {
 
     /// Reads users in batches, until `next` returns fewer than [`STATE_READ_BATCH_ROWS`].
     fn collect_members(&self, next: impl Fn(&State, &command::Namespace, Option<&User>) -> Vec<User>) -> Vec<Member> {
-        let (mut all, mut last) = (Vec::new(), None);
+        let mut all = Vec::new();
+        let mut last = None;
         loop {
             let found = self.read_state(|state, ns| {
                 let users = next(state, ns, last.as_ref());
@@ -270,7 +278,8 @@ impl Namespace {
     }
 
     fn read_state<T>(&self, read: impl FnOnce(&State, &command::Namespace) -> T) -> Option<T> {
-        let (chat, ns) = (self.cluster.chat_if_started()?, command::Namespace::new(&self.name)?);
+        let chat = self.cluster.chat_if_started()?;
+        let ns = command::Namespace::new(&self.name)?;
         Some(chat.store.read(|state| read(state, &ns)))
     }
 

@@ -70,7 +70,8 @@ impl AddressQuota {
     pub fn try_acquire(&self, address: IpAddr) -> Option<QuotaPermit> {
         let address = ip_to_quota_network(address);
         let mut state = self.0.state.lock();
-        let (held, free) = (state.permits_held_by(address), state.size.saturating_sub(state.in_use));
+        let held = state.permits_held_by(address);
+        let free = state.size.saturating_sub(state.in_use);
         (held < free).then(|| self.0.grant(&mut state, address))
     }
 
@@ -216,7 +217,8 @@ mod tests {
     #[tokio::test]
     async fn waiter_whose_address_holds_fewer_permits_is_served_first() {
         let pool = AddressQuota::new(2);
-        let (greedy, other) = (parse_ip("203.0.113.9"), parse_ip("203.0.113.8"));
+        let greedy = parse_ip("203.0.113.9");
+        let other = parse_ip("203.0.113.8");
         let mut held = vec![pool.acquire(greedy).await, pool.acquire(greedy).await];
         let mut third = Box::pin(pool.acquire(greedy));
         let mut gone = Box::pin(pool.acquire(other));

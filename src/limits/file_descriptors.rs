@@ -29,7 +29,8 @@ pub fn raise_file_limit_quietly() {
 /// Raises the limit as far as the system allows, and warns if it is still too low for `clients`.
 pub fn raise_file_limit(clients: usize) {
     raise_file_limit_quietly();
-    let (limit, wanted) = (open_file_limit(), clients as u64 + RESERVED_FD_COUNT);
+    let limit = open_file_limit();
+    let wanted = clients as u64 + RESERVED_FD_COUNT;
     if limit < wanted {
         tracing::warn!(
             "this process may have only {limit} files open, and each client needs at least one: allow {wanted} for {clients} \

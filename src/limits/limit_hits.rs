@@ -112,7 +112,8 @@ mod tests {
 
     #[test]
     fn limit_hit_is_logged_at_once_and_then_once_a_minute() {
-        let (hits, start) = (LimitHits::default(), Instant::now());
+        let hits = LimitHits::default();
+        let start = Instant::now();
         let after = |seconds| hits.record_at(ClientLimit::Events, start + Duration::from_secs(seconds));
         assert_eq!([after(0), after(1), after(59), after(60), after(61)], [Some(1), None, None, Some(3), None]);
         assert_eq!(hits.record_at(ClientLimit::Bytes, start), Some(1), "each limit has its own line");

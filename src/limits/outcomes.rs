@@ -337,7 +337,8 @@ mod tests {
 
     #[test]
     fn outcome_is_recent_for_one_window() {
-        let (counters, start) = (OutcomeCounters::default(), Instant::now());
+        let counters = OutcomeCounters::default();
+        let start = Instant::now();
         counters.count_refused_client(ClientCause::Issuer);
         assert_eq!(counters.recent(start + SAMPLE_INTERVAL).clients.refused_for("issuer"), 1);
         counters.count_admitted_client(true);

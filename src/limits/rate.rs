@@ -51,7 +51,8 @@ impl RateMeter {
         now: Instant,
     ) -> Option<Duration> {
         let now = nanos_since_epoch(now);
-        let (cost, burst) = (rate.cost_nanos(amount), rate.cost_nanos(rate.burst));
+        let cost = rate.cost_nanos(amount);
+        let burst = rate.cost_nanos(rate.burst);
         let mut wait = Duration::ZERO;
         let spent = self.0.fetch_update(Relaxed, Relaxed, |level| {
             let next = level.max(now).saturating_add(cost);
@@ -94,7 +95,9 @@ mod tests {
 
     #[test]
     fn burst_needs_no_wait_and_then_the_rate_applies() {
-        let (meter, start, rate) = (RateMeter::default(), Instant::now(), RateLimit { per_second: 100, burst: 50 });
+        let meter = RateMeter::default();
+        let start = Instant::now();
+        let rate = RateLimit { per_second: 100, burst: 50 };
         let spend = |amount, after: u64| {
             let wait =
                 meter.spend_and_get_delay(amount, rate, Duration::from_secs(1), start + Duration::from_millis(after));

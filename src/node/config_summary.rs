@@ -108,7 +108,8 @@ pub fn config_warnings(config: &FullConfig, defaults: &ExplicitDefaults) -> Vec<
 }
 
 fn describe_history(config: &FullConfig, defaults: &ExplicitDefaults) -> String {
-    let (size, ttl) = (config.history.size, value::duration::show(&config.history.ttl));
+    let size = config.history.size;
+    let ttl = value::duration::show(&config.history.ttl);
     let bytes = value::bytes::show(&config.history_bytes(defaults));
     format!(
         "Messages: deleted after {ttl}, or sooner if their room has more than {size} messages or {bytes} (history). A room \

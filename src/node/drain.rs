@@ -309,7 +309,8 @@ impl Drainer {
     async fn close_transports(&self) {
         let _only_drain = self.closing.lock().await;
         let clients = &self.sessions.clients;
-        let (mut closing, mut begun) = (JoinSet::new(), HashSet::new());
+        let mut closing = JoinSet::new();
+        let mut begun = HashSet::new();
         // Each transport is closed once, so that its client is notified only once, however long closing takes.
         let mut begin = |transport: Transport| {
             if begun.insert(transport.id()) {

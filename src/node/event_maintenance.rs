@@ -31,7 +31,8 @@ impl Node {
     pub(crate) async fn maintain_events(&self) {
         _ = self.store.started().wait_for(|started| *started).await;
         let events = self.store.events();
-        let (mut backfill, mut compaction) = (events.due_backfill(), self.store.compaction_status());
+        let mut backfill = events.due_backfill();
+        let mut compaction = self.store.compaction_status();
         // A node that was down during the backfill may return with older events, so it is repeated then.
         let mut asked = Vec::new();
         loop {

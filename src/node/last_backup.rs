@@ -55,7 +55,9 @@ mod tests {
 
     #[test]
     fn the_latest_time_that_is_not_in_the_future_wins() {
-        let (data, now, future) = (tempfile::tempdir().unwrap(), 500, 9_000_000);
+        let data = tempfile::tempdir().unwrap();
+        let now = 500;
+        let future = 9_000_000;
         let last = LastBackup::load(data.path());
         for (at, expected) in [(future, future), (300, 300), (100, 300), (200, 300), (future, 300), (501, 501)] {
             last.merge([at], now);

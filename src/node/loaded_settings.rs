@@ -82,7 +82,8 @@ impl LoadedSettings {
 
 /// The namespaces of the chat, of the application's handlers and of workers.
 fn served_namespaces(config: &FullConfig, handlers: &Handlers) -> Result<ServedNamespaces, String> {
-    let (of_chat, of_workers) = (config.chat_namespaces(), config.worker_namespaces());
+    let of_chat = config.chat_namespaces();
+    let of_workers = config.worker_namespaces();
     let others = || handlers.app_handlers().served_namespaces(&of_chat);
     ServedNamespaces::new(others()).map_err(|why| format!("namespaces: {why}"))?;
     if let Some(ns) = others().find(|ns| of_workers.iter().any(|own| own == ns)) {

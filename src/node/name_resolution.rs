@@ -19,7 +19,8 @@ impl Node {
     /// Looks up the names of the other nodes and of the node's URLs before a connection needs them. `saved` is the content of
     /// the node's address file. Never returns.
     pub(crate) async fn maintain_name_resolution(&self, mut saved: KnownAddresses) {
-        let (mut ticker, mut failing) = (Ticker::new(NAME_CHECK_INTERVAL), BTreeSet::new());
+        let mut ticker = Ticker::new(NAME_CHECK_INTERVAL);
+        let mut failing = BTreeSet::new();
         loop {
             let _in_use = self.peer_hosts();
             resolver::refresh();

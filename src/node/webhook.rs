@@ -133,7 +133,8 @@ impl Node {
             }
             None => is_late.then(|| "it is not set here, and the nodes that have it do not keep up".to_owned()),
         };
-        let (events, seconds) = (outbox.events, age.as_secs());
+        let events = outbox.events;
+        let seconds = age.as_secs();
         let loss = if outbox.gap().is_some() {
             "; older ones were dropped (webhook.backlog), skipped or not restored"
         } else {

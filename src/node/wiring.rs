@@ -70,7 +70,8 @@ impl Node {
         let owners = Owners::new(vec![workers.clone(), chat.0.clone()]);
         let capacity = ConnectionCapacity::new(config.limits.connections, sessions.metrics.limit_hits.clone());
         let health = NodeHealth::new(store.clone(), capacity.clone(), config.node.isolation);
-        let (reading, probing) = (store.clone(), store.clone());
+        let reading = store.clone();
+        let probing = store.clone();
         let proxy = new_proxy(sessions.clone(), owners.clone(), config.drain.handler_timeout())
             .with_upgrade_check(move |node| reading.is_upgrading(node))
             .with_store_check(move |node| probing.responds(node));
@@ -140,7 +141,8 @@ impl Node {
     }
 
     pub(crate) fn admission_gate(&self) -> AdmissionGate {
-        let (admit, ready) = (self.health.clone(), self.health.clone());
+        let admit = self.health.clone();
+        let ready = self.health.clone();
         let outcomes = self.sessions.metrics.outcomes.clone();
         AdmissionGate {
             admit: Arc::new(move || {
@@ -160,7 +162,8 @@ fn new_sessions(config: &FullConfig, store: &Store, handlers: &Handlers, namespa
     store.set_observer(Box::new(move |observation| observing.record_store_observation(observation)));
     let queue_limit =
         SendQueueLimit { queue_bytes_max: config.limits.queue_bytes, slow: metrics.slow_consumers_counter() };
-    let (app, keep) = (handlers.app_handlers().clone(), config.broadcast_retention());
+    let app = handlers.app_handlers().clone();
+    let keep = config.broadcast_retention();
     let keeps_events = Box::new(move |ns: &str| app.for_namespace(ns)?.keeps_events.then_some(keep));
     let hub = Hub::new(store.clone(), queue_limit, namespaces, keeps_events);
     Sessions::new(config, store.clone(), hub, metrics)
@@ -219,7 +222,9 @@ fn new_chat(
 
 /// Builds the proxy, which reaches other nodes through the store's tunnels.
 fn new_proxy(sessions: Arc<Sessions>, owners: Owners, for_work: Duration) -> Proxy {
-    let (node_id, dialing, reading) = (sessions.store.node(), sessions.store.clone(), sessions.store.clone());
+    let node_id = sessions.store.node();
+    let dialing = sessions.store.clone();
+    let reading = sessions.store.clone();
     let open_tunnel = move |node| {
         let store = dialing.clone();
         async move { store.open_tunnel(node).await.map_err(std::io::Error::other) }.boxed()

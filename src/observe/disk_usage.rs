@@ -26,7 +26,8 @@ pub struct DiskUsageReader(Mutex<(DiskUsage, Option<JoinHandle<DiskUsage>>)>);
 
 impl DiskUsageReader {
     pub async fn read(&self, store: &Store, directory: &Path) -> DiskUsage {
-        let (store, directory) = (store.clone(), directory.to_owned());
+        let store = store.clone();
+        let directory = directory.to_owned();
         self.query(move || DiskUsage { gauges: store.gauges(), used_percent: disk_used_percent(&directory) }).await
     }
 

@@ -57,7 +57,11 @@ impl NodeHealth {
     pub fn new(store: Store, capacity: ConnectionCapacity, isolation: Duration) -> Self {
         let no = || AtomicBool::new(false);
         let draining = Mutex::default();
-        let (closed, stopping, serving, catching_up, was_ready) = (no(), no(), no(), no(), no());
+        let closed = no();
+        let stopping = no();
+        let serving = no();
+        let catching_up = no();
+        let was_ready = no();
         Self(Arc::new(NodeHealthInner {
             store,
             capacity,

@@ -58,7 +58,8 @@ mod tests {
     #[test]
     fn rate_and_percentiles_cover_the_last_seconds_at_any_load() {
         for per_second in [100, 5000] {
-            let (start, mut recent) = (Instant::now(), RecentMessages::default());
+            let start = Instant::now();
+            let mut recent = RecentMessages::default();
             for nth in 1..=per_second * 20 {
                 let latency = Duration::from_millis(if nth % 20 == 0 { 80 } else { 2 });
                 recent.record(start + Duration::from_secs(1) * nth / per_second, latency);

@@ -80,7 +80,8 @@ mod tests {
     fn client_that_resumes_and_opens_a_session_is_listed_once() {
         let report = SessionAttachHistory::default();
         let record = |position, user, resumed| {
-            let (ns, user) = (Namespace::new("/").expect("a name"), User::new(user).expect("a name"));
+            let ns = Namespace::new("/").expect("a name");
+            let user = User::new(user).expect("a name");
             let sid = Sid::from_random([position as u8; 16]);
             let position = Position(position);
             report.0.lock().push_back(SessionAttachRecord {

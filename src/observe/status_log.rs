@@ -90,9 +90,11 @@ mod tests {
             leader: leader.map(|(name, term)| (name.to_owned(), term)),
             others: others(live),
         };
-        let (calm, gone) = (snapshot(&None, Some(("b", 4)), true), snapshot(&isolated, None, true));
+        let calm = snapshot(&None, Some(("b", 4)), true);
+        let gone = snapshot(&isolated, None, true);
         let later = snapshot(&Some(("isolated", "no leader was heard for 3250 ms".to_owned())), None, true);
-        let (alone, back) = (snapshot(&None, Some(("a", 5)), false), snapshot(&None, Some(("a", 5)), true));
+        let alone = snapshot(&None, Some(("a", 5)), false);
+        let back = snapshot(&None, Some(("a", 5)), true);
         assert_eq!(describe_status_changes(&calm, &gone), ["not ready (isolated): no leader was heard for 3000 ms"]);
         assert!(describe_status_changes(&gone, &later).is_empty());
         assert_eq!(describe_status_changes(&later, &alone), ["ready for clients", "a leads, in term 5", "b is gone"]);

@@ -118,7 +118,8 @@ pub enum PacketEdit {
 /// a message are never taken for a frame.
 pub fn edit_framed_packets(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
     let mut edited: Option<Vec<u8>> = None;
-    let (mut at, mut copied) = (0, 0);
+    let mut at = 0;
+    let mut copied = 0;
     while let Some((header, length)) = header_and_frame_lengths(&written[at..]) {
         let end = at + length;
         let change = match written[at] {

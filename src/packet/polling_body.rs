@@ -31,7 +31,8 @@ pub fn edit_body_packets(body: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<
 /// Replaces each packet of `body` for which there is a `replacement`. `None` if there is none.
 pub(crate) fn replace_body_packets(body: &[u8], replacement: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
     let mut replaced: Option<Vec<u8>> = None;
-    let (mut at, mut copied) = (0, 0);
+    let mut at = 0;
+    let mut copied = 0;
     for packet in body.split(is_packet_separator) {
         let end = at + packet.len();
         if let Some(to) = replacement(packet) {

@@ -279,7 +279,9 @@ mod tests {
         assert_eq!(encode_as_hex(&PeerRequest::Serves { ns: "/a".into() }), "0107022f61");
         assert_eq!(encode_as_hex(&PeerRequest::ServerSide { event: "a".into(), data: "1".into() }), "010801610131");
         assert_eq!(encode_as_hex(&PeerRequest::Describe { ns: "/".into(), sids: vec!["s".into()] }), "010a012f010173");
-        let (sid, user, data) = ("s".into(), "u".into(), "{}".into());
+        let sid = "s".into();
+        let user = "u".into();
+        let data = "{}".into();
         let socket = SocketDescription { sid, user, address: [127, 0, 0, 1].into(), rooms: vec!["r".into()], data };
         assert_eq!(encode_as_hex(&PeerResponse::Described(vec![socket])), "01080101730175007f000001010172027b7d");
         assert_eq!(encode_as_hex(&PeerResponse::Serves(true)), "010601");

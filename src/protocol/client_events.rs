@@ -240,7 +240,8 @@ mod tests {
 
     #[test]
     fn each_event_is_in_the_manual_and_in_the_types() {
-        let (manual, types) = (include_str!("../docs/reference/events.md"), include_str!("../chat/moim.d.ts"));
+        let manual = include_str!("../docs/reference/events.md");
+        let types = include_str!("../chat/moim.d.ts");
         for name in EventKind::ALL.iter().map(|kind| kind.spec().name).filter(|name| !name.is_empty()) {
             assert!(manual.contains(&format!("`{name}`")), "{name} is not in src/docs/reference/events.md");
             let forms = [format!("\n  {name}:"), format!("\n  {name}("), format!("\n  \"{name}\"")];

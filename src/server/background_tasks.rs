@@ -130,8 +130,9 @@ impl Node {
     /// Runs the periodic checks. Never ends.
     pub(super) async fn run_maintenance(&self) {
         let mut ticker = Ticker::new(MAINTENANCE_INTERVAL);
-        let (mut has_released, mut limits_check, mut status_log) =
-            (false, ClusterLimitsChecker::default(), ClusterStatusLogger::default());
+        let mut has_released = false;
+        let mut limits_check = ClusterLimitsChecker::default();
+        let mut status_log = ClusterStatusLogger::default();
         let mut retention_log = RetentionLogger::default();
         let mut level = 0;
         let mut unchecked_seats = Vec::new();

@@ -20,8 +20,10 @@ impl Signals {
     /// # Errors
     /// If the operating system does not allow it.
     pub fn catch() -> io::Result<Self> {
-        let (mut term, mut interrupt) = (signal(SignalKind::terminate())?, signal(SignalKind::interrupt())?);
-        let (hangup, mut interrupts) = (signal(SignalKind::hangup())?, signal(SignalKind::interrupt())?);
+        let mut term = signal(SignalKind::terminate())?;
+        let mut interrupt = signal(SignalKind::interrupt())?;
+        let hangup = signal(SignalKind::hangup())?;
+        let mut interrupts = signal(SignalKind::interrupt())?;
         let stop = async move {
             // SIGHUP does not end the process as long as this listener exists.
             let _hangup = hangup;

@@ -121,7 +121,9 @@ impl TestCluster {
 impl TestNode {
     fn run(mut server: Server, directory: TempDir, peers: &[String]) -> Self {
         (server.config.join, server.config.expect) = (peers.to_vec(), Some(peers.len()));
-        let (addresses, cluster, stop) = (server.addresses(), server.cluster(), CancellationToken::new());
+        let addresses = server.addresses();
+        let cluster = server.cluster();
+        let stop = CancellationToken::new();
         let server = server.with_graceful_shutdown(stop.clone().cancelled_owned());
         let task = tokio::spawn(async move {
             let _directory = directory;

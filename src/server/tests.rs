@@ -18,7 +18,8 @@ use crate::{
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_that_never_takes_its_seat_is_cut() {
-    let (directory, any) = (tempfile::tempdir().expect("a directory"), ([127, 0, 0, 1], 0).into());
+    let directory = tempfile::tempdir().expect("a directory");
+    let any = ([127, 0, 0, 1], 0).into();
     let data = directory.path().join("data");
     let config = Config { name: "node1".to_owned(), data, peer: any, expect: Some(1), ..Config::default() };
     let port = ports::bind_configured_port("peer", config.peer).and_then(ports::into_tokio_listener).expect("a port");
@@ -30,7 +31,8 @@ async fn client_that_never_takes_its_seat_is_cut() {
         Default::default(),
     );
     let (store, feeds) = Store::open(config_of_store, port).await.expect("an empty directory");
-    let (config, handlers) = (config.into(), Handlers::default());
+    let config = config.into();
+    let handlers = Handlers::default();
     let node = Node::new(wiring::NodeParts {
         services: LoadedSettings::new(&config, &handlers).expect("it needs no file").services,
         config,
@@ -44,7 +46,8 @@ async fn client_that_never_takes_its_seat_is_cut() {
 
     let scenario = async {
         node.store.started().wait_for(|started| *started).await.expect("it starts");
-        let (sid, ns) = (Sid::from_random([7; 16]), Namespace::new("/").expect("a name"));
+        let sid = Sid::from_random([7; 16]);
+        let ns = Namespace::new("/").expect("a name");
         let user = User::new("late").expect("a name");
         let open = Command::Open { sid: sid.clone(), ns, user, guest: false, pid: [7; 32] };
         let Reply::Seated { generation, .. } = node.store.propose_and_wait(open).await.expect("a quorum").reply else {

@@ -103,7 +103,8 @@ mod tests {
 
     #[test]
     fn returning_clients_have_priority() {
-        let (limiter, now) = (ConnectLimiter::default(), Instant::now());
+        let limiter = ConnectLimiter::default();
+        let now = Instant::now();
         let next = |returns| limiter.next_delay(returns, 100, now).map(|wait| wait.as_millis());
         assert!((0..100).all(|_| next(false) == Some(0)), "a second's worth at once");
         assert_eq!([next(false), next(true), next(false)], [Some(10), Some(0), Some(30)]);

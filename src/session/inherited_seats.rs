@@ -132,7 +132,8 @@ impl SeatRecord {
 
     /// Splits the seats of a client into the two lists of the upgrade record.
     pub fn split(records: Vec<Self>) -> (Vec<InheritedSeat>, Vec<InheritedSocket>) {
-        let (mut seats, mut worker_sockets) = (Vec::new(), Vec::new());
+        let mut seats = Vec::new();
+        let mut worker_sockets = Vec::new();
         for record in records {
             match record {
                 Self::Chat(seat) => seats.push(*seat),

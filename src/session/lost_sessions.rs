@@ -82,7 +82,8 @@ impl PendingSessionLosses {
 impl Sessions {
     /// Ends a session. If the proposal fails, the session is reported as lost, and expires like any other.
     pub fn end_session(&self, epoch: SessionEpoch) {
-        let (losses, close) = (self.losses.clone(), Command::Close(epoch.clone()));
+        let losses = self.losses.clone();
+        let close = Command::Close(epoch.clone());
         let ticket = Ticket::new(move |outcome| {
             if outcome.is_err() {
                 losses.report(epoch);

@@ -61,7 +61,8 @@ pub fn register_namespace(sessions: &Sessions, owner: &impl Admission, io: &Sock
     if !ns.starts_with('/') {
         return Err(format!("its name has to begin with a slash, like /{ns}"));
     }
-    let (admitting, attaching) = (owner.clone(), owner.clone());
+    let admitting = owner.clone();
+    let attaching = owner.clone();
     let transports = sessions.transports.clone();
     let middleware = move |socket: SocketRef, auth: TryData<Box<RawValue>>| {
         let owner = admitting.clone();
@@ -91,9 +92,11 @@ pub fn register_namespace(sessions: &Sessions, owner: &impl Admission, io: &Sock
 /// have it. So the client is refused only if no live node serves the namespace. Otherwise its transport is cut, and it
 /// retries, perhaps on a node that does.
 pub fn register_unserved_fallback(sessions: &Arc<Sessions>, io: &SocketIo) {
-    let (shared_sessions, shared_io) = (sessions.clone(), io.clone());
+    let shared_sessions = sessions.clone();
+    let shared_io = io.clone();
     let middleware = move |socket: SocketRef, TryData(auth): TryData<SessionAuth>| {
-        let (sessions, io) = (shared_sessions.clone(), shared_io.clone());
+        let sessions = shared_sessions.clone();
+        let io = shared_io.clone();
         async move {
             let ns = &socket.ns().to_owned();
             let Some(transport) = service::transport_of_socket(&socket) else { return Err(ConnectRefusal::Cut) };

@@ -38,7 +38,8 @@ mod tests {
     #[tokio::test]
     async fn the_barrier_opens_when_each_client_has_arrived_or_gone() {
         let gone = ResumeBarrier::new();
-        let (mut first, last) = (gone.clone().wait().boxed(), gone.clone());
+        let mut first = gone.clone().wait().boxed();
+        let last = gone.clone();
         drop(gone);
         assert!((&mut first).now_or_never().is_none());
         assert!(last.wait().now_or_never().is_some() && first.now_or_never().is_some());

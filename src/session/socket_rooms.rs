@@ -97,7 +97,8 @@ mod tests {
 
     #[test]
     fn socket_is_selected_once_and_leaves_nothing_behind() {
-        let (mut index, rooms) = (SocketRoomIndex::default(), ["a", "b"].map(String::from));
+        let mut index = SocketRoomIndex::default();
+        let rooms = ["a", "b"].map(String::from);
         let [mut first, mut second] = [(); 2].map(|()| JoinedRooms::default());
         index.subscribe("/", 1);
         index.change_rooms("/", &1, &mut first, &rooms, true);

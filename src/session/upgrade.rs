@@ -120,7 +120,8 @@ impl ClientKeptInUpgrade {
         if self.transport().app_work().is_closing() {
             return None;
         }
-        let (mut records, mut sockets) = (Vec::new(), Vec::new());
+        let mut records = Vec::new();
+        let mut sockets = Vec::new();
         for seat in self.client.seats.iter().filter(|seat| !seat.is_disconnected()) {
             let owner = owners.of(seat.ns.as_str())?;
             records.push(owner.export_seat(seat)?);
@@ -145,7 +146,9 @@ impl ClientKeptInUpgrade {
         let (seats, worker_sockets) = SeatRecord::split(records);
         let text = |value: &http::HeaderValue| std::str::from_utf8(value.as_bytes()).ok().map(str::to_owned);
         let headers = request.headers.iter().filter_map(|(name, value)| Some((name.to_string(), text(value)?)));
-        let (client, uri, headers) = (self.transport().client_address(), request.uri.to_string(), headers.collect());
+        let client = self.transport().client_address();
+        let uri = request.uri.to_string();
+        let headers = headers.collect();
         let Some(connection) = &self.connection else {
             self.transport().app_work().commits.wait_for_current_jobs().await;
             let secret = self.transport().polling_secret()?;

@@ -155,7 +155,9 @@ impl CoreAdapter<Emitter> for PeerAdapter {
 
     async fn add_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), PeerSendError> {
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
-        let (ns, to, names) = (self.ns(), self.selection_for_peers(&opts), room_names(&rooms));
+        let ns = self.ns();
+        let to = self.selection_for_peers(&opts);
+        let names = room_names(&rooms);
         let targets = self.target_nodes(&opts);
         self.join_or_leave_local(opts, rooms, true);
         self.hub.request_from_nodes(targets, PeerRequest::Join { ns, to, rooms: names }).await;
@@ -165,7 +167,9 @@ impl CoreAdapter<Emitter> for PeerAdapter {
     async fn del_sockets(&self, opts: BroadcastOptions, rooms: impl RoomParam) -> Result<(), PeerSendError> {
         let rooms: Vec<Room> = rooms.into_room_iter().collect();
         // The selection is made first, because it may depend on the rooms that are to be left.
-        let (ns, to, names) = (self.ns(), self.selection_for_peers(&opts), room_names(&rooms));
+        let ns = self.ns();
+        let to = self.selection_for_peers(&opts);
+        let names = room_names(&rooms);
         let targets = self.target_nodes(&opts);
         self.join_or_leave_local(opts, rooms, false);
         self.hub.request_from_nodes(targets, PeerRequest::Leave { ns, to, rooms: names }).await;

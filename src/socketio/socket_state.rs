@@ -212,7 +212,8 @@ impl SocketStateSaver {
                 );
             }
         }
-        let (transport, job) = (self.transport.clone(), self.transport.app_work().commits.begin());
+        let transport = self.transport.clone();
+        let job = self.transport.app_work().commits.begin();
         let misses_broadcasts = overflows && self.keeps_events;
         // A refusal needs no handling: the session has ended or moved, and its seat with it.
         let ticket = Ticket::new(move |outcome| {

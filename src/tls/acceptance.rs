@@ -180,7 +180,8 @@ mod tests {
         let other = authority("other", Some(&root));
         let accepted = summary("chat.example", Some(&middle), &[&middle, &root]);
         let flaw = |name, issuer, chain| summary(name, issuer, chain).flaw_compared_to(&accepted, true);
-        let (with_middle, with_other) = ([&middle], [&other]);
+        let with_middle = [&middle];
+        let with_other = [&other];
         assert_eq!(flaw("chat.example", Some(&middle), &with_middle), None);
         assert_eq!(flaw("*.example", Some(&other), &with_other), None);
         assert_eq!(flaw("Chat.Example", Some(&root), &[]), None);

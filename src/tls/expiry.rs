@@ -91,7 +91,8 @@ impl CertificateExpiry {
     }
 
     fn warning_at(&self, now: SystemTime) -> Option<String> {
-        let (ValidityPeriod { begin, end }, verifiers) = ((*self.current.lock())?, self.verifiers);
+        let ValidityPeriod { begin, end } = (*self.current.lock())?;
+        let verifiers = self.verifiers;
         match end.duration_since(now) {
             Ok(left) if left * 10 < end.duration_since(begin).unwrap_or_default() => Some(format!(
                 "the certificate expires in {}: renew it, or {verifiers} will refuse it",

@@ -31,7 +31,9 @@ impl PeerTls {
     /// # Errors
     /// A text that says what is wrong with the files, and what to do about it.
     pub fn open(cert: &Path, key: &Path, ca: Option<&Path>, names: &[String]) -> Result<Self, String> {
-        let (cert, key, ca) = (cert.to_owned(), key.to_owned(), ca.map(Path::to_owned));
+        let cert = cert.to_owned();
+        let key = key.to_owned();
+        let ca = ca.map(Path::to_owned);
         let watcher = FileWatcher::open([&cert, &key].into_iter().chain(&ca).cloned().collect(), CERT_POLL_INTERVAL);
         let opened = Self {
             cert,

@@ -28,7 +28,8 @@ pub fn connect_error_substitution(ns: &str, message: &str, data: &serde_json::Va
 
 /// Replaces the JSON of the CONNECT_ERROR with this message. `None` if the packet would have more than 64 KiB.
 pub fn whole_connect_error_substitution(ns: &str, message: &str, error: &str) -> Option<PacketSubstitution> {
-    let (from, to) = (connect_error(ns, json!({ "message": message })), connect_error(ns, error));
+    let from = connect_error(ns, json!({ "message": message }));
+    let to = connect_error(ns, error);
     (to.len() <= u16::MAX.into()).then_some(PacketSubstitution::Exact { from, to })
 }
 

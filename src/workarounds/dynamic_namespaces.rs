@@ -105,7 +105,8 @@ mod tests {
     }
 
     fn tenants() -> (DynamicNamespaces, Existing) {
-        let (namespaces, existing) = (DynamicNamespaces::default(), Existing::default());
+        let namespaces = DynamicNamespaces::default();
+        let existing = Existing::default();
         namespaces.add_pattern("/t/{tenant}", existing.clone()).unwrap();
         (namespaces, existing)
     }

@@ -140,7 +140,8 @@ impl ParsedEventName {
     }
 
     fn read_string(json: &[u8]) -> Self {
-        let (mut end, mut is_escaped) = (1, false);
+        let mut end = 1;
+        let mut is_escaped = false;
         while json.get(end).is_some_and(|byte| *byte != b'"') {
             let escape = json[end] == b'\\';
             is_escaped |= escape;

@@ -232,7 +232,10 @@ impl InboundFrameFilter {
         packet_max: u64,
         on_tracked: &mut impl FnMut(&[u8]),
     ) -> Result<FrameStartResult, ReadStopReason> {
-        let (mut at, mut length, mut head, mut out) = (0_usize, 0_u64, Vec::new(), Vec::new());
+        let mut at = 0_usize;
+        let mut length = 0_u64;
+        let mut head = Vec::new();
+        let mut out = Vec::new();
         let (mut frame, is_whole) = loop {
             let (mut frame, header) = ClientFrame::parse(&bytes[at..])?;
             if !frame.is_data() {

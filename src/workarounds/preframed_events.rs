@@ -37,7 +37,8 @@ impl FramedEventBurst {
     /// burst: it is too long, or it has to be followed by the client's own offset (see `offsets`).
     pub fn new<'a>(head: &str, events: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
         let bytes = events.clone().map(|json| frame::unmasked_frame_bytes(head.len() + json.len())).sum();
-        let (mut frames, mut last_offset) = (Vec::with_capacity(bytes), None);
+        let mut frames = Vec::with_capacity(bytes);
+        let mut last_offset = None;
         for json in events {
             if recovery_offset::ends_in_string(json.as_bytes()) {
                 return None;

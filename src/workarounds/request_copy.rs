@@ -28,7 +28,8 @@ mod tests {
     #[test]
     fn copied_request_releases_the_read_buffer() {
         let buffer = Bytes::from(b"/socket.io/?EIO=4&transport=websocket user-agent: moim".repeat(100));
-        let (uri, value) = (buffer.slice(..37), buffer.slice(50..54));
+        let uri = buffer.slice(..37);
+        let value = buffer.slice(50..54);
         let mut request = Request::new(());
         *request.uri_mut() = Uri::from_maybe_shared(uri).unwrap();
         request.headers_mut().insert("x-name", HeaderValue::from_maybe_shared(value).unwrap());

@@ -172,7 +172,8 @@ mod tests {
         // A size of half a page makes one node's pages end early.
         let size = |key: &u32, _: &usize| if *key < 4 { PAGE_BYTES_MAX / 2 } else { 0 };
         for limit in 1..10 {
-            let (mut listed, mut after) = (Vec::new(), None);
+            let mut listed = Vec::new();
+            let mut after = None;
             loop {
                 let page_of = |keys: &[u32]| {
                     Page::first_of(smallest_keys(keys.iter().map(|key| (*key, 1)), after, limit, add), limit, size)

@@ -47,7 +47,8 @@ impl Workers {
         request: &RecoveryRequest,
         gap_ms_max: u64,
     ) -> Result<Option<AttachedSeat>, TransientFailure> {
-        let (pid, offset) = (pid_hashes::of_worker(&request.pid), request.offset.as_deref());
+        let pid = pid_hashes::of_worker(&request.pid);
+        let offset = request.offset.as_deref();
         let request = ResumeRequest { ns, pid, offset, transport, arrived_at: Instant::now() };
         self.wait_for_pending_close(&pid).await?;
         let origin = SocketOrigin::Reconnected { gap_max: Duration::from_millis(gap_ms_max) };

@@ -280,11 +280,9 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "/group-chat,").await;
     send_packet(&mut ws, r#"42/group-chat,1234["ask"]"#).await;
-    let (event, ack, volatile) = (
-        next_websocket_text(&mut ws).await.unwrap(),
-        next_websocket_text(&mut ws).await.unwrap(),
-        next_websocket_text(&mut ws).await.unwrap(),
-    );
+    let event = next_websocket_text(&mut ws).await.unwrap();
+    let ack = next_websocket_text(&mut ws).await.unwrap();
+    let volatile = next_websocket_text(&mut ws).await.unwrap();
     assert_eq!(event, r#"42/group-chat,["mess\"age",{"text":[1,"é\u0000"]},"m1.abcd.0"]"#);
     assert_eq!(ack, r#"43/group-chat,1234[{"ok":true}]"#);
     assert_eq!(volatile, r#"42/group-chat,["typing",{}]"#);
@@ -307,7 +305,8 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
         let done = done.clone();
         socket.on("go", async move |ack: AckHandle| {
             let filler = "x".repeat(10_000);
-            let (mut sent, mut stuck) = (0, false);
+            let mut sent = 0;
+            let mut stuck = false;
             let why = loop {
                 let json = format!(r#"{{"n":{sent},"f":"{filler}"}}"#);
                 match sink.send_event(&EncodedEvent::from_json("message", json).unwrap()) {
@@ -352,7 +351,8 @@ async fn leaving_one_namespace_keeps_the_connection_open() {
     let (sinks, mut made) = mpsc::unbounded_channel();
     let (left, mut gone) = mpsc::unbounded_channel();
     for path in ["/", "/group-chat"] {
-        let (sinks, left) = (sinks.clone(), left.clone());
+        let sinks = sinks.clone();
+        let left = left.clone();
         let hub = node.hub.clone();
         node.io.ns(path, async move |socket: SocketRef| {
             let left = left.clone();

@@ -78,7 +78,8 @@ async fn unlisted_origin_is_rejected_on_every_transport() {
 /// moment.
 #[tokio::test(flavor = "multi_thread")]
 async fn keep_alive_connection_outlives_the_header_timeout() {
-    let (header_timeout, idle_timeout) = (Duration::from_millis(200), Duration::from_millis(1500));
+    let header_timeout = Duration::from_millis(200);
+    let idle_timeout = Duration::from_millis(1500);
     let node =
         ClientPortFixture::start(ClientPortLimits { header_timeout, idle_timeout, ..ClientPortLimits::default() })
             .await;

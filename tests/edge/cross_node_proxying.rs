@@ -31,7 +31,8 @@ use crate::harness::client_port::*;
 type TunnelAddressesAndCounts = Arc<Mutex<HashMap<u64, (SocketAddr, usize)>>>;
 
 fn new_tunnel_proxy(me: u64, peers: &TunnelAddressesAndCounts) -> Proxy {
-    let (dialed, checked) = (peers.clone(), peers.clone());
+    let dialed = peers.clone();
+    let checked = peers.clone();
     let dial: DialPeerFn = Arc::new(move |to| {
         let address = dialed.lock().unwrap().get_mut(&to).map(|(address, count)| {
             *count += 1;

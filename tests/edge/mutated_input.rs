@@ -65,7 +65,8 @@ impl FuzzRng {
     fn mutated_packet(&mut self) -> String {
         let mut characters: Vec<char> = VALID_PACKET_CORPUS[self.below(VALID_PACKET_CORPUS.len())].chars().collect();
         for _ in 0..self.below(4) {
-            let (at, other) = (self.below(characters.len()), self.below(characters.len()));
+            let at = self.below(characters.len());
+            let other = self.below(characters.len());
             match self.below(3) {
                 0 => _ = characters.drain(at.min(other)..at.max(other)),
                 _ => {
@@ -82,7 +83,8 @@ impl FuzzRng {
 /// Returns the seeds of a test: `default_count` of them, or as many as fit into `MOIM_TEST_SECONDS`.
 fn fuzz_seeds(default_count: u64) -> impl Iterator<Item = u64> {
     let seconds = std::env::var("MOIM_TEST_SECONDS").ok().and_then(|seconds| seconds.parse().ok());
-    let (time, begun) = (seconds.map(Duration::from_secs), Instant::now());
+    let time = seconds.map(Duration::from_secs);
+    let begun = Instant::now();
     (1..).take_while(move |seed| time.map_or(*seed <= default_count, |time| begun.elapsed() < time))
 }
 
@@ -93,7 +95,8 @@ fn rewriting_any_packet_preserves_the_framing() {
         let packet = random.mutated_packet();
         event_name_escapes::strip_event_name_mark(&packet);
         event_name_escapes::plan_name_rewrite(packet.as_bytes());
-        let (old, new) = (packet.as_bytes(), b"40{\"sid\":\"ours\"}");
+        let old = packet.as_bytes();
+        let new = b"40{\"sid\":\"ours\"}";
         let edit = |found: FramedPacket<'_>| match found {
             FramedPacket::Text(found) if found == old => Some(PacketEdit::Replace(new.to_vec())),
             _ => None,

@@ -175,7 +175,8 @@ async fn upgrade_timeout_ends_the_session_only_if_its_client_has_stopped_polling
         assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
         (path, ws)
     };
-    let ((polling, mut first_ws), (stuck, mut second_ws)) = (probe().await, probe().await);
+    let (polling, mut first_ws) = probe().await;
+    let (stuck, mut second_ws) = probe().await;
     let keep_polling = async {
         loop {
             assert_eq!(node.get(&polling).await.0, 200);

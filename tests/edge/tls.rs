@@ -222,13 +222,15 @@ async fn run_moim_command(arguments: [&str; 5]) -> (Option<i32>, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_reach_an_admin_port_over_tls() {
-    let (files, data) = (CertFiles::new(), tempfile::tempdir().unwrap());
+    let files = CertFiles::new();
+    let data = tempfile::tempdir().unwrap();
     let [client, admin, peer] = ports::reserve_addresses(3).try_into().unwrap();
     let mut config = in_process_node::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
     let path = |name: &str| files.0.path().join(name);
     config.admin_tls = TlsFiles { cert: Some(path("cert.pem")), key: Some(path("key.pem")) };
     let _running = in_process_node::InProcessNode::start(config);
-    let (address, ca) = (format!("https://localhost:{}", admin.port()), path("cert.pem"));
+    let address = format!("https://localhost:{}", admin.port());
+    let ca = path("cert.pem");
     let succeeded = async {
         while run_moim_command(["status", "--admin", &address, "--admin-ca", ca.to_str().unwrap()]).await.0 != Some(0) {
             sleep(Duration::from_millis(100)).await;

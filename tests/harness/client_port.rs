@@ -69,12 +69,14 @@ impl ClientPortFixture {
         proxy: Proxy,
         tunnels: mpsc::Receiver<TcpStream>,
     ) -> Self {
-        let (transports, hub) = (Transports::default(), Hub::default());
+        let transports = Transports::default();
+        let hub = Hub::default();
         let (service, io) =
             service::build_client_port_service(&settings, transports.clone(), proxy, Router::new(), hub.clone());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
-        let (admit, ready) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicBool::new(true)));
+        let admit = Arc::new(AtomicBool::new(true));
+        let ready = Arc::new(AtomicBool::new(true));
         let check = |flag: &Arc<AtomicBool>, word| {
             let flag = flag.clone();
             Arc::new(move || if flag.load(SeqCst) { Ok(()) } else { Err(word) })

@@ -40,7 +40,8 @@ struct Whisper {
 
 #[tokio::main]
 async fn main() -> Result<(), moim::Error> {
-    let (players, checks) = (PlayerCount::default(), Arc::new(AtomicUsize::new(0)));
+    let players = PlayerCount::default();
+    let checks = Arc::new(AtomicUsize::new(0));
     let handlers = Handlers::default();
     let cluster = handlers.cluster();
     let handlers = handlers

@@ -98,7 +98,8 @@ async fn admin_lists_are_paged_without_gaps_and_are_consistent() {
     let _bo = node.connect_client("bo", &["room-0"]).await;
 
     let pages = async |path: &str, list: &str, key: &str| {
-        let (mut seen, mut after) = (Vec::new(), String::new());
+        let mut seen = Vec::new();
+        let mut after = String::new();
         loop {
             let page = node.admin_get_json(&format!("{path}limit=2{after}&consistency=linearizable")).await;
             let rows = page[list].as_array().expect("rows").clone();

@@ -122,7 +122,8 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
 async fn token_file_is_reloaded() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("operators");
-    let ((old, old_line), (new, new_line)) = (create_admin_token("read", "old"), create_admin_token("read", "new"));
+    let (old, old_line) = create_admin_token("read", "old");
+    let (new, new_line) = create_admin_token("read", "new");
     fs::write(&file, &old_line).expect("written");
     let node = start_node_with_admin_tokens(&file).await;
     let read = async |token: &str| remote_admin_request_status(&node, "GET", "/v1/cluster", Some(token)).await;
@@ -153,14 +154,16 @@ async fn token_file_is_reloaded() {
 #[tokio::test(flavor = "multi_thread")]
 async fn commands_take_a_token_from_a_file_or_the_environment() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (file, token_file) = (directory.path().join("operators"), directory.path().join("ada.token"));
-    let ((token, line), (reader, reader_line)) =
-        (create_admin_token("operate", "ada"), create_admin_token("read", "eve"));
+    let file = directory.path().join("operators");
+    let token_file = directory.path().join("ada.token");
+    let (token, line) = create_admin_token("operate", "ada");
+    let (reader, reader_line) = create_admin_token("read", "eve");
     fs::write(&file, format!("{line}\n{reader_line}")).expect("written");
     // The file has the token and its line, as the command writes them.
     fs::write(&token_file, format!("{token}\n{line}\n")).expect("written");
     let node = start_node_with_admin_tokens(&file).await;
-    let (admin, token_file) = (node.admin.to_string(), token_file.display().to_string());
+    let admin = node.admin.to_string();
+    let token_file = token_file.display().to_string();
     let run = async |args: &[&str], variables: &[(&str, &str)]| {
         let mut command = moim_command(args);
         command.envs(variables.iter().copied());

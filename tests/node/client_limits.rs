@@ -96,7 +96,8 @@ async fn wait_for_packet_containing(ws: &mut WebSocket, word: &str) {
 #[tokio::test(flavor = "multi_thread")]
 async fn event_flood_is_throttled_and_then_rate_limited() {
     let node = NodeWithLimits::start(|config| config.limits.events = 100).await;
-    let (mut loud, mut quiet) = (node.connect_client().await, node.connect_client().await);
+    let mut loud = node.connect_client().await;
+    let mut quiet = node.connect_client().await;
     let began = Instant::now();
     let acks = flood_events(&mut loud, 1800).await;
     assert!(began.elapsed() > Duration::from_secs(2), "500 at once, then 400 a second: {:?}", began.elapsed());
@@ -139,7 +140,8 @@ async fn a_client_that_sends_too_many_bytes_is_read_more_slowly() {
     let mut ws = node.connect_client().await;
     send_packet(&mut ws, r#"421["join","a"]"#).await;
     while !next_websocket_text(&mut ws).await.unwrap().starts_with("431") {}
-    let (began, long) = (Instant::now(), "x".repeat(50 << 10));
+    let began = Instant::now();
+    let long = "x".repeat(50 << 10);
     for n in 0..12 {
         ws.feed(Message::text(format!("4210{n}[\"message\",{{\"room\":\"a\",\"text\":\"{long}\"}}]"))).await.unwrap();
     }
@@ -315,8 +317,8 @@ async fn sessions_are_limited_per_forwarded_address() {
 async fn connections_are_limited_per_proxy_protocol_address() {
     let node = start_address_limited_port(true).await;
     let header = "PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n";
-    let (mut one, mut two) =
-        (send_polling_handshake(&node, header, "").await, send_polling_handshake(&node, header, "").await);
+    let mut one = send_polling_handshake(&node, header, "").await;
+    let mut two = send_polling_handshake(&node, header, "").await;
     assert_eq!([read_http_status(&mut one).await, read_http_status(&mut two).await], ["200", "200"]);
     assert_eq!(
         read_http_response(&mut send_polling_handshake(&node, header, "").await).await,

@@ -130,7 +130,8 @@ async fn drain_does_not_wait_for_a_client_that_has_left() {
         (config.join, config.expect) = (peer.into_iter().collect(), None);
     })
     .await;
-    let (mut one, mut two) = (node.connect_client().await, node.connect_client().await);
+    let mut one = node.connect_client().await;
+    let mut two = node.connect_client().await;
     node.running.request_stop();
     tokio::select! {
         () = wait_for_websocket_close(&mut one) => drop(two),

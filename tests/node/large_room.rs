@@ -78,7 +78,8 @@ async fn fill_room_with_members(data: &Path, port: TcpListener) -> Vec<Vec<Effec
         }
     };
     timeout(TEST_WAIT_TIMEOUT, at_level).await.unwrap();
-    let (ns, room) = (Namespace::new("/").unwrap(), Room::new("large").unwrap());
+    let ns = Namespace::new("/").unwrap();
+    let room = Room::new("large").unwrap();
     let mut effects = Vec::new();
     for first in (0..LARGE_ROOM_MEMBER_COUNT).step_by(JOIN_BATCH_SIZE) {
         let (sender, mut outcomes) = mpsc::unbounded_channel();
@@ -198,7 +199,8 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     assert_eq!(member.events[0][1]["rooms"], json!(["large"]));
     member.send("41".to_owned()).await;
     joiner.send("41".to_owned()).await;
-    let (all, mut after) = (&mut BTreeSet::new(), Value::Null);
+    let all = &mut BTreeSet::new();
+    let mut after = Value::Null;
     let mut pages = 0;
     loop {
         let mut query = json!({ "room": "large", "limit": 1000 });

@@ -136,7 +136,8 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     c.add_node("node4", &four, None);
     c.wait_ready(3).await;
     let leader = c.leader().await;
-    let (queried, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let queried = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
 
     let why = "3 were expected; ";
     let nodes = c
@@ -203,8 +204,10 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
 async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
     let mut c = MembershipTestCluster::start().await;
     let leader = c.leader().await;
-    let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
-    let (dead_name, alive_name) = (c.nodes[dead].name.clone(), c.nodes[alive].name.clone());
+    let dead = (leader + 1) % 3;
+    let alive = (leader + 2) % 3;
+    let dead_name = c.nodes[dead].name.clone();
+    let alive_name = c.nodes[alive].name.clone();
     let table = [
         ("POST", "/v1/nodes", json!({}), 400, "bad_request"),
         ("POST", "/v1/nodes", json!({ "name": "node1", "id": "1" }), 400, "bad_request"),

@@ -39,8 +39,9 @@ async fn http_get_until(admin: SocketAddr, path: &str, holds: impl Fn(u16, &str)
 
 #[tokio::test(flavor = "multi_thread")]
 async fn node_that_cannot_reach_its_leader_is_not_ready_and_disconnects_clients() {
-    let (directory, links, all) =
-        (tempfile::tempdir().expect("a directory"), Links::new(3).await, reserve_addresses(9));
+    let directory = tempfile::tempdir().expect("a directory");
+    let links = Links::new(3).await;
+    let all = reserve_addresses(9);
     let mut running = Vec::new();
     for (i, three) in all.chunks(3).enumerate() {
         let [client, admin, peer] = three.try_into().expect("three");

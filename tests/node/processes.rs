@@ -33,7 +33,9 @@ impl ChildProcessCluster {
     pub async fn start() -> Self {
         let data = tempfile::tempdir().unwrap();
         let addrs = ports::reserve_addresses(9);
-        let (clients, admin_addresses, peers) = (addrs[..3].to_vec(), addrs[3..6].to_vec(), &addrs[6..]);
+        let clients = addrs[..3].to_vec();
+        let admin_addresses = addrs[3..6].to_vec();
+        let peers = &addrs[6..];
         let settings = (0..3).map(|n| {
             json!({
                 "name": format!("node{n}"), "data": data.path().join(n.to_string()), "join": peers,

@@ -88,7 +88,8 @@ async fn on_redis_chat_message<A: Adapter>(
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut args = std::env::args().skip(1);
-    let (port, url) = (args.next().ok_or("peer PORT REDIS_URL")?.parse()?, args.next().ok_or("peer PORT REDIS_URL")?);
+    let port = args.next().ok_or("peer PORT REDIS_URL")?.parse()?;
+    let url = args.next().ok_or("peer PORT REDIS_URL")?;
     let client = redis::Client::open(format!("{url}?protocol=resp3"))?;
     let adapter = RedisAdapterCtr::new_with_redis(&client).await?;
     let (layer, io) = SocketIo::builder().with_adapter::<RedisAdapter<_>>(adapter).build_layer();

@@ -71,7 +71,8 @@ fn config_check_refuses_what_serve_refuses() {
         std::fs::write(&path, text).expect("written");
         path.display().to_string()
     };
-    let (empty, word) = (file("empty", ""), file("word", "word"));
+    let empty = file("empty", "");
+    let word = file("word", "word");
     let cases: [&[&str]; 10] = [
         &[],
         &["--auth", "jwt"],
@@ -236,7 +237,8 @@ fn a_restored_directory_belongs_to_the_owner_of_the_directory_above() {
     };
     let (code, error) = restore();
     assert_eq!(code, Some(0), "{error}");
-    let (mut directories, mut seen) = (vec![above.path().to_owned()], 0);
+    let mut directories = vec![above.path().to_owned()];
+    let mut seen = 0;
     while let Some(directory) = directories.pop() {
         for path in std::fs::read_dir(directory).expect("a directory").map(|file| file.expect("a file").path()) {
             assert_eq!(owner(&path), owner(above.path()), "{}", path.display());

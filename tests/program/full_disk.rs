@@ -107,7 +107,8 @@ impl SmallDiskNode {
 
     #[track_caller]
     fn wait_for_response(&mut self, path: &str, wanted: &str) {
-        let (began, mut last) = (Instant::now(), None);
+        let began = Instant::now();
+        let mut last = None;
         while began.elapsed() < TEST_WAIT_TIMEOUT {
             last = self.get(path);
             if last.as_ref().is_some_and(|response| response.contains(wanted)) {

@@ -122,7 +122,8 @@ impl DirectoryModuleLayers {
         } else {
             format!("{directory}.rs")
         });
-        let (module, order) = (module_path_of_file(&root), order.split_whitespace().collect::<Vec<_>>());
+        let module = module_path_of_file(&root);
+        let order = order.split_whitespace().collect::<Vec<_>>();
         let text = fs::read_to_string(root).expect("a source file");
         let text = order
             .iter()
@@ -165,7 +166,8 @@ fn used_module_paths(text: &str, module: &[String]) -> Vec<ModulePath> {
     let lines = text.lines().filter(|line| !line.contains("pub use crate::aliases::"));
     let code: Vec<_> = lines.filter(|line| !line.trim_start().starts_with("//")).collect();
     let code = code.join("\n").replace("pub(in crate", "pub(in ");
-    let (mut rest, mut paths) = (code.as_str(), Vec::new());
+    let mut rest = code.as_str();
+    let mut paths = Vec::new();
     while let Some(start) = ["crate::", "super::", "self::"].iter().filter_map(|root| rest.find(root)).min() {
         rest = parse_use_tree(&rest[start..], module.to_vec(), &mut paths);
     }

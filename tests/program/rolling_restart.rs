@@ -146,7 +146,8 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
     change(&mut mock);
     let [fails, interrupted, stragglers] =
         [mock.failing_node, mock.interrupt_during, mock.interrupt_after].map(Option::unwrap_or_default);
-    let (unread, signal) = (mock.output_closed, mock.signal);
+    let unread = mock.output_closed;
+    let signal = mock.signal;
     let in_place = mock.needs_restart.map(|_| "--in-place");
     let shared = Arc::new(Mutex::new(mock));
     let routes = Router::new()

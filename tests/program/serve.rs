@@ -27,9 +27,10 @@ use crate::{
 /// A supervisor restarts the node after this exit code, until the transient error is gone.
 #[test]
 fn serve_exits_1_on_transient_errors() {
-    let (taken, directory) =
-        (TcpListener::bind("127.0.0.1:0").expect("a port"), tempfile::tempdir().expect("a directory"));
-    let (taken, data) = (taken.local_addr().expect("bound").to_string(), directory.path().join("node"));
+    let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let directory = tempfile::tempdir().expect("a directory");
+    let taken = taken.local_addr().expect("bound").to_string();
+    let data = directory.path().join("node");
     let _taken = TcpListener::bind(&taken);
     std::fs::create_dir(&data).expect("made");
     let lock = File::create(data.join("lock")).expect("made");
@@ -109,7 +110,8 @@ impl Drop for NodeProcessWithLog {
 #[test]
 fn node_stays_in_its_cluster_and_warns_if_join_names_another() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (a, b) = (directory.path().join("a"), directory.path().join("b"));
+    let a = directory.path().join("a");
+    let b = directory.path().join("b");
     let free = ports::reserve_address().to_string();
     let one = NodeProcessWithLog::start(&a, &free, &["--name", "a"]);
     one.wait_for_log("forming the cluster");
@@ -130,7 +132,8 @@ fn node_stays_in_its_cluster_and_warns_if_join_names_another() {
 #[test]
 fn node_warns_once_for_each_setting_that_differs_from_the_cluster() {
     let directory = tempfile::tempdir().expect("a directory");
-    let (a, b) = (directory.path().join("a"), directory.path().join("b"));
+    let a = directory.path().join("a");
+    let b = directory.path().join("b");
     let [free, learner] = [(); 2].map(|()| ports::reserve_address().to_string());
     let leads = NodeProcessWithLog::start(&a, &free, &["--name", "a", "--history-ttl", "2d"]);
     // This node is a learner, so it never leads.
@@ -186,7 +189,8 @@ fn unwritable_marker_is_refused_before_anything_is_written() {
     std::fs::set_permissions(directory.path(), Permissions::from_mode(0o555)).expect("its owner may");
     let (code, error) = run_for_exit_code_and_stderr(copied);
     assert!(code == Some(3) && error.lines().count() == 1, "{code:?} {error}");
-    let (marker, better) = (directory.path().join("moim.cluster"), data.join("n1"));
+    let marker = directory.path().join("moim.cluster");
+    let better = data.join("n1");
     assert!(error.contains(&format!("needs the marker file {}", marker.display())), "{error}");
     assert!(error.contains(&format!("--data {}", better.display())), "{error}");
     assert_eq!(std::fs::read_dir(&data).expect("a directory").count(), 0);
@@ -330,7 +334,8 @@ fn clients_beyond_the_descriptor_limit_get_503_and_the_node_survives() {
 
     let connect = || TcpStream::connect(client).expect("somebody listens");
     let mut clients: Vec<TcpStream> = (0..700).map(|_| connect()).collect();
-    let (last, mut response) = (clients.last_mut().expect("there are some"), String::new());
+    let last = clients.last_mut().expect("there are some");
+    let mut response = String::new();
     last.set_read_timeout(Some(TEST_WAIT_TIMEOUT)).expect("it is not zero");
     last.read_to_string(&mut response).expect("the response arrives in time");
     assert!(response.starts_with("HTTP/1.1 503 "), "{response}");
@@ -342,7 +347,8 @@ fn clients_beyond_the_descriptor_limit_get_503_and_the_node_survives() {
 fn unwritable_log_only_loses_its_lines() {
     let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
     for (nth, stderr) in [Stdio::from(full), Stdio::piped(), Stdio::piped()].into_iter().enumerate() {
-        let (data, client) = (tempfile::tempdir().expect("a directory"), ports::reserve_address());
+        let data = tempfile::tempdir().expect("a directory");
+        let client = ports::reserve_address();
         let mut command = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
         command.args(["--log-filter", "trace", "--client", &client.to_string(), "--data"]).arg(data.path());
         let mut node = command.stderr(stderr).spawn().expect("the binary runs");
@@ -462,7 +468,8 @@ fn final_error_is_logged_as_json_in_json_log_format() {
 
 #[test]
 fn a_proxy_header_that_is_not_expected_is_reported_once() {
-    let (data, client) = (tempfile::tempdir().expect("a directory"), ports::reserve_address());
+    let data = tempfile::tempdir().expect("a directory");
+    let client = ports::reserve_address();
     let mut command = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
     command.args(["--client", &client.to_string(), "--data"]).arg(data.path());
     let node = NodeProcessWithLog::spawn_from_command(command);
@@ -487,8 +494,8 @@ fn a_proxy_header_that_is_not_expected_is_reported_once() {
 #[test]
 #[ignore = "needs systemd-analyze"]
 fn systemd_accepts_the_unit_file() {
-    let (directory, unit) =
-        (tempfile::tempdir().expect("a directory"), include_str!("../../scripts/deploy/moim.service"));
+    let directory = tempfile::tempdir().expect("a directory");
+    let unit = include_str!("../../scripts/deploy/moim.service");
     let path = directory.path().join("moim.service");
     std::fs::write(&path, unit.replace("/usr/bin/moim", env!("CARGO_BIN_EXE_moim"))).expect("written");
     let verify = Command::new("systemd-analyze").arg("verify").arg(&path).output().expect("systemd-analyze runs");

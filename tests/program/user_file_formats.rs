@@ -52,12 +52,16 @@ const SECRET_FILE_VARIANTS: [FileFormatVariant; 3] = [
 #[test]
 fn every_setting_accepts_its_file_in_each_form() {
     let directory = tempfile::tempdir().unwrap();
-    let (key, mut params) = (KeyPair::generate().unwrap(), CertificateParams::new(Vec::new()).unwrap());
+    let key = KeyPair::generate().unwrap();
+    let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = params.self_signed(&key).unwrap().pem();
-    let (by, key) = (Issuer::new(params, key), KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap());
+    let by = Issuer::new(params, key);
+    let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
     let certificate = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &by).unwrap().pem();
-    let (key, public, secret) = (key.serialize_pem(), key.public_key_pem(), "5ec4e7".repeat(8) + "\n");
+    let public = key.public_key_pem();
+    let key = key.serialize_pem();
+    let secret = "5ec4e7".repeat(8) + "\n";
     let operator = format!("ada operate sha256:{}\n", "0a".repeat(32));
     let files = [
         ("tls.cert", &certificate, &PEM_FORMAT_VARIANTS[..]),

@@ -34,7 +34,8 @@ pub fn start_delay_proxy(target: String, delay: Duration) -> String {
 fn forward_with_delay(near: &TcpStream, far: &TcpStream, delay: Duration) -> io::Result<()> {
     for (from, to) in [(near, far), (far, near)] {
         to.set_nodelay(true)?;
-        let (from, to) = (from.try_clone()?, to.try_clone()?);
+        let from = from.try_clone()?;
+        let to = to.try_clone()?;
         let (sent, chunks) = mpsc::channel();
         thread::spawn(move || read_delayed_chunks(from, delay, |chunk| sent.send(chunk).is_ok()));
         thread::spawn(move || write_chunks_when_due(&chunks, to));

@@ -41,7 +41,8 @@ impl EtcdCluster {
         let all: Vec<String> = ports.iter().enumerate().map(|(i, (peer, _))| format!("n{i}=http://{peer}")).collect();
         let mut nodes = Vec::new();
         for (i, (peer, client)) in ports.into_iter().enumerate() {
-            let (peer_url, client_url) = (format!("http://{peer}"), format!("http://{client}"));
+            let peer_url = format!("http://{peer}");
+            let client_url = format!("http://{client}");
             let mut command = Command::new("etcd");
             command.args(["--name", &format!("n{i}"), "--initial-cluster", &all.join(",")]);
             command.arg("--data-dir").arg(dir.join(format!("etcd-{i}")));
@@ -61,7 +62,8 @@ impl EtcdCluster {
     /// Writes through the leader, with this many clients.
     pub fn measure_puts(&self, clients: usize, time: Duration) -> EtcdPutStats {
         let leader = self.leader_address();
-        let (from, until) = (Instant::now() + time / 10, Instant::now() + time);
+        let from = Instant::now() + time / 10;
+        let until = Instant::now() + time;
         let client = |nth: usize| {
             let mut connection = EtcdConnection::open(leader);
             let mut took = Vec::new();

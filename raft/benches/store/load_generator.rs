@@ -40,8 +40,9 @@ impl LoadStats {
 impl fmt::Display for LoadStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rate = self.done as f64 / self.duration.as_secs_f64();
-        let (p50, p99, max) =
-            (self.latency_quantile_us(0.5), self.latency_quantile_us(0.99), self.latency_quantile_us(1.0));
+        let p50 = self.latency_quantile_us(0.5);
+        let p99 = self.latency_quantile_us(0.99);
+        let max = self.latency_quantile_us(1.0);
         write!(f, "done={} failed={} rate={rate:.0} p50={p50} p99={p99} max={max}", self.done, self.failed)
     }
 }
@@ -76,8 +77,8 @@ async fn propose_per_session(
     let begun = Instant::now();
     let mut callers = JoinSet::new();
     for nth in 0..CONCURRENT_SESSION_CALLS {
-        let (store, mine) =
-            (store.clone(), sessions.clone().skip(nth as usize).step_by(CONCURRENT_SESSION_CALLS as usize));
+        let store = store.clone();
+        let mine = sessions.clone().skip(nth as usize).step_by(CONCURRENT_SESSION_CALLS as usize);
         callers.spawn(async move {
             let mut failed = 0_u64;
             for i in mine {
@@ -112,10 +113,12 @@ async fn propose_with_retry(store: &Store, command: Command) -> (Reply, bool) {
 /// Runs proposers that share the sessions. Each joins its users to one room after another. The first tenth of the time
 /// is not counted.
 pub async fn measure_join_load(store: &Store, sessions: Range<u64>, proposers: u64, time: Duration) -> LoadStats {
-    let (from, until) = (Instant::now() + time / 10, Instant::now() + time);
+    let from = Instant::now() + time / 10;
+    let until = Instant::now() + time;
     let mut callers = JoinSet::new();
     for nth in 0..proposers {
-        let (store, mine) = (store.clone(), sessions.clone().skip(nth as usize).step_by(proposers as usize));
+        let store = store.clone();
+        let mine = sessions.clone().skip(nth as usize).step_by(proposers as usize);
         callers.spawn(run_join_proposer(store, mine.collect(), from, until));
     }
     let mut stats = LoadStats { done: 0, failed: 0, duration: until - from, latencies_us: Vec::new() };
@@ -129,7 +132,8 @@ pub async fn measure_join_load(store: &Store, sessions: Range<u64>, proposers: u
 }
 
 async fn run_join_proposer(store: Store, users: Vec<u64>, from: Instant, until: Instant) -> (Vec<u32>, u64) {
-    let (mut took, mut failed) = (Vec::new(), 0);
+    let mut took = Vec::new();
+    let mut failed = 0;
     for round in 0.. {
         for &user in &users {
             let begun = Instant::now();
@@ -159,9 +163,12 @@ pub struct WriteStallProbe {
 
 impl WriteStallProbe {
     pub fn start(store: Store, session: u64) -> Self {
-        let ((stop, mut stopped), (result, done)) = (oneshot::channel(), oneshot::channel());
+        let (stop, mut stopped) = oneshot::channel();
+        let (result, done) = oneshot::channel();
         tokio::spawn(async move {
-            let (mut written, mut gap, mut last) = (0_u64, Duration::ZERO, Instant::now());
+            let mut written = 0_u64;
+            let mut gap = Duration::ZERO;
+            let mut last = Instant::now();
             while stopped.try_recv().is_err() {
                 // Joining a room again counts as a write, and is idempotent.
                 let command = Command::Join { by: nth_session_epoch(session), room: nth_room(session) };

@@ -119,7 +119,8 @@ impl StoreBench {
         let mut cluster = BenchCluster::start_with_link_delay(3, delay);
         let leader = cluster.leader();
         let from = cluster.open_sessions(leader, 512);
-        let (round, mut rounds) = (self.measurement_time() / 20, Vec::new());
+        let round = self.measurement_time() / 20;
+        let mut rounds = Vec::new();
         for _ in 0..self.scaled_round_count(15) {
             let sync = raw_io_baseline::measure_raw_fsync(Path::new(env!("CARGO_TARGET_TMPDIR")), round).p50;
             let trip = raw_io_baseline::measure_tcp_round_trip(round / 3, delay).p50;
@@ -151,7 +152,9 @@ impl StoreBench {
             (cluster, leader, from)
         });
         for proposers in [1, PROPOSER_COUNT] {
-            let (round, mut latencies, mut costs) = (self.measurement_time() / 12, Vec::new(), Vec::new());
+            let round = self.measurement_time() / 12;
+            let mut latencies = Vec::new();
+            let mut costs = Vec::new();
             for _ in 0..self.scaled_round_count(15) {
                 let [plain, encrypted] = clusters.each_mut().map(|(cluster, leader, from)| {
                     let before = cluster.cpu_time();
@@ -202,14 +205,17 @@ impl StoreBench {
     fn measure_session_commands(&mut self) {
         let count = if self.quick { 20_000 } else { 100_000 };
         let mut cluster = BenchCluster::start(3);
-        let (leader, follower) = (cluster.leader(), cluster.follower());
+        let leader = cluster.leader();
+        let follower = cluster.follower();
         let before = cluster.cpu_time();
         let mut step = |node: usize, verb: &str| {
             let response = cluster.request_figures(node, &format!("{verb} 0 {count}"));
             assert_eq!(response["failed"], 0.0, "{verb}");
             response["ms"] / 1e3
         };
-        let (opened, lost, resumed) = (step(leader, "open"), step(leader, "lose"), step(follower, "resume"));
+        let opened = step(leader, "open");
+        let lost = step(leader, "lose");
+        let resumed = step(follower, "resume");
         let cpu = cluster.cpu_time().since(&before).format_per_call(count as f64);
         let note = format!("{opened:.2} + {lost:.2} + {resumed:.2} s; cpu of all nodes a session: {cpu}");
         let row = BenchReportRow::new(format!("{count} sessions opened, lost, resumed"), opened + lost + resumed, "s");
@@ -236,9 +242,11 @@ impl StoreBench {
 
     /// Disrupts the leader once in each round. Returns a writer's longest wait of each round in milliseconds, sorted.
     fn measure_write_stalls(&mut self, rounds: usize, disrupt: impl Fn(&mut BenchCluster, usize)) -> Vec<f64> {
-        let (mut cluster, mut gaps) = (BenchCluster::start(3), Vec::new());
+        let mut cluster = BenchCluster::start(3);
+        let mut gaps = Vec::new();
         for _ in 0..self.scaled_round_count(rounds) {
-            let (leader, client) = (cluster.leader(), cluster.follower());
+            let leader = cluster.leader();
+            let client = cluster.follower();
             let session = cluster.open_sessions(client, 1);
             cluster.request_figures(client, &format!("write {session}"));
             sleep(Duration::from_millis(500));

@@ -88,7 +88,8 @@ impl BenchCluster {
         let mut command = Command::new(std::env::current_exe().expect("this program"));
         command.env(DATA_DIR_VAR, self.data_dir(i)).env(LISTEN_ADDR_VAR, listen).env(CLUSTER_SECRET_VAR, self.secret);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a child starts");
-        let (input, output) = (child.stdin.take().expect("piped"), child.stdout.take().expect("piped"));
+        let input = child.stdin.take().expect("piped");
+        let output = child.stdout.take().expect("piped");
         BenchNodeProcess { child, input, output: BufReader::new(output) }
     }
 
@@ -205,7 +206,8 @@ pub struct CpuTimeByThread {
 
 impl CpuTimeByThread {
     fn add_process(&mut self, pid: u32) {
-        let (mut log, mut checkpoint) = (0.0, 0.0);
+        let mut log = 0.0;
+        let mut checkpoint = 0.0;
         for task in std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten() {
             match std::fs::read_to_string(task.path().join("comm")).unwrap_or_default().trim() {
                 "log" => log += cpu_seconds_from_stat(&task.path().join("stat")),
@@ -219,7 +221,8 @@ impl CpuTimeByThread {
     }
 
     pub fn since(&self, before: &Self) -> Self {
-        let (log, checkpoint) = (self.log - before.log, self.checkpoint - before.checkpoint);
+        let log = self.log - before.log;
+        let checkpoint = self.checkpoint - before.checkpoint;
         Self { log, checkpoint, other: self.other - before.other }
     }
 
@@ -232,7 +235,8 @@ impl CpuTimeByThread {
     pub fn format_per_call(&self, count: f64) -> String {
         let each = |seconds: f64| seconds * 1e6 / count;
         let all = each(self.total());
-        let (log, checkpoint) = (each(self.log), each(self.checkpoint));
+        let log = each(self.log);
+        let checkpoint = each(self.checkpoint);
         format!("{all:.1} us ({log:.1} in the log's thread, {checkpoint:.1} in the checkpoint's)")
     }
 }

@@ -27,7 +27,8 @@ pub struct BaselineTiming {
 impl BaselineTiming {
     /// Repeats a call for this long.
     fn measure(time: Duration, mut once: impl FnMut()) -> Self {
-        let (begun, mut took) = (Instant::now(), Vec::new());
+        let begun = Instant::now();
+        let mut took = Vec::new();
         while begun.elapsed() < time {
             let at = Instant::now();
             once();

@@ -58,7 +58,8 @@ impl BenchReportRow {
             (true, true) => "MISSED",
         };
         let ratio = self.ratio.map_or(String::new(), |(ratio, of)| format!("{ratio:.2} x {of}"));
-        let (figure, unit) = (format_bench_number(self.figure), self.unit);
+        let figure = format_bench_number(self.figure);
+        let unit = self.unit;
         format!("{:44} {figure:>9} {unit:8} {bound:>10} {verdict:6}  {ratio:34} {}", self.label, self.note)
     }
 

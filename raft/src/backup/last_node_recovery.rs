@@ -226,7 +226,8 @@ impl SurvivingNode {
             let open_state = replay_log_onto_snapshot(&log, snapshots, &scratch).await?;
             log.close().await?;
             let mut durable = DurableRows::scan_snapshot(open_state()?)?;
-            let (position, time) = (durable.last_command_position()?, durable.last_command_time()?);
+            let position = durable.last_command_position()?;
+            let time = durable.last_command_time()?;
             #[expect(
                 clippy::disallowed_methods,
                 reason = "skips the positions that the old cluster may have used until now"
@@ -258,7 +259,8 @@ async fn replay_log_onto_snapshot(
     let (checkpoints, found) = opening.await.map_err(Error::fatal)??;
     let applied = found.point.as_ref().and_then(|point| point.applied).map(LogId::from);
     // Nobody plays what is applied here, and apply does not wait for a player once the node is stopping.
-    let (feed, stop) = (mpsc::channel(1).0, CancellationToken::new());
+    let feed = mpsc::channel(1).0;
+    let stop = CancellationToken::new();
     stop.cancel();
     let written = Snapshots::open(&scratch.join("snapshots"))?;
     let (mut machine, gone) =

@@ -34,8 +34,10 @@ impl TakenBackup {
         #[expect(clippy::disallowed_methods, reason = "dates a backup")]
         let made_at = wall_clock();
         let durable = DurableRows::scan_snapshot(first)?;
-        let (position, clock, level, counts) =
-            (durable.last_command_position()?, durable.last_command_time()?, durable.cluster_level()?, durable.counts);
+        let position = durable.last_command_position()?;
+        let clock = durable.last_command_time()?;
+        let level = durable.cluster_level()?;
+        let counts = durable.counts;
         Ok(Self {
             about: BackupHeader { cluster, version, made_at, clock, position, level, counts },
             durable,

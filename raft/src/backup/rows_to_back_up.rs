@@ -141,7 +141,8 @@ impl DurableRows {
     /// # Errors
     /// `Refused` when it is damaged.
     pub fn scan_snapshot(snapshot: SnapshotReader) -> Result<Self> {
-        let (mut found, mut maybe_empty) = (Self::default(), BTreeMap::new());
+        let mut found = Self::default();
+        let mut maybe_empty = BTreeMap::new();
         snapshot.for_each(|key, value| found.scan_row(key, value, &mut maybe_empty))?;
         found.exclude_empty_rooms(maybe_empty)?;
         Ok(found)

@@ -124,7 +124,8 @@ impl BatchSender {
     /// Sends the batches of the window, then new ones. Returns the oldest batch when it needs a retry, and `None` when the
     /// incarnation has ended.
     async fn send_pipelined(&self, incarnation: Incarnation, window: &mut BatchWindow) -> Option<Arc<Batch>> {
-        let (mut progress, mut leaders) = (self.proposals.watch_batch_progress(), self.leader.consensus.watch_leader());
+        let mut progress = self.proposals.watch_batch_progress();
+        let mut leaders = self.leader.consensus.watch_leader();
         let mut leader = leaders.current();
         // tokio must not make an attempt yield before it has sent its batch, or a later one would overtake it.
         let attempt = |batch: Arc<Batch>| {

@@ -157,7 +157,8 @@ impl Clock {
     pub async fn compare_clocks(&self) {
         let voters = self.consensus.voters();
         #[expect(clippy::disallowed_methods, reason = "compares the clock with those of the other nodes")]
-        let (at, local_clock) = (Instant::now(), wall_clock());
+        let at = Instant::now();
+        let local_clock = wall_clock();
         let requests =
             voters.iter().filter(|(id, _)| *id != self.node).map(|(id, peer)| self.fetch_voter_time(*id, peer, at));
         let mut clocks: Vec<(NodeId, i64)> = join_all(requests).await.into_iter().flatten().collect();
@@ -202,7 +203,8 @@ impl Clock {
 
 /// Describes a leap of all wall clocks.
 fn describe_clock_leap(ms: i64) -> String {
-    let (seconds, side) = (ms.unsigned_abs() / 1000, if ms > 0 { "ahead" } else { "back" });
+    let seconds = ms.unsigned_abs() / 1000;
+    let side = if ms > 0 { "ahead" } else { "back" };
     format!(
         "the wall clocks of all nodes jumped {seconds} s {side} at once. Messages keep the old time until that has \
          lasted for {} s, and nothing is deleted because of it",
@@ -217,7 +219,8 @@ fn median_clock(voters: usize, mut clocks: Vec<i64>) -> Option<i64> {
         return None;
     }
     clocks.sort_unstable();
-    let (low, high) = (clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
+    let low = clocks[(clocks.len() - 1) / 2];
+    let high = clocks[clocks.len() / 2];
     let apart = high.saturating_sub(low);
     (apart <= CLOCK_SKEW_MAX_MS).then_some(low + apart / 2)
 }

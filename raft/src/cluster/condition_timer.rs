@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn a_timer_restarts_after_a_check_without_its_condition() {
-        let (mut timer, begin) = (ConditionTimer::default(), Instant::now());
+        let mut timer = ConditionTimer::default();
+        let begin = Instant::now();
         timer.set_holding(["a", "b"], begin);
         timer.set_holding(["b"], begin + SECOND);
         timer.set_holding(["a", "b"], begin + 2 * SECOND);

@@ -53,7 +53,8 @@ impl Election {
         peers: Arc<Peers>,
         base_timeout: Duration,
     ) -> Self {
-        let (local, consensus) = (leadership.local.clone(), leadership.consensus.clone());
+        let local = leadership.local.clone();
+        let consensus = leadership.consensus.clone();
         Self { local, consensus, leadership, rollback, peers, base_timeout, state: Mutex::default() }
     }
 

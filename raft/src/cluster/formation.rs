@@ -86,7 +86,8 @@ pub struct Formation {
 impl Formation {
     /// `expect` is the number of voters with which a cluster is formed.
     pub fn new(local: Arc<LocalNode>, peers: Arc<Peers>, consensus: Arc<dyn Consensus>, expect: usize) -> Self {
-        let (waiting, foreign_cluster) = (watch::Sender::default(), watch::Sender::default());
+        let waiting = watch::Sender::default();
+        let foreign_cluster = watch::Sender::default();
         Self {
             local,
             peers,

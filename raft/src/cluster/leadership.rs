@@ -118,7 +118,8 @@ impl Leadership {
     pub async fn run(self: Arc<Self>) {
         let mut last_transfer: Option<Instant> = None;
         loop {
-            let (unfit, leads) = (self.unfit_reason(self.local.node()), self.consensus.leading_term().is_some());
+            let unfit = self.unfit_reason(self.local.node());
+            let leads = self.consensus.leading_term().is_some();
             self.set_transfer_expiry(leads && unfit.is_none_or(|why| why.may_campaign(true)));
             let (why, pause) = match unfit {
                 Some(why) => (Some(why.to_string()), UNFIT_LEADER_RETRY_DELAY),
@@ -208,7 +209,8 @@ impl Leadership {
         if let Err(e) = self.consensus.raft.trigger().transfer_leader(to).await {
             return tracing::warn!("leadership was not transferred: {e}");
         }
-        let (me, mut leaders) = (self.local.node(), self.consensus.watch_leader());
+        let me = self.local.node();
+        let mut leaders = self.consensus.watch_leader();
         let moved = leaders.wait_for(|leader| leader.is_some_and(|leader| leader != me));
         if timeout(LEADERSHIP_TRANSFER_TIMEOUT, moved).await.is_err() && self.consensus.leading_term().is_some() {
             tracing::warn!("the leadership transfer timed out: no other node took over");
@@ -226,7 +228,8 @@ impl Leadership {
 
     /// The fit voter that can best take over, if possible one that is not shutting down. If several are equally good, it is the one with the next higher id.
     fn best_successor(&self) -> Option<NodeId> {
-        let (me, lags) = (self.local.node(), self.consensus.replication_lags());
+        let me = self.local.node();
+        let lags = self.consensus.replication_lags();
         let voters = self.consensus.voters().into_iter().map(|(id, _)| id);
         let able = voters.filter(|id| *id != me && self.is_up(*id) && self.unfit_reason(*id).is_none());
         let availabilities = self.replica.read(|state| state.availabilities());

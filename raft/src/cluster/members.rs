@@ -123,7 +123,9 @@ struct LeaderTracker {
 
 impl MembershipManager {
     pub async fn run(self: Arc<Self>) {
-        let (mut polled, mut failed_at, mut logged) = (None::<Instant>, None::<Instant>, String::new());
+        let mut polled = None::<Instant>;
+        let mut failed_at = None::<Instant>;
+        let mut logged = String::new();
         loop {
             next_tick(MEMBERSHIP_CHECK_INTERVAL).await;
             let now = Instant::now();
@@ -341,7 +343,8 @@ impl MembershipManager {
     /// Input for a decision, and the id of the configuration that it describes. `None` if this node does not lead.
     fn view_if_leader(&self) -> Option<(MembershipView, Option<LogId>)> {
         let leading = self.state.leading.lock();
-        let (leading, now) = (leading.as_ref()?, Instant::now());
+        let leading = leading.as_ref()?;
+        let now = Instant::now();
         let responses = self.consensus.last_responses(leading.term)?;
         let (configs, config_id) = self.consensus.voter_sets();
         let lags = self.consensus.replication_lags();

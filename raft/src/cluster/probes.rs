@@ -99,7 +99,8 @@ impl Probes {
 
     /// Probes all members, each independently of the others. Never returns.
     pub async fn run(self, consensus: RaftHandle, network: PeerClientFactory) {
-        let (mut probed, mut running) = (BTreeSet::from([consensus.own_node_id()]), FuturesUnordered::new());
+        let mut probed = BTreeSet::from([consensus.own_node_id()]);
+        let mut running = FuturesUnordered::new();
         consensus.wait_until_members_are_known().await;
         loop {
             let new = consensus.members().into_iter().filter(|(id, _)| probed.insert(*id));
@@ -113,7 +114,8 @@ impl Probes {
 
     async fn probe_while_member(&self, id: NodeId, consensus: &RaftHandle, network: &PeerClientFactory) -> NodeId {
         while let Some(peer) = consensus.member_by_id(id) {
-            let (began, next) = (Instant::now(), next_tick(PROBE_INTERVAL));
+            let began = Instant::now();
+            let next = next_tick(PROBE_INTERVAL);
             let outcome = network.probe(id, &peer, self.of(id).unwrap_or_default().durable).await;
             self.0.send_modify(|nodes| nodes.entry(id).or_default().record(outcome, began));
             next.await;

@@ -135,7 +135,9 @@ impl ProgressMonitor {
     }
 
     async fn run_sampling(&self) {
-        let (mut sampler, mut history, mut logged) = (Sampler::new(), History::default(), None);
+        let mut sampler = Sampler::new();
+        let mut history = History::default();
+        let mut logged = None;
         loop {
             let before = Instant::now();
             next_tick(SAMPLE_INTERVAL).await;

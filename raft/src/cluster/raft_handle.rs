@@ -135,7 +135,8 @@ impl RaftHandle {
 
     /// Latency of a quorum, as seen from this node. The round trip is at least that to the leader.
     pub fn latency(&self) -> Latency {
-        let (voters, probed) = (self.voters(), self.probes.all());
+        let voters = self.voters();
+        let probed = self.probes.all();
         let of_voter = |(id, _): &(NodeId, Peer)| {
             if *id == self.node {
                 return Some(Latency { round_trip: Duration::ZERO, sync: self.log.sync_timer().latency() });

@@ -35,7 +35,9 @@ pub(crate) struct RaftRequestFilter {
 impl RaftRequestFilter {
     async fn filter_append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> Result<AppendResult<TypeConfig>> {
         self.rollback.wait_until_passed().await;
-        let (vote, prev, is_heartbeat) = (rpc.vote, rpc.prev_log_id, rpc.entries.is_empty());
+        let vote = rpc.vote;
+        let prev = rpc.prev_log_id;
+        let is_heartbeat = rpc.entries.is_empty();
         if self.admit_leader(vote, prev.into_iter().chain(rpc.entries.iter().map(|entry| entry.log_id)))? {
             self.consensus.record_leader_request(vote, rpc.leader_commit);
             self.election.record_leader_request(vote);

@@ -69,7 +69,8 @@ impl RollbackCheck {
     /// the start, because a voter may respond late, and a machine may be restored with its memory.
     pub async fn run(self: Arc<Self>) {
         self.consensus.wait_until_members_are_known().await;
-        let (began, mut changes) = (Instant::now(), self.consensus.probes.subscribe());
+        let began = Instant::now();
+        let mut changes = self.consensus.probes.subscribe();
         loop {
             let probed = changes.borrow_and_update().clone();
             for (id, report) in probed.iter().filter_map(|(id, node)| Some((*id, node.report()?))) {
@@ -173,7 +174,8 @@ impl RollbackCheck {
 
     /// Stores that this node went back. A supervisor may start it again when the node that knows it has stopped.
     async fn store_verdict(&self, why: &str) {
-        let (path, why) = (verdict_path(self.local.dir(), self.local.node()), why.to_owned());
+        let path = verdict_path(self.local.dir(), self.local.node());
+        let why = why.to_owned();
         if let Ok(Err(e)) = spawn_blocking(move || disk::write_atomically(&path, why.as_bytes())).await {
             tracing::warn!("the next start will not know that this node was rolled back: {}", e.why());
         }
@@ -234,11 +236,15 @@ mod tests {
             ..ProbedNode::default()
         };
         let failing = |is_silent| ProbedNode { failing_since: Some(Instant::now()), is_silent, ..responding(true) };
-        let (running, starting, silent, down) = (responding(true), responding(false), failing(true), failing(false));
+        let running = responding(true);
+        let starting = responding(false);
+        let silent = failing(true);
+        let down = failing(false);
         let over_time = |voters: &[Option<&ProbedNode>]| {
             [Duration::ZERO, START_PROBE_TIMEOUT, COLD_START_PROBE_TIMEOUT].map(|waited| decide_start(voters, waited))
         };
-        let (warm, cold) = (Some(Start::Warm), Some(Start::Cold));
+        let warm = Some(Start::Warm);
+        let cold = Some(Start::Cold);
         assert_eq!(over_time(&[]), [cold; 3]);
         assert_eq!(over_time(&[Some(&running), Some(&down)]), [warm; 3]);
         assert_eq!(over_time(&[Some(&running), None]), [None, warm, warm]);

@@ -100,7 +100,8 @@ impl MessageContent<'_> {
 
 impl From<MessageContent<'_>> for RoomEntryBody {
     fn from(MessageContent { text, fields, mid }: MessageContent<'_>) -> Self {
-        let (text, mid) = (text.to_owned(), mid.map(str::to_owned));
+        let text = text.to_owned();
+        let mid = mid.map(str::to_owned);
         match fields {
             "" => Self::Message { text, mid },
             fields => Self::Object { text, fields: fields.to_owned(), mid },

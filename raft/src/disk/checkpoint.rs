@@ -315,7 +315,8 @@ impl Checkpoints {
     /// Replaces the state by a received snapshot, which becomes one of the node's own. `Refused` when the file is
     /// damaged or of another point than `expected`; nothing has changed then.
     pub fn install(&self, file: &Path, expected: Option<LogId>) -> oneshot::Receiver<Result<LoadedCheckpoint>> {
-        let (file, expected) = (file.to_path_buf(), expected.as_ref().map(WireLogId::from));
+        let file = file.to_path_buf();
+        let expected = expected.as_ref().map(WireLogId::from);
         self.send_job_with_response(|respond| CheckpointJob::Install { file, expected, respond })
     }
 
@@ -384,7 +385,8 @@ fn spawn_sled_watchdog(
     timeouts: SledTimeouts,
 ) -> Result<(Sender<()>, JoinHandle<()>)> {
     let (open, closed) = channel();
-    let (dir, health) = (dir.to_path_buf(), health.clone());
+    let dir = dir.to_path_buf();
+    let health = health.clone();
     let thread = std::thread::Builder::new()
         .name("checkpoint watch".to_owned())
         .spawn(move || sled_watchdog::run_sled_watchdog(&dir, &health, timeouts, &closed))
@@ -404,7 +406,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_read_that_panics_on_damage_returns_the_damage() {
-        let (dir, health) = (tempfile::tempdir().unwrap(), SledHealth::new());
+        let dir = tempfile::tempdir().unwrap();
+        let health = SledHealth::new();
         let read = async {
             health.report_damage(&dir.path().join("1"), "a wrong checksum");
             resume_unwind(Box::new(()))

@@ -73,7 +73,8 @@ pub(crate) fn discard_staged_successor(dir: &Path) -> Result<()> {
 
 /// Completes what [`SuccessorNode::install`] has begun. Does nothing if there is no successor.
 pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Result<()> {
-    let (ready, old) = (dir.join(SUCCESSOR_READY_DIR), dir.join(identity::IDENTITY_FILE));
+    let ready = dir.join(SUCCESSOR_READY_DIR);
+    let old = dir.join(identity::IDENTITY_FILE);
     if !ready.exists() {
         return Ok(());
     }

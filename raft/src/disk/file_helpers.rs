@@ -130,7 +130,8 @@ impl DiskCapacity {
 /// disk.
 pub fn check_free_space(dir: &Path, bytes: u64) -> Result<()> {
     let Some(disk) = DiskCapacity::of(dir) else { return Ok(()) };
-    let (left, headroom) = (disk.free_bytes, disk.headroom_bytes());
+    let left = disk.free_bytes;
+    let headroom = disk.headroom_bytes();
     if left >= bytes.saturating_add(headroom) {
         return Ok(());
     }

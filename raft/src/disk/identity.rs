@@ -94,7 +94,8 @@ impl Identity {
     /// identity file is damaged, or no marker can be created beside it. `Fatal` when the disk fails.
     pub fn open(dir: impl Into<PathBuf>) -> Result<Self> {
         let directory = DataDirectory::acquire(dir)?;
-        let (dir, marker) = (&directory.path, &directory.marker);
+        let dir = &directory.path;
+        let marker = &directory.marker;
         let found = disk::read_if_exists(&dir.join(IDENTITY_FILE))
             .map_err(|e| data_directory_error(dir, "read the identity in", &e))?;
         let new = found.is_none();
@@ -192,7 +193,8 @@ impl Identity {
     /// result goes to [`Identity::set_stored_incarnation`]. Nothing else may change the identity in between.
     pub(crate) fn incarnation_writer(&self, known: u64) -> impl FnOnce() -> Result<u64> + use<> {
         let next = StoredIdentity { incarnation: self.stored.incarnation.max(known) + 1, ..self.stored.clone() };
-        let (dir, marker) = (self.dir().to_owned(), self.is_settled().then(|| self.marker()));
+        let dir = self.dir().to_owned();
+        let marker = self.is_settled().then(|| self.marker());
         move || {
             next.write_to(&dir)?;
             if let Some(Err(e)) = marker.map(|marker| marker.record_incarnation_start(next.node, next.incarnation)) {

@@ -84,7 +84,8 @@ impl Overlay {
     /// Returns the earlier change of the key, if there is one.
     fn set(&mut self, key: KeyBytes, value: Option<ValueBytes>) -> Option<Option<ValueBytes>> {
         let length = |value: &Option<ValueBytes>| value.as_ref().map_or(0, |value| value.len());
-        let (key_length, now) = (key.len(), length(&value));
+        let key_length = key.len();
+        let now = length(&value);
         let earlier = self.map.insert(key, value);
         match &earlier {
             Some(old) => self.bytes = self.bytes + now - length(old),

@@ -97,7 +97,8 @@ mod tests {
 
     /// Starts on a damaged checkpoint of this size, and returns true if that is kept.
     fn start_keeps_checkpoint(data: &Path, mib: usize) -> bool {
-        let (state, snapshots) = (data.join("state"), Snapshots::open(&data.join("snapshots")).unwrap());
+        let state = data.join("state");
+        let snapshots = Snapshots::open(&data.join("snapshots")).unwrap();
         remove_dir_if_exists(&state).unwrap();
         write_mib(&state.join("1/slabs/64"), mib);
         fs::write(state.join("CURRENT"), "1").unwrap();

@@ -233,7 +233,8 @@ mod tests {
 
     fn read_test_snapshot(path: &Path) -> Result<(KeyValuePairs, AppliedPoint)> {
         let reader = SnapshotReader::open(path)?;
-        let (mut pairs, point) = (Vec::new(), reader.point().clone());
+        let mut pairs = Vec::new();
+        let point = reader.point().clone();
         reader.for_each(|key, value| {
             pairs.push((key.to_vec(), value.to_vec()));
             Ok(())

@@ -8,7 +8,8 @@ pub fn merge_sorted<K, V>(
     newer: impl Iterator<Item = (K, V)>,
     order: impl Fn(&K, &K) -> Ordering,
 ) -> impl Iterator<Item = (K, V)> {
-    let (mut older, mut newer) = (older.peekable(), newer.peekable());
+    let mut older = older.peekable();
+    let mut newer = newer.peekable();
     iter::from_fn(move || match older.peek().zip(newer.peek()).map(|(old, new)| order(&old.0, &new.0)) {
         Some(Ordering::Less) => older.next(),
         Some(Ordering::Equal) => older.next().and(newer.next()),

@@ -184,7 +184,8 @@ impl SpaceMonitor {
 
     /// Reason why the node accepts no work; `None` unless the disk is full.
     pub fn full_reason(&self) -> Option<String> {
-        let (DiskThresholds { stop, .. }, scarcest) = (self.0.thresholds, *self.0.scarcest.lock());
+        let DiskThresholds { stop, .. } = self.0.thresholds;
+        let scarcest = *self.0.scarcest.lock();
         (*self.0.free_space.borrow() == DiskSpaceLevel::None).then(|| {
             format!(
                 "the disk holding this node's data directory {} {} (disk.stop): free up space until it is below {} %, \
@@ -201,7 +202,8 @@ impl SpaceMonitor {
 
     /// Warning that the disk will soon be full; `None` while there is enough space, and when it is full already.
     pub fn low_warning(&self) -> Option<String> {
-        let (DiskThresholds { warn, stop }, scarcest) = (self.0.thresholds, *self.0.scarcest.lock());
+        let DiskThresholds { warn, stop } = self.0.thresholds;
+        let scarcest = *self.0.scarcest.lock();
         (*self.0.free_space.borrow() == DiskSpaceLevel::Low).then(|| {
             format!(
                 "the disk holding this node's data directory {} {} (disk.warn): free up space, because the node \
@@ -311,7 +313,8 @@ mod tests {
 
     #[test]
     fn a_periodic_checkpoint_needs_space_and_a_disk_that_is_not_full() {
-        let (dir, state) = (tempfile::tempdir().unwrap(), StateSize::default());
+        let dir = tempfile::tempdir().unwrap();
+        let state = StateSize::default();
         let space = SpaceMonitor::new(dir.path(), DiskThresholds::default(), state.clone());
         let fits = |level, growth| {
             space.0.free_space.send_replace(level);
@@ -325,7 +328,8 @@ mod tests {
 
     #[test]
     fn deleted_rows_in_the_journal_need_no_free_space() {
-        let (dir, state) = (tempfile::tempdir().unwrap(), StateSize::default());
+        let dir = tempfile::tempdir().unwrap();
+        let state = StateSize::default();
         let space = SpaceMonitor::new(dir.path(), DiskThresholds::default(), state.clone());
         state.record_scan(100 << 20);
         state.record_journal(20 << 20, 30 << 20);

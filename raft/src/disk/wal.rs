@@ -262,7 +262,9 @@ impl Wal {
         let failure = Arc::new(watch::channel(None).0);
         let bytes = Arc::new(AtomicU64::new(0));
         let hint = Arc::<Mutex<PendingCommitPoint>>::default();
-        let (hints, written, failed) = (Arc::clone(&hint), Arc::clone(&bytes), Arc::clone(&failure));
+        let hints = Arc::clone(&hint);
+        let written = Arc::clone(&bytes);
+        let failed = Arc::clone(&failure);
         let flusher = WalFlusher::new(dir.to_path_buf(), options, recovered, hints, written, failed).map_err(fatal)?;
         let sync_timer = Arc::clone(&flusher.timer);
         let (queue, jobs) = mpsc::channel();

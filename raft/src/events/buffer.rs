@@ -107,7 +107,8 @@ impl EventBuffer {
 
     /// Number of starts of each node after this time.
     pub fn node_starts_since(&self, since: Stamp) -> BTreeMap<NodeId, usize> {
-        let (mut starts, ring) = (BTreeMap::new(), &self.rings.lock().by_scope[EventScope::Nodes as usize]);
+        let mut starts = BTreeMap::new();
+        let ring = &self.rings.lock().by_scope[EventScope::Nodes as usize];
         for event in ring.events.iter().rev().take_while(|event| event.at >= since) {
             if let ClusterEventKind::Up(node) = event.kind {
                 *starts.entry(node).or_default() += 1;

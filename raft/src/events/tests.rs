@@ -38,7 +38,8 @@ fn backfill(buffer: &EventBuffer, peer: &EventBuffer) {
 
 #[test]
 fn reader_resumes_after_a_command_and_gets_all_events_of_the_next() {
-    let (buffer, mut cursor) = (buffer_at(6), after(7));
+    let buffer = buffer_at(6);
+    let mut cursor = after(7);
     commands(&buffer, [7, 8, 10], 2);
     commands(&buffer, [11], 0);
     assert_eq!([read(&buffer, &mut cursor, 1), read(&buffer, &mut cursor, 9)], [[8, 8], [10, 10]]);
@@ -59,7 +60,8 @@ fn leader_event_comes_once_and_is_repeated_for_a_reader_that_returns() {
 
 #[test]
 fn slow_reader_gets_one_gap_and_node_events_are_not_evicted() {
-    let (buffer, mut cursor) = (buffer_at(0), after(0));
+    let buffer = buffer_at(0);
+    let mut cursor = after(0);
     append(&buffer, 1, vec![ClusterEventKind::Up(7)]);
     commands(&buffer, 2..=TOO_MANY, 1);
     assert_eq!([read(&buffer, &mut cursor, 1), read(&buffer, &mut cursor, 2)], [[0, 3], [4, 5]]);
@@ -69,7 +71,8 @@ fn slow_reader_gets_one_gap_and_node_events_are_not_evicted() {
 
 #[test]
 fn lagging_node_returns_no_event_twice() {
-    let (buffer, mut cursor) = (buffer_at(0), after(3));
+    let buffer = buffer_at(0);
+    let mut cursor = after(3);
     commands(&buffer, [1], 1);
     assert!(read(&buffer, &mut cursor, 9).is_empty() && buffer.backfill_page(All, Position(2)).is_none());
     commands(&buffer, 2..=4, 1);
@@ -89,7 +92,8 @@ fn gap_is_reported_only_after_the_backfill_of_the_last_snapshot() {
 #[test]
 fn backfill_in_pages_gives_the_same_events_as_the_peer_has() {
     for seam in [3, 5000, TOO_MANY] {
-        let (peer, buffer) = (buffer_at(0), buffer_at(seam));
+        let peer = buffer_at(0);
+        let buffer = buffer_at(seam);
         commands(&peer, 1..=seam, 3);
         for each in [&peer, &buffer] {
             new_leader(each, seam);
@@ -103,7 +107,8 @@ fn backfill_in_pages_gives_the_same_events_as_the_peer_has() {
 
 #[test]
 fn saved_events_are_loaded_once_and_only_for_the_same_state() {
-    let (directory, stopped) = (tempfile::tempdir().unwrap(), buffer_at(0));
+    let directory = tempfile::tempdir().unwrap();
+    let stopped = buffer_at(0);
     commands(&stopped, 1..=2, 1);
     let start = |hash| {
         let buffer = buffer_at(2);

@@ -21,7 +21,8 @@ pub fn sample_access_commands() -> Vec<Command> {
 
 #[test]
 fn access_state_values_match_golden_files() {
-    let (joined, position) = (Position(500), Position(900));
+    let joined = Position(500);
+    let position = Position(900);
     let room = MemberRoom::Ordinary { room: sample_room(), is_granted: true };
     let conversation = MemberRoom::Conversation { room: sample_room(), with: Some(sample_user()) };
     check_golden_variants("state_member_room", vec![room.clone(), conversation]);

@@ -54,7 +54,8 @@ fn cluster_events_match_golden_files() {
         "message_change",
         vec![edit.clone(), MessageChange::Reacted { message: POSITION, reactions, cause }],
     );
-    let (sid, conversation) = (sample_session_epoch().sid, MemberRoom::Conversation { room: room(), with: None });
+    let sid = sample_session_epoch().sid;
+    let conversation = MemberRoom::Conversation { room: room(), with: None };
     let kinds = vec![
         Attached { ns: ns(), user: user(), sid: sid.clone(), node: 7, resumed: true, gap_ms: Some(54) },
         Detached { ns: ns(), user: user(), sid, why: UnseatReason::Lost },
@@ -83,7 +84,8 @@ fn cluster_events_match_golden_files() {
 
 #[test]
 fn outbox_and_room_data_match_golden_files() {
-    let (subscriptions, acked) = ([(7, subscription())].into(), EventId::default());
+    let subscriptions = [(7, subscription())].into();
+    let acked = EventId::default();
     check_golden_body(
         "state_outbox",
         vec![Outbox {

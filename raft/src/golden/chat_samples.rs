@@ -12,7 +12,8 @@ use crate::{
 const SAMPLE_MESSAGE_ID: Position = Position(812);
 
 pub fn sample_chat_commands() -> Vec<Command> {
-    let (text, message) = (|| "\"hi\"".to_owned(), SAMPLE_MESSAGE_ID);
+    let text = || "\"hi\"".to_owned();
+    let message = SAMPLE_MESSAGE_ID;
     let name = Some(Conversation::random_name([7; 16]));
     let direct = DirectMessage {
         to: sample_user(),
@@ -53,13 +54,16 @@ pub fn sample_chat_commands() -> Vec<Command> {
 
 #[test]
 fn chat_state_values_match_golden_files() {
-    let (later, floor, time) = (Position(900), Position(500), 1_700_000_000_000);
+    let later = Position(900);
+    let floor = Position(500);
+    let time = 1_700_000_000_000;
     let mut users = NameSet::default();
     users.insert("ann");
     let emojis = vec![EmojiTally { emoji: "👍".to_owned(), count: 1, users }];
     check_golden_body("state_message_changes", vec![MessageChanges { edited: later, reacted: Position(901), emojis }]);
     check_golden_body("state_change", vec![(later, SAMPLE_MESSAGE_ID)]);
-    let (trimmed_edit, closed) = (Position(600), Position(700));
+    let trimmed_edit = Position(600);
+    let closed = Position(700);
     let changes = RoomChanges { deletions: 2, bytes: 128, floor, oldest: time, trimmed_edit, names: 4, closed };
     check_golden_body("state_room_changes", vec![changes]);
     check_golden_body("state_mark", vec![StoredReadMark { message: SAMPLE_MESSAGE_ID, position: later }]);

@@ -24,7 +24,8 @@ fn random_index(random: &mut FaultRng, len: usize) -> usize {
 }
 
 fn mutate(random: &mut FaultRng, bytes: &mut Vec<u8>) {
-    let (at, other) = (random_index(random, bytes.len()), random_index(random, bytes.len()));
+    let at = random_index(random, bytes.len());
+    let other = random_index(random, bytes.len());
     match random.below(6) {
         _ if bytes.is_empty() => bytes.push(random.pick(&BOUNDARY_BYTE_VALUES)),
         0 => bytes[at] ^= 1 << random.below(8),

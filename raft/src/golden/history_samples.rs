@@ -49,7 +49,8 @@ fn grace_rows_match_golden_files() {
 }
 
 fn sample_room_import() -> RoomImport {
-    let (text, fields) = (r#""hello""#.to_owned(), r#""type":"note""#.to_owned());
+    let text = r#""hello""#.to_owned();
+    let fields = r#""type":"note""#.to_owned();
     let messages = vec![ImportedMessage { at: SAMPLE_TIME, digest: 7, user: sample_user(), text, fields }];
     RoomImport { ns: sample_namespace(), room: sample_room(), total: 2, messages }
 }

@@ -151,10 +151,8 @@ fn raft_messages_match_golden_files() {
             RaftRequest::Progress { receiver_durable: DurablePoint { term: 7, index: 811 } },
         ],
     );
-    let (last, changed) = (
-        Some(sample_log_id(812)),
-        WireTransferLeaderResponse::VoteChanged { expected: sample_vote(), actual: sample_vote() },
-    );
+    let last = Some(sample_log_id(812));
+    let changed = WireTransferLeaderResponse::VoteChanged { expected: sample_vote(), actual: sample_vote() };
     check_golden_variants(
         "raft_reply",
         vec![

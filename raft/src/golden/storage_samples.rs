@@ -68,7 +68,8 @@ pub fn sample_message_fields() -> String {
 }
 
 fn sample_commands() -> Vec<Command> {
-    let (mid, text) = (Some("3f2a".to_owned()), r#"{"hello":"안녕"}"#.to_owned());
+    let mid = Some("3f2a".to_owned());
+    let text = r#"{"hello":"안녕"}"#.to_owned();
     vec![
         Command::Started(sample_node_info()),
         Command::Down { node: 7, incarnation: 3 },
@@ -157,7 +158,8 @@ fn sample_commands() -> Vec<Command> {
 }
 
 fn sample_broadcast() -> Broadcast {
-    let (rooms, except) = (vec!["table".to_owned()], vec!["muted".to_owned()]);
+    let rooms = vec!["table".to_owned()];
+    let except = vec!["muted".to_owned()];
     Broadcast { rooms, except, json: r#"["moved",1]"#.to_owned(), attachments: vec![vec![7].into()] }
 }
 
@@ -169,7 +171,9 @@ fn socket_state_values_match_golden_files() {
         "socket_change",
         vec![Join(rooms()), Leave(rooms()), Data(r#"{"team":1}"#.to_owned()), Overflow],
     );
-    let (position, floor, until) = (Position(812), Position(300), 1_700_000_000_000);
+    let position = Position(812);
+    let floor = Position(300);
+    let until = 1_700_000_000_000;
     check_golden_body("state_socket_room", vec![("table".to_owned(), position)]);
     check_golden_body("state_audience", vec![AudienceRecord { sockets: 2, last: position, floor }]);
     check_golden_body(
@@ -288,7 +292,8 @@ fn wal_records_match_golden_files() {
 
 #[test]
 fn stored_identity_matches_golden_files() {
-    let (cluster, members) = ("abcdefghijklmnop".to_owned(), vec![(1, sample_peer("n1")), (7, sample_peer("n2"))]);
+    let cluster = "abcdefghijklmnop".to_owned();
+    let members = vec![(1, sample_peer("n1")), (7, sample_peer("n2"))];
     let belongs = [
         ClusterBinding::Nowhere,
         ClusterBinding::Proposed { cluster: cluster.clone(), founder: 1, members: members.clone() },
@@ -325,7 +330,8 @@ fn snapshot_file_matches_golden_file() {
         let path = dir.path().join("read");
         fs::write(&path, file).expect("a file");
         let reading = SnapshotReader::open(&path)?;
-        let (point, mut pairs) = (reading.point().clone(), Vec::new());
+        let point = reading.point().clone();
+        let mut pairs = Vec::new();
         reading.for_each(|key, value| {
             pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             Ok(())

@@ -206,7 +206,9 @@ impl PeerServer {
             if work.len() > REQUESTS_PER_CONNECTION_MAX {
                 work.join_next().await;
             }
-            let (server, remote, out) = (self.clone(), remote.clone(), out.clone());
+            let server = self.clone();
+            let remote = remote.clone();
+            let out = out.clone();
             let mut respond = Box::pin(async move {
                 let response = server.handle_request(remote, body).await;
                 if frame.id == ONE_WAY_FRAME_ID {

@@ -87,7 +87,9 @@ impl ProposalQueue {
 
     /// Takes the commands and tickets of the next batch out. Both are empty if nothing waits.
     pub fn pop_batch(&mut self) -> (Vec<Command>, Vec<Ticket>) {
-        let (mut commands, mut tickets, mut bytes) = (Vec::new(), Vec::new(), 0);
+        let mut commands = Vec::new();
+        let mut tickets = Vec::new();
+        let mut bytes = 0;
         while commands.len() < BATCH_COMMANDS_MAX && bytes < BATCH_BYTES_MAX {
             let Some(proposal) = self.priority.pop_front().or_else(|| self.normal.pop_front()) else { break };
             bytes += proposal.command.size();

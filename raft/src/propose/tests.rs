@@ -14,7 +14,8 @@ use crate::{
 type TicketOutcomes = Arc<StdMutex<Vec<String>>>;
 
 fn recording_ticket(outcomes: &TicketOutcomes, name: &str) -> Ticket {
-    let (outcomes, name) = (outcomes.clone(), name.to_owned());
+    let outcomes = outcomes.clone();
+    let name = name.to_owned();
     Ticket::new(move |outcome| {
         let what = outcome.map_or_else(|e| format!("{name}: {e}"), |_| format!("{name}: done"));
         outcomes.lock().unwrap().push(what);
@@ -44,7 +45,8 @@ fn started_test_proposals() -> (Proposals, OwnBatchProgress) {
 #[test]
 fn session_commands_have_priority_and_others_keep_their_order() {
     let (proposals, after) = started_test_proposals();
-    let (lost, object) = (Command::Lost(Vec::new()), publish_with_extra_fields("2"));
+    let lost = Command::Lost(Vec::new());
+    let object = publish_with_extra_fields("2");
     proposals.set_level(object.level());
     for command in
         [sample_publish_command("1".into()), object.clone(), lost.clone(), sample_publish_command("3".into())]
@@ -91,7 +93,8 @@ fn a_session_note_counts_towards_the_size_of_a_batch() {
 
 #[test]
 fn a_proposal_over_a_limit_or_without_a_quorum_fails_at_once() {
-    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), started_test_proposals());
+    let outcomes = TicketOutcomes::default();
+    let (proposals, _) = started_test_proposals();
     proposals.push(sample_publish_command("x".repeat(TEXT_BYTES_MAX + 1)), recording_ticket(&outcomes, "large"));
     (0..QUEUED_COMMANDS_MAX)
         .for_each(|_| proposals.push(sample_publish_command(String::new()), Ticket::fire_and_forget()));
@@ -106,7 +109,8 @@ fn a_proposal_over_a_limit_or_without_a_quorum_fails_at_once() {
 
 #[test]
 fn a_command_above_the_clusters_level_is_refused_until_the_level_rises() {
-    let (outcomes, (proposals, after)) = (TicketOutcomes::default(), started_test_proposals());
+    let outcomes = TicketOutcomes::default();
+    let (proposals, after) = started_test_proposals();
     proposals.set_level(0);
     proposals.push(sample_publish_command("early".into()), recording_ticket(&outcomes, "early"));
     assert!(outcomes.lock().unwrap()[0].starts_with("early: unavailable: the cluster is at level 0 until all"));
@@ -127,7 +131,8 @@ fn a_command_above_the_clusters_level_is_refused_until_the_level_rises() {
 
 #[test]
 fn every_ticket_is_resolved_whatever_ends_the_wait() {
-    let (outcomes, (proposals, after)) = (TicketOutcomes::default(), started_test_proposals());
+    let outcomes = TicketOutcomes::default();
+    let (proposals, after) = started_test_proposals();
     let names = |outcomes: &TicketOutcomes| {
         let mut outcomes = outcomes.lock().unwrap();
         outcomes.drain(..).map(|what| what.split(':').next().unwrap().to_owned()).collect::<Vec<_>>()
@@ -156,7 +161,8 @@ fn every_ticket_is_resolved_whatever_ends_the_wait() {
 
 #[test]
 fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them() {
-    let (outcomes, (proposals, after)) = (TicketOutcomes::default(), started_test_proposals());
+    let outcomes = TicketOutcomes::default();
+    let (proposals, after) = started_test_proposals();
     proposals.push(sample_publish_command("1".into()), recording_ticket(&outcomes, "one"));
     let batch = proposals.try_start_batch(9, after).unwrap();
     assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(BatchSkipReason::TooEarly)).is_empty());
@@ -178,7 +184,8 @@ fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them
 
 #[test]
 fn each_batch_in_flight_keeps_its_tickets_until_it_is_applied_or_its_incarnation_ends() {
-    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), started_test_proposals());
+    let outcomes = TicketOutcomes::default();
+    let (proposals, _) = started_test_proposals();
     let [second, third, _] = [2, 3, 4]
         .map(|n| proposals.start_batch(9, 1, n, Vec::new(), vec![recording_ticket(&outcomes, &n.to_string())]));
     let resolved = || outcomes.lock().unwrap().iter().map(|outcome| &outcome[..1]).collect::<String>();
@@ -192,7 +199,8 @@ fn each_batch_in_flight_keeps_its_tickets_until_it_is_applied_or_its_incarnation
 
 #[test]
 fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_supersedes_it() {
-    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), started_test_proposals());
+    let outcomes = TicketOutcomes::default();
+    let (proposals, _) = started_test_proposals();
     let started = vec![Command::Started(Default::default())];
     let batch = proposals.start_batch(9, 1, 1, started, vec![recording_ticket(&outcomes, "one")]);
     assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(BatchSkipReason::Repeated)).is_empty());
@@ -210,7 +218,8 @@ fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_superse
 
 #[test]
 fn the_end_of_an_earlier_incarnation_does_not_end_this_one() {
-    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), started_test_proposals());
+    let outcomes = TicketOutcomes::default();
+    let (proposals, _) = started_test_proposals();
     proposals.begin_incarnation(5);
     proposals.start_batch(9, 5, 1, vec![sample_publish_command("1".into())], vec![recording_ticket(&outcomes, "one")]);
     proposals.end_incarnation(4);
@@ -224,7 +233,8 @@ fn the_end_of_an_earlier_incarnation_does_not_end_this_one() {
 
 #[test]
 fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
-    let (outcomes, proposals) = (TicketOutcomes::default(), Proposals::default());
+    let outcomes = TicketOutcomes::default();
+    let proposals = Proposals::default();
     proposals.begin_incarnation(5);
     proposals.start_batch(
         9,
@@ -252,7 +262,8 @@ fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
 
 #[test]
 fn closed_proposals_never_accept_again() {
-    let (outcomes, (proposals, _)) = (TicketOutcomes::default(), started_test_proposals());
+    let outcomes = TicketOutcomes::default();
+    let (proposals, _) = started_test_proposals();
     proposals.close("closed");
     proposals.refuse("no quorum");
     proposals.accept();

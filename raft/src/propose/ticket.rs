@@ -61,7 +61,8 @@ pub struct PendingTicketCounter {
 impl PendingTicketCounter {
     /// A ticket for one more command.
     pub fn new_ticket(&self) -> Ticket {
-        let (one, resolved) = (self.count.clone(), self.resolved.clone());
+        let one = self.count.clone();
+        let resolved = self.resolved.clone();
         Ticket::new(move |_| {
             drop(one);
             resolved.notify_one();

@@ -73,14 +73,17 @@ impl Host {
     /// If the lookup of a host without an address fails, or no address accepts. The second case does not wait for a pending
     /// lookup, because a failover depends on a quick refusal.
     pub async fn connect(&self, port: u16, remote: Remote) -> io::Result<TcpStream> {
-        let (lookup, is_unverified) = (self.begin_lookup(), remote == Remote::Unverified);
+        let lookup = self.begin_lookup();
+        let is_unverified = remote == Remote::Unverified;
         if let Some(began) = lookup {
             let is_first = is_unverified && !self.0.state.borrow().was_looked_up();
             let head_start = if is_first { SAVED_ADDRESS_HEAD_START } else { LOOKUP_HEAD_START };
             self.wait_for_lookup(began, head_start.saturating_sub(began.elapsed())).await;
         }
         let mut changes = self.0.state.subscribe();
-        let (mut dialed, mut attempts, mut last_error) = (Vec::new(), FuturesUnordered::new(), None);
+        let mut dialed = Vec::new();
+        let mut attempts = FuturesUnordered::new();
+        let mut last_error = None;
         loop {
             let (next, lookup_error) = {
                 let state = changes.borrow_and_update();
@@ -190,7 +193,8 @@ impl Host {
     /// for a blocking task, and so a dead name server would delay the end of the process.
     fn begin_lookup(&self) -> Option<Instant> {
         let lookup = self.0.lookup.clone()?;
-        let (now, mut pending) = (Instant::now(), None);
+        let now = Instant::now();
+        let mut pending = None;
         self.0.state.send_if_modified(|state| {
             pending = state.pending_since;
             if pending.is_none() {
@@ -201,7 +205,8 @@ impl Host {
         if pending.is_some() {
             return pending;
         }
-        let (name, state) = (self.name().to_owned(), self.0.state.clone());
+        let name = self.name().to_owned();
+        let state = self.0.state.clone();
         let look_up = move || end_lookup(&state, lookup(&name));
         if let Err(error) = thread::Builder::new().name("resolver".to_owned()).spawn(look_up) {
             end_lookup(&self.0.state, Err(error));

@@ -24,8 +24,10 @@ struct NameServer {
 }
 
 fn host_and_name_server() -> (Host, NameServer) {
-    let ((responses, pending), lookups) = (mpsc::channel(), Arc::new(AtomicUsize::new(0)));
-    let (pending, count) = (Mutex::new(pending), lookups.clone());
+    let (responses, pending) = mpsc::channel();
+    let lookups = Arc::new(AtomicUsize::new(0));
+    let pending = Mutex::new(pending);
+    let count = lookups.clone();
     let lookup = move |_: &str| {
         count.fetch_add(1, Relaxed);
         pending.lock().recv().map_err(io::Error::other)?
@@ -41,7 +43,8 @@ async fn listen() -> (TcpListener, u16) {
 
 #[tokio::test]
 async fn connections_use_the_last_address_and_share_one_pending_lookup() {
-    let ((host, server), (listener, port)) = (host_and_name_server(), listen().await);
+    let (host, server) = host_and_name_server();
+    let (listener, port) = listen().await;
     host.set_initial_addresses(&[LOOPBACK]);
     for _ in 0..5 {
         host.connect(port, Remote::Verified).await.unwrap();
@@ -53,7 +56,8 @@ async fn connections_use_the_last_address_and_share_one_pending_lookup() {
 
 #[tokio::test]
 async fn a_first_connection_waits_for_the_lookup_and_a_failure_keeps_the_address() {
-    let ((host, server), (_listener, port)) = (host_and_name_server(), listen().await);
+    let (host, server) = host_and_name_server();
+    let (_listener, port) = listen().await;
     server.responses.send(Err(io::Error::other("no server"))).unwrap();
     assert_eq!(
         host.connect(port, Remote::Verified).await.unwrap_err().to_string(),
@@ -81,7 +85,8 @@ async fn only_a_node_is_dialed_at_the_address_of_a_name_that_no_longer_exists() 
 
 #[test]
 fn lookups_are_a_problem_from_two_seconds_until_one_is_quick() {
-    let (began, mut state) = (Instant::now(), LookupState::default());
+    let began = Instant::now();
+    let mut state = LookupState::default();
     let at = |seconds| began + Duration::from_secs(seconds);
     let found = |last: u8| Ok(vec![([10, 0, 0, last], 0).into()]);
     let warning = |state: &LookupState, seconds| state.problem("b", at(seconds)).map(|it| it.to_string());

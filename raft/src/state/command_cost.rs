@@ -46,7 +46,9 @@ impl State {
         let Some(session) = requesting_session(command).and_then(|by| self.session(&by.sid)) else {
             return Growth::Bounded;
         };
-        let (ns, user, bytes) = (&session.ns, &session.user, command.payload_bytes());
+        let ns = &session.ns;
+        let user = &session.user;
+        let bytes = command.payload_bytes();
         let is_full = |room: &Room| !self.has_history_capacity(ns, room, bytes);
         let is_not_longer = |room, id| {
             self.message(ns, room, id).is_none_or(|old| old.what.message().is_some_and(|old| bytes <= old.bytes()))

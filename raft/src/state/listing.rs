@@ -89,7 +89,8 @@ impl State {
         limit: usize,
     ) -> ListPage<(Sid, Vec<Room>), User> {
         let table = keys::namespace_key_prefix(Table::UserSessions, ns);
-        let (mut found, mut next) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut next = None;
         for (nth, (key, sids)) in (1..).zip(self.rows_after_name(&table, "", after.map(User::as_str)).take(limit)) {
             for sid in decode_state_value_or_panic::<NameSet>(&sids).names().filter_map(Sid::parse) {
                 // Bypass the session cache, because these sessions are not needed again.
@@ -232,7 +233,8 @@ impl State {
         mut count_row: impl FnMut(&str, &[u8]) -> usize,
     ) -> (usize, Option<String>) {
         let from = after.map_or_else(|| prefix.into(), |name| keys::key_upper_bound_for_text(prefix, name));
-        let (mut count, mut next) = (0, None);
+        let mut count = 0;
+        let mut next = None;
         for (nth, (key, value)) in (1..).zip(self.kv.scan_from(prefix, Bound::Included(&from)).take(limit)) {
             let name = keys::last_text_in_key(prefix, &key).unwrap_or_default();
             count += count_row(name, &value);

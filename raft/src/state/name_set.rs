@@ -61,7 +61,8 @@ impl NameSet {
     fn binary_search(&self, name: &str) -> (usize, bool) {
         let bytes = self.0.as_bytes();
         // Both always point to the beginning of a name, or past the last one.
-        let (mut low, mut high) = (0, bytes.len());
+        let mut low = 0;
+        let mut high = bytes.len();
         while low < high {
             let middle = low + (high - low) / 2;
             let begin = bytes[low..middle]
@@ -88,7 +89,8 @@ mod tests {
 
     #[test]
     fn name_set_behaves_like_a_sorted_set() {
-        let (mut set, mut model) = (NameSet::default(), BTreeSet::new());
+        let mut set = NameSet::default();
+        let mut model = BTreeSet::new();
         // Some names are a prefix or a suffix of others: these must not be confused.
         let names = ["b", "a", "ab", "방", "aa", "bb", "ba", "é"];
         for (nth, name) in (0..200).map(|nth| (nth, names[(nth * nth / 3) % names.len()])) {

@@ -198,7 +198,8 @@ impl State {
     /// True if the room's history has capacity for one more message of this many bytes. Otherwise older ones are
     /// evicted.
     pub fn has_history_capacity(&self, ns: &Namespace, room: &Room, bytes: usize) -> bool {
-        let (limits, kept) = (self.limits(), self.room(ns, room).unwrap_or_default());
+        let limits = self.limits();
+        let kept = self.room(ns, room).unwrap_or_default();
         kept.entries < limits.history_size && kept.bytes + bytes as u64 <= limits.history_bytes
     }
 

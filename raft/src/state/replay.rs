@@ -140,7 +140,8 @@ impl State {
             let data = self.room_data(&session.ns, room);
             (since < data.changed && data.changed <= seam).then(|| (room.clone(), data))
         });
-        let (room_data, members) = (room_data.collect(), self.member_notices(session, current, seam, with_receipts));
+        let room_data = room_data.collect();
+        let members = self.member_notices(session, current, seam, with_receipts);
         Ok((replay, ReplayNotices { user_events, members, room_data }))
     }
 
@@ -165,9 +166,11 @@ impl State {
     ) -> Result<Replay, ReplayRefusalReason> {
         let mut budget = ReplayBudget { limit, entries: 0, bytes: 0 };
         let mut replay = Replay::default();
-        let (ns, mut changed) = (&session.ns, Vec::new());
+        let ns = &session.ns;
+        let mut changed = Vec::new();
         for (room, ranges) in received {
-            let (changes, end) = (self.room_change_counts(ns, room), ends.get(room));
+            let changes = self.room_change_counts(ns, room);
+            let end = ends.get(room);
             let floor =
                 self.last_trimmed_position(ns, room).max(changes.as_ref().map_or(Position(0), |changes| changes.floor));
             for &PositionRange { after, upto } in ranges {
@@ -233,7 +236,8 @@ impl State {
         }
         for UserEvent { position: left, change } in user_events {
             let UserChange::Left { room, joined, last_message, is_room_deleted: false } = change else { continue };
-            let (room, from) = (room.name(), Position(joined.0.saturating_sub(1)).max(offset));
+            let room = room.name();
+            let from = Position(joined.0.saturating_sub(1)).max(offset);
             let deletions = || self.room_entries_in_range(Table::Deletions, &session.ns, room, from, *left);
             if *last_message > offset || deletions().next().is_some() {
                 received.entry(room.clone()).or_default().push(PositionRange { after: from, upto: *left });

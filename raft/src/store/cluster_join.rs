@@ -157,7 +157,8 @@ impl Store {
     /// # Errors
     /// `Refused` with the leader's reason; `Unavailable` when no leader was found.
     async fn announce_address(&self, join: &[String]) -> Result<()> {
-        let (me, peer) = (self.node(), &self.0.local.peer);
+        let me = self.node();
+        let peer = &self.0.local.peer;
         let Some(known) = self.0.consensus.member_by_id(me).filter(|known| known != peer) else { return Ok(()) };
         // The first node of a restored cluster has neither name nor address until it starts.
         let known = if known.name.is_empty() { "an unnamed node".to_owned() } else { known.to_string() };
@@ -173,7 +174,9 @@ impl Store {
 
     /// Sends this node's name and address to the leader, through any node. Idempotent.
     async fn send_address(&self, join: &[String]) -> Result<()> {
-        let (me, peer, mut refusals) = (self.node(), &self.0.local.peer, BTreeSet::new());
+        let me = self.node();
+        let peer = &self.0.local.peer;
+        let mut refusals = BTreeSet::new();
         if let FromLeader::Leader(admitted) = self.0.members.admit_learner(me, peer.clone()).await {
             return admitted.map_err(Error::refused);
         }
@@ -206,7 +209,8 @@ impl Store {
 
     /// Names the voters that do not respond, or that refuse this node, if there is no majority without them.
     async fn describe_missing_voters(&self) -> Option<String> {
-        let (me, voters) = (self.node(), self.0.consensus.voters());
+        let me = self.node();
+        let voters = self.0.consensus.voters();
         let missing = self.probe_nodes(voters.iter().filter(|(id, _)| *id != me).cloned().collect()).await;
         let need = majority(voters.len());
         if voters.is_empty() || voters.len() - missing.len() >= need {
@@ -218,7 +222,8 @@ impl Store {
         });
         refused.or_else(|| {
             let missing: Vec<String> = missing.iter().map(|(peer, _)| peer.to_string()).collect();
-            let (all, missing) = (voters.len(), missing.join(", "));
+            let all = voters.len();
+            let missing = missing.join(", ");
             Some(format!("{need} of {all} voters must be running, and these do not answer: {missing}; start them too"))
         })
     }

@@ -97,7 +97,8 @@ impl Store {
 
     /// Compacts this node alone.
     pub(super) async fn compact_and_wait(&self) -> Result<()> {
-        let (wanted, mut status) = (self.read(|state| state.position()), self.compaction_status());
+        let wanted = self.read(|state| state.position());
+        let mut status = self.compaction_status();
         self.0.compaction.requested_here.send_modify(|requested| *requested = wanted.max(*requested));
         while status.borrow().position < wanted {
             status.changed().await.map_err(Error::unavailable)?;
@@ -110,7 +111,8 @@ impl Store {
 
     /// Runs each compaction that is due. Never returns.
     pub(super) async fn run_compactions(self, retention: Arc<LogRetention>) {
-        let (compaction, space) = (&self.0.compaction, &self.0.consensus.space);
+        let compaction = &self.0.compaction;
+        let space = &self.0.consensus.space;
         let mut requested_here = compaction.requested_here.subscribe();
         // Largest size of the state since the last compaction began.
         let mut peak = 0;
@@ -123,7 +125,8 @@ impl Store {
             else {
                 continue;
             };
-            let (last, size) = (compaction.status.borrow().clone(), space.state_bytes());
+            let last = compaction.status.borrow().clone();
+            let size = space.state_bytes();
             peak = size.max(peak);
             let is_due = last.failure.is_some()
                 || requested.max(*requested_here.borrow()) > last.position
@@ -160,7 +163,8 @@ impl Store {
         let purged = timeout(LOG_COMPACTION_TIMEOUT, self.replace_log_by_snapshot(retention)).await;
         let purged =
             purged.map_err(|_| Error::unavailable("no snapshot was written, or a node still needs the log"))??;
-        let (snapshots, data) = (self.0.snapshots.clone(), self.0.local.dir().to_path_buf());
+        let snapshots = self.0.snapshots.clone();
+        let data = self.0.local.dir().to_path_buf();
         let remove_snapshots = move || {
             remove_outdated_partial_snapshot(&data, purged).map_err(|e| disk::fatal_io_error("tidy", &data, &e))?;
             snapshots.remove_all_but_newest()
@@ -168,7 +172,8 @@ impl Store {
         self.0.tasks.run_blocking(remove_snapshots).await?;
         self.0.consensus.run_machine_job(|machine| machine.rewrite_checkpoint()).await?;
         drop(reserve);
-        let (space, data) = (self.0.consensus.space.clone(), self.0.local.dir().to_path_buf());
+        let space = self.0.consensus.space.clone();
+        let data = self.0.local.dir().to_path_buf();
         self.0.tasks.run_blocking(move || write_compaction_mark(&data, position).map(|()| space.poll_usage())).await
     }
 

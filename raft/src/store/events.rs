@@ -38,7 +38,8 @@ impl Store {
 
     /// Erases the texts that the state does not have any more, in the events up to `position`.
     pub async fn erase_deleted_events(&self, position: Position) {
-        let (events, mut erasures) = (self.events().events_up_to(position), Vec::new());
+        let events = self.events().events_up_to(position);
+        let mut erasures = Vec::new();
         for batch in events.chunks(ERASURE_BATCH_EVENTS) {
             self.read(|state| erasures.extend(batch.iter().filter_map(|it| Some((it, it.kind.erasure(state)?)))));
             yield_now().await;
@@ -48,7 +49,8 @@ impl Store {
 
     /// Saves the events for the next start, unless the disk is full or the node has none.
     pub(super) async fn save_events(&self) {
-        let (replica, data) = (self.0.replica.clone(), self.0.local.dir().to_path_buf());
+        let replica = self.0.replica.clone();
+        let data = self.0.local.dir().to_path_buf();
         let has_space = self.0.consensus.space.level() != DiskSpaceLevel::None;
         let save = move || {
             // If apply continues meanwhile, the next start finds another hash, and ignores the file.

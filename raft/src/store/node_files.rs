@@ -47,7 +47,8 @@ impl NodeFiles {
         }
         // The checkpoint and the events are read on other threads, in parallel with the log. sled also needs most of a stack,
         // and the caller has used part of this one.
-        let (state, files) = (data.join("state"), snapshots.clone());
+        let state = data.join("state");
+        let files = snapshots.clone();
         let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&state, &files));
         let data_directory = data.to_path_buf();
         let reading_events = tokio::task::spawn_blocking(move || SavedEvents::read(&data_directory));

@@ -24,7 +24,8 @@ impl Store {
     /// # Errors
     /// `Unavailable` if the space is still lacking.
     pub(super) async fn make_space_for_snapshot(&self) -> Result<ReserveGuard> {
-        let (space, snapshots) = (self.0.consensus.space.clone(), self.0.snapshots.clone());
+        let space = self.0.consensus.space.clone();
+        let snapshots = self.0.snapshots.clone();
         let make_space = move || {
             let reserve = space.release_reserve();
             let check = || check_free_space(snapshots.dir(), space.snapshot_bytes());
@@ -43,7 +44,8 @@ impl Store {
 
     /// Makes Raft write a snapshot that includes this applied index, unless it has one.
     pub(super) async fn write_snapshot_through(&self, index: u64) -> Result<()> {
-        let (raft, failures) = (&self.0.consensus.raft, self.0.snapshots.write_failures());
+        let raft = &self.0.consensus.raft;
+        let failures = self.0.snapshots.write_failures();
         while self.0.consensus.metrics().snapshot.is_none_or(|id| id.index < index) {
             if failures.has_changed().unwrap_or_default()
                 && let Some(failure) = failures.borrow().clone()

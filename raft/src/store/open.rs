@@ -93,7 +93,8 @@ impl Store {
         async move {
             check_before_writing(&config)?;
             wait_until_directory_unlocked(&config.data).await?;
-            let (proposals, tasks) = (Arc::new(Proposals::default()), StoreTasks::default());
+            let proposals = Arc::new(Proposals::default());
+            let tasks = StoreTasks::default();
             let files = NodeFiles::open(&config.data, config.disk, &proposals.observer).await?;
             rollback::check_stored_verdict(&config.data, files.identity.node())?;
             let stored_claim = AddressClaimMonitor::read_stored_claim(&config.data)?;
@@ -144,7 +145,8 @@ impl StartedRaftParts {
         stop: CancellationToken,
     ) -> Result<Self> {
         let NodeFiles { identity, space, log, snapshots, checkpoints, initial_state: found, events } = files;
-        let (node, levels) = (identity.node(), config.info.levels);
+        let node = identity.node();
+        let levels = config.info.levels;
         let peer = Peer { name: config.info.name.clone(), addr: config.info.peer.clone() };
         let mut local = LocalNode::new(identity, peer, config.secret.clone());
         local.levels = levels;
@@ -155,7 +157,8 @@ impl StartedRaftParts {
             StateMachine::open(node, levels, checkpoints, found, snapshots.clone(), proposals.clone(), feed, stop);
         let (mut machine, machine_dropped) = machine?;
         machine.set_payload_loader(log.defer_payloads());
-        let (replica, health) = (machine.replica(), machine.health());
+        let replica = machine.replica();
+        let health = machine.health();
         replica.events.load(events, &config.data, replica.read(|state| state.hash()))?;
         log.protect_committed();
         replica.refuse_gaps();

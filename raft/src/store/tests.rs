@@ -86,7 +86,8 @@ async fn log_entries_do_not_wake_the_wait_for_the_end_of_raft() {
     let by = follower.open_lobby_session("ann").await;
     let consensus = follower.store.0.consensus.clone();
     let waiter = tokio::spawn(async move {
-        let (mut stopped, mut polls) = (std::pin::pin!(consensus.wait_until_stopped()), 0);
+        let mut stopped = std::pin::pin!(consensus.wait_until_stopped());
+        let mut polls = 0;
         let counting = std::future::poll_fn(|context| {
             polls += 1;
             stopped.as_mut().poll(context)

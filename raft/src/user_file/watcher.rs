@@ -104,7 +104,8 @@ impl FileWatcher {
                 () = sleep(self.interval) => false,
             };
             // The files are read on another thread, because a file system may hang.
-            let (files, mut deletions) = (self.files.clone(), self.deletions.clone());
+            let files = self.files.clone();
+            let mut deletions = self.deletions.clone();
             let read = spawn_blocking(move || (read_all_files(&files, &mut deletions), deletions));
             let Ok((contents, deletions)) = read.await else { continue };
             self.deletions = deletions;

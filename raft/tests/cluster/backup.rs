@@ -142,7 +142,8 @@ async fn a_backup_has_edits_read_marks_and_conversations_except_those_of_guests(
     wait_until(|| c.store(0).proposal_level() == moim_raft::level::KNOWN.max).await;
     populate_backup_state(c.node(0)).await;
     let [ann, guest] = ["ann", "guest"].map(|name| SessionEpoch { sid: test_sid(name), generation: 1 });
-    let (message, talk) = (c.store(0).read(|state| state.position()), Room::new("moim:talk").unwrap());
+    let message = c.store(0).read(|state| state.position());
+    let talk = Room::new("moim:talk").unwrap();
     let direct = DirectMessage {
         to: test_user("ann"),
         name: Some(talk.clone()),
@@ -186,7 +187,8 @@ async fn a_backup_has_edits_read_marks_and_conversations_except_those_of_guests(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
     let temp = tempfile::tempdir().unwrap();
-    let (file, data) = (temp.path().join("backup"), temp.path().join("n1"));
+    let file = temp.path().join("backup");
+    let data = temp.path().join("n1");
     let intact = fs::read(golden_backup_path()).unwrap();
     let must_refuse = async || {
         let Err(Error::Refused(why)) = restore(&file, &data, &[]).await else { panic!("must be refused") };
@@ -300,7 +302,8 @@ async fn a_backup_of_the_first_format_is_restored() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_cluster_indexes_the_users_of_a_backup() {
-    let (temp, mut c) = (tempfile::tempdir().unwrap(), InProcessCluster::with_voters(1, 1).await);
+    let temp = tempfile::tempdir().unwrap();
+    let mut c = InProcessCluster::with_voters(1, 1).await;
     wait_until(|| c.store(0).cluster_supports(moim_raft::level::USER_INDEX)).await;
     let grant = |n: usize| Command::Grant { ns: test_ns(), user: test_user(&n.to_string()), room: lobby_room() };
     futures_util::future::join_all((0..2000).map(|n| c.node(0).execute_with_retry(grant(n)))).await;

@@ -87,7 +87,8 @@ async fn write_golden() {
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("n1");
     let node = open_node_on_directory(&data).await;
-    let (ann, bob) = (node.open_lobby_session("ann").await, node.open_lobby_session("bob").await);
+    let ann = node.open_lobby_session("ann").await;
+    let bob = node.open_lobby_session("bob").await;
     for n in 0..GOLDEN_MESSAGE_COUNT {
         let mid = Some(format!("mid {n}"));
         let publish = Command::Publish { by: ann.clone(), room: lobby_room(), text: nth_message_text(n), mid };

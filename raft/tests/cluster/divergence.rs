@@ -119,7 +119,8 @@ async fn make_diverged(c: &mut InProcessCluster, diverged: usize) {
 
 /// Retries a change until it succeeds, and returns all nodes that some node saw leading meanwhile.
 async fn leaders_seen_during_change(c: &InProcessCluster, by: &Store, change: &MembershipChange) -> BTreeSet<NodeId> {
-    let (mut led, text) = (BTreeSet::new(), Cell::new(None));
+    let mut led = BTreeSet::new();
+    let text = Cell::new(None);
     let changed = async {
         while let Err(why) = by.change_members(change).await {
             text.set(Some(why));

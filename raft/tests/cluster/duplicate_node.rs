@@ -62,7 +62,8 @@ fn is_refused_as_duplicate(node: &InProcessNode) -> bool {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_of_a_running_node_is_refused_by_all_peers() {
     let mut c = cluster_with_stale_copy().await;
-    let (original, addr) = (c.store(2).node(), c.addrs[2].clone());
+    let original = c.store(2).node();
+    let addr = c.addrs[2].clone();
     let copy = start_copied_node(&mut c, None).await;
     wait_until(|| is_refused_as_duplicate(&copy)).await;
     for away in [0, 1] {

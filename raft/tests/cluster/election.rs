@@ -67,7 +67,8 @@ async fn a_follower_that_alone_has_lost_the_leader_does_not_depose_it() {
     let leader = c.restart_with_endless_lease().await;
     let [behind_firewall, other] = [1, 2].map(|nth| (leader + nth) % 3);
     let by = c.node(other).open_lobby_session("one").await;
-    let (id, term) = (c.store(leader).node(), c.store(leader).status().term);
+    let id = c.store(leader).node();
+    let term = c.store(leader).status().term;
     links.set_both(leader, behind_firewall, LinkMode::Reset);
     wait_until(|| c.store(behind_firewall).peer_liveness(id).is_gone()).await;
     c.node(other).write_filler_entries(&by, 30).await;
@@ -82,7 +83,8 @@ async fn leadership_is_not_transferred_to_a_node_that_has_just_stopped() {
     let mut c = InProcessCluster::new(3).await;
     let leader = c.restart_with_endless_lease().await;
     let [stopped, other] = [1, 2].map(|nth| (leader + nth) % 3);
-    let (id, term) = (c.store(stopped).node(), c.store(leader).status().term);
+    let id = c.store(stopped).node();
+    let term = c.store(leader).status().term;
     c.stop_node(stopped).await;
     wait_until(|| c.store(leader).peer_liveness(id).is_gone()).await;
     c.store(leader).transfer_leadership_to(id).await;

@@ -8,7 +8,8 @@ use crate::{
 };
 
 pub async fn cluster_with_fault_links(size: usize) -> (InProcessCluster, Links) {
-    let (links, mut listeners) = (Links::new(size).await, Vec::new());
+    let links = Links::new(size).await;
+    let mut listeners = Vec::new();
     for i in 0..size {
         let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
         links.set_target(i, &listener.local_addr().unwrap().to_string());

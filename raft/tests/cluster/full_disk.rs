@@ -61,7 +61,8 @@ async fn a_checkpoint_on_a_full_disk_fails_with_a_one_line_error() {
 async fn a_start_on_a_full_disk_fails_and_leaves_the_checkpoint_intact() {
     let dir = tempfile::tempdir().unwrap();
     let disk = Mount::tmpfs(dir.path().join("small"), "8m").unwrap();
-    let (state, snapshots) = (disk.path.join("state"), Snapshots::open(&dir.path().join("snapshots")).unwrap());
+    let state = disk.path.join("state");
+    let snapshots = Snapshots::open(&dir.path().join("snapshots")).unwrap();
     let (mut checkpoints, mut kv, point) = uncheckpointed_state(&state, &snapshots);
     checkpoints.checkpoint(kv.freeze(), point.clone());
     checkpoints.wait_idle().await.unwrap();
@@ -89,7 +90,8 @@ fn a_full_disk_during_a_checkpoint_rebuild_fails_the_start() {
     checkpoints.checkpoint(kv.freeze(), point);
     checkpoints.snapshot().blocking_recv().unwrap().expect("there is free space");
 
-    let (state, (sender, receiver)) = (disk.path.join("state"), mpsc::channel());
+    let state = disk.path.join("state");
+    let (sender, receiver) = mpsc::channel();
     let start = thread::spawn(move || sender.send(Checkpoints::open(&state, &snapshots).err()));
     let why = receiver.recv_timeout(TEST_WAIT_TIMEOUT).expect("it ends").expect("the disk is full").to_string();
     assert!(why.starts_with("fatal: cannot write the checkpoint") && why.contains("os error 28"), "{why}");

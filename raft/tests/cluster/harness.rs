@@ -100,7 +100,8 @@ impl InProcessCluster {
     /// Restarts all nodes, the followers with a lease that outlasts the test, so that only a failover can replace the
     /// leader. Returns the leader.
     pub async fn restart_with_endless_lease(&mut self) -> usize {
-        let (leader, size) = (self.leader_index().await, self.nodes.len());
+        let leader = self.leader_index().await;
+        let size = self.nodes.len();
         // The leader stops last, so that its log is the longest.
         for nth in 1..=size {
             self.stop_node((leader + nth) % size).await;
@@ -136,7 +137,8 @@ impl InProcessCluster {
         let names = (0..addrs.len()).map(|i| format!("n{i}")).collect();
         let levels = vec![levels; addrs.len()];
         let limits = Limits::default();
-        let (nodes, replace_after) = (Vec::new(), NODE_REPLACE_DELAY);
+        let nodes = Vec::new();
+        let replace_after = NODE_REPLACE_DELAY;
         let mut cluster = Self {
             dir,
             listen_addrs: listens,
@@ -168,7 +170,9 @@ impl InProcessCluster {
     }
 
     pub async fn try_open_node(&self, i: usize, listener: TcpListener) -> Result<InProcessNode> {
-        let (name, peer, levels) = (self.names[i].clone(), self.addrs[i].clone(), self.levels[i]);
+        let name = self.names[i].clone();
+        let peer = self.addrs[i].clone();
+        let levels = self.levels[i];
         let info = NodeInfo { name, peer, levels, ..NodeInfo::default() };
         let config = StoreConfig {
             data: self.data_dir(i),

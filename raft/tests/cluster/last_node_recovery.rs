@@ -49,7 +49,8 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     let two = "2".repeat(10_000);
     let pending = loop {
         c.stop_node(1).await;
-        let (uncertain, publish_two) = (c.store(0), publish_command(&ann, two.clone()));
+        let uncertain = c.store(0);
+        let publish_two = publish_command(&ann, two.clone());
         let log_bytes = || c.store(0).status().log_bytes;
         let with_two = log_bytes() + two.len() as u64;
         let pending = tokio::spawn(async move { uncertain.propose_and_wait(publish_two).await });
@@ -64,7 +65,8 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     // The second node has lost its disk, and is configured to join the remaining one.
     fs::remove_dir_all(c.data_dir(1)).unwrap();
     c.reopen_node(1).await;
-    let (old, lost) = (c.store(0).cluster(), c.store(1));
+    let old = c.store(0).cluster();
+    let lost = c.store(1);
     wait_until(|| lost.cluster() == old).await;
     c.stop_node(0).await;
     assert!(pending.await.unwrap().is_err());

@@ -45,7 +45,9 @@ async fn throttle_snapshot_lane(
 ) {
     loop {
         let (mut dialer, _) = listener.accept().await.unwrap();
-        let (to, bulk, mut open) = (to.clone(), bulk.clone(), open.clone());
+        let to = to.clone();
+        let bulk = bulk.clone();
+        let mut open = open.clone();
         tokio::spawn(async move {
             let Ok(mut node) = TcpStream::connect(to).await else { return };
             // Magic and versions, the header of a frame, the kind of the handshake step, and its first field, the lane.
@@ -58,7 +60,8 @@ async fn throttle_snapshot_lane(
                 return;
             }
             bulk.fetch_add(1, Ordering::SeqCst);
-            let ((mut from, mut back), (mut responses, mut there)) = (dialer.into_split(), node.into_split());
+            let (mut from, mut back) = dialer.into_split();
+            let (mut responses, mut there) = node.into_split();
             let slowly = async {
                 let mut bytes = vec![0; 16 << 10];
                 while let Ok(n @ 1..) = from.read(&mut bytes).await {
@@ -98,7 +101,8 @@ async fn publish_until_stopped(store: Store, by: SessionEpoch, keep_running: Arc
 async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_log() {
     let bulk = Arc::new(AtomicUsize::new(0));
     let (open, opened) = watch::channel(false);
-    let (mut listeners, mut addrs) = (Vec::new(), Vec::new());
+    let mut listeners = Vec::new();
+    let mut addrs = Vec::new();
     for _ in 0..3 {
         let behind = TcpListener::bind(ports::reserve_address()).await.unwrap();
         let before = TcpListener::bind(ports::reserve_address()).await.unwrap();
@@ -119,7 +123,8 @@ async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_l
     c.reopen_node(away).await;
     wait_until(|| bulk.load(Ordering::SeqCst) > 0).await;
 
-    let (keep_running, count) = (Arc::new(AtomicBool::new(true)), Arc::new(AtomicUsize::new(0)));
+    let keep_running = Arc::new(AtomicBool::new(true));
+    let count = Arc::new(AtomicUsize::new(0));
     let loading = tokio::spawn(publish_until_stopped(c.store(leader), by, keep_running.clone(), count.clone()));
     wait_until(|| count.load(Ordering::SeqCst) as u64 > ENTRIES_PER_SNAPSHOT * 2).await;
     assert_eq!(

@@ -85,9 +85,11 @@ async fn learners_are_promoted_automatically_only_up_to_the_expected_voters() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
     let mut c = InProcessCluster::with_voters(4, 3).await;
-    let (leader, learner) = (c.leader_index().await, learner_indexes(&c)[0]);
+    let leader = c.leader_index().await;
+    let learner = learner_indexes(&c)[0];
     let by = c.node(leader).open_lobby_session("client").await;
-    let (id, store) = (c.store(learner).node(), c.store(leader));
+    let id = c.store(learner).node();
+    let store = c.store(leader);
     c.stop_node(learner).await;
     // One at a time, so that each is an entry of its own.
     for n in 0..1100 {
@@ -214,9 +216,11 @@ async fn removing_the_leader_transfers_leadership_first() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_request_is_enough_to_replace_the_leader() {
     let c = InProcessCluster::with_voters(4, 3).await;
-    let (leader, learner) = (c.leader_index().await, learner_indexes(&c)[0]);
+    let leader = c.leader_index().await;
+    let learner = learner_indexes(&c)[0];
     wait_until(|| c.store(learner).status().learner.contains("3 were expected")).await;
-    let (old, new) = (c.store(leader).node(), c.store(learner).node());
+    let old = c.store(leader).node();
+    let new = c.store(learner).node();
     assert_eq!(try_change_members(&c.store(learner), MembershipChange::Replace { old, new }).await, Ok(()));
     wait_until_node_removed(&c.store(leader)).await;
     wait_until(|| c.store(learner).status().voters.contains(&new)).await;
@@ -240,7 +244,8 @@ async fn two_voters_shrink_to_one_although_the_quorum_needs_the_removed_one() {
 async fn a_removal_that_would_lose_the_quorum_is_refused_but_the_dead_node_can_be_removed() {
     let mut c = InProcessCluster::new(3).await;
     let leader = c.leader_index().await;
-    let (dead, alive) = ((leader + 1) % 3, (leader + 2) % 3);
+    let dead = (leader + 1) % 3;
+    let alive = (leader + 2) % 3;
     let dead_id = c.store(dead).node();
     c.stop_node(dead).await;
     let store = c.store(alive);
@@ -315,9 +320,11 @@ async fn concurrent_removals_are_serialized() {
     let c = InProcessCluster::with_voters(5, 5).await;
     let leader = c.leader_index().await;
     let gone = [(leader + 1) % 5, (leader + 2) % 5];
-    let (one, two) = (c.store(gone[0]).node(), c.store(gone[1]).node());
+    let one = c.store(gone[0]).node();
+    let two = c.store(gone[1]).node();
     // The two changes are requested at different nodes.
-    let (a, b) = (c.store(leader), c.store((leader + 3) % 5));
+    let a = c.store(leader);
+    let b = c.store((leader + 3) % 5);
     let (first, second) = tokio::join!(
         try_change_members(&a, MembershipChange::Remove { node: one }),
         try_change_members(&b, MembershipChange::Remove { node: two })
@@ -355,7 +362,8 @@ async fn nodes_with_swapped_ports_replicate_nothing_and_report_it() {
         }
         // Node 0 listens at the address of node 1.
         wait_until(|| c.store(2).status().peers.len() == 3).await;
-        let (wanted, here) = (c.store(1).node(), c.store(0).node());
+        let wanted = c.store(1).node();
+        let here = c.store(0).node();
         let response = c.store(2).request_node(wanted, bytes::Bytes::new(), TEST_WAIT_TIMEOUT).await;
         let why = response.unwrap_err().to_string();
         assert!(why.contains(&format!("expected node {wanted:016x}, but reached node {here:016x}")), "{why}");
@@ -416,7 +424,8 @@ async fn a_restarted_nodes_new_name_or_address_is_recorded() {
         c.names[moved] = format!("moved{round}");
         c.reopen_at_new_addrs(&[moved]).await;
         c.wait_started().await;
-        let (node, addr) = (c.store(moved).node(), c.addrs[moved].clone());
+        let node = c.store(moved).node();
+        let addr = c.addrs[moved].clone();
         for node_of in c.running_nodes() {
             wait_until(|| {
                 let peers = node_of.store.status().peers;
@@ -431,7 +440,8 @@ async fn a_restarted_nodes_new_name_or_address_is_recorded() {
     // A node cannot take the name of another one that is up.
     let renamed = (c.leader_index().await + 1) % 3;
     c.stop_node(renamed).await;
-    let (before, taken) = (c.names[renamed].clone(), c.names[(renamed + 1) % 3].clone());
+    let before = c.names[renamed].clone();
+    let taken = c.names[(renamed + 1) % 3].clone();
     c.names[renamed] = taken;
     c.reopen_node(renamed).await;
     wait_until(|| c.store(renamed).status().entering.contains("a running node is already named")).await;

@@ -46,7 +46,8 @@ async fn batches_and_appends_do_not_wait_for_the_responses_to_earlier_ones() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_gets_no_responses_stops_renewing_its_lease_with_appends() {
     let (c, links, leader) = distant_cluster().await;
-    let (by, follower) = (c.node(leader).open_lobby_session("a").await, (leader + 1) % 3);
+    let by = c.node(leader).open_lobby_session("a").await;
+    let follower = (leader + 1) % 3;
     c.assert_converged().await;
     let before = c.store(follower).status().log_bytes;
     links.set(follower, leader, LinkMode::Hold);
@@ -65,7 +66,8 @@ async fn overlapping_batches_take_effect_once_and_in_order_through_resets_and_a_
     const COMMANDS: usize = 90;
     let (c, links, leader) = distant_cluster().await;
     let proposer = (leader + 1) % 3;
-    let (by, store) = (c.node(proposer).open_lobby_session("a").await, c.store(proposer));
+    let by = c.node(proposer).open_lobby_session("a").await;
+    let store = c.store(proposer);
     let outcomes = Arc::new(Mutex::new(Vec::new()));
     let propose = async |numbers: std::ops::Range<usize>| {
         for n in numbers {

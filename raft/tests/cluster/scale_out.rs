@@ -25,7 +25,8 @@ async fn raising_expected_voters_grows_a_single_node_to_three() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other() {
-    let (mut kept, mut other) = (InProcessCluster::new(1).await, InProcessCluster::new(1).await);
+    let mut kept = InProcessCluster::new(1).await;
+    let mut other = InProcessCluster::new(1).await;
     other.names[0] = "m0".to_owned();
     // Each node gets the address of the other one.
     let addresses = (kept.addrs[0].clone(), other.addrs[0].clone());
@@ -49,7 +50,8 @@ async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other(
 /// One node has been serving for a long time. Then a machine is switched on that once ran as a single node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newcomer_with_other_data_is_rejected_and_the_serving_node_continues() {
-    let (mut serves, mut newcomer) = (InProcessCluster::new(1).await, InProcessCluster::new(1).await);
+    let mut serves = InProcessCluster::new(1).await;
+    let mut newcomer = InProcessCluster::new(1).await;
     newcomer.names[0] = "m0".to_owned();
     newcomer.stop_node(0).await;
     serves.addrs.push(newcomer.addrs[0].clone());
@@ -71,7 +73,8 @@ async fn a_newcomer_with_other_data_is_rejected_and_the_serving_node_continues()
 /// One address accepts connections and sends nothing, as a frozen node does. That delays the first poll.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newcomer_does_not_start_before_it_knows_of_the_other_cluster() {
-    let (serves, mut newcomer) = (InProcessCluster::new(1).await, InProcessCluster::new(1).await);
+    let serves = InProcessCluster::new(1).await;
+    let mut newcomer = InProcessCluster::new(1).await;
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     newcomer.names[0] = "m0".to_owned();
     newcomer.stop_node(0).await;

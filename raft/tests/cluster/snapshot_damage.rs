@@ -46,7 +46,8 @@ async fn write_until_next_snapshot(node: &InProcessNode, by: &SessionEpoch, data
 /// Indexes of the first and the last entry in the log of a stopped node.
 async fn log_index_range(data: &Path) -> (u64, u64) {
     let log = Log::open(&data.join("log"), WalOptions::default()).unwrap();
-    let (last, entries) = (log.last_index().unwrap(), log.counts().1 as u64);
+    let last = log.last_index().unwrap();
+    let entries = log.counts().1 as u64;
     log.close().await.unwrap();
     (last + 1 - entries, last)
 }
@@ -84,7 +85,8 @@ async fn assert_joins_by_snapshot(c: &mut InProcessCluster) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_writes_a_snapshot_if_the_log_begins_after_the_newest_readable_one() {
     let mut c = InProcessCluster::new(1).await;
-    let (by, data) = (c.node(0).open_lobby_session("client").await, c.data_dir(0));
+    let by = c.node(0).open_lobby_session("client").await;
+    let data = c.data_dir(0);
     let first = write_until_next_snapshot(c.node(0), &by, &data).await;
     let kept = data.join("kept");
     fs::copy(&first, &kept).unwrap();
@@ -109,7 +111,8 @@ async fn a_start_writes_a_snapshot_if_the_log_begins_after_the_newest_readable_o
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
     let mut c = InProcessCluster::new(1).await;
-    let (by, data) = (c.node(0).open_lobby_session("client").await, c.data_dir(0));
+    let by = c.node(0).open_lobby_session("client").await;
+    let data = c.data_dir(0);
     let snapshot = write_until_next_snapshot(c.node(0), &by, &data).await;
     c.node(0).write_filler_entries(&by, 10).await;
     c.stop_node(0).await;
@@ -137,7 +140,8 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_continues_from_the_checkpoint_if_the_log_conflicts_with_it() {
     let mut c = InProcessCluster::new(1).await;
-    let (by, data) = (c.node(0).open_lobby_session("client").await, c.data_dir(0));
+    let by = c.node(0).open_lobby_session("client").await;
+    let data = c.data_dir(0);
     c.node(0).write_filler_entries(&by, 10).await;
     let texts = c.node(0).lobby_texts();
     c.stop_node(0).await;
@@ -153,7 +157,8 @@ async fn a_start_continues_from_the_checkpoint_if_the_log_conflicts_with_it() {
 async fn a_leader_rewrites_its_damaged_snapshot_for_a_node_that_needs_it() {
     // A single voter leads for as long as it runs, so no other node can send its snapshot instead.
     let mut c = InProcessCluster::new(1).await;
-    let (by, data) = (c.node(0).open_lobby_session("client").await, c.data_dir(0));
+    let by = c.node(0).open_lobby_session("client").await;
+    let data = c.data_dir(0);
     for _ in 0..3 {
         write_until_next_snapshot(c.node(0), &by, &data).await;
     }
@@ -170,7 +175,8 @@ async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previo
     // While there is only one snapshot, the state before it is the beginning of the log.
     for count in [1, 2] {
         let mut c = InProcessCluster::new(1).await;
-        let (by, data) = (c.node(0).open_lobby_session("client").await, c.data_dir(0));
+        let by = c.node(0).open_lobby_session("client").await;
+        let data = c.data_dir(0);
         for _ in 0..count {
             write_until_next_snapshot(c.node(0), &by, &data).await;
         }

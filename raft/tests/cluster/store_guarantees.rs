@@ -40,7 +40,8 @@ async fn three_nodes_form_a_cluster_and_play_commands_in_the_same_order() {
     }
     let start = c.node(2).execute_with_retry(publish_command(&clients[2], "go")).await.position;
     let proposers = (0..3).map(|i| {
-        let (store, by) = (c.store(i), clients[i].clone());
+        let store = c.store(i);
+        let by = clients[i].clone();
         tokio::spawn(async move {
             for n in 0..20 {
                 let done =
@@ -87,7 +88,8 @@ fn played_presence_events(node: &InProcessNode) -> Vec<(String, bool)> {
 async fn a_lost_user_goes_offline_after_the_grace_period_but_not_on_a_node_restart() {
     let mut c = InProcessCluster::new(3).await;
     let leader = c.leader_index().await;
-    let (stays, restarted) = ((leader + 1) % 3, (leader + 2) % 3);
+    let stays = (leader + 1) % 3;
+    let restarted = (leader + 2) % 3;
     let back = c.node(restarted).open_lobby_session("back").await;
     let gone = c.node(stays).open_lobby_session("gone").await;
     c.stop_node(restarted).await;
@@ -163,8 +165,8 @@ async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
     let mut c = InProcessCluster::new(3).await;
     let leader = c.restart_with_endless_lease().await;
     let slow = (leader + 1) % 3;
-    let (by, local_session) =
-        (c.node(leader).open_lobby_session("client").await, c.node(slow).open_lobby_session("own").await);
+    let by = c.node(leader).open_lobby_session("client").await;
+    let local_session = c.node(slow).open_lobby_session("own").await;
     c.node(slow).playing.send_replace(false);
     for n in 0..300 {
         c.store(leader)
@@ -173,7 +175,8 @@ async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
             .expect("the other two are a quorum");
     }
     let outcomes = Arc::new(AtomicUsize::new(0));
-    let (store, captured) = (c.store(slow), outcomes.clone());
+    let store = c.store(slow);
+    let captured = outcomes.clone();
     store.propose(
         publish_command(&local_session, TEXT),
         Ticket::new(move |_| _ = captured.fetch_add(1, Ordering::SeqCst)),
@@ -247,10 +250,12 @@ async fn a_node_closes_although_nobody_reads_its_feed() {
         c.node(0).execute_with_retry(publish_command(&by, n.to_string())).await;
     }
     let waiting = tokio::spawn({
-        let (store, by) = (c.store(1), by.clone());
+        let store = c.store(1);
+        let by = by.clone();
         async move { store.propose_and_wait(publish_command(&by, "mine")).await.map(|_| ()) }
     });
-    let (store, playing) = (c.store(1), c.node(1).playing.clone());
+    let store = c.store(1);
+    let playing = c.node(1).playing.clone();
     timeout(TEST_WAIT_TIMEOUT, store.close()).await.expect("closes in time").unwrap();
     drop(store);
     playing.send_replace(true);
@@ -325,8 +330,8 @@ async fn the_state_survives_a_full_restart_and_nothing_is_played_again() {
         c.node(0).execute_with_retry(publish_command(&by, n.to_string())).await;
     }
     c.assert_converged().await;
-    let (incarnations, before) =
-        (c.running_nodes().map(|n| n.store.incarnation()).collect::<Vec<_>>(), c.node(0).lobby_texts());
+    let incarnations = c.running_nodes().map(|n| n.store.incarnation()).collect::<Vec<_>>();
+    let before = c.node(0).lobby_texts();
     for damage in
         [CheckpointDamage::None, CheckpointDamage::Removed, CheckpointDamage::CurrentFile, CheckpointDamage::DataFiles]
     {
@@ -394,7 +399,8 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
     let mut proposers = Vec::new();
     for i in 0..3 {
         let by = c.node(i).open_lobby_session(&format!("client{i}")).await;
-        let (store, outcomes) = (c.store(i), outcomes.clone());
+        let store = c.store(i);
+        let outcomes = outcomes.clone();
         proposers.push(tokio::spawn(propose_numbered_messages(store, by, i, PROPOSALS_PER_NODE, outcomes)));
     }
     for _ in 0..2 {
@@ -468,7 +474,8 @@ async fn propose_numbered_messages(
     let window = Arc::new(tokio::sync::Semaphore::new(32));
     for n in 0..count {
         let permit = window.clone().acquire_owned().await.unwrap();
-        let (text, outcomes) = (format!("{i}:{n}"), outcomes.clone());
+        let text = format!("{i}:{n}");
+        let outcomes = outcomes.clone();
         let captured = text.clone();
         let ticket = Ticket::new(move |outcome| {
             let result = outcome.map(|applied| applied.position).map_err(|why| why.to_string());
@@ -512,7 +519,8 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
 async fn a_removed_node_reports_it_and_proposes_nothing_more() {
     let c = InProcessCluster::new(3).await;
     let removed = (c.leader_index().await + 1) % 3;
-    let (store, other) = (c.store(removed), c.node((removed + 1) % 3));
+    let store = c.store(removed);
+    let other = c.node((removed + 1) % 3);
     c.node(removed).open_session("client", "client").await;
     other.execute_with_retry(Command::Removed { node: store.node() }).await;
     let why = store.propose_and_wait(Command::EndDrain { node: 0 }).await;
@@ -529,7 +537,8 @@ async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
     let mut cluster = InProcessCluster::new(1).await;
     cluster.wait_started().await;
     cluster.stop_node(0).await;
-    let (log, aside) = (cluster.data_dir(0).join("log"), cluster.data_dir(0).with_extension("aside"));
+    let log = cluster.data_dir(0).join("log");
+    let aside = cluster.data_dir(0).with_extension("aside");
     std::fs::rename(&log, &aside).unwrap();
     for emptied in [false, true] {
         if emptied {
@@ -627,7 +636,8 @@ async fn an_old_copy_of_a_data_directory_does_not_start() {
 async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_restored() {
     let mut c = InProcessCluster::new(3).await;
     let leader = c.leader_index().await;
-    let (follower, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    let follower = (leader + 1) % 3;
+    let other = (leader + 2) % 3;
     let data = c.data_dir(follower);
     let [old, new] = ["old", "new"].map(|name| data.with_extension(name));
     let by = c.node(leader).open_lobby_session("client").await;

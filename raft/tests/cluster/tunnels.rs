@@ -42,7 +42,8 @@ async fn open_tunnel(cluster: &InProcessCluster, accepted: &mut Receiver<Pipe>) 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tunnels_with_traffic_on_either_node_are_resumed_before_idle_ones() {
     let cluster = start_encrypted_pair().await;
-    let (store, mut accepted) = (cluster.store(0), cluster.store(1).accept_pipes());
+    let store = cluster.store(0);
+    let mut accepted = cluster.store(1).accept_pipes();
     let mut tunnels = Vec::new();
     for _ in 0..3 {
         tunnels.push(open_tunnel(&cluster, &mut accepted).await);
@@ -68,7 +69,8 @@ async fn tunnels_with_traffic_on_either_node_are_resumed_before_idle_ones() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tunnel_whose_reader_has_stopped_is_parked_and_loses_no_byte() {
     let cluster = start_encrypted_pair().await;
-    let (store, mut accepted) = (cluster.store(0), cluster.store(1).accept_pipes());
+    let store = cluster.store(0);
+    let mut accepted = cluster.store(1).accept_pipes();
     let [mut near, mut far] = open_tunnel(&cluster, &mut accepted).await;
     // More than both pipes hold.
     let sent: Vec<u8> = (0..550_000).map(|n| (n % 251) as u8).collect();

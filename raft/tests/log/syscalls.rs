@@ -115,7 +115,8 @@ fn parse_strace_output(trace: &str) -> Vec<TracedSyscall> {
             started.insert(pid, call);
         }
         let file = call.split('/').find_map(|part| part.split_once(".wal").map(|(number, _)| number.to_owned()));
-        let (write, sync) = (call.starts_with("pwrite64"), call.starts_with("fdatasync") || call.starts_with("fsync"));
+        let write = call.starts_with("pwrite64");
+        let sync = call.starts_with("fdatasync") || call.starts_with("fsync");
         match file {
             Some(file) if call.starts_with("openat") && call.contains("O_CREAT") && !resumed => {
                 out.push(TracedSyscall::Created(file))
@@ -143,7 +144,9 @@ async fn files_and_directory_are_synced_in_order_and_nothing_is_acknowledged_bef
     let child = run_under_strace(&["-e", calls], &dir.path().join("log"));
     assert!(child.status.success());
     let trace = String::from_utf8_lossy(&child.stderr).into_owned();
-    let (mut unsynced, mut in_directory, mut fresh) = (HashSet::new(), true, None);
+    let mut unsynced = HashSet::new();
+    let mut in_directory = true;
+    let mut fresh = None;
     let mut counts = [0; 3];
     for (at, syscall) in parse_strace_output(&trace).into_iter().enumerate() {
         match syscall {

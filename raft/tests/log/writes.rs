@@ -305,7 +305,9 @@ async fn random_log_operations_agree_with_the_model() {
         let cache_bytes = [0, 400, 1 << 20, 1500][seed as usize % 4];
         let options = || WalOptions { cache_bytes, ..options([1, 200, 2000][seed as usize % 3]) };
         let mut rig = LogTestRig::new(Log::open(dir.path(), options()).unwrap());
-        let (mut term, mut first, mut next) = (1, 0, 0);
+        let mut term = 1;
+        let mut first = 0;
+        let mut next = 0;
         for step in 0..120 {
             match rng.next_below(10) {
                 0 => {

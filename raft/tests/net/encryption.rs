@@ -91,7 +91,8 @@ async fn start_intercepting_proxy<F>(
 where
     F: Future<Output = ()> + Send + 'static,
 {
-    let (listener, behind) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), node.addr.clone());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let behind = node.addr.clone();
     let addr = listener.local_addr().unwrap().to_string();
     let task = tokio::spawn(async move {
         loop {
@@ -120,16 +121,15 @@ async fn nodes_with_a_secret_encrypt_every_lane_and_nodes_without_one_do_not() {
 #[tokio::test]
 async fn an_eavesdropper_sees_no_plaintext() {
     let temp = temp_directory::temp_dir();
-    let (a, b) = (
-        start_node_with_secret(&temp.path().join("alice"), CLUSTER_SECRET).await,
-        start_node_with_secret(&temp.path().join("bob"), CLUSTER_SECRET).await,
-    );
+    let a = start_node_with_secret(&temp.path().join("alice"), CLUSTER_SECRET).await;
+    let b = start_node_with_secret(&temp.path().join("bob"), CLUSTER_SECRET).await;
     let seen = Arc::new(Mutex::new(Vec::new()));
     let recorded = seen.clone();
     let (addr, _task) = start_intercepting_proxy(&b, move |mut dialer, mut node| {
         let recorded = recorded.clone();
         async move {
-            let (mut from, mut to) = (vec![0; 4096], vec![0; 4096]);
+            let mut from = vec![0; 4096];
+            let mut to = vec![0; 4096];
             loop {
                 let (read, bytes, other) = tokio::select! {
                     read = dialer.read(&mut from) => (read, &from, &mut node),
@@ -157,16 +157,15 @@ async fn an_eavesdropper_sees_no_plaintext() {
 #[tokio::test]
 async fn an_altered_byte_ends_the_connection() {
     let temp = temp_directory::temp_dir();
-    let (a, b) = (
-        start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await,
-        start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await,
-    );
+    let a = start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await;
+    let b = start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await;
     let alter = Arc::new([AtomicBool::new(false), AtomicBool::new(false)]);
     let switches = alter.clone();
     let (addr, _task) = start_intercepting_proxy(&b, move |mut dialer, mut node| {
         let alter = switches.clone();
         async move {
-            let (mut from, mut to) = (vec![0; 4096], vec![0; 4096]);
+            let mut from = vec![0; 4096];
+            let mut to = vec![0; 4096];
             loop {
                 let (read, bytes, other, direction) = tokio::select! {
                     read = dialer.read(&mut from) => (read, &mut from, &mut node, 0),
@@ -289,14 +288,15 @@ fn impostor_tls_endpoints() -> (TlsAcceptor, TlsConnector) {
 #[tokio::test]
 async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
     let temp = temp_directory::temp_dir();
-    let (a, b) = (
-        start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await,
-        start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await,
-    );
+    let a = start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await;
+    let b = start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await;
     let passed = Arc::new(AtomicUsize::new(0));
-    let (counted, (acceptor, connector)) = (passed.clone(), impostor_tls_endpoints());
+    let counted = passed.clone();
+    let (acceptor, connector) = impostor_tls_endpoints();
     let (addr, _task) = start_intercepting_proxy(&b, move |dialer, node| {
-        let (counted, acceptor, connector) = (counted.clone(), acceptor.clone(), connector.clone());
+        let counted = counted.clone();
+        let acceptor = acceptor.clone();
+        let connector = connector.clone();
         async move {
             let mut dialer = acceptor.accept(dialer).await.unwrap();
             let mut node = connector.connect("moim".try_into().unwrap(), node).await.unwrap();
@@ -321,10 +321,8 @@ async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
 #[tokio::test]
 async fn a_downgrade_to_plaintext_is_refused() {
     let temp = temp_directory::temp_dir();
-    let (a, b) = (
-        start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await,
-        start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await,
-    );
+    let a = start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await;
+    let b = start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await;
     let plain = Arc::new(AtomicUsize::new(0));
     let counted = plain.clone();
     let (addr, _task) = start_intercepting_proxy(&b, move |mut dialer, mut node| {
@@ -372,7 +370,8 @@ enum PreTlsHandshakeStep {
 const PRE_TLS_PREAMBLE: &[u8; 12] = b"moimpeer\x00\x01\x00\x01";
 
 fn pre_tls_hello(lane: Lane, levels: Levels) -> PreTlsHello {
-    let (cluster, name) = (Some("one".to_owned()), "old".to_owned());
+    let cluster = Some("one".to_owned());
+    let name = "old".to_owned();
     PreTlsHello { lane, cluster, settled: true, node: 7, name, wanted: None, levels, level: Some(2), nonce: [7; 32] }
 }
 
@@ -446,8 +445,8 @@ async fn pre_tls_accept_handshake(stream: &mut TcpStream, understood: &Mutex<Vec
 async fn an_old_node_is_admitted_until_the_whole_cluster_supports_tls() {
     let temp = temp_directory::temp_dir();
     let [before, after] = ["before", "after"].map(|name| temp.path().join(name));
-    let (before, after) =
-        (start_node_with_secret(&before, CLUSTER_SECRET).await, start_node_with_secret(&after, CLUSTER_SECRET).await);
+    let before = start_node_with_secret(&before, CLUSTER_SECRET).await;
+    let after = start_node_with_secret(&after, CLUSTER_SECRET).await;
     before.local.set_cluster_view(FixedLevelsClusterView(2, PRE_TLS_LEVELS));
     after.local.set_cluster_view(FixedLevelsClusterView(3, KNOWN));
     let reach = async |node: &NetworkTestNode, secret: &str, lane: Lane| {
@@ -470,7 +469,8 @@ async fn an_old_node_is_admitted_until_the_whole_cluster_supports_tls() {
 async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
     let temp = temp_directory::temp_dir();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let (addr, understood) = (listener.local_addr().unwrap().to_string(), Arc::new(Mutex::new(Vec::new())));
+    let addr = listener.local_addr().unwrap().to_string();
+    let understood = Arc::new(Mutex::new(Vec::new()));
     let recorded = understood.clone();
     let _old = tokio::spawn(async move {
         loop {
@@ -486,11 +486,9 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
         )
     };
     let [known, unknown, late] = ["known", "unknown", "late"].map(|name| temp.path().join(name));
-    let (known, unknown, late) = (
-        start_node_with_secret(&known, CLUSTER_SECRET).await,
-        start_node_with_secret(&unknown, CLUSTER_SECRET).await,
-        start_node_with_secret(&late, CLUSTER_SECRET).await,
-    );
+    let known = start_node_with_secret(&known, CLUSTER_SECRET).await;
+    let unknown = start_node_with_secret(&unknown, CLUSTER_SECRET).await;
+    let late = start_node_with_secret(&late, CLUSTER_SECRET).await;
     known.local.set_cluster_view(FixedLevelsClusterView(2, PRE_TLS_LEVELS));
     let (dialed, understood) = tried(&known).await;
     assert_eq!((dialed.unwrap(), &understood[..]), (false, &[true][..]));
@@ -507,10 +505,8 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
 #[tokio::test]
 async fn a_node_that_was_upgraded_is_reached_with_tls_before_it_has_announced_anything() {
     let temp = temp_directory::temp_dir();
-    let (a, b) = (
-        start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await,
-        start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await,
-    );
+    let a = start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await;
+    let b = start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await;
     a.local.set_cluster_view(FixedLevelsClusterView(2, PRE_TLS_LEVELS));
     let (stream, _) = dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap();
     assert!(matches!(stream, PeerStream::Tls(_)));

@@ -132,7 +132,9 @@ async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
     }
     // The node was not reached there. If it is there after all, it announces the address again.
     a.peers.set_address_hint(b.id, &b.addr);
-    let (id, addr, directory) = (b.id, b.addr.clone(), temp.path().join("b"));
+    let id = b.id;
+    let addr = b.addr.clone();
+    let directory = temp.path().join("b");
     b.stop().await;
     assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err());
     let b = NetworkTestNode::start_in_cluster_at(&directory, &addr, "one", "secret").await;
@@ -147,8 +149,11 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
     let temp = temp_directory::temp_dir();
     let a = NetworkTestNode::start_in_cluster(&temp.path().join("a"), "one", "secret").await;
     let b = NetworkTestNode::start_in_cluster(&temp.path().join("b"), "two", "secret").await;
-    let (proxy, dials) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), Arc::new(AtomicUsize::new(0)));
-    let (addr, behind, counted) = (proxy.local_addr().unwrap().to_string(), b.addr.clone(), dials.clone());
+    let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let dials = Arc::new(AtomicUsize::new(0));
+    let addr = proxy.local_addr().unwrap().to_string();
+    let behind = b.addr.clone();
+    let counted = dials.clone();
     let mut network = PeerClientFactory::new(Arc::clone(&a.local));
     let forwarding = tokio::spawn(async move {
         loop {
@@ -160,7 +165,8 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
     });
     let there = Peer { name: "peer".into(), addr: addr.clone() };
     let mut client = network.new_heartbeat_client(b.id, &there).await;
-    let (began, mut tries) = (Instant::now(), 0);
+    let began = Instant::now();
+    let mut tries = 0;
     while dials.load(Ordering::SeqCst) < 5 {
         let sent = client.append_entries(append_entries_request(&[]), default_rpc_option()).await;
         let Err(RPCError::Unreachable(why)) = sent else { panic!("{sent:?}") };
@@ -306,7 +312,8 @@ async fn responses_out_of_order_reach_their_callers() {
     let (a, b) = start_node_pair(&temp).await;
     let first = a.call_peer(&b, "gate", WAIT_TIMEOUT);
     let others = (1..300_u64).map(|n| {
-        let (a, b) = (&a, &b);
+        let a = &a;
+        let b = &b;
         async move {
             let text = format!("{} request {n}", (300 - n) / 10);
             let CallResponse::Ask(response) = a.call_peer(b, &text, WAIT_TIMEOUT).await.unwrap() else { panic!() };
@@ -328,7 +335,8 @@ async fn a_call_times_out_at_its_deadline_and_a_broken_link_reconnects() {
     let late = a.call_peer(&b, "gate", Duration::from_millis(100)).await;
     assert!(matches!(late, Err(Error::Unavailable(_))), "it gets no response");
     a.call_peer(&b, "0", WAIT_TIMEOUT).await.unwrap();
-    let (dir, addr) = (temp.path().join("b"), b.addr.clone());
+    let dir = temp.path().join("b");
+    let addr = b.addr.clone();
     b.stop().await;
     drop(late);
     // A node is restarted at the same address. The next call reaches the new process, or the one after it does.
@@ -349,7 +357,8 @@ async fn a_handshake_that_outlasts_its_call_is_reused_by_the_next_call() {
     let call = |within| a.peers.call(b.id, &addr, &CallRequest::Probe, within);
     let (late, held) = tokio::join!(call(Duration::from_millis(1)), proxy.accept());
     assert!(late.is_err_and(|why| why.to_string().contains("does not answer within 1ms")));
-    let (mut dialer, mut node) = (held.unwrap().0, TcpStream::connect(&b.addr).await.unwrap());
+    let mut dialer = held.unwrap().0;
+    let mut node = TcpStream::connect(&b.addr).await.unwrap();
     drop(proxy); // No further connection is accepted.
     let forwarding = tokio::spawn(async move { tokio::io::copy_bidirectional(&mut dialer, &mut node).await });
     assert!(matches!(call(WAIT_TIMEOUT).await, Ok(CallResponse::Probe(_))));
@@ -392,7 +401,8 @@ async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
     let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_client(b.id, &peer_info(&b)).await;
-    let (entry, committed) = (append_entries_request(&[Bytes::from_static(b"x")]), append_entries_request(&[]));
+    let entry = append_entries_request(&[Bytes::from_static(b"x")]);
+    let committed = append_entries_request(&[]);
     let mut responses = async |requests: Vec<_>| {
         let responses = client.stream_append(stream::iter(requests), default_rpc_option()).await.unwrap();
         responses.map(|response| response.unwrap().unwrap()).collect::<Vec<_>>().await
@@ -421,7 +431,8 @@ async fn entries_over_the_byte_limit_are_sent_in_several_requests() {
 async fn a_stopped_peer_is_unreachable() {
     let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
-    let (id, at) = (b.id, peer_info(&b));
+    let id = b.id;
+    let at = peer_info(&b);
     b.stop().await;
     let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_heartbeat_client(id, &at).await;
     let reply = client.append_entries(append_entries_request(&[]), default_rpc_option()).await;
@@ -533,7 +544,8 @@ async fn a_bus_broadcast_is_delivered_or_refused_but_never_dropped() {
     let (a, mut b) = start_node_pair(&temp).await;
     a.peers.set_peers([(b.id, peer_info(&b))]);
     // Nothing is sent before this test waits, so the queue fills.
-    let (small, large) = (Bytes::from_static(b"small"), Bytes::from(vec![1; 1 << 20]));
+    let small = Bytes::from_static(b"small");
+    let large = Bytes::from(vec![1; 1 << 20]);
     let frames = std::iter::repeat_n(small, 10_000).chain(std::iter::repeat_n(large, 100));
     let taken: Vec<Bytes> = frames.filter(|frame| a.peers.bus_broadcast(None, frame).is_ok()).collect();
     assert_eq!(taken.len(), 10_000 + 64);

@@ -69,7 +69,8 @@ async fn start_in_memory_raft(temp: &TempDir, name: &str) -> InMemoryRaftNode {
     let network = PeerClientFactory::new(Arc::clone(&local));
     let config = Arc::new(config.validate().unwrap());
     let raft = Raft::new(local.node(), config, network, InMemoryRaftLog::default(), machine.clone()).await.unwrap();
-    let (leader_contact, stop) = (LeaderContact::default(), CancellationToken::new());
+    let leader_contact = LeaderContact::default();
+    let stop = CancellationToken::new();
     let consensus = Arc::new(RaftConsensus::new(raft.clone(), leader_contact.clone(), |_, _| Ok(())));
     let mut tasks = JoinSet::new();
     tasks.spawn(serve(listener, Arc::clone(&local), consensus, Arc::new(NoopPeerApp), stop.clone()));

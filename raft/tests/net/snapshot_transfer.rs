@@ -68,15 +68,20 @@ struct DisconnectingProxy {
 async fn start_disconnecting_proxy(to: &str) -> DisconnectingProxy {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
-    let (forwarded, breaks_at) = (Arc::new(AtomicU64::new(0)), Arc::new(AtomicU64::new(u64::MAX)));
-    let (counted, limit, to) = (forwarded.clone(), breaks_at.clone(), to.to_owned());
+    let forwarded = Arc::new(AtomicU64::new(0));
+    let breaks_at = Arc::new(AtomicU64::new(u64::MAX));
+    let counted = forwarded.clone();
+    let limit = breaks_at.clone();
+    let to = to.to_owned();
     tokio::spawn(async move {
         loop {
             let (mut dialer, _) = listener.accept().await.unwrap();
             let mut node = TcpStream::connect(&to).await.unwrap();
-            let (counted, limit) = (counted.clone(), limit.clone());
+            let counted = counted.clone();
+            let limit = limit.clone();
             tokio::spawn(async move {
-                let (mut there, mut back) = (vec![0; 64 << 10], vec![0; 64 << 10]);
+                let mut there = vec![0; 64 << 10];
+                let mut back = vec![0; 64 << 10];
                 loop {
                     tokio::select! {
                         read = dialer.read(&mut there) => match read {
@@ -121,7 +126,8 @@ fn take_installed_snapshots(node: &NetworkTestNode) -> Vec<SnapshotFile> {
 async fn a_broken_transfer_resumes_at_its_offset() {
     let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
-    let (network, proxy) = (PeerClientFactory::new(Arc::clone(&a.local)), start_disconnecting_proxy(&b.addr).await);
+    let network = PeerClientFactory::new(Arc::clone(&a.local));
+    let proxy = start_disconnecting_proxy(&b.addr).await;
     for break_at in [12 * MIB, 20 * MIB] {
         proxy.breaks_at.store(break_at, Ordering::SeqCst);
         send_snapshot(&network, &b, &proxy.addr, make_sparse_snapshot(&temp, 1, 30 * MIB)).await.unwrap_err();
@@ -142,7 +148,8 @@ async fn a_broken_transfer_resumes_at_its_offset() {
 async fn a_transfer_does_not_resume_from_another_file_of_the_same_name() {
     let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
-    let (network, proxy) = (PeerClientFactory::new(Arc::clone(&a.local)), start_disconnecting_proxy(&b.addr).await);
+    let network = PeerClientFactory::new(Arc::clone(&a.local));
+    let proxy = start_disconnecting_proxy(&b.addr).await;
     proxy.breaks_at.store(5 * MIB, Ordering::SeqCst);
     send_snapshot(&network, &b, &proxy.addr, make_sparse_snapshot(&temp, 1, 10 * MIB)).await.unwrap_err();
     proxy.breaks_at.store(u64::MAX, Ordering::SeqCst);
@@ -194,11 +201,13 @@ async fn send_snapshot_and_heartbeats() {
     let network = PeerClientFactory::new(Arc::clone(&a.local));
     let what = make_sparse_snapshot(&temp, 3, SNAPSHOT_BYTES);
     let before = resident_memory_bytes();
-    let (sending, addr) = (network.clone(), b.addr.clone());
+    let sending = network.clone();
+    let addr = b.addr.clone();
     let mut client =
         network.clone().new_heartbeat_client(b.id, &Peer { name: "peer".into(), addr: addr.clone() }).await;
     let beats = async {
-        let (mut count, mut most) = (0, 0);
+        let mut count = 0;
+        let mut most = 0;
         // All of them get a response before the end of the snapshot.
         while count < 20 {
             let vote = Vote::new_committed(4, 7);

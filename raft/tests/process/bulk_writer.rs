@@ -15,7 +15,8 @@ const UNCOMMITTED_MESSAGES_MAX: usize = 32;
 pub async fn write_filler_messages(store: &Store, name: String, bytes: usize, each: usize) -> moim_raft::Result<()> {
     let open = || open_session_in_namespace(store, Namespace::new("/fill").expect("a short name"), &name);
     let (sid, _) = retry_until_quorum(open).await?;
-    let (by, room) = (SessionEpoch { sid, generation: 1 }, Room::new(&name).expect("a short name"));
+    let by = SessionEpoch { sid, generation: 1 };
+    let room = Room::new(&name).expect("a short name");
     retry_until_quorum(|| store.propose_and_wait(Command::Join { by: by.clone(), room: room.clone() })).await?;
     let mut random = FaultRng::new(store.incarnation());
     let mut waiting = JoinSet::new();
@@ -23,7 +24,8 @@ pub async fn write_filler_messages(store: &Store, name: String, bytes: usize, ea
         if waiting.len() == UNCOMMITTED_MESSAGES_MAX {
             check_write_accepted(waiting.join_next().await)?;
         }
-        let (store, text) = (store.clone(), random_text(&mut random, each));
+        let store = store.clone();
+        let text = random_text(&mut random, each);
         let command = Command::Publish { by: by.clone(), room: room.clone(), text, mid: None };
         waiting.spawn(async move { retry_until_quorum(|| store.propose_and_wait(command.clone())).await });
     }

@@ -145,7 +145,8 @@ impl ChaosRun {
         self.set_random_delays();
         self.fleet.start_all_loads().await;
         for fault in [TransferLeadership, Kill, Pause, CutOneWay, CutBothWays, Isolate, LoseDisk, KillAll] {
-            let (leader, acked) = (self.fleet.leader().await, self.fleet.ack_count());
+            let leader = self.fleet.leader().await;
+            let acked = self.fleet.ack_count();
             let id = self.fleet.ids[leader];
             self.inject_fault(fault, leader).await;
             if fault != KillAll {
@@ -185,7 +186,8 @@ impl ChaosRun {
         while self.began.elapsed() < CHAOS_EPISODE_DURATION || !is_done(&self) {
             self.run_round().await;
         }
-        let (acked, unknown) = (self.fleet.ack_count(), self.fleet.ledger.lock().unwrap().unknown);
+        let acked = self.fleet.ack_count();
+        let unknown = self.fleet.ledger.lock().unwrap().unknown;
         self.log(&format!("{acked} acknowledged, {unknown} unknown, {:?}", self.fault_counts));
         self.fleet.close().await;
     }
@@ -291,8 +293,8 @@ impl ChaosRun {
 
     /// Injects a fault at node `i`, which runs and is not paused. Returns false if the fault is not possible now.
     async fn inject_fault(&mut self, fault: ChaosFault, i: usize) -> bool {
-        let (active, mode) =
-            (self.active_nodes(), self.random.pick(&[LinkMode::Hold, LinkMode::Drop, LinkMode::Reset]));
+        let active = self.active_nodes();
+        let mode = self.random.pick(&[LinkMode::Hold, LinkMode::Drop, LinkMode::Reset]);
         let other = (i + 1 + self.random.below(2) as usize) % 3;
         match fault {
             Kill => self.kill(i).await,

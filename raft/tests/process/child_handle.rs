@@ -81,7 +81,8 @@ impl NodeProcess {
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
         let reader = tokio::spawn(read_child_output(lines, pending.clone(), listening, on_event));
         let addr = timeout(WAIT_TIMEOUT, address).await.expect("it starts in time").expect("it listens");
-        let (pid, stdin) = (child.id().unwrap(), tokio::sync::Mutex::new(child.stdin.take().unwrap()));
+        let pid = child.id().unwrap();
+        let stdin = tokio::sync::Mutex::new(child.stdin.take().unwrap());
         Self { pid, addr, child, stdin, next_request_id: AtomicU64::new(1), pending, reader }
     }
 

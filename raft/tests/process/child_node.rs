@@ -122,7 +122,9 @@ async fn serve_parent_requests(listen: &str, mut requests: mpsc::UnboundedReceiv
                 print_to_parent(format_args!("{number} ok"));
             }
             (_, Some(node)) => {
-                let (node, number, request) = (node.clone(), number.to_owned(), request.to_owned());
+                let node = node.clone();
+                let number = number.to_owned();
+                let request = request.to_owned();
                 // A request may take long, and others must not wait for it.
                 tokio::spawn(async move {
                     let completed = timeout(PARENT_REQUEST_TIMEOUT, node.handle_request(&request)).await;
@@ -150,7 +152,8 @@ fn arm_failpoint(words: &str) {
         "enospc" => Some(28),
         _ => panic!("{words}"),
     };
-    let (reported, pauses) = (format!("hit {point}"), what == "pause");
+    let reported = format!("hit {point}");
+    let pauses = what == "pause";
     moim_raft::fail::arm(point, nth.parse().unwrap(), move || {
         print_to_parent(reported);
         match errno {
@@ -201,7 +204,8 @@ async fn open_child_node(words: &str, listener: TcpListener) -> moim_raft::Resul
     tokio::spawn(run_noop_player(feeds));
     tokio::spawn(report_leader_changes(store.clone()));
     let load = Arc::<Mutex<Option<RunningWriteLoad>>>::default();
-    let (failing, ended) = (store.clone(), load.clone());
+    let failing = store.clone();
+    let ended = load.clone();
     let guard = tokio::spawn(async move {
         let why = failing.wait_for_fatal_error().await.to_string();
         print_to_parent(format_args!("fatal {}", why.replace('\n', " ")));
@@ -266,7 +270,8 @@ impl ChildNode {
             }
             "fill" => {
                 let (bytes, each) = words.split_once(' ').ok_or("fill BYTES EACH")?;
-                let (bytes, each) = (bytes.parse().map_err(|_| "no bytes")?, each.parse().map_err(|_| "no bytes")?);
+                let bytes = bytes.parse().map_err(|_| "no bytes")?;
+                let each = each.parse().map_err(|_| "no bytes")?;
                 bulk_writer::write_filler_messages(&self.store, self.unique_name(), bytes, each)
                     .await
                     .map(|()| String::new())
@@ -347,7 +352,8 @@ impl ChildNode {
 
     fn dump_messages(&self) -> String {
         self.store.read(|state| {
-            let (ns, mut out) = (test_ns(), String::new());
+            let ns = test_ns();
+            let mut out = String::new();
             for (room, _) in state.rooms_after(&ns, "", None) {
                 let (entries, _) =
                     state.history(&ns, &room, None, None, usize::MAX, moim_raft::state::read::EntryKind::Any);

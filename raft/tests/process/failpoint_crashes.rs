@@ -54,7 +54,8 @@ impl FailpointCrashRun {
     async fn crash_one_node(&mut self, point: &str, role: CrashVictimRole, within: u64) {
         self.fleet.start_all_loads().await;
         self.fleet.wait_for_acks(20).await;
-        let (victim, nth) = (self.pick_victim(role).await, 1 + self.random.below(within));
+        let victim = self.pick_victim(role).await;
+        let nth = 1 + self.random.below(within);
         self.arm_failpoint(victim, point, nth).await;
         self.restart_after_crash(victim, point, &format!("{role:?}, time {nth}")).await;
     }
@@ -84,7 +85,8 @@ impl FailpointCrashRun {
         self.fleet.start_all_loads().await;
         self.fleet.wait_for_acks(20).await;
         let leader = self.fleet.leader().await;
-        let (victim, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let victim = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         self.arm_failpoint(victim, point, 1).await;
         let to = self.fleet.ids[if role == CrashVictimRole::Leader { victim } else { other }];
         // The response depends on which node dies when.
@@ -95,7 +97,8 @@ impl FailpointCrashRun {
     /// Crashes a node while it installs a snapshot.
     async fn crash_during_install(&mut self, point: &str) {
         let leader = self.fleet.leader().await;
-        let (victim, other) = ((leader + 1) % 3, (leader + 2) % 3);
+        let victim = (leader + 1) % 3;
+        let other = (leader + 2) % 3;
         self.fleet.kill(victim).await;
         self.fleet.start_all_loads().await;
         let status = self.fleet.node(leader).request("status").await.unwrap();

@@ -60,7 +60,8 @@ impl BandwidthLimit {
     /// Waits until this many bytes may pass.
     async fn throttle(&self, bytes: usize) {
         let at = {
-            let (mut taken, now) = (self.1.lock().unwrap(), Instant::now());
+            let mut taken = self.1.lock().unwrap();
+            let now = Instant::now();
             let at = taken.map_or(now, |taken| taken.max(now));
             *taken = Some(at + Duration::from_secs_f64(bytes as f64 / self.0 as f64));
             at
@@ -86,7 +87,8 @@ impl Links {
             targets: vec![String::new(); nodes],
         };
         let (table, _) = watch::channel(table);
-        let (mut addrs, mut listeners) = (Vec::new(), JoinSet::new());
+        let mut addrs = Vec::new();
+        let mut listeners = JoinSet::new();
         for to in 0..nodes {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             addrs.push(listener.local_addr().unwrap().to_string());
@@ -174,7 +176,8 @@ async fn forward_connection(dialer: TcpStream, to: usize, table: watch::Receiver
     let Ok(node) = TcpStream::connect(target).await else { return };
     _ = (dialer.set_nodelay(true), node.set_nodelay(true));
     let connection = Arc::new(Connection { to, hello: Mutex::default(), table, dropped: watch::channel([false; 2]).0 });
-    let ((from_dialer, to_dialer), (from_node, to_node)) = (dialer.into_split(), node.into_split());
+    let (from_dialer, to_dialer) = dialer.into_split();
+    let (from_node, to_node) = node.into_split();
     let both = async {
         tokio::join!(
             connection.pump(FROM_DIALER, from_dialer, to_node),
@@ -213,7 +216,8 @@ impl Connection {
 
     /// Waits until the connection has to end: its link is reset, or passes again after dropping bytes.
     async fn wait_for_reset(&self) {
-        let (mut table, mut holes) = (self.table.clone(), self.dropped.subscribe());
+        let mut table = self.table.clone();
+        let mut holes = self.dropped.subscribe();
         let ends = |direction: usize, hole: bool| match self.mode(&self.table.borrow(), direction) {
             LinkMode::Reset => true,
             LinkMode::Refuse => direction == FROM_DIALER,

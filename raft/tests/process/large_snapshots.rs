@@ -38,7 +38,8 @@ impl FleetWithLaggingNode {
         let load = WriteLoadOptions { proposers: 2, pause_ms: 30, ..WriteLoadOptions::default() };
         let mut fleet = ProcessFleet::new(FleetOptions { load, snapshot_every, ..FleetOptions::default() }).await;
         let old = fleet.leader().await;
-        let (lagging, leader) = ((old + 1) % 3, (old + 2) % 3);
+        let lagging = (old + 1) % 3;
+        let leader = (old + 2) % 3;
         let applied: u64 = parse_key_value(&fleet.node(lagging).request("status").await.unwrap(), "applied");
         fleet.kill(lagging).await;
         // A log is purged only behind its second snapshot, so the writes must not outrun the first few.
@@ -93,7 +94,8 @@ impl FleetWithLaggingNode {
     /// Waits until the node has installed a received snapshot. That takes longer for a larger snapshot and on a busy
     /// machine, so the timeout applies only to a node that has stopped writing.
     async fn wait_for_install(&self) {
-        let (mut stored, mut since) = (0, Instant::now());
+        let mut stored = 0;
+        let mut since = Instant::now();
         while self.status_field::<u64>(self.lagging, "applied").await <= self.applied {
             let now = directory_size_bytes(&self.fleet.data_dirs[self.lagging]);
             if now > stored {
@@ -111,7 +113,8 @@ impl FleetWithLaggingNode {
 
     /// Waits until the leader and the lagging node have each received another message from the other.
     async fn wait_for_heartbeats(&self) {
-        let (now, id) = (Instant::now(), self.fleet.ids[self.lagging].to_string());
+        let now = Instant::now();
+        let id = self.fleet.ids[self.lagging].to_string();
         let is_recent = |silent: &str| silent.parse().is_ok_and(|ms| Duration::from_millis(ms) < now.elapsed());
         let leader = |members: &str| {
             let mut all =
@@ -179,7 +182,8 @@ async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
     b.fleet.node(b.leader).request("snapshot").await.expect("there is free space");
     let sender = b.fleet.node(b.leader).pid;
     reset_peak_memory(sender);
-    let (held, term) = (process_memory_bytes(sender, "VmRSS"), b.status_field::<u64>(b.leader, "term").await);
+    let held = process_memory_bytes(sender, "VmRSS");
+    let term = b.status_field::<u64>(b.leader, "term").await;
     b.fleet.start_node(b.lagging).await.unwrap();
     b.wait_for_snapshot_bytes(1).await;
     let receiver = b.fleet.node(b.lagging).pid;

@@ -52,7 +52,8 @@ impl Default for WriteLoadOptions {
 
 impl fmt::Display for WriteLoadOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (write, acks) = (if self.joins { "join" } else { "publish" }, if self.acks { "yes" } else { "no" });
+        let write = if self.joins { "join" } else { "publish" };
+        let acks = if self.acks { "yes" } else { "no" };
         write!(f, "proposers={} pause={} write={write} acks={acks}", self.proposers, self.pause_ms)
     }
 }
@@ -128,10 +129,14 @@ impl RunningWriteLoad {
         // Makes names unique within a process. The incarnation makes them unique between processes.
         static LOAD_RUN_COUNTER: AtomicU64 = AtomicU64::new(0);
         let number = LOAD_RUN_COUNTER.fetch_add(1, Ordering::Relaxed);
-        let (stop, stats, mut proposers) =
-            (CancellationToken::new(), Arc::<Mutex<WriteLoadStats>>::default(), JoinSet::new());
+        let stop = CancellationToken::new();
+        let stats = Arc::<Mutex<WriteLoadStats>>::default();
+        let mut proposers = JoinSet::new();
         for i in 0..load.proposers {
-            let (store, stats, stop, node) = (store.clone(), stats.clone(), stop.clone(), node.clone());
+            let store = store.clone();
+            let stats = stats.clone();
+            let stop = stop.clone();
+            let node = node.clone();
             proposers.spawn(async move {
                 for life in 0.. {
                     if stop.is_cancelled() {
@@ -171,7 +176,8 @@ async fn run_proposer(
     stop: &CancellationToken,
 ) -> moim_raft::Result<()> {
     let (sid, _) = open_session(store, name).await?;
-    let (by, room) = (SessionEpoch { sid, generation: 1 }, Room::new(name).expect("a short name"));
+    let by = SessionEpoch { sid, generation: 1 };
+    let room = Room::new(name).expect("a short name");
     if !load.joins {
         store.propose_and_wait(Command::Join { by: by.clone(), room: room.clone() }).await?;
     }
@@ -180,7 +186,8 @@ async fn run_proposer(
             return Ok(());
         }
         let command = if load.joins {
-            let (by, room) = (by.clone(), Room::new(format!("r{}", n % ROOM_COUNT)).expect("a short name"));
+            let by = by.clone();
+            let room = Room::new(format!("r{}", n % ROOM_COUNT)).expect("a short name");
             if (n / ROOM_COUNT).is_multiple_of(2) { Command::Join { by, room } } else { Command::Leave { by, room } }
         } else {
             Command::Publish { by: by.clone(), room: room.clone(), text: n.to_string(), mid: None }

@@ -87,7 +87,8 @@ impl PowerCutRun {
         self.fleet.start_all_loads().await;
         let leader = self.fleet.leader().await;
         let first = self.random.below(3) as usize;
-        let (second, third) = ((first + 1) % 3, (first + 2) % 3);
+        let second = (first + 1) % 3;
+        let third = (first + 2) % 3;
         if self.random.below(3) == 0 {
             self.fleet.node(leader).send("transfer").await;
         }

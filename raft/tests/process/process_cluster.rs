@@ -71,13 +71,16 @@ pub struct ProcessFleet {
 impl ProcessFleet {
     /// Starts all nodes and waits until they are a cluster.
     pub async fn new(options: FleetOptions) -> Self {
-        let (n, dir) = (options.nodes, temp_directory::temp_dir());
+        let n = options.nodes;
+        let dir = temp_directory::temp_dir();
         let data = options.data_dirs.clone();
         let data = data.unwrap_or_else(|| (0..n).map(|i| dir.path().join(format!("n{i}"))).collect());
         let links = if options.links { Some(Links::new(n).await) } else { None };
         let ledger = Arc::<Mutex<WriteOutcomeLedger>>::default();
-        let (addrs, nodes) = (vec![String::new(); n], (0..n).map(|_| None).collect());
-        let (ids, incarnations) = (vec![0; n], vec![(0, 0); n]);
+        let addrs = vec![String::new(); n];
+        let nodes = (0..n).map(|_| None).collect();
+        let ids = vec![0; n];
+        let incarnations = vec![(0, 0); n];
         let mut fleet =
             Self { dir, options, links, nodes, ids, ledger, data_dirs: data, addrs, incarnations, loaded: false };
         for i in 0..n {
@@ -280,7 +283,8 @@ impl ProcessFleet {
 
     /// Waits until this many more writes are acknowledged.
     pub async fn wait_for_acks(&self, more: usize) {
-        let (began, goal) = (Instant::now(), self.ack_count() + more);
+        let began = Instant::now();
+        let goal = self.ack_count() + more;
         while self.ack_count() < goal {
             assert!(began.elapsed() < WAIT_TIMEOUT, "{} of {goal} were acknowledged", self.ack_count());
             sleep(POLL_INTERVAL).await;

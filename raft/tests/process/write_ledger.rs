@@ -30,7 +30,8 @@ impl WriteOutcomeLedger {
     /// Records an event line of node `i`.
     pub fn record(&mut self, i: usize, line: &str) {
         let mut words = line.splitn(4, ' ');
-        let (word, who) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
+        let word = words.next().unwrap_or_default();
+        let who = words.next().unwrap_or_default();
         let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
         match (word, &numbers[..]) {
             ("ack", [n, position]) => {

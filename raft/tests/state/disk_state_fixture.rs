@@ -45,7 +45,8 @@ impl DiskStateFixture {
     pub fn open(dir: &Path, log: Vec<(Batch, BatchOutcome)>, timeouts: SledTimeouts) -> Self {
         let snapshots = Snapshots::open(&dir.join("snapshots")).unwrap();
         let (checkpoints, found) = Checkpoints::open_with_timeouts(&dir.join("state"), &snapshots, timeouts).unwrap();
-        let (dir, state) = (dir.to_path_buf(), State::default());
+        let dir = dir.to_path_buf();
+        let state = State::default();
         let mut disk = Self {
             dir,
             _temporary: None,
@@ -155,7 +156,8 @@ impl DiskStateFixture {
 
     pub fn assert_equals(&mut self, other: &State) {
         assert_eq!(self.state.kv().sum(), other.kv().sum());
-        let (ours, theirs) = (self.state.pairs(), other.pairs());
+        let ours = self.state.pairs();
+        let theirs = other.pairs();
         assert!(ours.map(|(k, v)| (k.to_vec(), v.to_vec())).eq(theirs.map(|(k, v)| (k.to_vec(), v.to_vec()))));
         assert_eq!(self.wait_for_verification(), None);
     }

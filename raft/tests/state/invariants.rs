@@ -184,7 +184,8 @@ impl StateTestDriver {
     }
 
     fn publish_with_mid(&mut self, by: &SessionEpoch, name: &str, text: &str, mid: Option<&str>) -> AppliedCommand {
-        let (text, mid) = (text.to_owned(), mid.map(str::to_owned));
+        let text = text.to_owned();
+        let mid = mid.map(str::to_owned);
         self.apply(Command::Publish { by: by.clone(), room: test_room(name), text, mid })
     }
 

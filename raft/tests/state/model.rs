@@ -85,7 +85,8 @@ impl ModelComparisonRun {
     }
 
     fn random_command(&mut self) -> ModelCommand {
-        let (by, room) = (self.random_epoch(), self.rng.below(ROOM_COUNT));
+        let by = self.random_epoch();
+        let room = self.rng.below(ROOM_COUNT);
         // Half of the histories have a high rate of joins and leaves, so that these reach their limit.
         let high_churn = self.high_churn && self.rng.below(2) == 0;
         match if high_churn { 12 + self.rng.below(8) } else { self.rng.below(48) } {
@@ -203,7 +204,9 @@ impl ModelComparisonRun {
             _ => self.model.clock + self.rng.below(1000),
         };
         self.model.advance_clock(stamp);
-        let (mut commands, mut worked, mut positions) = (Vec::new(), Vec::new(), Vec::new());
+        let mut commands = Vec::new();
+        let mut worked = Vec::new();
+        let mut positions = Vec::new();
         for _ in 0..=self.rng.below(4) {
             let model_command = self.random_command();
             commands.push(self.to_real_command(&model_command));
@@ -226,7 +229,8 @@ impl ModelComparisonRun {
     }
 
     fn compare_with_model(&mut self) {
-        let (model, state) = (&self.model, &self.state);
+        let model = &self.model;
+        let state = &self.state;
         assert_eq!(state.position().0, model.position);
         assert_eq!(state.sessions_after(None).count(), model.sessions.len());
         for r in 0..ROOM_COUNT {
@@ -290,7 +294,8 @@ impl ModelComparisonRun {
 
     fn compare_replays(&mut self) {
         const NO_REPLAY_LIMIT: ReplayLimit = ReplayLimit { entries: usize::MAX, bytes: usize::MAX };
-        let (model, state) = (&self.model, &self.state);
+        let model = &self.model;
+        let state = &self.state;
         let kept: BTreeSet<u64> =
             (0..ROOM_COUNT).flat_map(|r| model.kept_entries(r)).map(|(position, _)| position).collect();
         for (n, seat) in &model.sessions {
@@ -391,7 +396,8 @@ fn run_model_comparison(seed: u64, commands: u64) -> [usize; 4] {
         presence_limit: PRESENCE_MEMBERS_MAX,
         ..Limits::default()
     };
-    let (node, sequence) = (1, 2);
+    let node = 1;
+    let sequence = 2;
     // Some histories begin at a level, others reach it on the way.
     let level = 1 + (seed % 4) as u16;
     let first = vec![Command::SetLimits(limits), Command::SetLevel(level)];

@@ -53,7 +53,8 @@ struct SuiteStorageBuilder(WalOptions);
 impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for SuiteStorageBuilder {
     async fn build(&self) -> Result<(TempDir, Log, StateMachine), StorageError<TypeConfig>> {
         let dir = temp_directory::temp_dir();
-        let (log, machine) = (open_log(dir.path(), &self.0), open_state_machine(dir.path()).0);
+        let log = open_log(dir.path(), &self.0);
+        let machine = open_state_machine(dir.path()).0;
         Ok((dir, log, machine))
     }
 }

@@ -171,7 +171,8 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
     let intact = directory_with_checkpoints();
     let sum = format!("{:?}", sample_batches().1.kv().sum());
     let state = intact.path().join("state");
-    let (mut tries, mut starts) = (0, 0);
+    let mut tries = 0;
+    let mut starts = 0;
     for file in list_files_recursively(&state) {
         // Most of sled's files are empty, so they can only be missing.
         let empty = fs::metadata(&file).unwrap().len() == 0;
@@ -197,7 +198,8 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
 fn slot_with_unrelated_leaf(slot_bytes: usize) -> Vec<u8> {
     let leaf = [&1u64.to_le_bytes()[..], &[0xff], &[0; 33]].concat();
     let mut slot = zstd::encode_all(leaf.as_slice(), 1).unwrap();
-    let (length, length_bytes) = (slot.len() as u8, if slot_bytes < 256 { 1 } else { 2 });
+    let length = slot.len() as u8;
+    let length_bytes = if slot_bytes < 256 { 1 } else { 2 };
     slot.resize(slot_bytes - 4, 0);
     slot[slot_bytes - 4 - length_bytes] = length;
     slot.extend((crc32fast::hash(&slot) ^ 0xaf).to_le_bytes());

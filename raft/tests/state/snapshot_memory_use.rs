@@ -77,7 +77,8 @@ pub fn open_checkpoints(dir: &Path) -> (Checkpoints, LoadedCheckpoint) {
 
 fn build_snapshot(dir: &Path) {
     let (mut checkpoints, LoadedCheckpoint { mut kv, .. }) = open_checkpoints(dir);
-    let (mut seed, mut index) = (0x9e37_79b9_7f4a_7c15, 0);
+    let mut seed = 0x9e37_79b9_7f4a_7c15;
+    let mut index = 0;
     for n in 0..test_state_size_bytes() / KV_VALUE_BYTES as u64 {
         kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), random_bytes(&mut seed).into());
         if kv.changed_bytes() as u64 >= CHECKPOINT_BYTES {

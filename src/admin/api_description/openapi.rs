@@ -113,8 +113,8 @@ pub fn build_openapi_document(routes: &[Route]) -> Value {
         settings.into_generator()
     };
     // A field may be optional in a request and always present in a response, so the two share no schemas.
-    let (mut request_schemas, mut response_schemas) =
-        (settings(Contract::Deserialize, true), settings(Contract::Serialize, false));
+    let mut request_schemas = settings(Contract::Deserialize, true);
+    let mut response_schemas = settings(Contract::Serialize, false);
     let mut paths: Map<String, Value> = Map::new();
     for route in routes {
         let operation = openapi_operation(route, routes, &mut request_schemas, &mut response_schemas);
@@ -254,7 +254,8 @@ fn parse_manual_examples() -> impl Iterator<Item = ManualResponseExample> {
 
 impl ManualResponseExample {
     fn matches_route(&self, route: &Route, routes: &[Route]) -> bool {
-        let (parts, pattern) = (self.path.split('/'), route.path.split('/'));
+        let parts = self.path.split('/');
+        let pattern = route.path.split('/');
         self.method == route.method.as_str()
             && parts.clone().count() == pattern.clone().count()
             && parts.zip(pattern).all(|(part, pattern)| part == pattern || pattern.starts_with('{'))

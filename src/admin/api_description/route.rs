@@ -41,7 +41,8 @@ pub const fn read_route(
     summary: &'static str,
     handler: fn() -> HandlerWithSchemas,
 ) -> Route {
-    let (role, requirement) = (Some(role), Requirement::State);
+    let role = Some(role);
+    let requirement = Requirement::State;
     Route { method: Method::GET, path, role, query: Some(query), requirement, summary, handler }
 }
 
@@ -53,7 +54,8 @@ pub const fn mutating_route(
     summary: &'static str,
     handler: fn() -> HandlerWithSchemas,
 ) -> Route {
-    let (role, requirement) = (Some(role), Requirement::Membership);
+    let role = Some(role);
+    let requirement = Requirement::Membership;
     Route { method, path, role, query: Some(query), requirement, summary, handler }
 }
 

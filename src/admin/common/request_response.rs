@@ -326,7 +326,8 @@ pub fn scan_page<C, R>(
     limit: usize,
     mut wanted: impl FnMut(&C) -> Option<R>,
 ) -> ListPage<R, C> {
-    let (mut rows, mut last) = (Vec::new(), None);
+    let mut rows = Vec::new();
+    let mut last = None;
     for (seen, candidate) in candidates.enumerate() {
         if seen == STATE_SCAN_BATCH_ROWS {
             return (rows, last);

@@ -142,7 +142,8 @@ async fn event_cursor_after(
     scope: EventScope,
     position: Position,
 ) -> Result<(EventCursor, bool), AdminFailure> {
-    let (events, known) = (node.store.events(), || node.store.read(|state| state.position()));
+    let events = node.store.events();
+    let known = || node.store.read(|state| state.position());
     if position > known() && node.store.linearizable().await.is_ok() && position > known() {
         return Ok((events.cursor_at_end(scope), true));
     }
@@ -170,7 +171,8 @@ impl ClusterEventStream {
         if let Some(preamble) = self.preamble.take() {
             return Some((Ok(preamble.into()), self));
         }
-        let (began, mut skipped) = (Instant::now(), 0);
+        let began = Instant::now();
+        let mut skipped = 0;
         loop {
             self.new_events.mark_unchanged();
             if !self.caller.has_valid_token(&self.node) || self.follow && !self.is_node_ready() {

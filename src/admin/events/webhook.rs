@@ -75,7 +75,8 @@ pub async fn skip_webhook_event(
     await_fresh_state(&node).await?;
     let (deleted, gap, oldest) =
         node.store.read(|state| (state.outbox().deleted, state.outbox_gap(), state.outbox_events().next()));
-    let (oldest, is_gap) = (oldest.map(|(id, _)| id), request.gap.unwrap_or_default());
+    let oldest = oldest.map(|(id, _)| id);
+    let is_gap = request.gap.unwrap_or_default();
     let detail = format!("{}: {id}", if is_gap { "gap" } else { "event" });
     let respond = |skipped| MutationResponse::new(SkipOutcome { skipped }).with_audit_detail(&detail);
     let command = match (is_gap, oldest) {

@@ -33,7 +33,9 @@ pub async fn open_worker_link(
     if !node.store.cluster_supports(level::WORKERS) {
         return Err(AdminFailure::service_unavailable("some nodes run a version without workers; upgrade all of them"));
     }
-    let (upgrade, id, drain) = (hyper::upgrade::on(&mut request), node.store.node().to_string(), node.drain.clone());
+    let upgrade = hyper::upgrade::on(&mut request);
+    let id = node.store.node().to_string();
+    let drain = node.drain.clone();
     drain.spawn_tracked_task(async move {
         if let Ok(stream) = upgrade.await {
             node.workers.serve(TokioIo::new(stream), wait_for_end_of_service(&node, &caller)).await;

@@ -80,20 +80,27 @@ fn read_object<T>(
 fn read_record(kind: &str, line: &mut Fields) -> Result<ExportRecord, String> {
     match kind {
         "room" => {
-            let (ns, room) = (line.name("ns", Namespace::new)?, line.name("room", Room::new)?);
+            let ns = line.name("ns", Namespace::new)?;
+            let room = line.name("room", Room::new)?;
             Ok(ExportRecord::Room { about: read_room(&room, line)?.into(), ns, room })
         }
         "deletion" => {
-            let (position, at, message) = (line.id("id")?, line.value("at")?, line.id("message")?);
+            let position = line.id("id")?;
+            let at = line.value("at")?;
+            let message = line.id("message")?;
             in_room(RoomItem::Deletion { position, at, message }, line)
         }
         "message" => in_room(RoomItem::Message(read_message(line)?), line),
         "reaction" => {
-            let (message, user, emoji) = (line.id("message")?, line.name("user", User::new)?, line.value("emoji")?);
+            let message = line.id("message")?;
+            let user = line.name("user", User::new)?;
+            let emoji = line.value("emoji")?;
             in_room(RoomItem::Reaction { message, user, emoji }, line)
         }
         "member" => {
-            let (user, joined, at) = (line.name("user", User::new)?, line.id("joined")?, line.value("at")?);
+            let user = line.name("user", User::new)?;
+            let joined = line.id("joined")?;
+            let at = line.value("at")?;
             in_room(RoomItem::Member { user, joined, at }, line)
         }
         "import_keys" => {
@@ -133,7 +140,8 @@ fn read_room(room: &Room, line: &mut Fields) -> Result<ExportedRoom, String> {
             return Err("a conversation has at most two users, and a name that begins with \"moim:\"".to_owned());
         }
         Some(users) => {
-            let (guests, writers) = (line.users("guests")?.unwrap_or_default(), line.users("writers")?);
+            let guests = line.users("guests")?.unwrap_or_default();
+            let writers = line.users("writers")?;
             Some(ExportedConversation { users, guests, writers })
         }
         None => None,

@@ -17,7 +17,8 @@ fn rewritten(json: &str) -> Result<String, String> {
 
 #[test]
 fn each_line_of_the_manual_is_read_and_written_again_unchanged() {
-    let (lines, mut header) = (example_lines(), Vec::new());
+    let lines = example_lines();
+    let mut header = Vec::new();
     write_header(&mut header, &read_header(lines[0]).unwrap()).unwrap();
     assert_eq!(header, format!("{}\n", lines[0]).as_bytes());
     assert!(lines.len() > 12);

@@ -57,7 +57,8 @@ impl ChatSummary {
     }
 
     pub(super) fn of(state: &State, now: Stamp) -> Self {
-        let (limits, outbox) = (state.limits(), state.outbox());
+        let limits = state.limits();
+        let outbox = state.outbox();
         let retention =
             Retention { messages: limits.history_size, bytes: limits.history_bytes, ttl_ms: limits.history_ttl_ms };
         let age_ms = state.oldest_outbox_event().map_or(0, |event| now.saturating_sub(event.at));

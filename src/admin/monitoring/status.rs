@@ -146,7 +146,8 @@ fn build_cluster_status(
     let leader = health::recently_seen_leader(status);
     let committed = reports.values().map(|about| about.committed).fold(status.committed, u64::max);
     let row = |(id, peer): (NodeId, Peer)| {
-        let (about, known) = (reports.get(&id), nodes.iter().find(|node| node.id == id));
+        let about = reports.get(&id);
+        let known = nodes.iter().find(|node| node.id == id);
         let info = known.map(|node| &node.info);
         NodeStatus {
             id: id.to_string(),

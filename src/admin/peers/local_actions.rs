@@ -53,7 +53,8 @@ async fn await_drain_token_release(node: &Node, others: &BTreeMap<NodeId, NodeSt
 
 /// Upgrades this node in place, if enough other voters are ready to cover its short absence.
 pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
-    let (me, status) = (node.store.node(), node.store.status());
+    let me = node.store.node();
+    let status = node.store.status();
     let voters = || status.voters.iter().copied().filter(|id| *id != me);
     let others = fetch_node_reports(node, voters()).await;
     await_drain_token_release(node, &others).await;

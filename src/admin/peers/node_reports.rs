@@ -144,10 +144,12 @@ impl NodeStatusReport {
 
     async fn of(node: &Node) -> Self {
         let vitals = NodeVitals::of(node).await;
-        let (status, reasons) = (node.store.status(), node.health.not_ready_causes());
+        let status = node.store.status();
+        let reasons = node.health.not_ready_causes();
         let stall = node.store.progress().stall.filter(|_| reasons.iter().all(|reason| reason.cause != Cause::Stalled));
         let stall = stall.filter(|stall| !node.is_caused_by_name_resolution(stall));
-        let (ready, withdrawal) = (reasons.is_empty(), node.health.withdrawal());
+        let ready = reasons.is_empty();
+        let withdrawal = node.health.withdrawal();
         let service = ServiceStatus { withdrawn: ready && withdrawal.is_some(), ..node.service_status() };
         let why = reasons.into_iter().map(|reason| reason.why).chain(withdrawal.map(|reason| reason.why)).collect();
         Self {

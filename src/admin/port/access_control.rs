@@ -93,7 +93,8 @@ impl AuditedRequest {
             return None;
         }
         let from = request.extensions().get::<ConnectInfo<SocketAddr>>().map(|info| info.0);
-        let (path, query) = (request.uri().path().to_owned(), request.uri().query().unwrap_or_default().to_owned());
+        let path = request.uri().path().to_owned();
+        let query = request.uri().query().unwrap_or_default().to_owned();
         Some(Self { method: request.method().clone(), path, query, from })
     }
 
@@ -103,7 +104,10 @@ impl AuditedRequest {
         let from = self.from.map_or_else(|| "unknown".to_owned(), |from| from.to_string());
         let query = if status.is_success() { &*self.query } else { "" };
         let detail = response.extensions().get::<AuditDetail>().map_or("", |detail| &*detail.0);
-        let (by, method, path, status) = (caller.name(), self.method, self.path, status.as_u16());
+        let by = caller.name();
+        let method = self.method;
+        let path = self.path;
+        let status = status.as_u16();
         tracing::info!(target: "moim::audit", by, %from, %method, path, query, detail, status, "an operator's change");
     }
 }

@@ -52,7 +52,8 @@ impl AdminConnections {
                 connection.evicted.cancel();
             }
         }
-        let (id, evicted) = (all.next_activity_sequence(), CancellationToken::new());
+        let id = all.next_activity_sequence();
+        let evicted = CancellationToken::new();
         all.open.push(AdminConnectionEntry { id, last_active: id, evicted: evicted.clone() });
         AdminConnectionGuard { connections: self.clone(), id, evicted }
     }

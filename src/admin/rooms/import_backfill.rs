@@ -59,7 +59,8 @@ pub async fn backfill_ids(
 ) -> Result<Option<BackfillCursor>, AdminFailure> {
     let mut steps = 0;
     for RoomImportWithIds { import, .. } in rooms.iter().filter(|room| has_given_ids(room)) {
-        let (ns, room) = (Some(import.ns.to_string()), Some(import.room.to_string()));
+        let ns = Some(import.ns.to_string());
+        let room = Some(import.room.to_string());
         let start = cursor.as_ref().filter(|cursor| cursor.ns == ns && cursor.room == room);
         let mut after = Position(start.map_or(0, |start| start.after));
         while let Some(step) = node.store.read(|state| next_step(state, import, &mut after)) {
@@ -80,7 +81,8 @@ fn next_step(
     after: &mut Position,
 ) -> Option<ImportIdBackfill> {
     let mut entries = state.entries_for_id_backfill(ns, room, *after)?;
-    let (mut ids, mut bytes) = (Vec::new(), 0);
+    let mut ids = Vec::new();
+    let mut bytes = 0;
     for entry in entries.by_ref().take(IMPORT_MESSAGES_MAX) {
         *after = entry.position;
         let Some(content) = entry.what.message() else { continue };

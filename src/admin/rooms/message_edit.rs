@@ -53,7 +53,8 @@ pub async fn edit_message(
     params: QueryParams,
     JsonBody(body): JsonBody<EditMessageRequest>,
 ) -> Result<MutationResponse<EditMessageResponse>, AdminFailure> {
-    let (ns, message) = (params.chat_namespace(&node)?, parse_message_id(&id)?);
+    let ns = params.chat_namespace(&node)?;
+    let message = parse_message_id(&id)?;
     let room = parse_canonical_room(&node, &ns, &name)?;
     let fields = body.fields.as_deref().map(RawValue::get);
     let IncomingMessage { text, fields, .. } =

@@ -118,8 +118,10 @@ pub async fn list_messages(
     PathNameExtractor(name): PathNameExtractor,
     read: AdminReadRequest,
 ) -> AdminReadResult<HistoryResponse> {
-    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
-    let (after, before) = (read.params.message_id("after")?, read.params.message_id("before")?);
+    let ns = read.ns()?;
+    let limit = read.params.page_limit()?;
+    let after = read.params.message_id("after")?;
+    let before = read.params.message_id("before")?;
     let only_messages =
         read.params.parse_value("what", "message", |text| (text == "message").then_some(EntryKind::Message))?;
     let kind = only_messages.unwrap_or(EntryKind::Any);
@@ -144,7 +146,8 @@ pub async fn get_message(
     PathNameExtractor((name, id)): PathNameExtractor<(String, String)>,
     read: AdminReadRequest,
 ) -> AdminReadResult<HistoryEntry> {
-    let (ns, id) = (read.ns()?, parse_message_id(&id)?);
+    let ns = read.ns()?;
+    let id = parse_message_id(&id)?;
     let room = parse_canonical_room(&read.node, &ns, &name)?;
     Ok(read
         .read_or_not_found("message", |state| {
@@ -217,7 +220,8 @@ pub async fn delete_message(
     PathNameExtractor((name, id)): PathNameExtractor<(String, String)>,
     params: QueryParams,
 ) -> Result<MutationResponse, AdminFailure> {
-    let (ns, id) = (params.served_namespace(&node)?, parse_message_id(&id)?);
+    let ns = params.served_namespace(&node)?;
+    let id = parse_message_id(&id)?;
     let room = parse_canonical_room(&node, &ns, &name)?;
     // The same id may be that of a join, which this command would delete too.
     await_fresh_state(&node).await?;
@@ -253,7 +257,8 @@ pub async fn remove_reactions(
     PathNameExtractor((name, id)): PathNameExtractor<(String, String)>,
     params: QueryParams,
 ) -> Result<MutationResponse<RemoveReactionsResponse>, AdminFailure> {
-    let (ns, message) = (params.served_namespace(&node)?, parse_message_id(&id)?);
+    let ns = params.served_namespace(&node)?;
+    let message = parse_message_id(&id)?;
     let room = parse_canonical_room(&node, &ns, &name)?;
     // An empty value is refused. If it counted as missing, a script with an unset variable would remove all reactions.
     let user = params.get("user").map(|name| parse_canonical_user_in(&node, &ns, name)).transpose()?;

@@ -68,7 +68,8 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
         None => BTreeMap::new(),
     };
 
-    let (mut namespaces, mut next) = (Vec::new(), None);
+    let mut namespaces = Vec::new();
+    let mut next = None;
     loop {
         let stored = store.read(|state| state.namespaces_after(after.as_ref()).next());
         let Some(ns) = stored.into_iter().chain(of_workers.keys().next().cloned()).min() else { break };

@@ -46,7 +46,8 @@ pub async fn list_offline_recipients(
     catch_up_with(&read, id).await?;
     let ns = read.ns()?;
     let room = parse_canonical_room(&read.node, &ns, &name)?;
-    let (mut users, mut next) = (Vec::new(), read.params.parse_name("after", |text| User::new(text))?);
+    let mut users = Vec::new();
+    let mut next = read.params.parse_name("after", |text| User::new(text))?;
     let sender = read.read_or_not_found("message", |state| Some(state.message(&ns, &room, id)?.user))?;
     for _ in 0..SCANNED_MEMBERS_MAX / STATE_SCAN_BATCH_ROWS {
         let found;
@@ -78,9 +79,12 @@ pub async fn list_unread_messages(
     PathNameExtractor(name): PathNameExtractor,
     read: AdminReadRequest,
 ) -> AdminReadResult<UnreadMessages> {
-    let (mut after, before) = (read.params.message_id("after")?.unwrap_or_default(), read.params.message_id("before")?);
+    let mut after = read.params.message_id("after")?.unwrap_or_default();
+    let before = read.params.message_id("before")?;
     catch_up_with(&read, before.unwrap_or_default()).await?;
-    let (ns, limit, store) = (read.ns()?, read.params.page_limit()?, &read.node.store);
+    let ns = read.ns()?;
+    let limit = read.params.page_limit()?;
+    let store = &read.node.store;
     let user = parse_canonical_user_in(&read.node, &ns, &name)?;
     let found = read.read_state(|state| (state.rooms_of_user(&ns, &user), state.position()));
     let (rooms, now) = &found.data;
@@ -94,7 +98,9 @@ pub async fn list_unread_messages(
         heads.extend(next_in(room, after));
         yield_now().await;
     }
-    let (mut messages, mut bytes, mut own) = (Vec::new(), 0, 0);
+    let mut messages = Vec::new();
+    let mut bytes = 0;
+    let mut own = 0;
     while messages.len() < limit && bytes < UNREAD_PAGE_BYTES_MAX && own < OWN_MESSAGES_MAX {
         let Some((id, room)) = heads.pop_first() else { break };
         match store.read(|state| message_of_other_user(state, &ns, room, id, &user)) {

@@ -40,7 +40,8 @@ pub async fn set_room_data(
     JsonBody(body): JsonBody<RoomDataRequest>,
 ) -> Result<MutationResponse, AdminFailure> {
     let ns = params.chat_namespace(&node)?;
-    let (room, data) = (parse_canonical_room(&node, &ns, &name)?, json::minify_json(body.data.get()));
+    let room = parse_canonical_room(&node, &ns, &name)?;
+    let data = json::minify_json(body.data.get());
     if data.len() > ROOM_DATA_BYTES_MAX {
         let why = format!("data is {} bytes as JSON, but a room stores at most {ROOM_DATA_BYTES_MAX}", data.len());
         return Err(AdminFailure::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", why));

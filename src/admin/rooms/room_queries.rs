@@ -138,7 +138,8 @@ impl RoomRow {
 /// `GET /v1/rooms?ns=&prefix=&limit=&after=`: rooms by name. The sessions of a room are counted in batches, so some
 /// counts may be slightly newer than `applied`.
 pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
-    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
+    let ns = read.ns()?;
+    let limit = read.params.page_limit()?;
     let prefix = read.params.get("prefix").unwrap_or_default();
     let routers = Routers::of_namespace(&read.node, &ns);
     let after = match routers {
@@ -150,7 +151,8 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
         (rooms, next.map(|(room, _)| room))
     });
     let named = named.await;
-    let (mut rooms, mut counter) = (Vec::new(), MemberSessionCounter::default());
+    let mut rooms = Vec::new();
+    let mut counter = MemberSessionCounter::default();
     for (room, record) in &named.data.0 {
         rooms.push(RoomRow::of(&read.node.store, &ns, room.clone(), record, &mut counter).await);
         yield_now().await;
@@ -218,7 +220,8 @@ pub struct SessionLocation {
 
 impl SessionLocation {
     pub fn of(state: &State, session: &Session) -> Self {
-        let (sid, user) = (session.sid.clone(), session.user.clone());
+        let sid = session.sid.clone();
+        let user = session.user.clone();
         Self { sid, user, node: node_name(state, session.node), worker: None, attached: state.is_attached(session) }
     }
 
@@ -241,7 +244,8 @@ pub async fn get_room(
     PathNameExtractor(name): PathNameExtractor,
     read: AdminReadRequest,
 ) -> AdminReadResult<RoomDetailsResponse> {
-    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
+    let ns = read.ns()?;
+    let limit = read.params.page_limit()?;
     let after = read.params.parse_name("after", |text| User::new(text))?;
     let stored = read_stored_room(&read, &ns, &name, after.clone(), limit).await;
     let Some(mut routers) = Routers::of_namespace(&read.node, &ns) else { return stored };

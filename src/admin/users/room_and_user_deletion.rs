@@ -124,7 +124,8 @@ async fn scan_rooms_and_delete(
     ) -> (Vec<(RoomName, Position)>, Option<UserEntryScanCursor>),
     delete: impl Fn(RoomName, Vec<Position>) -> Command,
 ) -> Result<usize, AdminFailure> {
-    let (mut deleted, mut after) = (0, None);
+    let mut deleted = 0;
+    let mut after = None;
     loop {
         let (found, next) = node.store.read(|state| find(state, after.as_ref()));
         deleted += found.len();

@@ -63,7 +63,8 @@ impl SessionRow {
 
 /// `GET /v1/sids?ns=&node=&user=&limit=&after=`
 pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionList> {
-    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
+    let ns = read.ns()?;
+    let limit = read.params.page_limit()?;
     let user =
         read.params.parse_name("user", |text| User::new(text))?.map(|user| read.node.chat.canonical_user_in(&ns, user));
     let after = read.params.parse_value("after", "a session id", Sid::parse)?;
@@ -196,12 +197,14 @@ struct UserRow {
 
 /// `GET /v1/users?ns=&prefix=&limit=&after=`: users that have a session or a room, ordered by name.
 pub async fn list_users(read: AdminReadRequest) -> AdminReadResult<UserList> {
-    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
+    let ns = read.ns()?;
+    let limit = read.params.page_limit()?;
     let prefix = read.params.get("prefix").unwrap_or_default();
     let after = read.params.parse_name("after", |text| User::new(text))?;
     let found = read.read_page(after, limit, |state, after, limit| {
         let row = |user: &User| {
-            let (rooms, sids) = (state.rooms_of_user(&ns, user).len(), state.sids_of_user(&ns, user).len());
+            let rooms = state.rooms_of_user(&ns, user).len();
+            let sids = state.sids_of_user(&ns, user).len();
             let online = state.is_online(&ns, user);
             (rooms + sids > 0).then(|| UserRow { user: user.clone(), online, rooms, sids })
         };
@@ -242,7 +245,8 @@ pub async fn get_user(
     read.read_or_not_found("user", |state| {
         let user = state.canonical_user(User::new(name)?);
         let within = |ns: Namespace| {
-            let (rooms, sessions) = (state.rooms_of_user(&ns, &user), state.sessions_of(&ns, &user));
+            let rooms = state.rooms_of_user(&ns, &user);
+            let sessions = state.sessions_of(&ns, &user);
             let sids: Vec<SessionLocation> =
                 sessions.iter().map(|session| SessionLocation::of(state, session)).collect();
             let known = !rooms.is_empty() || !sids.is_empty();

@@ -37,7 +37,8 @@ pub async fn list_rooms_of_user(
     PathNameExtractor(name): PathNameExtractor,
     read: AdminReadRequest,
 ) -> AdminReadResult<UserRoomList> {
-    let (ns, limit) = (read.ns()?, read.params.page_limit()?);
+    let ns = read.ns()?;
+    let limit = read.params.page_limit()?;
     let user = parse_canonical_user_in(&read.node, &ns, &name)?;
     let after = read.params.parse_name("after", |text| Room::new(text))?;
     let mut names = read.read_state(|state| state.rooms_of_user(&ns, &user));

@@ -130,7 +130,8 @@ mod tests {
 
     #[test]
     fn only_full_and_unused_budgets_are_pruned() {
-        let (budgets, now) = (UserBudgets::with_limits(36_000, 0, LimitHits::default()), Instant::now());
+        let budgets = UserBudgets::with_limits(36_000, 0, LimitHits::default());
+        let now = Instant::now();
         let connected = budgets.of(&user("ada"));
         assert!(budgets.of(&user("eve")).try_charge_stored(36_000, now));
         for n in 0..5000 {

@@ -24,7 +24,8 @@ fn admission_depends_on_the_growth_only_at_the_limit() {
 
 #[test]
 fn freed_bytes_are_refunded_but_not_saved_up() {
-    let (budget, now) = (budget_of(36_000), Instant::now() + Duration::from_secs(3600));
+    let budget = budget_of(36_000);
+    let now = Instant::now() + Duration::from_secs(3600);
     let charge = |stored| {
         budget.charge_command(Cost { stored, read: 0 }, now);
         budget.stored.spent(budget.rates.stored, now)
@@ -59,7 +60,8 @@ async fn writes_to_the_log_delay_commands_until_the_rate_is_suspended() {
 
 #[test]
 fn a_node_that_catches_up_delays_a_user_only_briefly() {
-    let (budget, now) = (budget_of(32 << 20), Instant::now());
+    let budget = budget_of(32 << 20);
+    let now = Instant::now();
     (0..10_000).for_each(|_| budget.charge_command(Cost { stored: 0, read: 200_000 }, now));
     assert_eq!(budget.read.delay(budget.rates.read, now).as_secs(), 5);
 }

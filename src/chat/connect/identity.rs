@@ -181,7 +181,8 @@ impl<'a> ConnectRequest<'a> {
         // A client that has received nothing yet leaves the offset out. A value that is not a string cannot be from
         // this server: it becomes an empty offset, which no cluster knows.
         let offset = self.auth_field("offset").map(|_| self.auth_string("offset").unwrap_or_default());
-        let (pid, recovery) = (self.pid(), self.can_recover());
+        let pid = self.pid();
+        let recovery = self.can_recover();
         Ok(IdentifiedClient {
             ns: self.ns,
             user,

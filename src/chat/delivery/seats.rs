@@ -69,7 +69,8 @@ pub struct Seats {
 impl Seats {
     /// Creates an empty table. `metrics` counts delivered messages, and seats that are evicted as slow consumers.
     pub fn new(node: NodeId, queue_bytes_max: usize, encoder: EventEncoder, metrics: &Metrics) -> Self {
-        let (slow, delivered) = (metrics.slow_consumers_counter(), metrics.delivered_messages_counter());
+        let slow = metrics.slow_consumers_counter();
+        let delivered = metrics.delivered_messages_counter();
         Self {
             node,
             queue_bytes_max,
@@ -198,8 +199,8 @@ impl Seats {
             return;
         };
         record.rooms.rights = rights;
-        let (ns, rooms) =
-            (record.seat.ns.clone(), record.rooms.member_of.union(&record.rooms.entered).cloned().collect::<Vec<_>>());
+        let ns = record.seat.ns.clone();
+        let rooms = record.rooms.member_of.union(&record.rooms.entered).cloned().collect::<Vec<_>>();
         for room in rooms {
             tables.update_room_index(&epoch.sid, &ns, &room);
         }

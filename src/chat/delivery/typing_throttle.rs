@@ -56,7 +56,8 @@ mod tests {
 
     #[test]
     fn flood_of_one_user_leaves_other_users_and_rooms_their_rate() {
-        let (mut throttle, now) = (TypingThrottle::default(), Instant::now());
+        let mut throttle = TypingThrottle::default();
+        let now = Instant::now();
         assert_eq!((0..100).filter(|_| admit(&mut throttle, "hall", "ada", now)).count(), 2);
         assert!(admit(&mut throttle, "hall", "bob", now));
         assert!(admit(&mut throttle, "lobby", "ada", now));
@@ -64,7 +65,8 @@ mod tests {
 
     #[test]
     fn only_replenished_meters_are_pruned() {
-        let (mut throttle, start) = (TypingThrottle::default(), Instant::now());
+        let mut throttle = TypingThrottle::default();
+        let start = Instant::now();
         for minute in 0..10 {
             let now = start + Duration::from_secs(60 * minute);
             assert_eq!((0..500).filter(|n| admit(&mut throttle, "hall", &format!("{minute}-{n}"), now)).count(), 10);

@@ -37,7 +37,8 @@ impl UserPatternScope {
         if !self.needs_membership(rights, room) {
             return rights.in_room(room.as_str());
         }
-        let (of_others, membership) = (rights.without_user_patterns(room.as_str()), membership());
+        let of_others = rights.without_user_patterns(room.as_str());
+        let membership = membership();
         // A token that may join by a pattern for reading must not get the right to write with that join.
         let may_have_joined = of_others.listed != Right::None && !membership.is_granted;
         let is_in_room = membership.is_member || membership.has_entered;

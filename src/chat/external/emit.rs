@@ -95,13 +95,15 @@ pub struct EmitResponse {
 impl EmitRequest {
     /// An event for all sockets of a user. The arguments are JSON.
     pub fn to_user(ns: Namespace, user: User, event: String, args: Vec<Box<RawValue>>) -> Self {
-        let (rooms, sids) = (Vec::new(), Vec::new());
+        let rooms = Vec::new();
+        let sids = Vec::new();
         Self { ns, rooms, users: vec![user], sids, all: false, except: None, event, args, volatile: false }
     }
 
     /// An event for all sockets that receive in a room.
     pub fn to_room(ns: Namespace, room: Room, event: String, args: Vec<Box<RawValue>>) -> Self {
-        let (users, sids) = (Vec::new(), Vec::new());
+        let users = Vec::new();
+        let sids = Vec::new();
         Self { ns, rooms: vec![room], users, sids, all: false, except: None, event, args, volatile: false }
     }
 
@@ -196,7 +198,8 @@ impl EmitRequest {
                 sockets.ok_or(node.info.name)
             }
         });
-        let (mut sockets, mut unreachable) = (0, Vec::new());
+        let mut sockets = 0;
+        let mut unreachable = Vec::new();
         for sent in join_all(sent).await {
             match sent {
                 Ok(count) => sockets += count,

@@ -44,7 +44,8 @@ pub fn post_command_from_json(
     bytes_max: usize,
 ) -> Result<Command, ChatRefusal> {
     let Some(object) = RawJsonObject::read(json) else {
-        let (text, fields) = (json.to_owned(), String::new());
+        let text = json.to_owned();
+        let fields = String::new();
         return checked_post_command(ns, room, user, IncomingMessage { text, fields, mid: None }, bytes_max);
     };
     let text = object.get("text").ok_or_else(|| {
@@ -90,7 +91,8 @@ mod tests {
     use super::*;
 
     fn sample_post_command(fields: Option<&str>, mid: Option<&str>, bytes_max: usize) -> Result<Command, ChatRefusal> {
-        let (ns, room) = (Namespace::new("/").unwrap(), Room::new("r").unwrap());
+        let ns = Namespace::new("/").unwrap();
+        let room = Room::new("r").unwrap();
         let mid = mid.map(str::to_owned);
         ExternalMessage { ns, room, user: User::SERVER, text: "\"hello\"", fields, mid }.into_command(bytes_max)
     }
@@ -113,7 +115,8 @@ mod tests {
     #[test]
     fn app_posts_a_text_or_a_message_object() {
         let parse = |json: &str| {
-            let (ns, room) = (Namespace::new("/").unwrap(), Room::new("r").unwrap());
+            let ns = Namespace::new("/").unwrap();
+            let room = Room::new("r").unwrap();
             match post_command_from_json(ns, room, User::SERVER, json, 100)? {
                 Command::Post { text, fields, mid, .. } => Ok((text, fields, mid)),
                 other => panic!("{other:?}"),

@@ -97,7 +97,8 @@ fn start_app_event_handlers(
     AppHandlerEvent { socket, data, id, jobs }: AppHandlerEvent,
 ) -> Result<(), ChatRefusal> {
     static BAD_ARGUMENTS_LOG_THROTTLE: LogThrottle = LogThrottle::new(Duration::from_secs(60));
-    let (data, mut refusals) = (unmark_event_name(data), Vec::new());
+    let data = unmark_event_name(data);
+    let mut refusals = Vec::new();
     for handler in handlers {
         match handler(socket.clone(), data.clone(), id) {
             Ok(run) => {

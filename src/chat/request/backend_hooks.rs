@@ -66,7 +66,8 @@ pub(super) struct HookJob {
 impl HookJob {
     /// `None` if the backend does not get the event with this name.
     pub fn begin(chat: &Chat, transport: &Transport, name: impl FnOnce() -> String) -> Option<Self> {
-        let (hooks, name) = (chat.hooks.as_ref()?, name());
+        let hooks = chat.hooks.as_ref()?;
+        let name = name();
         (hooks.checks(&name) || hooks.forwards(&name)).then(|| Self {
             arrived_at: Instant::now(),
             _guards: [hooks.queued.begin(), transport.app_work().hooks.begin()],
@@ -213,10 +214,12 @@ impl EventWorker {
         if self.hook_state.fails_fast {
             return Err(BACKEND_UNAVAILABLE.into());
         }
-        let (began, id) = (Instant::now(), format!("req_{}", bytes_to_url_safe_chars(&random_bytes::<20>())));
+        let began = Instant::now();
+        let id = format!("req_{}", bytes_to_url_safe_chars(&random_bytes::<20>()));
         let is_idempotent = matches!(kind, BackendRequestKind::Check);
         let request = JsonRequest { headers: HeaderMap::new(), body, response_bytes_max, is_idempotent };
-        let (user_slots, address) = (&self.budget.backend_requests, self.hook_state.address);
+        let user_slots = &self.budget.backend_requests;
+        let address = self.hook_state.address;
         let response = hooks.post(&id, user_slots, address, request, || self.chat.cluster_time()).await;
         self.hook_state.end_request(matches!(response, Err(RequestFailure::Timeout(_) | RequestFailure::Busy(_))));
         let parsed = response.and_then(|(status, body)| parse(status, &body).map_err(RequestFailure::Other));

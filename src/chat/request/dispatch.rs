@@ -96,7 +96,8 @@ impl EventWorker {
     }
 
     fn join(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
-        let (by, room) = (self.seat.holder.clone(), payload.room()?);
+        let by = self.seat.holder.clone();
+        let room = payload.room()?;
         let subject = AckEchoedFields::JoinedRoom(room.clone());
         let command = match self.is_session_only(payload)? {
             true => Command::Enter { by, room },
@@ -114,8 +115,10 @@ impl EventWorker {
     }
 
     fn leave(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
-        let (ns, user) = (&self.seat.ns, &self.seat.user);
-        let (by, room) = (self.seat.holder.clone(), payload.room()?);
+        let ns = &self.seat.ns;
+        let user = &self.seat.user;
+        let by = self.seat.holder.clone();
+        let room = payload.room()?;
         let subject = AckEchoedFields::Room(room.clone());
         let command = match self.is_session_only(payload)? {
             true if payload.mutes_room()? => Command::Exit { by, room },
@@ -188,7 +191,8 @@ impl EventWorker {
 
     fn react(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, message) = payload.room_and_message_id()?;
-        let (emoji, remove) = (payload.emoji()?, payload.strict_bool_field("remove")?);
+        let emoji = payload.emoji()?;
+        let remove = payload.strict_bool_field("remove")?;
         Ok(AcceptedEventAction::Propose(
             Command::React { by: self.seat.holder.clone(), room, message, emoji, remove },
             AckEchoedFields::Message(message),
@@ -196,7 +200,8 @@ impl EventWorker {
     }
 
     fn block_user(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
-        let (user, remove) = (self.parse_other_user(payload, "user")?, payload.strict_bool_field("remove")?);
+        let user = self.parse_other_user(payload, "user")?;
+        let remove = payload.strict_bool_field("remove")?;
         let subject = AckEchoedFields::User(user.clone());
         Ok(AcceptedEventAction::Propose(Command::Block { by: self.seat.holder.clone(), user, remove }, subject))
     }
@@ -205,8 +210,9 @@ impl EventWorker {
     /// one.
     async fn mark_read(&self, payload: &EventPayload<'_>) -> Result<Value, ChatRefusal> {
         let (room, id) = payload.room_and_message_id()?;
-        let (room, ns, user) =
-            (self.require_access(room, Action::Read).await?, self.seat.ns.clone(), self.seat.user.clone());
+        let room = self.require_access(room, Action::Read).await?;
+        let ns = self.seat.ns.clone();
+        let user = self.seat.user.clone();
         let fields = json!({ "room": room });
         if let Some(newest) = self.read_state(|state| state.newest_message(&ns, &room)) {
             self.chat.marks.add(ReadMark { ns, user, room, message: id.min(newest) });

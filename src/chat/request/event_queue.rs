@@ -289,7 +289,8 @@ impl DisconnectHandler<PeerAdapter, DisconnectListener> for DisconnectListener {
         reason: DisconnectReason,
         remove: fn(Arc<Socket<PeerAdapter>>),
     ) {
-        let (chat, seat) = (self.chat.clone(), self.seat.clone());
+        let chat = self.chat.clone();
+        let seat = self.seat.clone();
         let reason = socket_disconnect::corrected_disconnect_reason(&socket, reason);
         // The client or a handler has called `disconnect()`. Both are permanent, but only for this namespace.
         if matches!(reason, DisconnectReason::ClientNSDisconnect | DisconnectReason::ServerNSDisconnect) {

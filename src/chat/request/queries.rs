@@ -95,7 +95,8 @@ impl Query<'_> {
 
     /// Reads the payload's room, if the client may read it at that position.
     fn read_room<T>(&mut self, read: impl FnOnce(&State, &Room) -> Result<T, ChatRefusal>) -> Result<T, ChatRefusal> {
-        let (worker, room) = (self.worker, self.payload.room()?);
+        let worker = self.worker;
+        let room = self.payload.room()?;
         self.read(|state| {
             worker.access_facts_in(state, &room)?.check(Action::Read)?;
             read(state, &room)

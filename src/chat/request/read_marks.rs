@@ -82,7 +82,8 @@ impl PendingReadMarks {
     }
 
     fn remove_if(&self, ns: &Namespace, user: &User, room: &Room, condition: impl Fn(&Position) -> bool) {
-        let (mut pending, key) = (self.pending.lock(), (ns.clone(), user.clone()));
+        let mut pending = self.pending.lock();
+        let key = (ns.clone(), user.clone());
         let Some(rooms) = pending.get_mut(&key).filter(|rooms| rooms.get(room).is_some_and(condition)) else { return };
         rooms.remove(room);
         if rooms.is_empty() {
@@ -106,7 +107,9 @@ mod tests {
 
     #[test]
     fn newest_mark_stays_pending_until_committed() {
-        let (ns, user, room) = (Namespace::new("/").unwrap(), User::new("ada").unwrap(), Room::new("r").unwrap());
+        let ns = Namespace::new("/").unwrap();
+        let user = User::new("ada").unwrap();
+        let room = Room::new("r").unwrap();
         let mark = |at| ReadMark { ns: ns.clone(), user: user.clone(), room: room.clone(), message: Position(at) };
         let marks = PendingReadMarks::default();
         [5, 9, 7].into_iter().for_each(|at| marks.add(mark(at)));

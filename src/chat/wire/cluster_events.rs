@@ -54,8 +54,8 @@ impl ClusterEventEncoder {
                 MessageChange::Edited { message: entry, reactions } => return message(ns, room, entry, reactions),
                 MessageChange::Reacted { .. } => {
                     // The two objects are joined as text, so that the emojis keep their order.
-                    let (head, (_, body)) =
-                        (complete(json!({ "ns": ns })), server_events::message_change_event(room, change, false));
+                    let head = complete(json!({ "ns": ns }));
+                    let (_, body) = server_events::message_change_event(room, change, false);
                     return format!("{},{}", &head[..head.len() - 1], &body.get()[1..]);
                 }
             },

@@ -89,7 +89,8 @@ impl ClusterPoller {
     /// Also tries the address to which a node's admin port moves. The hosts that the operator has given are tried with its port,
     /// because a node that listens on every address cannot name its host.
     pub fn expect_address(&mut self, address: &str) {
-        let (scheme, port) = (self.given.url_scheme(), address.rsplit_once(':').map_or("", |(_, port)| port));
+        let scheme = self.given.url_scheme();
+        let port = address.rsplit_once(':').map_or("", |(_, port)| port);
         let hosts = self.given.given_addresses().filter_map(|given| given.rsplit_once(':'));
         let mut all: Vec<_> = hosts.map(|(host, _)| format!("{host}:{port}")).collect();
         if !address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {

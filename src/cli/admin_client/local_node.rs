@@ -49,7 +49,8 @@ impl LocalNode {
             Settings::read_some(settings_file, &READ_SETTINGS).map_err(|problem| unusable(problem.to_string()))?;
         let ip = config.admin.ip();
         if UdpSocket::bind((ip, 0)).is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable) {
-            let (file, admin) = (settings_file.display(), config.admin);
+            let file = settings_file.display();
+            let admin = config.admin;
             return Err(unusable(format!("{file} has the admin address {admin}, but this machine is not {ip}")));
         }
         Ok(Self { config, settings_file: settings_file.to_owned() })
@@ -118,7 +119,8 @@ impl LocalNode {
     /// The possible URLs, the most likely first. A certificate usually has the advertised name. Plain HTTP goes only to the
     /// node's own address, so that a token does not leave the machine in the clear.
     fn urls(&self) -> Vec<String> {
-        let (plain, secure) = (self.address().to_string(), format!("https://{}", self.address()));
+        let plain = self.address().to_string();
+        let secure = format!("https://{}", self.address());
         let advertised = self.config.advertise_admin.iter().map(|name| format!("https://{name}"));
         match self.config.admin_tls.cert {
             Some(_) => advertised.chain([secure, plain]).collect(),

@@ -37,11 +37,15 @@ impl ConnectBench {
         // The first connection of a process is not measured, because it also sets up what all later ones share.
         drop(BenchClient::connect(self.common.connect_target(self.sockets), None).await?);
         tokio::time::sleep(MEMORY_SETTLE_DELAY).await;
-        let (resident, cpu) = (servers.resident_kib(), servers.cpu_seconds());
-        let (total, tcp, upgrade, ready) =
-            (LatencyHistogram::new(), LatencyHistogram::new(), LatencyHistogram::new(), LatencyHistogram::new());
+        let resident = servers.resident_kib();
+        let cpu = servers.cpu_seconds();
+        let total = LatencyHistogram::new();
+        let tcp = LatencyHistogram::new();
+        let upgrade = LatencyHistogram::new();
+        let ready = LatencyHistogram::new();
         let mut held = Vec::new();
-        let (begun, mut reported) = (Instant::now(), Instant::now());
+        let begun = Instant::now();
+        let mut reported = Instant::now();
         let due = stream::iter(0..self.sockets).then(async |number| {
             if let Some(rate) = self.rate {
                 sleep_until((begun + Duration::from_secs(number as u64) / rate).into()).await;
@@ -61,7 +65,8 @@ impl ConnectBench {
                 reported = Instant::now();
             }
         }
-        let (took, cpu) = (begun.elapsed(), servers.cpu_seconds() - cpu);
+        let took = begun.elapsed();
+        let cpu = servers.cpu_seconds() - cpu;
         tokio::time::sleep(MEMORY_SETTLE_DELAY).await;
         let mut report = BenchFigures::new("connect");
         report.add("sockets", self.sockets as f64);

@@ -31,13 +31,16 @@ impl JoinLeaveBench {
     pub async fn run(&self) -> Result<BenchFigures, CliError> {
         let clients = self.common.connect_clients(self.sockets).await?;
         let servers = self.common.server_processes();
-        let (latency, done) = (LatencyHistogram::new(), AtomicU64::new(0));
-        let (begun, cpu) = (Instant::now(), servers.cpu_seconds());
+        let latency = LatencyHistogram::new();
+        let done = AtomicU64::new(0);
+        let begun = Instant::now();
+        let cpu = servers.cpu_seconds();
         let end = begun + Duration::from_secs(self.seconds);
         let work = try_join_all(clients.into_iter().map(|client| run_join_leave_loop(client, end, &latency, &done)));
         let (worked, ()) = join(work, print_request_rate(end, &done)).await;
         worked?;
-        let (took, cpu) = (begun.elapsed().as_secs_f64(), servers.cpu_seconds() - cpu);
+        let took = begun.elapsed().as_secs_f64();
+        let cpu = servers.cpu_seconds() - cpu;
         let requests = done.into_inner() as f64;
         let mut report = BenchFigures::new("rooms");
         report.add("sockets", self.sockets as f64);

@@ -95,14 +95,16 @@ impl MessageLoad {
             received: AtomicU64::new(0),
             refusal: OnceLock::new(),
         });
-        let (mut tasks, mut stops) = (JoinSet::new(), Vec::new());
+        let mut tasks = JoinSet::new();
+        let mut stops = Vec::new();
         for (number, client) in clients.drain(..).enumerate() {
             let (stop, stopped) = oneshot::channel();
             stops.push(stop);
             tasks.spawn(run.clone().send_and_receive(number, client, stopped));
         }
         run.report_progress().await;
-        let (in_time, cpu) = (run.received.load(Ordering::Relaxed) as f64, servers.cpu_seconds() - cpu);
+        let in_time = run.received.load(Ordering::Relaxed) as f64;
+        let cpu = servers.cpu_seconds() - cpu;
         let deliveries_per_second = in_time / run.start.elapsed().as_secs_f64();
         while !run.is_complete() && Instant::now() < run.end() + DELIVERY_GRACE_PERIOD {
             sleep(COMPLETION_POLL_INTERVAL).await;
@@ -134,7 +136,8 @@ impl MessageLoad {
     /// Returns the times, from the start, at which a socket sends. The messages of all sockets are evenly spread over
     /// time, and go to the rooms round-robin.
     fn schedule(self, number: usize) -> impl Iterator<Item = Duration> {
-        let (room, member) = (number / self.members, number % self.members);
+        let room = number / self.members;
+        let member = number % self.members;
         let first = (member * self.rooms + room) as u64;
         let end = if member < self.senders { self.message_count() } else { 0 };
         let messages = (first..end).step_by(self.senders * self.rooms);
@@ -164,7 +167,8 @@ impl LoadRun {
         mut client: BenchClient,
         mut stopped: oneshot::Receiver<()>,
     ) -> Result<(usize, BenchClient), CliError> {
-        let (room, mut latency) = (self.load.room_of(number), self.latency.recorder());
+        let room = self.load.room_of(number);
+        let mut latency = self.latency.recorder();
         let mut schedule = self.load.schedule(number);
         let mut next = pin!(self.wait_until_due(schedule.next()));
         loop {

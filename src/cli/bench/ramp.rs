@@ -121,7 +121,9 @@ mod tests {
                 .try_for_each(|(rate, &(p99, missing))| search.record_step(rate, Duration::from_millis(p99), missing));
             search.sustained_rate
         };
-        let (fast, slow, incomplete) = ((100, 0), (101, 0), (1, 1));
+        let fast = (100, 0);
+        let slow = (101, 0);
+        let incomplete = (1, 1);
         assert_eq!(sustained(&[slow, fast, slow, fast, slow, slow, fast]), 4);
         assert_eq!(sustained(&[fast, incomplete, fast]), 1);
         assert_eq!(sustained(&[slow, slow, fast]), 0);

@@ -43,7 +43,9 @@ impl ReconnectStormBench {
         let mut clients = self.common.connect_and_join(self.sockets, storm_room_of).await?;
         let servers = self.common.server_processes();
         let cpu = servers.cpu_seconds();
-        let (latency, last, mut recovered) = (LatencyHistogram::new(), LatencyHistogram::new(), 0);
+        let latency = LatencyHistogram::new();
+        let last = LatencyHistogram::new();
+        let mut recovered = 0;
         let mut offsets: Vec<Option<String>> = vec![None; self.sockets];
         for round in 1..=self.rounds {
             if self.message {

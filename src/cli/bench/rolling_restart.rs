@@ -60,7 +60,8 @@ pub struct RollingRestartBench {
 impl RollingRestartBench {
     pub async fn run(&self) -> Result<BenchFigures, CliError> {
         // A deploy that is under way gets the signal too, and must first put its node back into service.
-        let (signal, deploying) = (catch_stop_signal()?, Mutex::new(()));
+        let signal = catch_stop_signal()?;
+        let deploying = Mutex::new(());
         tokio::select! {
             biased;
             figures = self.measure_rounds(&deploying) => figures,
@@ -165,8 +166,11 @@ impl RollingRestartBench {
     }
 
     fn collect_figures(&self, run: &RestartBenchState, members: &[ReconnectingClient], took: Duration) -> BenchFigures {
-        let (acked, gaps) = (run.acked.lock(), &run.gaps);
-        let (mut due, mut lost, mut doubled) = (0_u64, 0_u64, 0_u64);
+        let acked = run.acked.lock();
+        let gaps = &run.gaps;
+        let mut due = 0_u64;
+        let mut lost = 0_u64;
+        let mut doubled = 0_u64;
         for member in members {
             let mut times: HashMap<u32, u64> = HashMap::new();
             member.received.iter().for_each(|message| *times.entry(*message).or_default() += 1);
@@ -178,7 +182,8 @@ impl RollingRestartBench {
         }
         let emitted = f64::from(run.emitted.load(Ordering::Relaxed));
         let acked = acked.values().map(Vec::len).sum::<usize>() as f64;
-        let (back, fresh) = (gaps.count() as f64, run.new_sessions.load(Ordering::Relaxed) as f64);
+        let back = gaps.count() as f64;
+        let fresh = run.new_sessions.load(Ordering::Relaxed) as f64;
         let mut report = BenchFigures::new("rolling-restart");
         // The gap of a client that has not returned lasts until now, and so does its silence.
         let mut away = 0.0;

@@ -56,7 +56,8 @@ impl WebhookCommand {
                 print_stdout(&format!("The backlog has {}.{}\n", pluralize(events, "event"), next.unwrap_or_default()));
             }
             WebhookAction::Skip { id, gap, admin } => {
-                let (admin, body) = (admin.open_client_for_change().await?, json!({ "id": id, "gap": gap }));
+                let admin = admin.open_client_for_change().await?;
+                let body = json!({ "id": id, "gap": gap });
                 let outcome: SkipOutcome =
                     admin.send_change_request(Method::POST, "/v1/webhook/skip", Some(&body)).await?;
                 print_wrapped(match (outcome.skipped, gap) {

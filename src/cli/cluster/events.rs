@@ -61,7 +61,8 @@ impl EventsCommand {
             true => admin.with_discovered_nodes(&admin.cluster_status().await?),
             false => return Ok(()),
         };
-        let (mut is_silent, mut first) = (false, 0);
+        let mut is_silent = false;
+        let mut first = 0;
         loop {
             match all_nodes.stream_events(first, &path(true), &mut last_id, print).await {
                 // A node that has ended its response is not ready, so the next one is tried first.

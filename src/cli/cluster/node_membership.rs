@@ -224,7 +224,8 @@ async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) 
         wait.as_secs()
     ));
     let deadline = Instant::now() + wait;
-    let (mut joined, mut reported) = (None, Instant::now());
+    let mut joined = None;
+    let mut reported = Instant::now();
     let mut why = format!("{name} has not joined; its log says what it is waiting for");
     loop {
         let now = fetch_node_list(admin).await?;
@@ -368,9 +369,8 @@ mod tests {
                 json!({ "id": "44", "name": "node4", "peer": "d:1", "role": "learner", "leader": false, "up": up });
             serde_json::from_value(json!({ "voters": 3, "nodes": [node] })).expect("a response")
         };
-        let (known, added) = (["44".to_owned()], |nodes: NodeList, known: &[String]| {
-            super::find_added_node(&nodes, "node4", known).is_some()
-        });
+        let known = ["44".to_owned()];
+        let added = |nodes: NodeList, known: &[String]| super::find_added_node(&nodes, "node4", known).is_some();
         assert!(!added(nodes(json!(false)), &known) && !added(nodes(Value::Null), &known));
         assert!(added(nodes(json!(true)), &known));
         assert!(added(nodes(json!(false)), &[]), "a new node has joined, even if it is not up yet");

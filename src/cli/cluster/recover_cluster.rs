@@ -100,8 +100,8 @@ fn describe_surviving_node(node: &SurvivingNode, up: &[OldClusterPeer]) -> Strin
     #[expect(clippy::disallowed_methods, reason = "the age is only shown")]
     let age = format_duration(wall_clock().saturating_sub(at) / 1000);
     let row = |other: &OldClusterPeer| {
-        let (role, responds) =
-            (if other.voter { "voter" } else { "learner" }, if up.contains(other) { "yes" } else { "no" });
+        let role = if other.voter { "voter" } else { "learner" };
+        let responds = if up.contains(other) { "yes" } else { "no" };
         [other.peer.name.clone(), role.to_owned(), responds.to_owned(), other.peer.addr.clone()]
     };
     let rows: Vec<_> = node.others.iter().map(row).collect();

@@ -219,8 +219,8 @@ fn describe_recent_outcomes(node: &NodeStatus) -> Option<String> {
         format!("{} {verb}{}", pluralize(outcomes.accepted, noun), refused.unwrap_or_default())
     };
     let recent = Some(&node.service.as_ref()?.recent).filter(|recent| **recent != NodeOutcomes::default())?;
-    let (clients, events) =
-        (describe(&recent.clients, "client", "admitted"), describe(&recent.events, "event", "accepted"));
+    let clients = describe(&recent.clients, "client", "admitted");
+    let events = describe(&recent.events, "event", "accepted");
     Some(format!("last minute on {}: {clients}; {events}\n", node.name))
 }
 

@@ -55,7 +55,8 @@ pub struct BackupCommand {
 
 impl BackupCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let (admin, name) = (self.admin.open_client().await?, output_name(&self.file).display());
+        let admin = self.admin.open_client().await?;
+        let name = output_name(&self.file).display();
         if self.keep.is_none() && self.file != Path::new(STANDARD_STREAM_ARGUMENT) && self.file.is_dir() {
             return Err(CliError::Usage(format!(
                 "{name} is a directory; specify a file, or add --keep N to keep the last N backups in it"

@@ -31,7 +31,8 @@ pub fn chown_data_directory(data: &Path) -> Result<(), CliError> {
         None => Ok(()),
     });
     changed.map_err(|error| {
-        let (data, marker) = (data.display(), marker.display());
+        let data = data.display();
+        let marker = marker.display();
         CliError::failed(format!("cannot give {data} to the user of the node ({error}): chown it and {marker}"))
     })
 }

@@ -96,7 +96,8 @@ impl ExportCommand {
     }
 
     fn summary(&self, counts: ExportCounts, withheld: u64, backup: &BackupHeader) -> String {
-        let (name, contents) = (output_name(&self.file).display(), describe_counts(counts));
+        let name = output_name(&self.file).display();
+        let contents = describe_counts(counts);
         let mut text =
             format!("{name} contains {contents}, up to position {} of cluster {}.\n", backup.position, backup.cluster);
         if withheld > 0 {
@@ -110,7 +111,8 @@ impl ExportCommand {
 
     async fn download(&self) -> Result<Backup, CliError> {
         let admin = self.admin.clone().open_client().await?;
-        let (mut file, name) = (temporary_file().map_err(CliError::failed)?, temporary_file_name());
+        let mut file = temporary_file().map_err(CliError::failed)?;
+        let name = temporary_file_name();
         download_backup(&admin, false, &file, &name).await?;
         file.rewind().map_err(|error| CliError::failed(format!("cannot read {name}: {error}")))?;
         Ok(Backup::from_file(BufReader::new(file), Path::new("the download"))?)

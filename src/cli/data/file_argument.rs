@@ -239,7 +239,8 @@ fn open_stream(path: &Path, options: &OpenOptions, timeout: Duration) -> io::Res
         return options.open(path);
     }
     let (sender, opened) = mpsc::channel();
-    let (pipe, options) = (path.to_owned(), options.clone());
+    let pipe = path.to_owned();
+    let options = options.clone();
     thread::Builder::new().spawn(move || sender.send(options.open(pipe)))?;
     let opened = opened.recv_timeout(PIPE_NOTICE_DELAY).or_else(|_| {
         print_error(&format!("waiting for a process to open the other end of the pipe {}", path.display()));

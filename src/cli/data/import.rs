@@ -162,12 +162,14 @@ impl ImportCommand {
 impl ImportSource {
     /// Reads all messages, and reports each bad line.
     fn read(&self, mut objects: Objects) -> Result<(RecordSort, FileOrder, RoomTotals), CliError> {
-        let (mut records, mut counter) = (RecordSort::new(SORT_BUFFER_BYTES), RoomCounter::new());
+        let mut records = RecordSort::new(SORT_BUFFER_BYTES);
+        let mut counter = RoomCounter::new();
         let mut parser = RecordParser::new(&self.options, objects.is_csv());
         let mut extra_fields = ExtraFields::default();
         let mut order = FileOrder::default();
         let mut location = Location::default();
-        let (mut bad_lines, mut progress) = (BadLines::default(), Progress::delayed());
+        let mut bad_lines = BadLines::default();
+        let mut progress = Progress::delayed();
         while !bad_lines.are_too_many()
             && let Some((line, text)) = objects.next_object().map_err(|error| self.read_error(error))?
         {
@@ -209,8 +211,10 @@ async fn send(
     totals: RoomTotals,
 ) -> Result<ImportCounts, CliError> {
     let total = totals.messages;
-    let (mut batcher, mut sender) = (Batcher::new(records, totals), BatchSender::new(admin).await?);
-    let (mut sum, mut progress) = (ImportCounts::default(), Progress::immediate());
+    let mut batcher = Batcher::new(records, totals);
+    let mut sender = BatchSender::new(admin).await?;
+    let mut sum = ImportCounts::default();
+    let mut progress = Progress::immediate();
     while let Some(batch) = batcher.next_batch().map_err(sort_error)? {
         let counts = sender.send(batch).await.map_err(report_incomplete_import)?;
         sum.imported += counts.imported;

@@ -49,7 +49,8 @@ impl RestoreCommand {
         })?;
         self.join.iter().for_each(|address| warn_of_unknown_name(address));
         directory_owner::chown_data_directory(&self.data)?;
-        let (about, data) = (&restored.about, self.data.display());
+        let about = &restored.about;
+        let data = self.data.display();
         let argument = output::shell_quote(&data.to_string());
         let last_change_at = about.clock.min(about.made_at);
         // A node without a quorum may have missed everything since its last change.

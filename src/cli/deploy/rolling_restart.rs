@@ -212,7 +212,8 @@ struct Deploy {
 impl Deploy {
     /// Checks that a deploy may begin, and makes its plan.
     async fn prepare(admin: AdminClient, options: DeployOptions) -> Result<(Self, DeployPlan), CliError> {
-        let (mut poller, began) = (ClusterPoller::open(admin).await?, Instant::now());
+        let mut poller = ClusterPoller::open(admin).await?;
+        let began = Instant::now();
         poller.prefer_newer_version().await;
         wait_until_deploy_may_begin(&mut poller).await?;
         let plan = DeployPlan::request(&poller, &options.methods, options.allows_refusals).await?;

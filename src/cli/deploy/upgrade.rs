@@ -179,7 +179,8 @@ pub async fn upgrade_node(
         Err(CliError::Unsafe(why)) => return Err(CliError::Unsafe(format!("{name}: {why}"))),
         Err(failure) => return Err(failure),
     };
-    let (mut progress_at, mut ready_since) = (Instant::now(), None);
+    let mut progress_at = Instant::now();
+    let mut ready_since = None;
     loop {
         // A missing response is normal for a moment, because the polled node may be the one that is replaced.
         // Its name may have changed with its settings.

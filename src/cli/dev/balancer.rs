@@ -325,7 +325,8 @@ mod tests {
 
     impl BalancerFixture {
         async fn new(words: &[&'static str], extra: &[SocketAddr]) -> Self {
-            let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
+            let tasks = TaskTracker::new();
+            let stop = CancellationToken::new();
             let ready: Vec<_> = words.iter().map(|_| Arc::new(AtomicBool::new(true))).collect();
             let mut backends = extra.to_vec();
             for (word, ready) in words.iter().zip(&ready) {

@@ -172,7 +172,8 @@ impl DevWorker {
 
     async fn deploy(&mut self) {
         self.start_count += 1;
-        let (name, started) = (format!("worker{}", self.start_count), Instant::now());
+        let name = format!("worker{}", self.start_count);
+        let started = Instant::now();
         if self.options.stop_first || self.current.is_none() {
             self.state.send_replace(ProgramState::Starting);
             self.stopping = self.current.take();

@@ -25,7 +25,8 @@ pub async fn read_event_stream(
     response: Response<Incoming>,
     mut on_event: impl FnMut(&ServerSentEvent),
 ) -> Result<(), String> {
-    let (mut body, mut buffer) = (response.into_body(), Vec::new());
+    let mut body = response.into_body();
+    let mut buffer = Vec::new();
     loop {
         let frame =
             timeout(EVENT_STREAM_IDLE_TIMEOUT, body.frame()).await.map_err(|_| "it has gone silent".to_owned())?;
@@ -69,7 +70,8 @@ mod tests {
     #[test]
     fn events_are_reassembled_from_single_bytes() {
         let text = "retry: 1000\nid: 07\n\nid: 08\nevent: message\ndata: {\"text\":\"a: 모임\"}\n\nevent: up\nda";
-        let (mut buffer, mut seen) = (Vec::new(), Vec::new());
+        let mut buffer = Vec::new();
+        let mut seen = Vec::new();
         for byte in text.bytes() {
             buffer.push(byte);
             dispatch_buffered_sse_events(&mut buffer, &mut |event| {

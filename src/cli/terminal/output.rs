@@ -85,7 +85,8 @@ pub fn wrap_lines(text: &str, columns: usize) -> String {
             folded += line;
             continue;
         }
-        let (mut width, mut is_quoted) = (0, false);
+        let mut width = 0;
+        let mut is_quoted = false;
         let is_end = |c: char| {
             is_quoted ^= c == '"';
             c == ' ' && !is_quoted

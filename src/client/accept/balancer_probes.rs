@@ -118,7 +118,8 @@ mod tests {
 
     #[test]
     fn detection_takes_three_probes_of_the_slowest_balancer() {
-        let (balancers, start) = (BalancerProbes::default(), Instant::now());
+        let balancers = BalancerProbes::default();
+        let start = Instant::now();
         let at = |ms: u64| start + Duration::from_millis(ms);
         let [a, b, c] = [1, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]));
         assert_eq!(balancers.time_to_detect_unready_at(start), Duration::ZERO, "there is none");
@@ -135,7 +136,8 @@ mod tests {
 
     #[test]
     fn one_late_probe_is_soon_forgotten() {
-        let (balancers, start) = (BalancerProbes::default(), Instant::now());
+        let balancers = BalancerProbes::default();
+        let start = Instant::now();
         let from = IpAddr::from([127, 0, 0, 1]);
         let mut now = start;
         for interval in [200, 200, 1500].into_iter().chain([200; 10]) {
@@ -147,7 +149,8 @@ mod tests {
 
     #[test]
     fn addresses_are_bounded() {
-        let (balancers, start) = (BalancerProbes::default(), Instant::now());
+        let balancers = BalancerProbes::default();
+        let start = Instant::now();
         for n in 0..1000_u32 {
             balancers.record_probe_at(IpAddr::from(n.to_be_bytes()), start);
         }

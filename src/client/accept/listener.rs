@@ -235,7 +235,9 @@ pub async fn serve_client_port<S>(
             idle.close_oldest();
         }
         let gate = AdmissionGate { is_full: overflow_permit.is_some(), ..gate.clone() };
-        let (service, limits, token) = (service.clone(), limits.clone(), token.clone());
+        let service = service.clone();
+        let limits = limits.clone();
+        let token = token.clone();
         let idle_state = ConnectionIdleState::new(idle.clone());
         let app_requests = routes.in_flight.clone();
         let tls_queue = tls_queue.clone();

@@ -54,7 +54,8 @@ mod tests {
 
     #[test]
     fn only_polling_of_a_foreign_page_is_subject_to_cors() {
-        let (foreign, own) = (("origin", "https://other.example"), ("origin", "https://app.example"));
+        let foreign = ("origin", "https://other.example");
+        let own = ("origin", "https://app.example");
         for (query, headers, expected) in [
             ("transport=polling", &[foreign][..], true),
             ("transport=polling", &[("origin", "null")], true),

@@ -137,7 +137,8 @@ where
             (_, _, Err(PollingError::Paused)) if proxied => return empty_response(NODE_UPGRADING_HTTP_STATUS),
             _ => return ENGINEIO_BAD_REQUEST_ERROR.response(),
         };
-        let (mut inner, probe) = (self.inner.clone(), self.transports.begin_websocket_probe());
+        let mut inner = self.inner.clone();
+        let probe = self.transports.begin_websocket_probe();
         self.transports.spawn_websocket_upgrade(async move {
             let chosen = async {
                 let io = tokio::select! {

@@ -40,8 +40,10 @@ pub(super) async fn read_post_body<R>(body: R, max: usize, timeouts: PostTimeout
 where
     R: http_body::Body<Data = Bytes>,
 {
-    let (mut body, deadline) = (pin!(body), Instant::now() + timeouts.total);
-    let (mut pieces, mut length) = (Vec::new(), 0_u64);
+    let mut body = pin!(body);
+    let deadline = Instant::now() + timeouts.total;
+    let mut pieces = Vec::new();
+    let mut length = 0_u64;
     loop {
         let next = timeout_at(deadline, timeout(timeouts.idle, body.frame())).await;
         let Ok(Ok(next)) = next else { return Err(PostError::TimedOut) };

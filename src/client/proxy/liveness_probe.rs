@@ -39,7 +39,8 @@ impl Proxy {
     /// Probes a node until `watch_ended` is cancelled, and cancels that token itself if the node does not respond. A
     /// node need not respond during its upgrade in place.
     pub(super) async fn watch_node_liveness(self, node: u64, watch_ended: CancellationToken) {
-        let (mut failed, mut busy) = (0, 0);
+        let mut failed = 0;
+        let mut busy = 0;
         while watch_ended.run_until_cancelled(sleep(PROXY_PROBE_INTERVAL)).await.is_some() {
             let result = self.probe(node).await;
             if self.is_upgrading(node) {

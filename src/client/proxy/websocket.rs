@@ -77,8 +77,8 @@ impl Proxy {
         time_max: Duration,
     ) -> Vec<DetachedProxiedWebSocket<DetachedConnection>> {
         let (detached_tx, mut detached_rx) = mpsc::unbounded_channel();
-        let (mut all, count) =
-            (Vec::new(), self.count_in_flight_by_kind(|kind| kind == ProxiedTrafficKind::PlainWebSocket));
+        let mut all = Vec::new();
+        let count = self.count_in_flight_by_kind(|kind| kind == ProxiedTrafficKind::PlainWebSocket);
         self.0.detached_tx.get_or_init(|| detached_tx);
         self.0.detach_signal.cancel();
         // The count is too high if a client leaves at this moment. The timeout ends the wait then.
@@ -96,7 +96,9 @@ impl Proxy {
         if let Some(detached_tx) = self.0.detached_tx.get().filter(|_| has_stopped)
             && let Some(client) = connection.detach_proxied()
         {
-            let (peer, to, id) = (connection.peer(), in_flight.target_node, in_flight.session_id());
+            let peer = connection.peer();
+            let to = in_flight.target_node;
+            let id = in_flight.session_id();
             // An error means that it is too late. Both connections are closed then.
             _ = detached_tx.send(DetachedProxiedWebSocket { client, peer, tunnel, to, id });
         }
@@ -114,8 +116,8 @@ fn downcast_upgraded<T: AsyncRead + AsyncWrite + Unpin + 'static>(upgraded: Upgr
 /// `stop` has stopped both instead, and everything that was read is written.
 async fn copy_both_ways(client: &mut ClientStream, tunnel: &ByteStream, stop: &CancellationToken) -> bool {
     let (from_client, to_client) = split(client);
-    let (mut up, mut down) =
-        (pin!(copy_one_way(from_client, tunnel, stop)), pin!(copy_one_way(tunnel, to_client, stop)));
+    let mut up = pin!(copy_one_way(from_client, tunnel, stop));
+    let mut down = pin!(copy_one_way(tunnel, to_client, stop));
     tokio::select! {
         has_stopped = &mut up => timeout(GRACEFUL_CLOSE_TIMEOUT, down).await == Ok(true) && has_stopped,
         has_stopped = &mut down => timeout(GRACEFUL_CLOSE_TIMEOUT, up).await == Ok(true) && has_stopped,

@@ -118,7 +118,8 @@ impl ConnectionPhase {
 
 impl Connection {
     pub(super) fn new(socket: &Arc<MaybeTlsSocket>, peer: SocketAddr) -> Self {
-        let (phase, handshake) = (ConnectionPhase::Open, UpgradeResponseState::Done);
+        let phase = ConnectionPhase::Open;
+        let handshake = UpgradeResponseState::Done;
         let out = ConnectionWriteState { phase, unsent: Vec::new(), handshake, unread: None, has_ended: false };
         Self(Arc::new(ConnectionState {
             socket: Arc::downgrade(socket),

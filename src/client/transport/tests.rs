@@ -68,7 +68,8 @@ async fn a_transport_and_its_websocket_do_not_keep_each_other_alive() {
 #[tokio::test]
 async fn a_transport_ends_if_its_new_websocket_has_ended_already() {
     let (_, stream, _client) = websocket_transport().await;
-    let (connection, transport) = (stream.connection(), table::Transports::default().open_for_test());
+    let connection = stream.connection();
+    let transport = table::Transports::default().open_for_test();
     connection.cut();
     transport.attach_websocket(&connection, connection.peer(), false);
     assert!(transport.is_closed());

@@ -89,7 +89,8 @@ fn refused_sessions(history: &History, restarted: &[&Member], step: Step) -> Opt
 
 /// Objects to a restarted node that nobody has reached on its client port, while the others are reached.
 fn unreached(history: &History, now: &Cluster, node: &Member) -> Option<Objection> {
-    let (own, before) = (node.service.as_ref()?, history.at_beginning(node)?);
+    let own = node.service.as_ref()?;
+    let before = history.at_beginning(node)?;
     if own.was_probed || own.last_admission_ms.is_some() {
         return None;
     }

@@ -62,7 +62,9 @@ impl GateRunner {
     fn ask(&mut self, command: &Command) -> ScriptResult<String> {
         let mut args = command.consume_args();
         let mut count = |name| args.lookup_parse(name).map(Option::unwrap_or_default);
-        let (moved, returned, returned_earlier) = (count("moved")?, count("returned")?, count("earlier")?);
+        let moved = count("moved")?;
+        let returned = count("returned")?;
+        let returned_earlier = count("earlier")?;
         let phase = match args.next_pos().ok_or("no phase")?.value.as_str() {
             "begin" => Phase::Begin,
             "before_drain" => Phase::BeforeDrain,
@@ -76,7 +78,8 @@ impl GateRunner {
         let node = args.next_pos().map(|node| node.value.as_str());
         args.reject_rest()?;
         let moves = StepMoves { moved, returned, returned_earlier, elapsed: Duration::from_secs(10) };
-        let (status, at) = (self.status()?, self.now);
+        let status = self.status()?;
+        let at = self.now;
         Ok(match self.gate()?.judge(&status, Step { phase, node, moves }, at) {
             Decision::Continue => "continue".to_owned(),
             Decision::Wait(why) => format!("wait: {why}"),

@@ -61,7 +61,8 @@ impl PaceRunner {
 
     /// Runs for a second. Returns the number of closes, with `*` if the deadline has forced one.
     fn run_second(&mut self, pace: &mut Pace) -> String {
-        let (before, mut mark) = (self.remaining, "");
+        let before = self.remaining;
+        let mut mark = "";
         for step in 0..STEPS_PER_SECOND {
             if self.remaining == 0 {
                 break;

@@ -29,7 +29,8 @@ impl SocketRef {
         T: 'static,
     {
         self.check_state_extractors::<H, T>();
-        let (event, handler) = (event.into(), box_event_handler(handler));
+        let event = event.into();
+        let handler = box_event_handler(handler);
         match &self.handlers {
             Some(handlers) => handlers.register(|all| all.by_name.entry(event).or_default().push(handler)),
             None => self.socket.on(event, SessionlessHandler(handler)),

@@ -115,7 +115,8 @@ mod tests {
 
     #[test]
     fn node_with_different_rights_is_detected() {
-        let (own, access) = (FullConfig::default(), AccessSettingsChecker::default());
+        let own = FullConfig::default();
+        let access = AccessSettingsChecker::default();
         let auth = Authenticator::open(&own).unwrap();
         let compare = |rooms: &str| {
             let rights = Rights { rooms: vec![rooms.to_owned()], ..own.rights.clone() };
@@ -136,7 +137,9 @@ mod tests {
 
     #[test]
     fn node_with_other_namespaces_of_workers_is_detected() {
-        let (own, mut other, access) = (FullConfig::default(), FullConfig::default(), AccessSettingsChecker::default());
+        let own = FullConfig::default();
+        let mut other = FullConfig::default();
+        let access = AccessSettingsChecker::default();
         let auth = Authenticator::open(&own).unwrap();
         other.workers.namespaces = vec!["/app".to_owned()];
         access.compare_with_peer(&own, &auth, "b".to_owned(), &comparable_access_settings(&other, &auth));
@@ -155,7 +158,8 @@ mod tests {
             }
             (Authenticator::open(&config).unwrap(), config)
         };
-        let ((here, config), access) = (open(&[("a", "x"), ("b", "y")]), AccessSettingsChecker::default());
+        let (here, config) = open(&[("a", "x"), ("b", "y")]);
+        let access = AccessSettingsChecker::default();
         let differences = |there: &[(&str, &str)]| {
             let (there, of_it) = open(there);
             access.compare_with_peer(&config, &here, "b".to_owned(), &comparable_access_settings(&of_it, &there));

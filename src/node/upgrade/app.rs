@@ -70,7 +70,8 @@ impl AppUpgradeState {
     /// settings are validated.
     pub fn print_capabilities_if_asked(&self, config: &FullConfig, defaults: &ExplicitDefaults) -> io::Result<()> {
         if self.is_check {
-            let (mut config, mut out) = (config.clone(), io::stdout().lock());
+            let mut config = config.clone();
+            let mut out = io::stdout().lock();
             config.fill_derived_defaults().map_err(io::Error::other)?;
             writeln!(out, "\n{}", serde_json::to_string(&ProgramCapabilities::from_settings(&config, defaults))?)?;
             process::exit(0);

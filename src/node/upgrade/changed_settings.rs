@@ -124,7 +124,8 @@ mod tests {
 
     #[test]
     fn removed_url_of_keys_is_noticed_and_an_added_one_is_not() {
-        let (one, both) = ([("jwt.keys", "https://a/keys")], [("jwt.keys", "https://a/keys,https://b/keys")]);
+        let one = [("jwt.keys", "https://a/keys")];
+        let both = [("jwt.keys", "https://a/keys,https://b/keys")];
         assert!(changes(&both, &one).key_removal.is_some() && changes(&one, &both).key_removal.is_none());
     }
 }

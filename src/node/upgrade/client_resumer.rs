@@ -100,7 +100,8 @@ impl<'a> InheritedClientResumer<'a> {
             let seats = SeatRecord::merge(seats, worker_sockets);
             let Some(on_resumed) = self.recheck(&seats) else { continue };
             let opened = build_resume_handshake(&uri, &headers, seats, self.played, &self.barrier);
-            let (service, unnamed) = (self.service.clone(), unnamed.clone());
+            let service = self.service.clone();
+            let unnamed = unnamed.clone();
             let Some(slots) = self.serving.reserve(client.ip()) else { continue };
             let serve = async move {
                 let (request, namespaces) = opened?;

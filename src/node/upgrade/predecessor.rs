@@ -235,7 +235,8 @@ impl<'a> NodePausedForUpgrade<'a> {
 
     /// Pauses the clients that are kept.
     async fn pause_clients(&mut self, deadline: Instant) -> Result<(), UpgradeRefused> {
-        let (Node { sessions, owners, chat, .. }, step_timeout) = (self.node, self.step_timeout);
+        let Node { sessions, owners, chat, .. } = self.node;
+        let step_timeout = self.step_timeout;
         join_all(self.clients.iter_mut().map(|client| client.stop_reading(step_timeout))).await;
         if let Some(hooks) = &chat.hooks {
             _ = timeout_at(hooks.cutoff().unwrap_or(deadline), hooks.queued.wait_until_idle()).await;

@@ -306,7 +306,8 @@ mod tests {
             limits: None,
             warnings: Vec::new(),
         };
-        let (record, format) = (successor_record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION);
+        let record = successor_record::UPGRADE_RECORD_VERSION;
+        let format = codec::ENVELOPE_FORMAT_VERSION;
         assert!(capabilities(record, format, 3).check_level(Some(3)).is_ok());
         assert!(capabilities(record, format, 3).check_formats().is_ok());
         assert!(capabilities(record, format, 3).check_level(None).is_ok());

@@ -182,7 +182,8 @@ impl ReservedProxyState {
             if let StreamRecord::Pipe(id) = tunnel {
                 outbound.insert(id);
             }
-            let (proxy, resumed_tx) = (node.proxy.clone(), resumed_tx.clone());
+            let proxy = node.proxy.clone();
+            let resumed_tx = resumed_tx.clone();
             let serve = async move {
                 let _address_slot = slots.address;
                 let [client, tunnel] = streams.map(InheritedStream::into_byte_stream);

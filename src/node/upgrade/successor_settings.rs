@@ -44,7 +44,8 @@ pub struct SuccessorSettings {
 impl SuccessorSettings {
     pub fn from_config(config: &FullConfig) -> Self {
         let Config { data, client, admin, peer, cluster_secret_file, .. } = config.base.clone();
-        let (written, defaults) = (config.written(), FullConfig::default().written());
+        let written = config.written();
+        let defaults = FullConfig::default().written();
         let given = written.keys().filter(|name| written.get(*name) != defaults.get(*name)).cloned().collect();
         Self {
             data,
@@ -81,7 +82,8 @@ impl SuccessorSettings {
         if in_place {
             node.chat.auth.check_next_key_urls(&config).await.map_err(|why| refused(&why))?;
         }
-        let (next, now) = (self.clone(), Self::from_config(&node.config));
+        let next = self.clone();
+        let now = Self::from_config(&node.config);
         let opened = tokio::task::spawn_blocking(move || next.probe_new_ports(&now)).await;
         opened.unwrap_or_else(|error| Err(moim_raft::Error::fatal(error))).map_err(|error| refused(error.why()))?;
         let secret = loaded_settings::read_cluster_secrets(self.cluster_secret_file.as_deref())

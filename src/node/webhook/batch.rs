@@ -71,7 +71,9 @@ impl WebhookBatch {
         });
         let mut events = gap.into_iter().chain(encoded).take(events_max);
         let oldest = events.next()?;
-        let (mut items, mut len, mut last) = (oldest.to_json(), 1, oldest.id);
+        let mut items = oldest.to_json();
+        let mut len = 1;
+        let mut last = oldest.id;
         for event in events {
             let item = event.to_json();
             if items.len() + 1 + item.len() >= BATCH_BYTES_MAX {

@@ -111,7 +111,8 @@ impl WebhookSender {
 
     /// Returns when this node is no longer the sender, or an ack is not committed. That batch is sent again.
     async fn send_batches(&self, node: &Node) {
-        let (mut new_events, mut retry) = (node.store.events().subscribe(), RetryPolicy::default());
+        let mut new_events = node.store.events().subscribe();
+        let mut retry = RetryPolicy::default();
         while node.is_webhook_sender() {
             new_events.mark_unchanged();
             let next = Instant::now() + BATCH_INTERVAL;
@@ -182,7 +183,8 @@ impl WebhookSender {
     }
 
     async fn post(&self, node: &Node, batch: &WebhookBatch) -> Result<Response<Bytes>, RequestFailure> {
-        let (began, headers) = (Instant::now(), self.signer.headers(&batch.id, node.chat.cluster_time(), &batch.body));
+        let began = Instant::now();
+        let headers = self.signer.headers(&batch.id, node.chat.cluster_time(), &batch.body);
         let request = JsonRequest {
             headers,
             body: batch.body.clone(),

@@ -259,7 +259,8 @@ fn not_ready_diverged_text(index: u64) -> String {
 }
 
 fn not_ready_clock_skew_text(off_ms: i64) -> String {
-    let (seconds, side) = (off_ms.unsigned_abs() / 1000, if off_ms > 0 { "ahead of" } else { "behind" });
+    let seconds = off_ms.unsigned_abs() / 1000;
+    let side = if off_ms > 0 { "ahead of" } else { "behind" };
     format!(
         "this node's wall clock is {seconds} s {side} the median of the voters, and the limit is {} s: correct it and \
          keep it synchronised (chrony, ntpd); then the node is ready again automatically",

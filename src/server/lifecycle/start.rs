@@ -182,7 +182,8 @@ impl NodeTasks {
         let (sender, connections) = InheritedConnections::new(limits.clone());
         if let Some(inheritance) = inheritance {
             inheritance.restore_workers(node);
-            let (node, service) = (node.clone(), service.clone());
+            let node = node.clone();
+            let service = service.clone();
             self.spawn(async move { upgrade::resume_inherited_clients(&node, inheritance, service, sender).await });
         }
         connections
@@ -190,7 +191,9 @@ impl NodeTasks {
 }
 
 fn log_start(config: &FullConfig, defaults: &ExplicitDefaults) {
-    let (version, name, data) = (crate::VERSION, &config.name, config.data.display());
+    let version = crate::VERSION;
+    let name = &config.name;
+    let data = config.data.display();
     tracing::info!(version, name, client = %config.client, admin = %config.admin, peer = %config.peer, %data, "moim starts");
     for warning in config.warnings_with(defaults) {
         tracing::warn!("{warning}");
@@ -217,7 +220,8 @@ fn client_port_service(node: &Node, app: Option<Router>) -> (ClientPortService, 
         }
         None => web::client_port_routes().fallback(web::not_found),
     };
-    let (transports, hub) = (node.sessions.transports.clone(), node.sessions.hub.clone());
+    let transports = node.sessions.transports.clone();
+    let hub = node.sessions.hub.clone();
     let (service, io) = service::build_client_port_service(&settings, transports, node.proxy.clone(), pages, hub);
     let has_other_namespaces = node.config.has_chat() || !node.chat.team.is_empty();
     let service = service.with_handshake_check(node.workers.handshake_check(has_other_namespaces));

@@ -47,7 +47,8 @@ impl Nodes {
     async fn start(count: usize) -> Self {
         let keys = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&keys, SECRET).unwrap();
-        let (can, relay) = (Ability::ALL.to_vec(), vec![RELAYED_EVENT.to_owned()]);
+        let can = Ability::ALL.to_vec();
+        let relay = vec![RELAYED_EVENT.to_owned()];
         let mut config =
             Config { auth: Some(Auth::Jwt), user_info: Some("info".to_owned()), can, relay, ..Config::default() };
         config.jwt.keys = vec![keys.path().display().to_string()];
@@ -155,7 +156,8 @@ impl Flooder {
     async fn prepare(nodes: &Nodes, kind: EventKind) -> (Self, Vec<Tab>) {
         let [user, room] = ["user", "room"].map(|what| padded(format!("{what} {kind:?}"), NAME_BYTES_MAX));
         let mut tabs = join_all((0..TABS).map(|_| nodes.connect(0, &user))).await;
-        let (tab, mut ids) = (&mut tabs[0], Vec::new());
+        let tab = &mut tabs[0];
+        let mut ids = Vec::new();
         tab.request_ok("join", json!(room)).await;
         tab.request_ok("join", json!("hall")).await;
         tab.request_ok("message", json!({ "to": "partner", "text": longest_text(0) })).await;
@@ -200,7 +202,8 @@ impl Flooder {
 
     /// Sends bursts on all tabs, until the bystander was served in between. Returns the acks.
     async fn flood(&self, tabs: &mut [Tab], bystander: &mut Tab) -> Vec<String> {
-        let (has_begun, is_served) = (Notify::new(), Cell::new(false));
+        let has_begun = Notify::new();
+        let is_served = Cell::new(false);
         let floods = join_all(tabs.iter_mut().map(async |tab| {
             let mut acks = Vec::new();
             while !is_served.get() {
@@ -243,7 +246,9 @@ async fn no_event_lets_one_user_use_up_a_node() {
     for &kind in EventKind::ALL {
         let (flooder, mut tabs) = Flooder::prepare(&nodes, kind).await;
         let budget = nodes.chat.budget_of(&User::new(&flooder.user).unwrap());
-        let (began, size_before, read_before) = (Instant::now(), nodes.state_bytes().await, budget.read_total());
+        let began = Instant::now();
+        let size_before = nodes.state_bytes().await;
+        let read_before = budget.read_total();
 
         let acks = flooder.flood(&mut tabs, &mut bystander).await;
         assert!(acks.iter().any(|ack| ack.contains("\"ok\":true")), "{kind:?} is always refused: {}", acks[0]);
@@ -302,9 +307,11 @@ async fn exhausted_budget_holds_on_another_node_and_allows_undoing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_connect_is_charged_for_the_rooms_of_its_user() {
-    let (nodes, user) = (Nodes::start(1).await, User::new("eve").unwrap());
+    let nodes = Nodes::start(1).await;
+    let user = User::new("eve").unwrap();
     let grants = (0..132).map(|n| {
-        let (ns, room) = (Namespace::new("/").unwrap(), Room::new(n.to_string()).unwrap());
+        let ns = Namespace::new("/").unwrap();
+        let room = Room::new(n.to_string()).unwrap();
         nodes.chat.store.propose_and_wait(Command::Grant { ns, user: user.clone(), room })
     });
     assert!(join_all(grants).await.iter().all(Result::is_ok));

@@ -240,7 +240,9 @@ impl Seat {
     fn cut_slow_client(&self, why: &str) -> SeatGone {
         self.bounds.slow.inc();
         self.cut_transport();
-        let (sid, user, bound) = (&self.holder.sid, &self.user, self.bounds.queue_bytes_max);
+        let sid = &self.holder.sid;
+        let user = &self.user;
+        let bound = self.bounds.queue_bytes_max;
         tracing::info!(ns = %self.ns, %sid, %user, bound, "a client reads too slowly. It is disconnected, and reconnects: {why}");
         SeatGone
     }

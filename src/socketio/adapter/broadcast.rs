@@ -78,7 +78,8 @@ impl PeerAdapter {
             TargetNodes::On(node) => Some(node),
             TargetNodes::Everywhere => None,
         };
-        let (mut event, volatile) = (PeerEvent::from_packet(packet)?, opts.has_flag(BroadcastFlags::Volatile));
+        let mut event = PeerEvent::from_packet(packet)?;
+        let volatile = opts.has_flag(BroadcastFlags::Volatile);
         if !store.cluster_supports(level::OFFSET_RESTORE) {
             event.json = recovery_offset::append_null_argument(&event.json).unwrap_or(event.json);
         }

@@ -32,7 +32,9 @@ fn text_frame(payload: &str) -> Vec<u8> {
 
 /// Reads `bytes` in steps of `step`. Returns the bytes that are forwarded, and the heads that are reported.
 fn filter_frames_in_chunks(bytes: &[u8], step: usize) -> (Vec<u8>, Vec<String>) {
-    let (mut inbound, mut out, mut reported) = (InboundFrameFilter::default(), Vec::new(), Vec::new());
+    let mut inbound = InboundFrameFilter::default();
+    let mut out = Vec::new();
+    let mut reported = Vec::new();
     for piece in bytes.chunks(step) {
         match inbound.filter_bytes(
             piece,

@@ -144,7 +144,8 @@ fn the_offset_follows_the_frames_of_attachments() {
     let editor = OutboundEditor::default();
     editor.offsets.set_initial("/", "m1");
     let attachment = [0x82, 1, b'x'];
-    let (event, after) = (text_frame(br#"451-["file",{},"name"]"#), text_frame(br#"42["moim:offset","m1" ]"#));
+    let event = text_frame(br#"451-["file",{},"name"]"#);
+    let after = text_frame(br#"42["moim:offset","m1" ]"#);
     let written = [&event, &attachment[..], &text_frame(b"2")].concat();
     assert_eq!(
         editor.edit_frames(&written, || {}),

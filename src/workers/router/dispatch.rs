@@ -77,8 +77,8 @@ impl Router {
             Close { client, unmovable, claims } => self.close_for_worker(worker, client, unmovable, claims),
 
             Broadcast { to, id, volatile, offset } => {
-                let (sockets, event) =
-                    (self.select(&to), encode(offset.then(|| self.node.encoder().offset(self.played))));
+                let sockets = self.select(&to);
+                let event = encode(offset.then(|| self.node.encoder().offset(self.played)));
                 if let Some(id) = id {
                     self.with_link(worker, |link| link.respond(id, &sockets.len()));
                 }

@@ -40,7 +40,8 @@ impl Router {
             tracing::info!(worker = hello.name, "a worker connected during the pause of an upgrade, and has to retry");
             return Err(LinkRefusal::Pausing);
         }
-        let (worker, confirmed) = (hello.worker, hello.confirmed);
+        let worker = hello.worker;
+        let confirmed = hello.confirmed;
         let later_fields = (hello.features.clone(), hello.handover_version.clone());
         let known = self.tables.links.get(&worker);
         let resumed = hello.resume && known.is_some_and(|link| link.is_paused);
@@ -56,7 +57,8 @@ impl Router {
         // A predecessor of a released version has not kept these fields.
         (link.hello.features, link.hello.handover_version) = later_fields;
         let session_ttl_ms = self.session_ttl.as_millis() as u64;
-        let (settings, features) = (&self.engine_settings, &[Feature::Commit.name()]);
+        let settings = &self.engine_settings;
+        let features = &[Feature::Commit.name()];
         link.begin_connection(&NodeMessage::Welcome { resumed, session_ttl_ms, settings, features });
         let signals = link.signals.clone();
         self.send_status();
@@ -142,7 +144,8 @@ impl Router {
     /// Takes the frames to write, and refills the link from the inboxes.
     pub fn take_output(&mut self, worker: WorkerId) -> Vec<u8> {
         let Some(link) = self.tables.links.get_mut(&worker) else { return Vec::new() };
-        let (was_congested, output) = (link.is_congested(), link.take_output());
+        let was_congested = link.is_congested();
+        let output = link.take_output();
         if was_congested {
             self.flush_inboxes();
         }
@@ -218,7 +221,8 @@ impl Router {
                 deduplicates: hello.has(Feature::Deduplicate),
             })
             .collect();
-        let (leader, stopping) = (self.node.is_leader(), self.has_announced_stop);
+        let leader = self.node.is_leader();
+        let stopping = self.has_announced_stop;
         let message = NodeMessage::Status { nodes: &nodes, leader, stopping, workers: &workers };
         self.tables.links.values_mut().for_each(|link| link.send(&message));
     }

@@ -141,7 +141,8 @@ impl Router {
         if ids.is_empty() || broadcast.json.is_empty() {
             return;
         }
-        let (encoder, played) = (self.node.encoder().clone(), self.played);
+        let encoder = self.node.encoder().clone();
+        let played = self.played;
         let event = encoder.encode_broadcast(played, broadcast);
         let except = BTreeSet::from_iter(broadcast.except.iter().cloned());
         for id in ids {

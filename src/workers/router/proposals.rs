@@ -42,7 +42,8 @@ impl Router {
         match operation {
             Operation::Open => {
                 let session: WorkerSession = serde_json::from_str(&json).ok()?;
-                let (sid, ns) = (Sid::parse(session.sid.as_str())?, Namespace::new(session.ns.as_str())?);
+                let sid = Sid::parse(session.sid.as_str())?;
+                let ns = Namespace::new(session.ns.as_str())?;
                 Some(WorkerOperation::Open(WorkerSession { sid, ns, ..session }))
             }
             Operation::Rooms { sid, generation, rooms, join } => {

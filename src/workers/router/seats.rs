@@ -38,7 +38,8 @@ impl Router {
         let socket = self.tables.sockets.get(id)?;
         let epoch = SessionEpoch { sid: socket.sid.clone(), generation: socket.generation.unwrap_or(FIRST_GENERATION) };
         // Only the worker knows who the client is. So the user is named after the sid, as in the log.
-        let (ns, user) = (Namespace::new(&socket.ns)?, User::new(socket.sid.as_str())?);
+        let ns = Namespace::new(&socket.ns)?;
+        let user = User::new(socket.sid.as_str())?;
         let mut seat = Seat::new(epoch, ns, user, seam, Vec::new(), self.node.seat_bounds()).with_policy(SEAT_POLICY);
         seat.gap = gap;
         seat.set_wants_offsets(socket.generation.is_some());

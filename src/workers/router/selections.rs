@@ -32,7 +32,8 @@ impl Router {
 
     /// The socket on this node that has replaced one of a worker's own.
     fn successor_of(&self, OwnSocket { sid, generation }: &OwnSocket) -> Option<SocketId> {
-        let (id, generation) = (*self.sessions.get(sid)?, (*generation)?);
+        let id = *self.sessions.get(sid)?;
+        let generation = (*generation)?;
         (self.node.last_resume(sid)?.generation > generation).then_some(id)
     }
 
@@ -96,7 +97,8 @@ impl Router {
     /// Changes the rooms of another worker's socket. Returns its session if the change has to go through the log instead.
     fn change_rooms_remotely(&mut self, id: SocketId, rooms: &[String], join: bool) -> Option<SessionEpoch> {
         let socket = self.tables.sockets.get(id)?;
-        let (client, epoch) = (socket.client, socket.epoch());
+        let client = socket.client;
+        let epoch = socket.epoch();
         self.enqueue(client, &NodeMessage::Rooms { client, socket: id, rooms, join });
         if epoch.is_none() {
             self.tables.sockets.change_rooms(id, rooms, join);

@@ -65,7 +65,9 @@ impl Router {
         let socket = self.tables.sockets.get_mut(id)?;
         let (sender, decision) = oneshot::channel();
         socket.decision = Some(sender);
-        let (client, ns, sid) = (socket.client, &socket.ns, &socket.sid);
+        let client = socket.client;
+        let ns = &socket.ns;
+        let sid = &socket.sid;
         let recovered = socket.generation.map(|_| Recovered { rooms: socket.rooms(), data: &socket.data });
         let session = WorkerSession {
             sid: sid.clone(),

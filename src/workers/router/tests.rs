@@ -128,7 +128,8 @@ impl RouterRunner {
     }
 
     fn run_client_command(&mut self, command: &str, name: &str, args: &[&str]) -> ScriptResult {
-        let (client, router) = (self.clients.get_mut(name).ok_or("no such client")?, &mut self.router);
+        let client = self.clients.get_mut(name).ok_or("no such client")?;
+        let router = &mut self.router;
         let payload = Payload::from(args.first().copied().unwrap_or_default().to_owned());
         let id = args.get(1).map(|id| id.parse()).transpose()?;
         match command {
@@ -150,7 +151,8 @@ impl RouterRunner {
     }
 
     fn connect(&mut self, name: &str) -> SocketId {
-        let (transport, ns) = (self.transports.open_for_test(), Namespace::new("/").expect("a name"));
+        let transport = self.transports.open_for_test();
+        let ns = Namespace::new("/").expect("a name");
         let socket = self.router.add_socket(&ns, sid_of(name), &transport, None, |_| String::new());
         self.clients
             .insert(name.to_owned(), ScriptClient { transport, socket, decision: None, seat: None, drained: None });

@@ -80,7 +80,8 @@ async fn all_handlers_of_a_namespace_and_of_a_node_are_called_in_order() {
     let module = |name: &'static str| {
         let calls_tx = calls_tx.clone();
         let call = move || std::future::ready(_ = calls_tx.send(name));
-        let (ended, requested) = (call.clone(), call.clone());
+        let ended = call.clone();
+        let requested = call.clone();
         Handlers::default()
             .event("/", "hello", call)
             .on_session_end("/", move |_| ended())
@@ -126,7 +127,8 @@ async fn a_wait_for_a_node_that_has_failed_ends_with_the_reason() {
     let data = file.path().join("data");
     let config = Config { data, client: any, admin: any, peer: any, auth: Some(Auth::Open), ..Config::default() };
     let server = Server::builder(config).build().expect("nothing is missing");
-    let (cluster, waits) = (server.cluster(), server.cluster());
+    let cluster = server.cluster();
+    let waits = server.cluster();
     let waiting = tokio::spawn(async move { waits.started().await });
     let why = server.run().await.expect_err("a file is no directory").to_string();
     assert!(timeout(TEST_WAIT_TIMEOUT, waiting).await.expect("it ends").is_err_and(|ended| ended.is_panic()));

@@ -57,7 +57,8 @@ impl GameTestCluster {
                 [addresses[n], addresses[n + 3], addresses[n + 6]],
             )
         };
-        let ((ended, session_ends), slow) = (mpsc::unbounded_channel(), Arc::default());
+        let (ended, session_ends) = mpsc::unbounded_channel();
+        let slow = Arc::default();
         let handlers = (0..3).map(|n| game_app_handlers(n, ended.clone(), Arc::clone(&slow))).collect();
         Self {
             configs: (0..3).map(config).collect(),
@@ -212,7 +213,8 @@ async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
     let (mut eve, eve_id) = app.connect_client(up, "eve").await;
     send_packet(&mut eve, "41/game,").await;
     app.wait_stopped(down).await;
-    let (one, two) = (app.next_session_end().await, app.next_session_end().await);
+    let one = app.next_session_end().await;
+    let two = app.next_session_end().await;
     let mut handled = [&one, &two].map(|(_, end)| end.id.to_string());
     handled.sort_unstable();
     let mut expected = [slow_id, eve_id];

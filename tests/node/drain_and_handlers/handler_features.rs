@@ -213,10 +213,11 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
         },
     );
     let node = NodeWithAppHandlers::start(handlers).await;
-    let (mut one, mut two) = (node.open_websocket().await, node.open_websocket().await);
+    let mut one = node.open_websocket().await;
+    let mut two = node.open_websocket().await;
     let id = |reply: Value| reply["sid"].as_str().expect("text").to_owned();
-    let (first, second) =
-        (id(connect_namespace(&mut one, "/game", "").await), id(connect_namespace(&mut two, "/game", "").await));
+    let first = id(connect_namespace(&mut one, "/game", "").await);
+    let second = id(connect_namespace(&mut two, "/game", "").await);
     wait_for_packet(&mut one, r#"42/game,["ready""#).await;
     send_packet(&mut two, r#"42/game,7["ids"]"#).await;
     let ack = wait_for_packet(&mut two, "43/game,7").await;

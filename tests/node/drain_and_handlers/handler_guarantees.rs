@@ -38,13 +38,16 @@ async fn connect_namespace_and_wait(ws: &mut WebSocketStream<TcpStream>, ns: &st
 async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
     let (ended, mut ends) = mpsc::unbounded_channel();
     #[expect(clippy::disallowed_methods, reason = "a test")]
-    let (gate, late) = (Arc::new(Semaphore::new(0)), ended.clone());
+    let gate = Arc::new(Semaphore::new(0));
+    let late = ended.clone();
     #[expect(clippy::disallowed_methods, reason = "a test")]
-    let (opens, begun) = (gate.clone(), Arc::new(Semaphore::new(0)));
+    let opens = gate.clone();
+    let begun = Arc::new(Semaphore::new(0));
     let begins = begun.clone();
     let handlers = Handlers::default().on_connect("/late", move |socket: SocketRef| {
         begins.add_permits(1);
-        let (opens, late) = (opens.clone(), late.clone());
+        let opens = opens.clone();
+        let late = late.clone();
         async move {
             opens.acquire().await.expect("never closed").forget();
             socket.on_disconnect(async move |socket: SocketRef, reason: DisconnectReason| {
@@ -54,7 +57,8 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
     });
     let handlers = handlers.on_connect("/game", move |socket: SocketRef| {
         socket.join("table");
-        let (ended, received) = (ended.clone(), Arc::new(Mutex::new(Vec::new())));
+        let ended = ended.clone();
+        let received = Arc::new(Mutex::new(Vec::new()));
         let writer = received.clone();
         socket.on("say", async move |Data::<u32>(word)| writer.lock().expect("no panic").push(word));
         socket.on("go", async |socket: SocketRef| _ = socket.disconnect());
@@ -160,7 +164,8 @@ async fn handlers_see_the_same_socket_id_as_the_client() {
         });
     });
     let node = NodeWithAppHandlers::start(handlers).await;
-    let (mut one, mut two) = (node.open_websocket().await, node.open_websocket().await);
+    let mut one = node.open_websocket().await;
+    let mut two = node.open_websocket().await;
     send_packet(&mut one, "40/game,").await;
     let reply = wait_for_packet(&mut one, "40/game,").await;
     let one_id: Value = serde_json::from_str(&reply["40/game,".len()..]).expect("JSON");

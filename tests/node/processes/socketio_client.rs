@@ -71,7 +71,8 @@ impl SocketIoTestClient {
         let (sid_sender, sid) = oneshot::channel();
         let mut sid_sender = Some(sid_sender);
         let task = tokio::spawn(async move {
-            let (mut me, mut pid) = (String::new(), String::new());
+            let mut me = String::new();
+            let mut pid = String::new();
             loop {
                 tokio::select! {
                     Some(message) = outgoing.recv() => if to.send(message).await.is_err() { break },

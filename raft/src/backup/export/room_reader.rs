@@ -90,7 +90,8 @@ impl<'a> RoomReader<'a> {
 
     fn read_entry(&mut self, ns: &Namespace, room: &Room, entry: RoomEntry, filter: &mut RecordFilter) -> Result<()> {
         let RoomEntry { position, at, user, what } = entry;
-        let (mut changes, mut revision) = (MessageChanges::default(), None);
+        let mut changes = MessageChanges::default();
+        let mut revision = None;
         if what.is_changed() {
             let key = |table| keys::room_entry_key(table, ns, room, position);
             changes = self.next_value(&key(Table::MessageChanges))?.unwrap_or_default();
@@ -136,7 +137,8 @@ impl<'a> RoomReader<'a> {
     }
 
     fn read_import_keys(&mut self, ns: &Namespace, room: &Room, filter: &mut RecordFilter) -> Result<()> {
-        let (pages, mut pending) = (keys::per_room_key(Table::ImportKeys, ns, room), Vec::new());
+        let pages = keys::per_room_key(Table::ImportKeys, ns, room);
+        let mut pending = Vec::new();
         while let Some((_, page)) = self.next_value::<ImportKeyPage>(&pages)? {
             pending.extend(page);
             while pending.len() >= IMPORT_KEYS_PER_RECORD {

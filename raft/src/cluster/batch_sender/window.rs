@@ -59,13 +59,14 @@ mod tests {
 
     /// Sends batches of this size until the window is full.
     fn filled_window(round_trip: Duration, bytes: usize) -> BatchWindow {
-        let (mut window, mut now) = (BatchWindow::default(), Instant::now());
+        let mut window = BatchWindow::default();
+        let mut now = Instant::now();
         let by = SessionEpoch { sid: Sid::from_random([1; _]), generation: 1 };
         while let Some(delay) = window.delay_of_next(round_trip, now) {
             assert!(window.0.is_empty() || delay >= BATCH_SPACING);
             now += delay;
-            let (sequence, commands) =
-                (window.0.len() as u64 + 1, vec![Command::Note { by: by.clone(), note: vec![0; bytes] }]);
+            let sequence = window.0.len() as u64 + 1;
+            let commands = vec![Command::Note { by: by.clone(), note: vec![0; bytes] }];
             window.push(Arc::new(Batch { node: 1, incarnation: 1, sequence, stamp: 0, commands }), now);
         }
         window

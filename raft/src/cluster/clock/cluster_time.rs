@@ -249,7 +249,8 @@ mod tests {
     #[test]
     fn frequent_reads_do_not_slow_the_clock() {
         let begun = Instant::now();
-        let (log, mut keeper) = (TimekeeperSimulation::stopped_at(START_TIME_MS, 0).log, Timekeeper::new(begun));
+        let log = TimekeeperSimulation::stopped_at(START_TIME_MS, 0).log;
+        let mut keeper = Timekeeper::new(begun);
         let readings = (0..=100_000).map(|n| keeper.state_clock(log, begun + Duration::from_micros(20 * n)));
         assert_eq!(readings.last(), Some(START_TIME_MS + 2000));
     }

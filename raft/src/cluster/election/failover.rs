@@ -135,7 +135,8 @@ impl Suspicion {
         };
         let leader = sample.vote.leader_id().voted_for;
         let followers: Vec<_> = sample.voters().into_iter().filter(|id| *id != leader).map(|id| (id, 0)).collect();
-        let (rank, round) = (candidate_rank(leader, sample.node, 0, &followers), sample.latency.election_round());
+        let rank = candidate_rank(leader, sample.node, 0, &followers);
+        let round = sample.latency.election_round();
         // The others may have had their last contact with the leader a moment later, so they get half a round more.
         let pre_vote_at = now + lease_left + round / 2 + round * rank;
         Self { leader: sample.vote, is_polling: false, poll_at: None, pre_vote_at }

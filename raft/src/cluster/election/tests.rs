@@ -102,7 +102,8 @@ impl Cluster {
 
     /// Prints each step once, with the time of its first occurrence.
     fn run_and_describe(&mut self, time: Duration) -> ScriptResult<String> {
-        let (began, mut output) = (self.now, String::new());
+        let began = self.now;
+        let mut output = String::new();
         self.run(time);
         let mut trace = std::mem::take(&mut self.trace);
         while let Some((at, step)) = trace.first().cloned() {
@@ -115,7 +116,8 @@ impl Cluster {
 
     fn roles(&self) -> String {
         let describe = |(id, node): (&NodeId, &Node)| {
-            let (voted_for, term) = (node.vote.leader_id().voted_for, node.term());
+            let voted_for = node.vote.leader_id().voted_for;
+            let term = node.term();
             let role = match (voted_for == *id, node.vote.is_committed()) {
                 _ if node.is_dead => return format!("{} is dead", name(*id)),
                 _ if node.leads() => "leads".to_owned(),

@@ -211,7 +211,8 @@ mod tests {
     fn only_a_lone_node_that_is_new_or_empty_yields() {
         let yields =
             |is_alone, age, has_data| ClaimedCluster { is_alone, age, has_data, has_predecessor: false }.must_yield();
-        let (new, old) = (Some(Duration::ZERO), Some(NEW_CLUSTER_AGE_MAX));
+        let new = Some(Duration::ZERO);
+        let old = Some(NEW_CLUSTER_AGE_MAX);
         assert!(yields(true, new, true) && !yields(false, new, false));
         assert!(!ClaimedCluster { is_alone: true, age: new, has_data: false, has_predecessor: true }.must_yield());
         for age in [old, None] {

@@ -159,7 +159,8 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
     if let Err(why) = view.check_promotable(id) {
         return Some(why);
     }
-    let (voters, expected) = (view.voters().len() as u64, view.expected_voters.unwrap_or(0));
+    let voters = view.voters().len() as u64;
+    let expected = view.expected_voters.unwrap_or(0);
     if voters < expected || view.voter_with_same_name(id).is_some() {
         return Some("it is being promoted to voter".to_owned());
     }
@@ -272,7 +273,8 @@ impl MembershipView {
     fn check_majority_stays_up(&self, voters: &BTreeSet<NodeId>, without: NodeId) -> Result<(), String> {
         let draining = self.draining.filter(|id| voters.contains(id));
         let stays = |id: &&NodeId| self.is_up(**id) && draining != Some(**id);
-        let (up, need) = (voters.iter().filter(stays).count(), majority(voters.len()));
+        let up = voters.iter().filter(stays).count();
+        let need = majority(voters.len());
         if voters.is_empty() {
             return Err(format!(
                 "{} is the only voter: removing it would destroy the cluster",

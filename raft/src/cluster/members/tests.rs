@@ -71,7 +71,9 @@ async fn append_membership_config(store: &Store, membership: Membership<NodeId, 
 
 async fn stop_leader_in_joint_config() {
     let (mut c, leader, learner, old) = cluster_with_learner().await;
-    let (new_id, old_id, leader_id) = (c.store(learner).node(), c.store(old).node(), c.store(leader).node());
+    let new_id = c.store(learner).node();
+    let old_id = c.store(old).node();
+    let leader_id = c.store(leader).node();
     {
         let store = c.store(leader);
         // Keeps the leader's own task from finishing the change first.
@@ -128,7 +130,8 @@ async fn a_leader_that_has_lost_its_vote_transfers_leadership() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_next() {
     let (mut c, leader, learner, old) = cluster_with_learner().await;
-    let (old_id, new_id) = (c.store(old).node(), c.store(learner).node());
+    let old_id = c.store(old).node();
+    let new_id = c.store(learner).node();
     {
         let store = c.store(leader);
         let _held = store.membership_manager().state.lock.lock().await;
@@ -151,7 +154,8 @@ async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_voter_is_not_expelled_before_its_removal_is_committed() {
     let (c, leader, learner, old) = cluster_with_learner().await;
-    let (old_id, new_id) = (c.store(old).node(), c.store(learner).node());
+    let old_id = c.store(old).node();
+    let new_id = c.store(learner).node();
     let other = (0..4).find(|i| ![leader, learner, old].contains(i)).unwrap();
     let store = c.store(leader);
     let held = store.membership_manager().state.lock.lock().await;

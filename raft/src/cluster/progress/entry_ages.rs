@@ -31,7 +31,8 @@ mod tests {
 
     #[test]
     fn the_age_is_that_of_the_oldest_entry_that_is_not_done() {
-        let (mut ages, mut now) = (EntryAges::default(), Instant::now());
+        let mut ages = EntryAges::default();
+        let mut now = Instant::now();
         let seconds = [(5, 5), (5, 7), (6, 9), (6, 9), (7, 12), (12, 13), (13, 13)].map(|(done, arrived)| {
             now += Duration::from_secs(1);
             ages.sample(done, arrived, now).as_secs()

@@ -34,7 +34,9 @@ pub struct Sampler {
 
 impl Sampler {
     pub fn new() -> Self {
-        let (now, in_transit, unapplied) = (Instant::now(), EntryAges::default(), EntryAges::default());
+        let now = Instant::now();
+        let in_transit = EntryAges::default();
+        let unapplied = EntryAges::default();
         Self { leader: None, term: 0, leader_since: now, last_contact: now, last_slow_sync: now, in_transit, unapplied }
     }
 
@@ -44,7 +46,8 @@ impl Sampler {
 
     /// Takes a sample. Before a node has started only its disk counts, because it is expected to be behind.
     pub fn sample(&mut self, monitor: &ProgressMonitor, has_started: bool) -> Sample {
-        let (consensus, now) = (&monitor.consensus, Instant::now());
+        let consensus = &monitor.consensus;
+        let now = Instant::now();
         if let Some((leader, term)) = consensus.newest_leader().filter(|(_, term)| *term != self.term) {
             (self.leader, self.term, self.leader_since) = (Some(leader), term, now);
             (self.last_contact, self.in_transit) = (now, EntryAges::default());
@@ -111,7 +114,8 @@ impl Sampler {
             let probed = consensus.probes.of(id)?;
             // A report from an earlier term describes the link to another leader.
             let report = probed.report().filter(|report| report.has_started && report.term >= self.term)?;
-            let (leads, round_trip) = (self.leader == Some(id), probed.round_trip);
+            let leads = self.leader == Some(id);
+            let round_trip = probed.round_trip;
             Some(OtherVoter { name: peer.name, leads, ages: report.ages, round_trip, is_degraded: report.is_degraded })
         });
         others.collect()

@@ -59,7 +59,8 @@ mod tests {
 
     #[test]
     fn a_scan_waits_for_its_proposals_and_restarts_after_the_last_row() {
-        let (mut scan, proposed) = (ExpiredRowScan::default(), RefCell::new(Vec::new()));
+        let mut scan = ExpiredRowScan::default();
+        let proposed = RefCell::new(Vec::new());
         let mut step = || {
             scan.advance(fake_expired_row_page, |old, ticket| proposed.borrow_mut().push((old, ticket)));
             proposed.borrow().iter().map(|(old, _)| old[0]).collect::<Vec<_>>()
@@ -76,7 +77,8 @@ mod tests {
 
     #[test]
     fn a_scan_that_finds_nothing_continues_at_the_next_step() {
-        let (mut scan, cursors) = (ExpiredRowScan::default(), RefCell::new(Vec::new()));
+        let mut scan = ExpiredRowScan::default();
+        let cursors = RefCell::new(Vec::new());
         let nothing = |after: Option<&usize>| {
             cursors.borrow_mut().push(after.copied());
             (Vec::new(), fake_expired_row_page(after).1)

@@ -38,7 +38,8 @@ mod tests {
     #[test]
     fn silence_counts_anew_for_a_new_incarnation() {
         let begin = Instant::now();
-        let (mut starts, at) = (IncarnationStarts::new(begin), |seconds| begin + Duration::from_secs(seconds));
+        let mut starts = IncarnationStarts::new(begin);
+        let at = |seconds| begin + Duration::from_secs(seconds);
         assert_eq!(starts.observe(7, 1, at(1)), begin);
         assert_eq!(starts.observe(7, 2, at(2)), at(2));
         assert_eq!(starts.observe(7, 2, at(3)), at(2));

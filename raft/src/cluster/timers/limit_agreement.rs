@@ -284,7 +284,8 @@ mod tests {
 
     #[test]
     fn first_leader_alone_does_not_undercut_a_default() {
-        let (first, low) = (Limits { history_size: 10, ..Limits::default() }, given([(HistorySize, 10)]));
+        let first = Limits { history_size: 10, ..Limits::default() };
+        let low = given([(HistorySize, 10)]);
         assert_eq!(agreed_limits(&first, &[low.clone(), given([])], true), Limits::default());
         assert_eq!(agreed_limits(&first, &[low.clone(), low, None], true), first);
     }

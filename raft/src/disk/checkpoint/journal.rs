@@ -58,7 +58,8 @@ impl Journal {
         blocks: impl Iterator<Item = Bytes>,
         to: &AppliedPoint,
     ) -> Result<()> {
-        let (path, is_new) = (dir.join(JOURNAL_FILE), self.bytes == 0);
+        let path = dir.join(JOURNAL_FILE);
+        let is_new = self.bytes == 0;
         let io = |e| disk::fatal_io_error("write the checkpoint", &path, &e);
         let file = File::options().create(true).append(true).open(&path).map_err(io)?;
         // A crash may have left an incomplete checkpoint at the end.
@@ -110,8 +111,10 @@ impl StoredJournal {
             warn_of_damage(&path, 0);
             return None;
         };
-        let (mut journal, mut commits) = (Journal::default(), Vec::new());
-        let (mut blocks, mut committed_blocks) = (Vec::new(), 0);
+        let mut journal = Journal::default();
+        let mut commits = Vec::new();
+        let mut blocks = Vec::new();
+        let mut committed_blocks = 0;
         loop {
             match next_part(&mut input) {
                 Some(JournalPart::Rows(block)) => blocks.push(block),

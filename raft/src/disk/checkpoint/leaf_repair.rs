@@ -90,7 +90,8 @@ fn possible_low_keys(intact_part: &[u8]) -> BTreeSet<Vec<u8>> {
 /// Reads the first field of a compressed leaf: the lower bound of its keys, after a length of eight bytes.
 fn read_low_key(compressed: impl Read) -> io::Result<Vec<u8>> {
     let mut leaf = zstd::Decoder::new(compressed)?;
-    let (mut length, mut key) = ([0; 8], Vec::new());
+    let mut length = [0; 8];
+    let mut key = Vec::new();
     leaf.read_exact(&mut length)?;
     leaf.take(u64::from_le_bytes(length)).read_to_end(&mut key)?;
     Ok(key)
@@ -107,7 +108,8 @@ impl SlotFile {
 
     /// Checks the length in each slot, because sled does not report which slots it has written, or which are free.
     fn damaged_slots(&self, heartbeat: &SledCallHeartbeat) -> io::Result<Vec<u64>> {
-        let (mut damaged, mut length) = (Vec::new(), [0; 4]);
+        let mut damaged = Vec::new();
+        let mut length = [0; 4];
         for slot in 0..self.0.metadata()?.len() / SLOT_BYTES {
             self.0.read_exact_at(&mut length, slot * SLOT_BYTES + SLOT_LENGTH_OFFSET)?;
             if u64::from(u32::from_le_bytes(length)) == DAMAGED_LEAF_BYTES {

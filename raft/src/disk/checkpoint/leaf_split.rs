@@ -46,7 +46,8 @@ impl SplittingBatch {
         let Self { mut inserts, fillers, .. } = mem::take(self);
         // Only a single removal frees a leaf that becomes empty, but a batch is faster. Each leaf that has nothing but fillers
         // has one of those that are removed singly.
-        let (mut removals, mut single_removals) = (sled::Batch::default(), Vec::new());
+        let mut removals = sled::Batch::default();
+        let mut single_removals = Vec::new();
         // A batch is a `BTreeMap`, which searches each node from its lowest key. So descending order takes the fewest comparisons.
         for (nth, filler) in fillers.into_iter().enumerate().rev() {
             inserts.insert(filler.clone(), [].as_slice());

@@ -57,7 +57,8 @@ impl Memtable {
         }
         // The sort is stable, and only has to merge: the rows of each checkpoint are in order.
         rows.sort_by_key(|(key, _)| *key);
-        let (mut index, mut older) = (Vec::with_capacity(self.index.len() + rows.len()), self.index.as_slice());
+        let mut index = Vec::with_capacity(self.index.len() + rows.len());
+        let mut older = self.index.as_slice();
         for (key, address) in rows.chunk_by(|a, b| a.0 == b.0).filter_map(<[_]>::last) {
             let (before, after) = self.bounds_of(older, key);
             index.extend_from_slice(&older[..before]);

@@ -46,7 +46,8 @@ mod tests {
     #[test]
     fn a_start_uses_the_stored_size_until_the_checkpoint_is_verified() {
         let temp = tempfile::tempdir().unwrap();
-        let (dir, snapshots) = (temp.path().join("state"), Snapshots::open(&temp.path().join("snapshots")).unwrap());
+        let dir = temp.path().join("state");
+        let snapshots = Snapshots::open(&temp.path().join("snapshots")).unwrap();
         // The checksum is wrong, so the verification never replaces the size.
         let point =
             AppliedPoint { applied: None, membership: (&StoredMembership::default()).into(), hash: 1, pairs: 1 };

@@ -112,7 +112,9 @@ impl SledDirectory {
         let mut failure = None;
         let stored = iter::from_fn(|| scan.next_row().map_err(|e| failure = Some(e)).ok()?).fuse();
         let changes = self.journal.memtable.range(range).map(|(key, value)| (key.into(), value.map(SledBytes::from)));
-        let (mut batch, mut bytes, mut last_key) = (Vec::new(), 0, None);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
+        let mut last_key = None;
         for (key, value) in merge_sorted(stored.map(|(key, value)| (key, Some(value))), changes, SledBytes::cmp) {
             bytes += value.as_ref().map_or(SCAN_TOMBSTONE_BYTES, |value| key.len() + value.len());
             batch.extend(value.map(|value| (key.clone(), value)));

@@ -127,7 +127,8 @@ fn find_stuck_sled_call(
 
 /// True if the disk completes a small write in time. An error counts as a response.
 fn is_disk_responsive(dir: &Path) -> bool {
-    let (scratch, began) = (dir.join(DISK_PROBE_FILE), Instant::now());
+    let scratch = dir.join(DISK_PROBE_FILE);
+    let began = Instant::now();
     if let Ok(mut file) = File::create(&scratch)
         && file.write_all(b"?").is_ok()
     {

@@ -158,7 +158,8 @@ pub fn current_sled_dir_path(dir: &Path) -> Result<Option<PathBuf>> {
 /// Renames the unusable directory that `CURRENT` has `named`, so that it can be examined. It replaces the one that was quarantined
 /// before. If `CURRENT` itself is damaged, the oldest directory is kept, because newer ones may be incomplete.
 fn quarantine_sled_dir(dir: &Path, named: Option<&Path>) -> Result<()> {
-    let (aside, pointer) = (dir.join(SLED_QUARANTINE_DIR), dir.join(CURRENT_SLED_POINTER_FILE));
+    let aside = dir.join(SLED_QUARANTINE_DIR);
+    let pointer = dir.join(CURRENT_SLED_POINTER_FILE);
     let unusable = match named.filter(|path| path.exists()) {
         Some(path) => Some(path.to_path_buf()),
         // An interrupted rebuild leaves an incomplete directory, which must not replace the quarantined one.
@@ -211,7 +212,8 @@ mod tests {
     /// Starts with this `CURRENT` and these directories, and returns the former name of the quarantined one.
     fn quarantined_by_start(current: Option<&str>, names: &[&str]) -> String {
         let temp = tempfile::tempdir().unwrap();
-        let (dir, snapshots) = (temp.path().join("state"), Snapshots::open(&temp.path().join("snapshots")).unwrap());
+        let dir = temp.path().join("state");
+        let snapshots = Snapshots::open(&temp.path().join("snapshots")).unwrap();
         for name in names {
             fs::create_dir_all(dir.join(name)).unwrap();
             fs::write(dir.join(name).join("name"), name).unwrap();
@@ -250,7 +252,8 @@ mod tests {
     #[test]
     fn briefly_locked_directory_is_not_rebuilt() {
         let temp = tempfile::tempdir().expect("a directory");
-        let (dir, snapshots) = (temp.path().join("state"), temp.path().join("snapshots"));
+        let dir = temp.path().join("state");
+        let snapshots = temp.path().join("snapshots");
         let snapshots = Snapshots::open(&snapshots).expect("a directory");
         let path = open_or_rebuild_sled(&dir, &snapshots, &Default::default()).expect("an empty one").path;
         let lock = fs::File::open(&path).expect("it is there");

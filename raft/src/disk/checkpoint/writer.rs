@@ -217,7 +217,8 @@ impl CheckpointWriter {
         if !self.is_stopping() {
             self.merge_journal()?;
         }
-        let (point, bytes) = (self.point()?, Cell::new(0));
+        let point = self.point()?;
+        let bytes = Cell::new(0);
         let count = |(key, value): &SledPair| bytes.set(bytes.get() + (key.len() + value.len()) as u64);
         let path = self.snapshots.clone().write(self.all_rows().map(|row| row.inspect(count)), &point)?;
         // Writing the snapshot has read all pairs, and they match the checksum.
@@ -227,7 +228,8 @@ impl CheckpointWriter {
 
     /// Reads all pairs. There may be very many, so this is cancelled when the node is stopping.
     fn all_rows(&mut self) -> impl Iterator<Item = Result<SledPair>> {
-        let (mut cursor, mut batch) = (APPLIED_POINT_KEY.to_vec(), Vec::new().into_iter());
+        let mut cursor = APPLIED_POINT_KEY.to_vec();
+        let mut batch = Vec::new().into_iter();
         let mut next_row = move || {
             while batch.as_slice().is_empty() {
                 self.health.write_heartbeat.report_progress();

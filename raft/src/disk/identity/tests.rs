@@ -90,7 +90,8 @@ fn an_old_copy_of_the_directory_is_refused_unless_the_marker_is_deleted() {
 #[test]
 fn lagging_marker_does_not_refuse_the_directory() {
     let temp = tempfile::tempdir().unwrap();
-    let (dir, marker) = (temp.path().join("n1"), temp.path().join("n1.cluster"));
+    let dir = temp.path().join("n1");
+    let marker = temp.path().join("n1.cluster");
     Identity::open(&dir).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
     assert_eq!(fs::read_to_string(&marker).unwrap(), "abc\n");
     let before = fs::read(&marker).unwrap();

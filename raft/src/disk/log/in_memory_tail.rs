@@ -110,7 +110,9 @@ impl LogTail {
             self.first = entry.log_id.index;
         }
         self.last_append_id = self.last_append_id.wrapping_add(1);
-        let (first, start, count) = (self.end_index(), self.cumulative_bytes_at_end(), entries.len());
+        let first = self.end_index();
+        let start = self.cumulative_bytes_at_end();
+        let count = entries.len();
         let mut end = start;
         for bytes in bytes {
             end += bytes as u64;
@@ -245,7 +247,8 @@ impl LogTail {
         let end = self.cumulative_bytes_before(at);
         // An entry begins where the one before it ends.
         let fits = |at: usize| end - self.cumulative_bytes_before(at) <= bytes;
-        let (mut low, mut high) = (0, at);
+        let mut low = 0;
+        let mut high = at;
         while low < high {
             let middle = (low + high) / 2;
             match fits(middle) {

@@ -182,7 +182,8 @@ impl SnapshotReader {
     fn read_pairs(&mut self, mut each: impl FnMut(u64, &[u8], &[u8]) -> Result<()>) -> Result<()> {
         let path = self.path.clone();
         let damaged = |what: &str| Error::refused(format!("{} is damaged: {what}", path.display()));
-        let (mut sum, mut before) = (KvChecksum::default(), None::<Vec<u8>>);
+        let mut sum = KvChecksum::default();
+        let mut before = None::<Vec<u8>>;
         let end = loop {
             let offset = self.input.stream_position().map_err(|e| damaged(&e.to_string()))?;
             match read_snapshot_part(&mut self.input, &self.path)? {

@@ -52,7 +52,8 @@ impl CompactionReserve {
     /// Bytes that count as used although the file system has them free. While the reserve is in use, the copy that is being
     /// written must not count a second time, so only the growth of the state changes the usage.
     pub fn unallocated_bytes(&self) -> u64 {
-        let (state, pending) = (self.state.bytes(), self.state.pending_disk_bytes());
+        let state = self.state.bytes();
+        let pending = self.state.pending_disk_bytes();
         let Some(before) = self.in_use.upgrade() else {
             return (state + self.state.checkpoint_margin_bytes()).saturating_sub(self.file_bytes());
         };
@@ -72,7 +73,8 @@ impl CompactionReserve {
 
     /// Gives the file its size. A disk with ample space needs none, and on a full disk the file only shrinks.
     pub fn resize_file(&self, full_for: Option<Duration>) {
-        let (state, held) = (self.state.bytes(), self.file_bytes());
+        let state = self.state.bytes();
+        let held = self.file_bytes();
         let (free, headroom) =
             DiskCapacity::of(&self.dir).map_or((0, 0), |disk| (disk.free_bytes, disk.headroom_bytes()));
         let is_ample = free.saturating_add(held) >= 2 * (AMPLE_FREE_BYTES + state);
@@ -122,7 +124,8 @@ mod tests {
     #[ignore = "needs mount"]
     fn the_reserve_of_an_idle_node_is_enough_for_a_copy() {
         let temp = tempfile::tempdir().unwrap();
-        let (disk, state) = (Mount::tmpfs(temp.path().join("disk"), "128m").unwrap(), StateSize::default());
+        let disk = Mount::tmpfs(temp.path().join("disk"), "128m").unwrap();
+        let state = StateSize::default();
         state.record_scan(11_500_000);
         let mut reserve = CompactionReserve::new(&disk.path, state.clone());
         reserve.resize_file(None);

@@ -51,7 +51,8 @@ pub fn read_wal_records<T>(
         while !rest.is_empty() {
             let window;
             (window, rest) = rest.split_at(extents_in_read_window(rest));
-            let (start, end) = (window[0].place.offset, window[window.len() - 1].end());
+            let start = window[0].place.offset;
+            let end = window[window.len() - 1].end();
             bytes.resize((end - start) as usize, 0);
             file.read_exact_at(&mut bytes, start).map_err(|e| lost(format!("{}: {e}", window[0].place)))?;
             for extent in window {

@@ -98,7 +98,8 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
         send_handshake_step(stream, &HandshakeStep::Removed(proofs.prove(b"removed", Some(&mine))?)).await?;
         return Err(Error::refused(format!("{} (id {}) was removed from this cluster", theirs.name, theirs.node)));
     }
-    let (proof, lane) = (proofs.prove(b"listener", Some(&mine))?, theirs.lane);
+    let proof = proofs.prove(b"listener", Some(&mine))?;
+    let lane = theirs.lane;
     let remote = remote_from_hello(theirs, lane);
     // The call lane makes this check with each request instead, because other nodes use that lane to make the check
     // itself.

@@ -165,8 +165,12 @@ async fn greet_listener(addr: &str) -> std::result::Result<(RemoteNode, PeerStre
         let mut stream = PeerStream::Plain(stream);
         let mut nonce = [0; 32];
         getrandom::fill(&mut nonce).map_err(Error::fatal)?;
-        let (lane, name, levels) = (Lane::Call, "a command".to_owned(), level::KNOWN);
-        let (cluster, wanted, level) = (None, None, None);
+        let lane = Lane::Call;
+        let name = "a command".to_owned();
+        let levels = level::KNOWN;
+        let cluster = None;
+        let wanted = None;
+        let level = None;
         let mine = Hello { lane, cluster, settled: false, node: COMMAND_NODE_ID, name, wanted, levels, level, nonce };
         PeerPreamble::send(&mut stream).await?;
         send_handshake_step(&mut stream, &HandshakeStep::Hello(mine)).await?;

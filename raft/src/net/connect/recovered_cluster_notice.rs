@@ -39,7 +39,8 @@ pub(crate) const REFUSAL_HAS_MAJORITY_SUFFIX: &str = "; that one has its majorit
 
 /// Extends the reason `why` for which this node refuses a node of another cluster.
 pub(super) fn explain_cluster_mismatch(local: &LocalNode, theirs: &Hello, why: &str) -> String {
-    let (here, there) = (local.cluster().unwrap_or_default(), theirs.cluster.clone().unwrap_or_default());
+    let here = local.cluster().unwrap_or_default();
+    let there = theirs.cluster.clone().unwrap_or_default();
     let Some(view) = local.cluster_view().filter(|_| here != there) else { return why.to_owned() };
     if view.succeeds(&there).is_some() {
         return format!(

@@ -55,7 +55,9 @@ mod tests {
 
     #[test]
     fn a_node_is_distant_only_while_all_of_its_recent_round_trips_are_long() {
-        let (round_trips, start, long) = (RoundTrips::default(), Instant::now(), Duration::from_millis(40));
+        let round_trips = RoundTrips::default();
+        let start = Instant::now();
+        let long = Duration::from_millis(40);
         round_trips.record(1, Duration::from_micros(200), start);
         round_trips.record(1, long, start);
         assert_eq!((round_trips.to_distant(1), round_trips.most_distant()), (None, None));

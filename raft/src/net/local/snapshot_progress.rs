@@ -12,7 +12,8 @@ pub(crate) struct SnapshotReceiveProgress {
 impl SnapshotReceiveProgress {
     /// Percentage that has arrived. `None` if no snapshot is being received.
     pub fn percent(&self) -> Option<u64> {
-        let (bytes, size) = (self.bytes.load(Relaxed), self.size.load(Relaxed));
+        let bytes = self.bytes.load(Relaxed);
+        let size = self.size.load(Relaxed);
         (size > 0).then(|| (100 * bytes / size).min(100))
     }
 

@@ -61,7 +61,9 @@ mod tests {
 
     #[test]
     fn only_acks_of_the_current_term_count() {
-        let (acked, old, new) = (FollowerAcks::default(), Vote::new(1, 7), Vote::new(2, 7));
+        let acked = FollowerAcks::default();
+        let old = Vote::new(1, 7);
+        let new = Vote::new(2, 7);
         assert_eq!(acked.acked_index(3, &old), None);
         acked.record_ack(3, &old, 10);
         acked.record_ack(3, &old, 9);

@@ -157,7 +157,8 @@ mod tests {
     #[test]
     fn an_ended_transfer_counts_for_the_linger_time() {
         let transfers = Arc::new(OutgoingSnapshots::default());
-        let (old, _new) = (transfers.begin(1, 7), transfers.begin(2, 9));
+        let old = transfers.begin(1, 7);
+        let _new = transfers.begin(2, 9);
         assert_eq!(transfers.oldest_index(HOUR), Some(7));
         drop(old);
         let now = Instant::now();
@@ -169,7 +170,8 @@ mod tests {
 
     #[test]
     fn consecutive_retries_are_one_transfer_until_one_arrives() {
-        let (mut inner, began) = (OutgoingSnapshotsState::default(), Instant::now());
+        let mut inner = OutgoingSnapshotsState::default();
+        let began = Instant::now();
         let mut now = began;
         let timeout = SNAPSHOT_TRANSFER_LINGER * 10;
         while now.duration_since(began) < timeout {

@@ -123,7 +123,8 @@ impl PeerClientFactory {
 
     /// Requests a node's progress, on the connection for urgent requests.
     pub(crate) async fn probe(&self, target: NodeId, node: &Peer, receiver_durable: DurablePoint) -> ProbeOutcome {
-        let (slot, began) = (self.beat_link(target, node), Instant::now());
+        let slot = self.beat_link(target, node);
+        let began = Instant::now();
         let exchange = async {
             let link =
                 slot.get_or_dial(&self.local, &node.addr, Lane::Beat, Some(target), HANDSHAKE_TIMEOUT * 2).await?;
@@ -154,9 +155,11 @@ impl PeerClientFactory {
     fn build_client(&self, target: NodeId, node: &Peer, lane: Lane) -> PeerClient {
         let beat_link = self.beat_link(target, node);
         let append_link = Arc::default();
-        let (local, transfers) = (Arc::clone(&self.local), Arc::clone(&self.transfers));
-        let (addr, addrs, follower_acks) =
-            (node.addr.clone(), Arc::clone(&self.addrs), Arc::clone(&self.follower_acks));
+        let local = Arc::clone(&self.local);
+        let transfers = Arc::clone(&self.transfers);
+        let addr = node.addr.clone();
+        let addrs = Arc::clone(&self.addrs);
+        let follower_acks = Arc::clone(&self.follower_acks);
         PeerClient {
             local,
             target,
@@ -245,7 +248,8 @@ impl PeerClient {
             (_, RaftRequest::Vote(_)) => (Lane::Beat, &self.beat_link, VOTE_REQUEST_TIMEOUT),
             _ => (Lane::Beat, &self.beat_link, option.hard_ttl()),
         };
-        let (slot, deadline) = (Arc::clone(slot), Instant::now() + within);
+        let slot = Arc::clone(slot);
+        let deadline = Instant::now() + within;
         self.update_addr();
         let link = slot.get_or_dial(&self.local, &self.addr, lane, Some(self.target), within).await.map_err(|e| {
             self.log_wrong_peer(&e);

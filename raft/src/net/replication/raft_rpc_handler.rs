@@ -67,7 +67,9 @@ impl<SM: RaftStateMachine<TypeConfig>> RaftConsensus<SM> {
     where
         SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotFile>,
     {
-        let (path, last, check) = (file.path.clone(), meta.last_log_id.as_ref().map(WireLogId::from), self.check);
+        let path = file.path.clone();
+        let last = meta.last_log_id.as_ref().map(WireLogId::from);
+        let check = self.check;
         tokio::task::spawn_blocking(move || check(&path, last)).await.map_err(Error::fatal)??;
         let response = self.raft.install_full_snapshot(vote, Snapshot { meta, snapshot: file }).await;
         let response = response.map_err(Error::unavailable)?;

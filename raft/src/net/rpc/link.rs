@@ -141,8 +141,9 @@ impl Link {
             drop(guard);
         });
         let ended = Arc::new(AtomicBool::new(false));
-        let (guard, reader_pending, ended_flag) =
-            (closed.clone().drop_guard(), Arc::clone(&pending), Arc::clone(&ended));
+        let guard = closed.clone().drop_guard();
+        let reader_pending = Arc::clone(&pending);
+        let ended_flag = Arc::clone(&ended);
         tasks.spawn(async move {
             if let Err(e) = dispatch_link_responses(read, &reader_pending).await {
                 tracing::debug!("a peer connection ended: {e}");

@@ -74,7 +74,9 @@ impl OnDemandLinkState {
             self.link = None;
         }
         if self.dialing.is_empty() {
-            let (runtime, local, addr) = (local.runtimes.store_runtime(), Arc::clone(local), addr.to_owned());
+            let runtime = local.runtimes.store_runtime();
+            let local = Arc::clone(local);
+            let addr = addr.to_owned();
             let task = async move { Ok(Link::new(dial(&local, &addr, lane, target).await?.0)) };
             self.dialing.spawn_on(task, &runtime);
         }

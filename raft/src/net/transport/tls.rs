@@ -278,7 +278,8 @@ mod tests {
         let certificates = Certificates::default();
         let client = PeerTlsConfig::new(certificates.clone()).unwrap();
         let server = PeerTlsConfig::new(Certificates::default()).unwrap();
-        let (first, second) = (handshake(&client, &server).await, handshake(&client, &server).await);
+        let first = handshake(&client, &server).await;
+        let second = handshake(&client, &server).await;
         assert_eq!((first.0, second.0), (HandshakeKind::Full, HandshakeKind::Resumed));
         assert_ne!(first.1, second.1);
 

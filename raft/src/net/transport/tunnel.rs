@@ -138,8 +138,11 @@ async fn copy_both_ways(
     here: &ByteStream,
     commands: &mut mpsc::Receiver<TunnelCommand>,
 ) -> Option<TunnelCommand> {
-    let ((mut from_there, mut to_there), mut from_here, mut to_here) = (there.into_split(), here, here);
-    let (stop, never) = (CancellationToken::new(), CancellationToken::new());
+    let (mut from_there, mut to_there) = there.into_split();
+    let mut from_here = here;
+    let mut to_here = here;
+    let stop = CancellationToken::new();
+    let never = CancellationToken::new();
     let set_unlimited = |is_unlimited| {
         if let ByteStream::Pipe(pipe) = here {
             pipe.set_unlimited(is_unlimited);

@@ -32,7 +32,8 @@ const ENDED_INCARNATIONS_MAX: usize = 8;
 impl Node {
     /// Record for a node that never started.
     fn never_started(id: NodeId) -> Self {
-        let (info, ended) = (NodeInfo::default(), Vec::new());
+        let info = NodeInfo::default();
+        let ended = Vec::new();
         Self { id, info, incarnation: 0, live: false, sequence: 0, ended, removed: false }
     }
 

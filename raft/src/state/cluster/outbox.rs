@@ -152,7 +152,8 @@ impl State {
 
     /// Deletes up to `limit` events while `is_due` accepts the oldest one and the size of the outbox. Returns their number.
     fn delete_oldest_events(&mut self, limit: usize, is_due: impl Fn(EventId, u64) -> bool) -> u64 {
-        let (mut due, mut bytes) = (Vec::new(), self.outbox.bytes);
+        let mut due = Vec::new();
+        let mut bytes = self.outbox.bytes;
         for (id, _, size) in self.outbox_rows().take(limit) {
             if !is_due(id, bytes) {
                 break;

@@ -71,7 +71,8 @@ mod tests {
     fn clusters_restored_from_one_backup_assign_different_positions() {
         const COMMANDS_PER_SECOND_MAX: u64 = 1_000_000; // Commands a second; apply takes a fifth of that.
         for seconds in [1, 60, 86_400] {
-            let (first, second) = (predecessor_restored_after(seconds), predecessor_restored_after(seconds + 10));
+            let first = predecessor_restored_after(seconds);
+            let second = predecessor_restored_after(seconds + 10);
             assert!(
                 first.last.0 + seconds * COMMANDS_PER_SECOND_MAX < first.skipped.0,
                 "the predecessor kept running meanwhile"
@@ -85,7 +86,8 @@ mod tests {
     #[test]
     fn only_skipped_positions_belong_to_a_predecessor() {
         let before = predecessor_restored_after(0);
-        let (first, last) = (before.last.0 + 1, before.skipped.0);
+        let first = before.last.0 + 1;
+        let last = before.skipped.0;
         let given = [first - 1, first, last, last + 1].map(|at| before.may_have_used_position(Position(at)));
         assert_eq!(given, [false, true, true, false]);
     }

@@ -119,14 +119,16 @@ mod tests {
     #[test]
     fn a_new_cluster_begins_above_an_earlier_one_that_was_restored() {
         let found = |level, stamp| {
-            let (mut state, commands) = (State::default(), vec![Command::Started(Default::default()), level]);
+            let mut state = State::default();
+            let commands = vec![Command::Started(Default::default()), level];
             state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp, commands });
             state
         };
         let newest = || Command::SetLevel(crate::level::KNOWN.max);
         assert_eq!(found(Command::SetLevel(crate::level::PIPELINING), NOW).position(), Position(2));
 
-        let (mut restored, next_day) = (found(newest(), NOW), NOW + 86_400_000);
+        let mut restored = found(newest(), NOW);
+        let next_day = NOW + 86_400_000;
         let before = crate::state::Predecessor::new("abc".to_owned(), restored.position(), NOW, next_day, false);
         restored.outbox = crate::state::Outbox::with_gap_at(before.skipped);
         (restored.position, restored.predecessors) = (before.skipped, vec![before]);

@@ -170,7 +170,9 @@ impl State {
         let prefix = TableKeyBuilder::new(Table::MidSummaries).finish();
         let from = after.map(keys::mid_summary_key);
         let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
-        let (mut old, mut last, mut seen) = (Vec::new(), None, 0);
+        let mut old = Vec::new();
+        let mut last = None;
+        let mut seen = 0;
         for (key, value) in self.kv.scan_from(&prefix, from).take(limit) {
             seen += 1;
             let user = match keys::last_text_in_key(&prefix, &key) {
@@ -189,7 +191,8 @@ impl State {
     /// A user's `mid`s in order of arrival. The scan starts at the oldest one, to skip recently deleted rows that it
     /// would otherwise have to step over.
     fn mids_in_arrival_order(&self, user: &User, oldest: Position) -> impl Iterator<Item = (Vec<u8>, String)> {
-        let (prefix, from) = (keys::mid_order_key_prefix(user), keys::mid_order_key(user, oldest));
+        let prefix = keys::mid_order_key_prefix(user);
+        let from = keys::mid_order_key(user, oldest);
         self.kv
             .scan_from(&prefix, Bound::Included(&from))
             .map(|(order, mid)| (order.to_vec(), decode_state_value_or_panic(&mid)))

@@ -121,7 +121,9 @@ impl State {
         let prefix = TableKeyBuilder::new(Table::Rooms).finish();
         let from = after.map(|(ns, room)| keys::room_row_key(ns, room));
         let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
-        let (mut stale, mut last, mut seen) = (Vec::new(), None, 0);
+        let mut stale = Vec::new();
+        let mut last = None;
+        let mut seen = 0;
         for (key, value) in self.kv.scan_from(&prefix, from).take(limit) {
             seen += 1;
             let Some((ns, room)) = keys::split_key_into_two_texts(&key[prefix.len()..]) else { continue };

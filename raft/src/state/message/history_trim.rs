@@ -248,7 +248,8 @@ impl State {
         room: &Room,
         list: &HistoryTrimCounters,
     ) -> Option<(EntryTrimInfo, Stamp)> {
-        let (kv, rows) = (&self.kv, keys::room_entries_key_prefix(list.table, ns, room));
+        let kv = &self.kv;
+        let rows = keys::room_entries_key_prefix(list.table, ns, room);
         self.oldest_cache.pop_oldest(rows, *list.floor, || {
             untrimmed_room_entries(kv, ns, room, list).take(OLDEST_ENTRY_PREFETCH_COUNT).collect()
         })
@@ -264,7 +265,8 @@ impl State {
         last: Position,
     ) {
         self.kv.delete(&keys::leave_index_key(ns, room, last));
-        let (member, left) = (keys::room_member_key(ns, room, user), keys::former_member_key(ns, user, room));
+        let member = keys::room_member_key(ns, room, user);
+        let left = keys::former_member_key(ns, user, room);
         let again = self.kv.has(&member);
         let row = if again { member } else { left };
         let Some(mut spans) = self.get_row::<MembershipSpans>(&row) else { return };
@@ -297,8 +299,8 @@ fn untrimmed_room_entries<'a>(
     room: &Room,
     list: &HistoryTrimCounters,
 ) -> impl Iterator<Item = EntryTrimInfo> + use<'a> {
-    let (rows, floor) =
-        (keys::room_entries_key_prefix(list.table, ns, room), keys::room_entry_key(list.table, ns, room, *list.floor));
+    let rows = keys::room_entries_key_prefix(list.table, ns, room);
+    let floor = keys::room_entry_key(list.table, ns, room, *list.floor);
     let rows = kv.scan_from(&rows, Bound::Excluded(&floor));
     rows.map(|(_, value)| EntryTrimInfo::of(&decode_state_value_or_panic::<RoomEntry>(&value)))
 }

@@ -56,7 +56,8 @@ impl State {
     }
 
     pub(in crate::state) fn import_messages_with_ids(&mut self, rooms: &[RoomImportWithIds]) -> Reply {
-        let (mut outcome, mut conflicts) = (ImportOutcome::default(), IdConflicts::default());
+        let mut outcome = ImportOutcome::default();
+        let mut conflicts = IdConflicts::default();
         let result = rooms
             .iter()
             .try_for_each(|room| self.import_into_room(&room.import, &room.ids, &mut outcome, &mut conflicts));
@@ -79,8 +80,10 @@ impl State {
         if Conversation::is_generated_name(room) || self.conversation(ns, room).is_some() {
             return Err(ImportRefusal::Conversation);
         }
-        let (mut record, mut imports) = (self.room_record_or_new(ns, room), self.import_record(ns, room));
-        let (start, newest) = (self.position, self.entry_heads_newest_first(ns, room).next());
+        let mut record = self.room_record_or_new(ns, room);
+        let mut imports = self.import_record(ns, room);
+        let start = self.position;
+        let newest = self.entry_heads_newest_first(ns, room).next();
         imports.latest = imports.latest.max(newest.as_ref().map_or(0, |newest| newest.at));
         let mut known = KnownMessages::load(self, ns, room, ids.iter().flatten().copied());
         // `Command::Import` has no items in `ids`, and leaves the ids of its messages to a backfill.
@@ -95,7 +98,8 @@ impl State {
                 outcome.skipped += 1;
                 return Ok(());
             };
-            let (position, what) = (Position(self.position.0 + 1), message.content().into());
+            let position = Position(self.position.0 + 1);
+            let what = message.content().into();
             let entry = RoomEntry { position, at: message.at, user: message.user.clone(), what };
             self.check_retention(&record, &entry, total.saturating_sub(imports.messages).max(1))?;
             if self.position == start {

@@ -143,7 +143,8 @@ impl<'a> KnownMessages<'a> {
     fn next_unclaimed(&mut self, state: &mut State, repeat: u64, key_of: impl Fn(u64) -> ImportKey) -> ImportKey {
         let key_at = |offset| key_of(repeat.wrapping_add(offset));
         let mut is_claimed = |offset| self.has_any(state, key_at(offset), &[CLAIMED]);
-        let (mut low, mut high) = (0, 0);
+        let mut low = 0;
+        let mut high = 0;
         while high < u64::MAX && is_claimed(high) {
             (low, high) = (high + 1, high * 2 + 1);
         }

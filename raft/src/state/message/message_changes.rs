@@ -104,8 +104,11 @@ impl State {
         fields: &str,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let (message, mid) = (old.position, old.what.message().and_then(|content| content.mid));
-        let (text, fields, mid) = (text.to_owned(), fields.to_owned(), mid.map(str::to_owned));
+        let message = old.position;
+        let mid = old.what.message().and_then(|content| content.mid);
+        let text = text.to_owned();
+        let fields = fields.to_owned();
+        let mid = mid.map(str::to_owned);
         let new =
             RoomEntry { what: RoomEntryBody::Changed { text, fields, mid, edited: Some(self.time()) }, ..old.clone() };
         let mut record = self.room_record_or_new(ns, room);

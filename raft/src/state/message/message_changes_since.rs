@@ -97,8 +97,8 @@ impl State {
         room: &Room,
         after: Position,
     ) -> impl Iterator<Item = T> + use<'_, T> {
-        let (rows, start) =
-            (keys::room_entries_key_prefix(table, ns, room), keys::room_entry_key(table, ns, room, after));
+        let rows = keys::room_entries_key_prefix(table, ns, room);
+        let start = keys::room_entry_key(table, ns, room, after);
         // sled has no row above its own position. So most replays read no leaf, however many rooms their sessions have.
         let merged = self.kv.merged_position(&keys::meta_row_key("position"));
         let scan = match merged.is_some_and(|merged| after >= decode_state_value_or_panic::<Position>(merged)) {

@@ -42,8 +42,10 @@ impl State {
         self.migrate_member_events(ns, room, &mut record);
         self.put_row(keys::room_row_key(ns, room), &record);
         self.store_conversation_users(ns, room, None);
-        let (mut messages, mut member_events) = (0, 0);
-        let (mut first_message, mut first_event) = (Position(0), Position(0));
+        let mut messages = 0;
+        let mut member_events = 0;
+        let mut first_message = Position(0);
+        let mut first_event = Position(0);
         for position in entries {
             if self.delete_message(ns, room, *position, &mut first_message) {
                 // Each entry needs a position of its own, also when one command writes several.
@@ -188,7 +190,8 @@ impl State {
 
     /// Adds the deletion of a room to the events of a member. A conversation causes two: it leaves the list, and it is gone.
     fn record_room_deletion(&mut self, ns: &Namespace, user: &User, name: &Room, effects: &mut Vec<Effect>) {
-        let (room, joined) = (self.member_room(ns, user, name), self.joined_at(ns, user, name).unwrap_or_default());
+        let room = self.member_room(ns, user, name);
+        let joined = self.joined_at(ns, user, name).unwrap_or_default();
         let is_conversation = matches!(room, MemberRoom::Conversation { .. });
         let left = UserChange::Left { room, joined, last_message: Position(0), is_room_deleted: true };
         if !is_conversation {
@@ -273,7 +276,8 @@ impl State {
         let from =
             after.map_or(Bound::Included(&first[..]), |UserEntryScanCursor(key)| Bound::Excluded(key.as_slice()));
         let rows = self.kv.scan_from(&[], from).take_while(|(key, _)| key[0] <= last as u8).take(limit);
-        let (mut found, mut cursor) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut cursor = None;
         for (nth, (key, value)) in (1..).zip(rows) {
             found.extend(find(&key, &value).and_then(|one| Some((keys::room_from_entry_key(&key)?, one))));
             cursor = (nth == limit).then(|| UserEntryScanCursor(KeyBytes::from_slice(&key)));

@@ -53,7 +53,8 @@ impl State {
 
     /// Stores a member's mark at the current position, and notifies those who see it.
     pub(in crate::state) fn move_read_mark(&mut self, mark: ReadMark, effects: &mut Vec<Effect>) {
-        let (ReadMark { ns, user, room, message }, position) = (&mark, self.position);
+        let ReadMark { ns, user, room, message } = &mark;
+        let position = self.position;
         self.put_row(keys::read_mark_key(ns, user, room), &StoredReadMark { message: *message, position });
         self.activity_cache.invalidate(ns, room);
         if self.has_receipts(ns, room) && self.is_visible_in(ns, room, user) {
@@ -188,10 +189,8 @@ impl State {
         room: &Room,
         before: Position,
     ) -> impl Iterator<Item = EntryHead> {
-        let (rows, end) = (
-            keys::room_entries_key_prefix(Table::History, ns, room),
-            keys::room_entry_key(Table::History, ns, room, before),
-        );
+        let rows = keys::room_entries_key_prefix(Table::History, ns, room);
+        let end = keys::room_entry_key(Table::History, ns, room, before);
         // The first byte of a value is its format.
         self.kv.scan_back(&rows, &end).filter_map(|(_, value)| codec::decode_leading_fields(value.get(1..)?).ok())
     }

@@ -75,7 +75,8 @@ impl State {
             }
             _ => return None,
         };
-        let (mid, session) = (mid.as_deref()?, self.session_at_epoch(by).ok()?);
+        let mid = mid.as_deref()?;
+        let session = self.session_at_epoch(by).ok()?;
         let Session { ns, user, .. } = &session;
         Some(RetryableMessage {
             content: MessageContent { text, fields, mid: Some(mid) },

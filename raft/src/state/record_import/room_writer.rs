@@ -128,7 +128,8 @@ impl<'a> RoomWriter<'a> {
         {
             return if at == message.at && user == message.user { Ok(false) } else { Err(RecordRefusal::BadId) };
         }
-        let (entry, mut record) = (history_entry(message), self.record.clone());
+        let entry = history_entry(message);
+        let mut record = self.record.clone();
         record.trim_counters_mut().count_appended_entry(&entry);
         if state.exceeded_size_limits(ns, room, &record).is_some() {
             return Err(RecordRefusal::RoomFull);

@@ -94,7 +94,8 @@ impl NoticeCollector<'_> {
 
     /// Reads the shorter of two lists: the namespace's changes, which are few after a short gap, or the rooms' members.
     fn add_presence_changes(&mut self, rooms: &BTreeMap<&str, MissedRoom>) {
-        let (state, Session { ns, user: own, .. }) = (self.state, self.session);
+        let state = self.state;
+        let Session { ns, user: own, .. } = self.session;
         let Some(since) = rooms.values().map(|room| room.since).min() else { return };
         let members = rooms.values().map(|room| room.members).sum::<u64>().min(MEMBER_SCAN_ROWS) as usize;
         let changes: Vec<(Position, User)> = state.presence_changes_after(ns, since).take(members + 1).collect();
@@ -106,14 +107,16 @@ impl NoticeCollector<'_> {
             });
         }
         for (at, user) in changes.iter().filter(|(_, user)| user != own) {
-            let (joined, conversation) = (state.joined_rooms(ns, user), state.conversation_of(ns, own, user));
+            let joined = state.joined_rooms(ns, user);
+            let conversation = state.conversation_of(ns, own, user);
             let names = joined.names().chain(conversation.as_ref().map(Room::as_str));
             names.filter_map(|name| rooms.get(name)).for_each(|room| self.add_presence(*room, user, *at));
         }
     }
 
     fn add_presence(&mut self, room: MissedRoom, user: &User, at: Position) {
-        let (state, ns) = (self.state, &self.session.ns);
+        let state = self.state;
+        let ns = &self.session.ns;
         let was_member = || state.joined_at(ns, user, room.name).is_some_and(|joined| joined < at);
         if at > room.since && was_member() && state.is_visible_in(ns, room.name, user) {
             let online = state.is_online(ns, user);
@@ -138,7 +141,8 @@ impl NoticeCollector<'_> {
         rooms: impl Iterator<Item = MissedRoom<'a>>,
         visit: impl Fn(&mut Self, MissedRoom, &User),
     ) {
-        let (Session { ns, user: own, .. }, mut remaining) = (self.session, MEMBER_SCAN_ROWS);
+        let Session { ns, user: own, .. } = self.session;
+        let mut remaining = MEMBER_SCAN_ROWS;
         for room in rooms {
             if room.members > remaining {
                 self.add_if_missed(room, Position(room.since.0 + 1), MemberNotice::Outdated { members: room.members });

@@ -38,10 +38,8 @@ impl State {
             if record.floor > from {
                 return Err(ReplayRefusalReason::Trimmed);
             }
-            let (list, from) = (
-                keys::audience_index_key_prefix(&session.ns, audience),
-                keys::audience_index_key(&session.ns, audience, from),
-            );
+            let list = keys::audience_index_key_prefix(&session.ns, audience);
+            let from = keys::audience_index_key(&session.ns, audience, from);
             let listed = self
                 .kv
                 .scan_from(&list, Bound::Excluded(&from))

@@ -23,7 +23,8 @@ impl State {
         if record.trimmed_edit > after {
             return None;
         }
-        let (mut found, mut remaining) = (Vec::new(), *budget);
+        let mut found = Vec::new();
+        let mut remaining = *budget;
         for (position, message) in self.change_index_after(ns, room, after).filter(|(_, message)| *message <= upto) {
             let changes = self.merged_message_changes(ns, room, message);
             let reactions = changes.reactions_for_reader(Some(reader));

@@ -54,8 +54,8 @@ impl State {
     }
 
     pub(super) fn remove_user_conversation(&mut self, ns: &Namespace, user: &User, room: &Room) {
-        let (key, mut rooms) =
-            (keys::per_user_key(Table::UserConversations, ns, user), self.conversations_of(ns, user));
+        let key = keys::per_user_key(Table::UserConversations, ns, user);
+        let mut rooms = self.conversations_of(ns, user);
         self.activity_cache.invalidate(ns, room);
         rooms.retain(|listed| listed != room);
         match rooms.is_empty() {

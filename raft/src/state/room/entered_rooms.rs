@@ -69,7 +69,9 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let mut session = self.session_at_epoch(by)?;
         let exited = self.exit_if_entered(&mut session, room, effects);
-        let (ns, user, sid) = (&session.ns, &session.user, &session.sid);
+        let ns = &session.ns;
+        let user = &session.user;
+        let sid = &session.sid;
         let receives = self.cluster_supports(level::SESSION_ONLY)
             && self.is_member(ns, user, room)
             && !self.is_room_silenced(ns, room, sid);
@@ -97,7 +99,8 @@ impl State {
         self.put_session(session);
         self.kv.delete(&keys::entered_session_key(&session.ns, room, &session.sid));
         self.update_room(&session.ns, room, |record| record.entered -= 1);
-        let (sid, ns) = (session.sid.clone(), session.ns.clone());
+        let sid = session.sid.clone();
+        let ns = session.ns.clone();
         effects.push(Effect::Entered { sid, ns, room: room.clone(), entered: false });
         true
     }

@@ -76,7 +76,8 @@ impl State {
         keep_ms: u64,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let (position, mut is_received) = (self.position, false);
+        let position = self.position;
+        let mut is_received = false;
         for audience in broadcast_audiences(broadcast) {
             let record = self.audience_record(ns, audience).unwrap_or_default();
             // A broadcast may name an audience twice.
@@ -100,7 +101,8 @@ impl State {
 
     /// Removes the oldest broadcasts while they are expired or exceed the size limit, and stores the totals.
     fn trim_broadcasts(&mut self, mut totals: BroadcastTotals) {
-        let (mut removed, now) = (0, self.clock);
+        let mut removed = 0;
+        let now = self.clock;
         let is_due = |totals: &BroadcastTotals, removed| {
             totals.bytes > STORED_BROADCAST_BYTES_MAX || totals.due < now && removed < BROADCAST_EXPIRY_BATCH
         };

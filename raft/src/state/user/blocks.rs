@@ -21,7 +21,8 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let session = self.session_at_epoch(by)?;
-        let (ns, user) = (&session.ns, &session.user);
+        let ns = &session.ns;
+        let user = &session.user;
         self.store_block(ns, user, other, remove, effects)?;
         if let Some(room) = self.conversation_of(ns, user, other).filter(|_| !remove) {
             self.advance_past_user_event();

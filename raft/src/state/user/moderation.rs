@@ -117,7 +117,8 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         self.refuse_ended_conversation(ns, room)?;
-        let (before, mut granted) = (effects.len(), self.operator_granted_rooms(ns, user));
+        let before = effects.len();
+        let mut granted = self.operator_granted_rooms(ns, user);
         // The marker is stored first, because the event of the join says whether the room is granted.
         if !granted.contains(room.as_str()) && self.conversation(ns, room).is_none() {
             granted.insert(room.as_str());

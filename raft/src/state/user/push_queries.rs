@@ -20,7 +20,8 @@ impl State {
         after: Option<&User>,
         limit: usize,
     ) -> (Vec<User>, Option<User>) {
-        let (mut found, mut next) = (Vec::new(), None);
+        let mut found = Vec::new();
+        let mut next = None;
         for (nth, (user, value)) in (1..=limit).zip(self.member_rows(ns, room, after)) {
             next = (nth == limit).then(|| user.clone());
             let MembershipSpans { spans, .. } = decode_state_value_or_panic(&value);

@@ -90,7 +90,8 @@ impl StartedRaftParts {
         // This is checked before `run_node` can form a cluster, so that the order of the two tasks decides nothing.
         if self.local.identity().is_settled() {
             cluster.formation.expect_join_check();
-            let (formation, join) = (cluster.formation.clone(), config.join.clone());
+            let formation = cluster.formation.clone();
+            let join = config.join.clone();
             tasks.spawn(watch_join_addresses(formation, join, self.consensus.clone(), self.replica.clone()));
         }
         let sender = self.batch_sender(&cluster, config.info, started_now, &tasks);

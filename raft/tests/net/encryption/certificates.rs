@@ -52,7 +52,8 @@ async fn start_nodes_with_secret<const N: usize>(temp: &TempDir) -> [NetworkTest
 /// The steps in which certificates are introduced: every node gets one, then every node requires one.
 #[tokio::test]
 async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
-    let (temp, authority) = (temp_directory::temp_dir(), TestCertAuthority::new());
+    let temp = temp_directory::temp_dir();
+    let authority = TestCertAuthority::new();
     let nodes: [NetworkTestNode; 4] = start_nodes_with_secret(&temp).await;
     nodes[1].local.certificates.set(Some(authority.issue_certificate(2100)), None).unwrap();
     for demanding in &nodes[2..] {
@@ -76,7 +77,8 @@ async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
 
 #[tokio::test]
 async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
-    let (temp, authority) = (temp_directory::temp_dir(), TestCertAuthority::new());
+    let temp = temp_directory::temp_dir();
+    let authority = TestCertAuthority::new();
     let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
     a.local.certificates.set(Some(authority.issue_certificate(2100)), Some(authority.1.clone())).unwrap();
     let cases = [
@@ -100,7 +102,8 @@ async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
 /// An authority that signs certificates of other programs too, as that of a company does.
 #[tokio::test]
 async fn a_certificate_needs_one_of_the_allowed_names_if_any_are_listed() {
-    let (temp, authority) = (temp_directory::temp_dir(), TestCertAuthority::new());
+    let temp = temp_directory::temp_dir();
+    let authority = TestCertAuthority::new();
     let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
     let names = ["a.moim.example", "10.0.0.1"].map(|name| name.try_into().unwrap());
     a.local.certificates.set_names(names.into());
@@ -121,7 +124,9 @@ async fn a_certificate_needs_one_of_the_allowed_names_if_any_are_listed() {
 /// Both authorities are known while the certificates are renewed one by one. No process is restarted.
 #[tokio::test]
 async fn the_authority_can_be_changed_and_a_node_keeps_no_certificate_that_others_refuse() {
-    let (temp, old, new) = (temp_directory::temp_dir(), TestCertAuthority::new(), TestCertAuthority::new());
+    let temp = temp_directory::temp_dir();
+    let old = TestCertAuthority::new();
+    let new = TestCertAuthority::new();
     let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
     let mut both = old.1.clone();
     both.extend(new.1.roots.iter().cloned());

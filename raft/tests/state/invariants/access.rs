@@ -16,7 +16,8 @@ impl StateTestDriver {
     }
 
     fn missed_notices(&self, by: &SessionEpoch, offset: Position) -> Result<ReplayNotices, ReplayRefusalReason> {
-        let (session, range) = (self.state.session(&by.sid).unwrap(), (offset, self.state.position()));
+        let session = self.state.session(&by.sid).unwrap();
+        let range = (offset, self.state.position());
         Ok(self.state.replay_with_notices(&session, range, LARGE_REPLAY_LIMIT, true)?.1)
     }
 
@@ -28,7 +29,8 @@ impl StateTestDriver {
 #[test]
 fn eviction_takes_the_longest_idle_conversation_without_unread_messages() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let (desk, waiting) = (s.open_session("desk", "desk"), s.open_session("waiting", "waiting"));
+    let desk = s.open_session("desk", "desk");
+    let waiting = s.open_session("waiting", "waiting");
     let unread = s.send_direct(&waiting, "desk", "help").unwrap();
     let solved: Vec<Room> = (0..999).map(|n| s.send_direct(&desk, &n.to_string(), "solved").unwrap()).collect();
     s.send_direct(&desk, "0", "one more thing").unwrap();
@@ -44,8 +46,8 @@ fn eviction_is_the_same_with_a_warm_cache_and_after_a_restart() {
     let desk = s.open_session("desk", "desk");
     let customers: Vec<SessionEpoch> = (0..1006).map(|n| s.open_session(&n.to_string(), &n.to_string())).collect();
     let rooms: Vec<Room> = customers[..1001].iter().map(|by| s.send_direct(by, "desk", "help").unwrap()).collect();
-    let (room, newest) =
-        (|nth: usize| rooms[nth].clone(), |nth: usize| s.state.newest_message(&test_ns(), &rooms[nth]).unwrap());
+    let room = |nth: usize| rooms[nth].clone();
+    let newest = |nth: usize| s.state.newest_message(&test_ns(), &rooms[nth]).unwrap();
     let publish =
         |by: &SessionEpoch, nth| Command::Publish { by: by.clone(), room: room(nth), text: "x".to_owned(), mid: None };
     let changes = [
@@ -82,7 +84,8 @@ fn eviction_is_the_same_with_a_warm_cache_and_after_a_restart() {
 #[test]
 fn older_conversation_hides_only_a_user_who_has_not_answered() {
     let mut s = StateTestDriver::before_access_rule();
-    let (eve, ann) = (s.open_session("eve", "eve"), s.open_session("ann", "ann"));
+    let eve = s.open_session("eve", "eve");
+    let ann = s.open_session("ann", "ann");
     let rooms = ["ann", "bob"].map(|user| (s.send_direct(&eve, user, "hello").unwrap(), test_user(user)));
     s.send_direct(&ann, "eve", "hi").unwrap();
     s.apply_all(vec![
@@ -101,7 +104,8 @@ fn answer_in_an_older_conversation_outlives_its_deletion_and_its_expiry() {
     for is_deleted in [true, false] {
         let mut s = StateTestDriver::before_access_rule();
         let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
-        let (room, message) = (s.send_direct(&bob, "ann", "hello").unwrap(), s.state.position());
+        let room = s.send_direct(&bob, "ann", "hello").unwrap();
+        let message = s.state.position();
         s.send_direct(&ann, "bob", "hi").unwrap();
         s.apply(Command::SetLevel(level::ACCESS_RULE));
         s.stamp += 8 * DAY_MS;
@@ -118,7 +122,8 @@ fn answer_in_an_older_conversation_outlives_its_deletion_and_its_expiry() {
 fn deleted_user_becomes_hidden_in_a_replay_and_leaves_no_name_in_its_conversation() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
-    let (room, offset) = (s.send_direct(&bob, "ann", "hello").unwrap(), s.state.position());
+    let room = s.send_direct(&bob, "ann", "hello").unwrap();
+    let offset = s.state.position();
     s.apply(Command::DeleteUser { user: test_user("bob") });
     assert!(matches!(
         s.missed_notices(&ann, offset).unwrap().members[..],
@@ -133,7 +138,8 @@ fn deleted_user_becomes_hidden_in_a_replay_and_leaves_no_name_in_its_conversatio
 #[test]
 fn older_room_with_the_prefix_of_conversations_stays_open_unless_it_was_one() {
     let mut s = StateTestDriver::before_access_rule();
-    let (ann, bob) = (s.open_session("ann", "ann"), s.open_session("bob", "bob"));
+    let ann = s.open_session("ann", "ann");
+    let bob = s.open_session("bob", "bob");
     let ended = "moim:Y5kdAhZ8bq0xw3Tn";
     ["moim:customer-support", ended].into_iter().for_each(|room| _ = s.join(&ann, room));
     s.apply(Command::SetLevel(level::ACCESS_RULE));
@@ -153,7 +159,8 @@ fn stored_forms_of_an_emoji_are_merged() {
     let mut s = StateTestDriver::before_access_rule();
     let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
     [&ann, &bob].into_iter().for_each(|by| _ = s.join(by, "r"));
-    let (room, message) = (test_room("r"), s.publish(&ann, "r", "hello").position);
+    let room = test_room("r");
+    let message = s.publish(&ann, "r", "hello").position;
     let react = |by: &SessionEpoch, emoji: &str, remove| Command::React {
         by: by.clone(),
         room: room.clone(),
@@ -214,7 +221,8 @@ fn room_proves_the_authors_of_its_last_4000_trimmed_messages() {
 #[test]
 fn user_events_are_bounded_and_end_with_the_last_session() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let (ann, start) = (s.open_session("ann", "ann"), s.state.position());
+    let ann = s.open_session("ann", "ann");
+    let start = s.state.position();
     let block = |n: u32| Command::Block { by: ann.clone(), user: test_user("eve"), remove: n % 2 == 1 };
     let first = s.apply_all((0..1001).map(block).collect())[0].position;
     assert_eq!(s.missed_notices(&ann, start), Err(ReplayRefusalReason::Trimmed));
@@ -229,7 +237,8 @@ fn replay_finds_a_change_of_presence_among_any_number_of_others() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
     [&ann, &bob].into_iter().for_each(|by| _ = s.join(by, "r"));
-    let (offset, gone) = (s.state.position(), s.apply(Command::Close(bob)).position);
+    let offset = s.state.position();
+    let gone = s.apply(Command::Close(bob)).position;
     let offline =
         [(gone, test_room("r"), MemberNotice::Presence { user: test_user("bob"), online: false, seen: None })];
     for other in ["c", "d", "e", "f"] {
@@ -250,7 +259,8 @@ fn replay_names_the_rooms_whose_members_are_too_many_to_read() {
     for room in 100..201 {
         users.iter().for_each(|by| _ = s.join(by, &room.to_string()));
     }
-    let (offset, next) = (s.state.position(), s.publish(&users[1], "100", "x").position);
+    let offset = s.state.position();
+    let next = s.publish(&users[1], "100", "x").position;
     let outdated = (next, test_room("200"), MemberNotice::Outdated { members: 100 });
     assert_eq!(s.missed_notices(&users[0], offset).unwrap().members, [outdated]);
 }

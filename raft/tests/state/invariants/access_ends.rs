@@ -35,7 +35,8 @@ fn revoke(_: &Sessions) -> Command {
 
 impl StateTestDriver {
     fn open_sessions(&mut self) -> Sessions {
-        let (away, other) = (self.open_session("away", "eve"), self.open_session("other", "eve"));
+        let away = self.open_session("away", "eve");
+        let other = self.open_session("other", "eve");
         Sessions { away, other, ann: self.open_session_and_join("ann", "ann") }
     }
 
@@ -95,9 +96,11 @@ fn replay_has_the_later_edit_for_a_session_that_is_back_or_has_only_silenced_the
 #[test]
 fn replay_has_no_edit_from_after_a_conversation_was_left() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let (by, offset) = (s.open_sessions(), s.state.position());
+    let by = s.open_sessions();
+    let offset = s.state.position();
     s.send_direct(&by.ann, "eve", "1").unwrap();
-    let (room, message) = (s.send_direct(&by.ann, "eve", "2").unwrap(), s.state.position());
+    let room = s.send_direct(&by.ann, "eve", "2").unwrap();
+    let message = s.state.position();
     s.leave(&by.other, room.as_str());
     s.edit_message(&by.ann, room.as_str(), message, "after the end");
     assert_eq!(s.replayed_texts(&by, offset, s.state.position()).0, ["1"]);

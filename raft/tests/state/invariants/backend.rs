@@ -127,7 +127,9 @@ fn data_keeps_an_empty_room_and_leaves_no_row() {
 #[test]
 fn each_unread_message_is_found_by_exactly_one_of_the_push_queries() {
     let (mut s, alice) = lobby_with_alice(|limits| limits.presence_limit = 0);
-    let (ns, room, user) = (test_ns(), test_room("lobby"), test_user("bob"));
+    let ns = test_ns();
+    let room = test_room("lobby");
+    let user = test_user("bob");
     subscribe(&mut s, "offline", 1000);
     let before_join = s.publish(&alice, "lobby", "1").position;
     let bob = s.open_session("b", "bob");
@@ -175,7 +177,8 @@ fn posts_are_marked_only_when_all_nodes_can_read_the_mark() {
     for level in [level::OPERATOR_EVENTS - 1, level::OPERATOR_EVENTS] {
         s.apply(Command::SetLevel(level));
         subscribe(&mut s, "message", 1 << 20);
-        let (text, fields) = ("1".to_owned(), String::new());
+        let text = "1".to_owned();
+        let fields = String::new();
         s.apply(Command::Post { ns: test_ns(), room: test_room("r"), user: test_user("bot"), text, fields, mid: None });
     }
     let marks = s.state.outbox_events().map(|(_, event)| matches!(event.kind, ClusterEventKind::ByOperator(_)));

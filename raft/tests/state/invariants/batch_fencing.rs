@@ -10,7 +10,8 @@ fn a_batch_takes_effect_once_and_in_sequence() {
     let publish = |text: &str| {
         vec![Command::Publish { by: alice.clone(), room: test_room("lobby"), text: text.to_owned(), mid: None }]
     };
-    let (first, second) = (s.next_batch(1, publish("1")), s.next_batch(1, publish("2")));
+    let first = s.next_batch(1, publish("1"));
+    let second = s.next_batch(1, publish("2"));
     let before = (s.state.position(), s.state.hash());
     assert_eq!(s.state.apply(&second), BatchOutcome::Skipped(BatchSkipReason::TooEarly));
     assert_eq!((s.state.position(), s.state.hash()), before, "a skipped batch changes nothing");
@@ -71,7 +72,8 @@ fn a_node_id_removed_before_its_first_start_is_never_used() {
     let commands = vec![Command::Started(NodeInfo::default())];
     let first = Batch { node: 77, incarnation: 1, sequence: 1, stamp: TEST_START_TIME_MS, commands };
     assert_eq!(s.state.apply(&first), BatchOutcome::Skipped(BatchSkipReason::NotLive));
-    let (hash, ended) = (s.state.hash(), s.state.node(77).map(|node| node.ended));
+    let hash = s.state.hash();
+    let ended = s.state.node(77).map(|node| node.ended);
     s.proposer += 1;
     s.apply(Command::Removed { node: 77 });
     assert_ne!(s.state.hash(), hash, "the command took a position");

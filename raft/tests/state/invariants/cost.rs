@@ -9,7 +9,8 @@ use super::*;
 
 impl StateTestDriver {
     fn cost_of(&mut self, command: Command) -> Vec<(User, Cost)> {
-        let (batch, mut costs) = (self.next_batch(self.proposer, vec![command]), Vec::new());
+        let batch = self.next_batch(self.proposer, vec![command]);
+        let mut costs = Vec::new();
         self.state.apply_and_charge(&batch, |user, cost| costs.push((user, cost)));
         costs
     }
@@ -66,7 +67,8 @@ fn a_replay_has_a_room_that_was_left_before_the_upgrade() {
 #[test]
 fn a_user_with_many_former_rooms_is_deleted_in_batches() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let (by, user) = (s.open_session("a", "alice"), test_user("alice"));
+    let by = s.open_session("a", "alice");
+    let user = test_user("alice");
     s.visit_rooms(&by, 0..600);
     let replies = [(); 2].map(|()| s.apply_for_reply(Command::DeleteUser { user: user.clone() }));
     assert_eq!(replies, [Reply::Unfinished, Reply::Done]);
@@ -105,7 +107,8 @@ fn a_page_ends_with_the_message_that_exceeds_its_bytes() {
 fn a_first_join_does_not_read_a_long_history() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     for _ in 0..500 {
-        let (text, fields) = ("1".to_owned(), String::new());
+        let text = "1".to_owned();
+        let fields = String::new();
         s.cost_of(Command::Post { ns: test_ns(), room: test_room("r"), user: User::SERVER, text, fields, mid: None });
     }
     let by = s.open_session("a", "alice");

@@ -55,7 +55,8 @@ fn a_user_can_block_a_thousand_others() {
 #[test]
 fn a_direct_message_does_not_make_a_departed_guest_a_member_again() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let (ann, guest) = (s.open_session("ann", "ann"), s.try_open_session("guest", "guest-1", true).unwrap());
+    let ann = s.open_session("ann", "ann");
+    let guest = s.try_open_session("guest", "guest-1", true).unwrap();
     let talk = s.send_direct(&ann, "guest-1", "hello").unwrap();
     s.apply(Command::Close(guest));
     assert_eq!(s.send_direct(&ann, "guest-1", "still there?"), Ok(talk.clone()));

@@ -5,7 +5,8 @@ use super::*;
 #[test]
 fn a_publish_with_the_same_mid_is_idempotent() {
     let mut s = StateTestDriver::new();
-    let (one, two) = (s.open_session("a", "alice"), s.open_session("b", "alice"));
+    let one = s.open_session("a", "alice");
+    let two = s.open_session("b", "alice");
     let bob = s.open_session("c", "bob");
     for epoch in [&one, &bob] {
         s.join(epoch, "lobby");
@@ -33,7 +34,8 @@ fn a_publish_with_the_same_mid_is_idempotent() {
 #[test]
 fn the_mids_of_inactive_users_are_forgotten_after_their_window() {
     let mut s = StateTestDriver::at_level_2();
-    let (alice, bob) = (s.open_session("a", "alice"), s.open_session("b", "bob"));
+    let alice = s.open_session("a", "alice");
+    let bob = s.open_session("b", "bob");
     for by in [&alice, &bob] {
         s.join(by, "lobby");
         s.publish_with_mid(by, "lobby", "1", Some("1"));

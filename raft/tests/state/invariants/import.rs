@@ -19,7 +19,8 @@ fn import(s: &mut StateTestDriver, total: u64, times: impl IntoIterator<Item = u
 #[test]
 fn imported_messages_are_neither_unread_nor_replayed() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let (alice, bob) = (s.open_session("a", "alice"), s.open_session("b", "bob"));
+    let alice = s.open_session("a", "alice");
+    let bob = s.open_session("b", "bob");
     let [_, offset] = [&alice, &bob].map(|by| s.join(by, "r").position);
     assert_eq!(import(&mut s, 0, [YESTERDAY]).out_of_order, 0);
     s.publish(&bob, "r", "1");
@@ -64,7 +65,8 @@ fn import_stops_at_what_the_limits_would_delete() {
 
 #[test]
 fn room_that_is_deleted_or_expires_leaves_no_rows() {
-    let (ns, room) = (test_ns(), test_room("r"));
+    let ns = test_ns();
+    let room = test_room("r");
     for end in [Command::Sweep(vec![(ns.clone(), room.clone())]), Command::DeleteRoom { ns, room }] {
         let mut s = StateTestDriver::at_newest_level(|_| {});
         import(&mut s, 0, YESTERDAY..YESTERDAY + 990);

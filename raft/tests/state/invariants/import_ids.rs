@@ -9,7 +9,8 @@ use super::*;
 fn room_import<'a>(texts: impl IntoIterator<Item = &'a str>) -> RoomImport {
     let mut messages = Vec::<ImportedMessage>::new();
     for text in texts {
-        let (user, at) = (test_user("old"), TEST_START_TIME_MS - DAY_MS);
+        let user = test_user("old");
+        let at = TEST_START_TIME_MS - DAY_MS;
         let digest = content_digest(&user, text, messages.iter().filter(|it| it.text == text).count() as u64);
         messages.push(ImportedMessage { at, digest, user, text: text.into(), fields: String::new() });
     }

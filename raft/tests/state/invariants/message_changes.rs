@@ -8,7 +8,8 @@ use super::*;
 
 impl StateTestDriver {
     pub(super) fn edit_message(&mut self, by: &SessionEpoch, name: &str, message: Position, text: &str) -> Reply {
-        let (text, fields) = (text.to_owned(), String::new());
+        let text = text.to_owned();
+        let fields = String::new();
         self.apply_for_reply(Command::Edit { by: by.clone(), room: test_room(name), message, text, fields })
     }
 
@@ -44,7 +45,8 @@ pub(super) struct ClientRoomCache {
 impl ClientRoomCache {
     /// Returns true if the cache was too old.
     pub fn catch_up(&mut self, state: &State, of: &Room, limit: usize) -> bool {
-        let (mut was_trimmed, mut seen) = (false, Vec::new());
+        let mut was_trimmed = false;
+        let mut seen = Vec::new();
         loop {
             let page = state.room_changes_since(&test_ns(), of, self.since, limit);
             if page.trimmed {
@@ -149,7 +151,8 @@ fn changes_that_cannot_be_replayed_name_their_room() {
     let [first, second, offset] = ["a", "b", "c"].map(|text| s.publish(&ann, "r", text).position);
     [first, second].into_iter().for_each(|id| _ = s.edit_message(&ann, "r", id, "edited"));
     let replay = |s: &StateTestDriver, entries| {
-        let (session, limit) = (s.state.session(&ann.sid).unwrap(), ReplayLimit { entries, ..LARGE_REPLAY_LIMIT });
+        let session = s.state.session(&ann.sid).unwrap();
+        let limit = ReplayLimit { entries, ..LARGE_REPLAY_LIMIT };
         s.state.replay(&session, offset, s.state.position(), limit).map(|it| (it.changes.len(), it.missed))
     };
     assert_eq!((replay(&s, 2), replay(&s, 1)), (Ok((2, vec![])), Ok((0, vec![test_room("r")]))));

@@ -42,10 +42,13 @@ impl RandomHistoryRun {
         if self.driver.state.session(&self.sessions[nth].sid).is_none() {
             self.sessions[nth] = self.open_session(nth);
         }
-        let (by, other, any) = (self.sessions[nth].clone(), self.pick(&USER_NAMES), self.pick(&self.rooms()));
+        let by = self.sessions[nth].clone();
+        let other = self.pick(&USER_NAMES);
+        let any = self.pick(&self.rooms());
         let recent = self.message_ids[self.message_ids.len().saturating_sub(8)..].to_vec();
         let (of, message) = self.pick(&recent);
-        let (text, remove) = (self.rng.below(1000).to_string(), self.rng.below(3) == 0);
+        let text = self.rng.below(1000).to_string();
+        let remove = self.rng.below(3) == 0;
         let command = match self.rng.below(40) {
             0..6 => Command::Join { by, room: any },
             6 => Command::Leave { by, room: any },
@@ -117,7 +120,8 @@ impl RandomHistoryRun {
         offset: Position,
         before: &BTreeMap<Position, String>,
     ) -> Option<BTreeMap<Position, String>> {
-        let (state, mut messages) = (&self.driver.state, before.clone());
+        let state = &self.driver.state;
+        let mut messages = before.clone();
         let session = state.session(&session.sid).filter(|_| {
             state.joined_at(&test_ns(), &test_user("ann"), &test_room("r")).is_some_and(|at| at < offset)
         })?;
@@ -148,20 +152,24 @@ impl RandomHistoryRun {
 /// Runs one history. Returns the numbers of caches that were too old, of those that were not, and of replays.
 fn run_random_history(seed: u64) -> [usize; 3] {
     let driver = StateTestDriver::at_newest_level(|limits| limits.history_size = 6);
-    let (rng, ids) = (ModelTestRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)), vec![(test_room("r"), Position(1))]);
+    let rng = ModelTestRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
+    let ids = vec![(test_room("r"), Position(1))];
     let mut run = RandomHistoryRun { driver, rng, sessions: Vec::new(), message_ids: ids };
     run.sessions = (0..USER_NAMES.len()).map(|nth| run.open_session(nth)).collect();
-    let (mut caches, mut counts) = (BTreeMap::<Room, ClientRoomCache>::new(), [0; 3]);
+    let mut caches = BTreeMap::<Room, ClientRoomCache>::new();
+    let mut counts = [0; 3];
     for _ in 0..RANDOM_HISTORY_STEPS / 15 {
-        let (session, offset, before) =
-            (run.sessions[0].clone(), run.driver.state.position(), run.kept_messages(&test_room("r")));
+        let session = run.sessions[0].clone();
+        let offset = run.driver.state.position();
+        let before = run.kept_messages(&test_room("r"));
         (0..15).for_each(|_| run.apply_random_command());
         if let Some(messages) = run.messages_after_replay(&session, offset, &before) {
             run.assert_client_cache(&test_room("r"), &messages, false);
             counts[2] += 1;
         }
         for of in run.rooms() {
-            let (cache, limit) = (caches.entry(of.clone()).or_default(), 1 + run.rng.below(8) as usize);
+            let cache = caches.entry(of.clone()).or_default();
+            let limit = 1 + run.rng.below(8) as usize;
             let was_trimmed = cache.catch_up(&run.driver.state, &of, limit);
             run.assert_client_cache(&of, &cache.messages, was_trimmed);
             counts[usize::from(!was_trimmed)] += 1;

@@ -102,7 +102,8 @@ fn room_with_a_history_of_its_own_is_refused_or_skipped() {
         },
     ];
     for use_room in uses {
-        let ((mut s, alice), records) = (later_cluster(9), with_grant(export(&[message(101), member("alice", 100)])));
+        let (mut s, alice) = later_cluster(9);
+        let records = with_grant(export(&[message(101), member("alice", 100)]));
         use_room(&mut s, &alice);
         assert_eq!(import(&mut s, records.clone()).refusal, Some(RecordRefusal::Conflict));
         assert_eq!(import(&mut s, RecordImport { skips_conflicts: true, ..records }).added, [false; 4]);
@@ -143,7 +144,8 @@ fn with_grant(mut export: RecordImport) -> RecordImport {
 
 #[test]
 fn withdrawn_grant_does_not_return() {
-    let ((mut s, alice), records) = (later_cluster(9), with_grant(export(&[member("alice", 100)])));
+    let (mut s, alice) = later_cluster(9);
+    let records = with_grant(export(&[member("alice", 100)]));
     assert_eq!(import(&mut s, records.clone()).added, [true; 3]);
     s.apply(Command::Revoke { ns: test_ns(), user: test_user("alice"), room: test_room("r") });
     s.join(&alice, "r");

@@ -5,7 +5,8 @@ use super::*;
 #[test]
 fn a_replay_covers_join_to_leave_inclusive() {
     let mut s = StateTestDriver::new();
-    let (me, other) = (s.open_session("m", "me"), s.open_session("o", "other"));
+    let me = s.open_session("m", "me");
+    let other = s.open_session("o", "other");
     s.join(&other, "r");
     let offset = s.publish(&other, "r", "before").position;
     s.join(&me, "r");
@@ -69,7 +70,8 @@ fn replay_is_refused_when_the_floor_is_above_the_offset() {
 #[test]
 fn replay_is_refused_when_a_span_that_was_due_is_trimmed_away() {
     let mut s = StateTestDriver::with_limits(|limits| limits.history_size = 3);
-    let (me, other) = (s.open_session("m", "me"), s.open_session("o", "other"));
+    let me = s.open_session("m", "me");
+    let other = s.open_session("o", "other");
     s.join(&other, "r");
     s.join(&other, "quiet");
     let offset = s.join(&me, "r").position;
@@ -109,7 +111,9 @@ fn a_replay_past_its_limit_is_refused() {
 #[test]
 fn entries_of_an_entered_room_are_replayed_also_if_the_user_joined_later() {
     let mut s = StateTestDriver::new();
-    let (me, tab, other) = (s.open_session("m", "me"), s.open_session("t", "me"), s.open_session("o", "other"));
+    let me = s.open_session("m", "me");
+    let tab = s.open_session("t", "me");
+    let other = s.open_session("o", "other");
     s.join(&other, "r");
     let entered = s.enter(&me, "r").position;
     s.publish(&other, "r", "1");
@@ -128,7 +132,8 @@ fn entries_of_an_entered_room_are_replayed_also_if_the_user_joined_later() {
 #[test]
 fn entries_missed_before_an_exit_are_still_replayed() {
     let mut s = StateTestDriver::new();
-    let (me, other) = (s.open_session("m", "me"), s.open_session("o", "other"));
+    let me = s.open_session("m", "me");
+    let other = s.open_session("o", "other");
     s.join(&other, "r");
     let entered = s.enter(&me, "r").position;
     s.publish(&other, "r", "1");

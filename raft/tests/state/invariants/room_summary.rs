@@ -5,7 +5,9 @@ use super::*;
 #[test]
 fn summary_leaves_out_later_messages_and_reads_a_bounded_number() {
     let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = 5000);
-    let (ns, room, names) = (test_ns(), test_room("r"), ["bot", "reader", "idler", "stranger"]);
+    let ns = test_ns();
+    let room = test_room("r");
+    let names = ["bot", "reader", "idler", "stranger"];
     let sessions = names.map(|name| s.open_session(name, name));
     sessions[..3].iter().for_each(|session| _ = s.join(session, "r"));
     let ids: Vec<_> = (0..1200).map(|_| s.publish(&sessions[0], "r", "1").position).collect();

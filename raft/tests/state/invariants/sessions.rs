@@ -44,7 +44,8 @@ fn a_node_start_or_failure_detaches_its_sessions_without_rewriting_them() {
 #[test]
 fn a_sessions_offline_gap_begins_when_its_own_node_incarnation_ends() {
     let mut s = StateTestDriver::new();
-    let (first, second) = (s.open_session("a", "alice"), s.open_session("b", "bob"));
+    let first = s.open_session("a", "alice");
+    let second = s.open_session("b", "bob");
     s.apply(Command::Lost(vec![second.clone()]));
     s.start_node(1);
     let bob = s.resume_session(&second, "b", "bob");

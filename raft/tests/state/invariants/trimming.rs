@@ -5,7 +5,8 @@ use super::*;
 #[test]
 fn an_idle_room_is_swept_when_its_history_expires() {
     let mut s = StateTestDriver::with_limits(|limits| limits.history_ttl_ms = 10_000);
-    let (me, tab) = (s.open_session("m", "me"), s.open_session("t", "me"));
+    let me = s.open_session("m", "me");
+    let tab = s.open_session("t", "me");
     s.enter(&tab, "left");
     let missed = s.join(&me, "left").position;
     s.publish(&me, "left", "last words");

@@ -29,9 +29,11 @@ fn add_member(n: usize, user: &str) -> Command {
 #[test]
 fn requests_about_a_user_do_not_read_other_namespaces() {
     let [few, many] = [1, 300].map(|tenants| {
-        let (mut s, user) = (StateTestDriver::at_newest_level(|_| {}), test_user("eve"));
+        let mut s = StateTestDriver::at_newest_level(|_| {});
+        let user = test_user("eve");
         s.apply_all((0..tenants).map(|n| add_member(n, "bob")).chain([add_member(0, "eve")]).collect());
-        let (by, before) = (s.open_session("a", "eve"), s.state.kv().cost());
+        let by = s.open_session("a", "eve");
+        let before = s.state.kv().cost();
         assert_eq!(s.state.namespaces_of_user(&user), [test_ns(), tenant(0)]);
         assert_eq!(s.state.canonical_user(test_user("eve ")), user);
         s.apply(Command::Ban { user: user.clone(), for_ms: None, reason: String::new() });

@@ -107,7 +107,8 @@ fn session_belongs_to_the_node_of_its_client_and_not_to_the_proposer() {
 #[test]
 fn change_of_a_replaced_connection_is_refused_but_one_from_before_an_upgrade_is_not() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let (sid, mut sequence) = (test_sid("ada"), 1);
+    let sid = test_sid("ada");
+    let mut sequence = 1;
     let epoch = |generation| SessionEpoch { sid: sid.clone(), generation };
     let mut join = |s: &mut StateTestDriver, generation| {
         sequence += 1;

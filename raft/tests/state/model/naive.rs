@@ -132,7 +132,8 @@ pub struct NaiveModel {
 impl NaiveModel {
     fn append_entry(&mut self, room: u64, what: String, is_message: bool) {
         let members = self.members.iter().filter(|(r, _)| *r == room).map(|(_, user)| *user).collect();
-        let (position, lists) = (self.position, self.lists.entry(room).or_default());
+        let position = self.position;
+        let lists = self.lists.entry(room).or_default();
         let list = if is_message || self.level < 3 { &mut lists.history } else { &mut lists.events };
         list.push(position);
         self.log.push(ModelRoomEntry { position, room, summary: what, is_message, members });
@@ -179,7 +180,8 @@ impl NaiveModel {
     /// Returns true if the session was taken over too often. Otherwise records one more takeover.
     pub fn refuse_takeover(&mut self, by: &ModelEpoch) -> bool {
         let Some(seat) = self.session_mut(by).cloned().filter(|seat| self.is_attached(seat)) else { return false };
-        let (now, (max, within)) = (self.clock, TAKEOVER_RATE_LIMITS[usize::from(self.level >= 2)]);
+        let now = self.clock;
+        let (max, within) = TAKEOVER_RATE_LIMITS[usize::from(self.level >= 2)];
         let mut taken = seat.takeover_times;
         taken.retain(|at| now.saturating_sub(*at) < within);
         if taken.len() >= max {
@@ -340,9 +342,13 @@ impl NaiveModel {
         let position = self.position;
         match command {
             ModelCommand::Open(n, user) => {
-                let (generation, entered) = (1, BTreeMap::new());
-                let (exited, silences) = (Vec::new(), Vec::new());
-                let (lost, first, taken) = (false, position, Vec::new());
+                let generation = 1;
+                let entered = BTreeMap::new();
+                let exited = Vec::new();
+                let silences = Vec::new();
+                let lost = false;
+                let first = position;
+                let taken = Vec::new();
                 let seat = ModelSession {
                     user,
                     generation,

@@ -41,7 +41,8 @@ pub fn format_reply(reply: &Reply) -> String {
 }
 
 pub fn format_room_entry(entry: &RoomEntry) -> String {
-    let (position, user) = (entry.position.0, entry.user.name().unwrap_or("the server"));
+    let position = entry.position.0;
+    let user = entry.user.name().unwrap_or("the server");
     match &entry.what {
         RoomEntryBody::Message { text, mid: None } => format!("{position} {user}: {text}"),
         RoomEntryBody::Message { text, mid: Some(mid) } => format!("{position} {user}: {text} (mid {mid})"),

@@ -35,17 +35,20 @@ type ScriptResult<T> = std::result::Result<T, Box<dyn Error>>;
 impl SnapshotScriptRunner {
     fn apply(&mut self, command: Command) {
         self.sequence += 1;
-        let (sequence, stamp) = (self.sequence, output_format::SCRIPT_START_TIME);
+        let sequence = self.sequence;
+        let stamp = output_format::SCRIPT_START_TIME;
         let batch = Batch { node: 1, incarnation: 1, sequence, stamp, commands: vec![command] };
         let outcome = self.memory.apply(&batch);
         self.disk.apply(&batch, &outcome);
     }
 
     fn publish(&mut self, text: &str) {
-        let (sid, room) = (Sid::parse("phone_______________").expect("a sid"), Room::new("lobby").expect("a name"));
+        let sid = Sid::parse("phone_______________").expect("a sid");
+        let room = Room::new("lobby").expect("a name");
         let by = SessionEpoch { sid: sid.clone(), generation: 1 };
         if self.sequence == 0 {
-            let (ns, user) = (Namespace::new("/").expect("a name"), User::new("ann").expect("a name"));
+            let ns = Namespace::new("/").expect("a name");
+            let user = User::new("ann").expect("a name");
             // Level 1, as in the first version. So these scripts also prove that later versions compute the same
             // hashes.
             let info = NodeInfo { levels: Levels { min: 1, max: 1 }, ..NodeInfo::default() };
@@ -79,7 +82,8 @@ fn describe_snapshot_parts(path: &Path) -> ScriptResult<String> {
         rest = after;
     }
     let reading = SnapshotReader::open(path)?;
-    let (index, pairs) = (reading.point().index().unwrap_or(0), reading.point().pairs);
+    let index = reading.point().index().unwrap_or(0);
+    let pairs = reading.point().pairs;
     lines.push(format!("index {index}, {pairs} pairs, hash {:032x}", reading.point().hash));
     reading.for_each(|key, value| {
         lines.push(format!("  {}: {} bytes", key_format::format_state_key(key), value.len()));
@@ -131,7 +135,8 @@ impl Runner for SnapshotScriptRunner {
             // Only a copy is damaged; the file itself stays usable.
             "cut" | "flip" => {
                 let path = self.newest_snapshot()?;
-                let (mut bytes, at) = (fs::read(path)?, number()?);
+                let mut bytes = fs::read(path)?;
+                let at = number()?;
                 let copy = path.with_extension("damaged");
                 if line.name == "cut" {
                     bytes.truncate(bytes.len() - at);

@@ -132,7 +132,8 @@ impl StateScriptRunner {
             "remove" => (1, Command::Removed { node: args.next_node_id()? }),
             "open" => {
                 let name = args.next("a session")?;
-                let (user, guest) = (args.next_user()?, args.flag("guest"));
+                let user = args.next_user()?;
+                let guest = args.flag("guest");
                 (1, Command::Open { sid: parse_sid(&name)?, ns: test_ns(), user, guest, pid: test_pid(&name) })
             }
             "resume" => {
@@ -163,7 +164,9 @@ impl StateScriptRunner {
             "enter" => in_room(args, |by, room| Command::Enter { by, room })?,
             "exit" => in_room(args, |by, room| Command::Exit { by, room })?,
             "say" => {
-                let (by, room, text) = (self.parse_epoch(args)?, args.next_room()?, args.next("a text")?);
+                let by = self.parse_epoch(args)?;
+                let room = args.next_room()?;
+                let text = args.next("a text")?;
                 let mid = args.named_value("mid");
                 match args.named_value("fields") {
                     Some(fields) => (held(&by), Command::PublishObject { by, room, text, fields, mid }),
@@ -171,7 +174,8 @@ impl StateScriptRunner {
                 }
             }
             "note" => {
-                let (by, note) = (self.parse_epoch(args)?, args.next("a note")?);
+                let by = self.parse_epoch(args)?;
+                let note = args.next("a note")?;
                 (held(&by), Command::Note { by, note: note.into_bytes() })
             }
             "await" => {
@@ -182,7 +186,8 @@ impl StateScriptRunner {
             "handled" => (1, Command::ForgetEnds(vec![parse_sid(&args.next("a session")?)?])),
             "disconnect" => (1, Command::Disconnect { user: args.next_user()? }),
             "ban" => {
-                let (user, reason) = (args.next_user()?, args.named_value("reason").unwrap_or_default());
+                let user = args.next_user()?;
+                let reason = args.named_value("reason").unwrap_or_default();
                 let for_ms = args.named_value("for").map(|ms| ms.parse()).transpose()?;
                 (1, Command::Ban { user, for_ms, reason })
             }
@@ -190,9 +195,11 @@ impl StateScriptRunner {
             "grant" => (1, Command::Grant { ns: test_ns(), user: args.next_user()?, room: args.next_room()? }),
             "revoke" => (1, Command::Revoke { ns: test_ns(), user: args.next_user()?, room: args.next_room()? }),
             "post" => {
-                let (room, text) = (args.next_room()?, args.next("a text")?);
+                let room = args.next_room()?;
+                let text = args.next("a text")?;
                 let user = args.named_value("user").map_or(Ok(User::SERVER), |name| parse_user(&name))?;
-                let (fields, mid) = (args.named_value("fields").unwrap_or_default(), args.named_value("mid"));
+                let fields = args.named_value("fields").unwrap_or_default();
+                let mid = args.named_value("mid");
                 (1, Command::Post { ns: test_ns(), room, user, text, fields, mid })
             }
             "delete" => {
@@ -226,7 +233,8 @@ impl StateScriptRunner {
     fn propose(&mut self, name: &str, node: u64, command: Command) -> ScriptResult<String> {
         let (incarnation, sequence) = self.nodes.get_mut(&node).ok_or("that node was not started")?;
         *sequence += 1;
-        let (incarnation, sequence) = (*incarnation, *sequence);
+        let incarnation = *incarnation;
+        let sequence = *sequence;
         Ok(self.apply(name, Batch { node, incarnation, sequence, stamp: self.stamp, commands: vec![command] }))
     }
 
@@ -275,7 +283,8 @@ impl StateScriptRunner {
             }
             "replay" => {
                 let session = self.state.session(&parse_sid(&args.next("a session")?)?).ok_or("no such session")?;
-                let (offset, all) = (args.next_number("an offset")?, ReplayLimit { entries: 100, bytes: 1 << 20 });
+                let offset = args.next_number("an offset")?;
+                let all = ReplayLimit { entries: 100, bytes: 1 << 20 };
                 match self.state.replay(&session, Position(offset), self.state.position(), all) {
                     Ok(replay) => {
                         let entry = |(room, entry): &(Room, RoomEntry)| {
@@ -322,8 +331,8 @@ impl StateScriptRunner {
                 let end = |end: EndedSession| {
                     let taken =
                         end.taken.map_or("nobody".to_owned(), |(node, incarnation)| format!("n{node}/{incarnation}"));
-                    let (session, rooms) =
-                        (output_format::sid_as_text(&end.sid), output_format::format_rooms(&end.rooms));
+                    let session = output_format::sid_as_text(&end.sid);
+                    let rooms = output_format::format_rooms(&end.rooms);
                     format!("{session} of {} in {rooms}: {:?}, taken by {taken}", end.user, end.why)
                 };
                 join_lines_or_none(self.state.unhandled_session_ends(None).map(end).collect())

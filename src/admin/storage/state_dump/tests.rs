@@ -94,10 +94,14 @@ async fn measure_large_state_dump() {
     callers.join_all().await;
 
     let quiet = sample_ack_latency(&store, Arc::new(AtomicBool::new(false)), Duration::from_secs(5)).await;
-    let (before, done) = (resident_bytes(), Arc::new(AtomicBool::new(false)));
-    let (reading, is_done, begun) = (store.clone(), done.clone(), Instant::now());
+    let before = resident_bytes();
+    let done = Arc::new(AtomicBool::new(false));
+    let reading = store.clone();
+    let is_done = done.clone();
+    let begun = Instant::now();
     let reader = tokio::task::spawn_blocking(move || {
-        let (ns, first) = (test_namespace(), reading.read_at(|_, applied| applied));
+        let ns = test_namespace();
+        let first = reading.read_at(|_, applied| applied);
         let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Shared(&reading), first);
         serde_json::to_writer(io::BufWriter::new(io::sink()), &reader.serializable_dump()).expect("JSON");
         is_done.store(true, Ordering::Relaxed);
@@ -129,7 +133,8 @@ impl AckLatencySamples {
 
 /// Proposes a command every 10 ms until `done` is set or the time is up, and records latency and memory.
 async fn sample_ack_latency(store: &Store, done: Arc<AtomicBool>, duration: Duration) -> AckLatencySamples {
-    let (begun, mut acks) = (Instant::now(), AckLatencySamples { latencies: Vec::new(), peak_memory: 0 });
+    let begun = Instant::now();
+    let mut acks = AckLatencySamples { latencies: Vec::new(), peak_memory: 0 };
     let by = SessionEpoch { sid: nth_sid(0), generation: 1 };
     while !done.load(Ordering::Relaxed) && begun.elapsed() < duration {
         let sent_at = Instant::now();

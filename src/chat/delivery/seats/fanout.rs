@@ -117,7 +117,8 @@ impl FanoutWriter {
 
     /// Writes the events that the seats hold.
     pub fn flush(&mut self) {
-        let (holding, mut last) = (std::mem::take(&mut self.holding), BurstCache::default());
+        let holding = std::mem::take(&mut self.holding);
+        let mut last = BurstCache::default();
         self.batched_bytes = 0;
         self.write_to_seats(holding, |seat| seat.flush_sharing_burst(&mut last));
     }

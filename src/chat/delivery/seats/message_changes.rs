@@ -32,7 +32,8 @@ impl Seats {
             _ if others.is_empty() => {}
             MessageChange::Reacted { message, reactions, .. } if is_crowded => {
                 let merged = MessageChange::Reacted { message: *message, reactions: reactions.clone(), cause: None };
-                let (single, merged) = (encode(change, false), encode(&merged, false));
+                let single = encode(change, false);
+                let merged = encode(&merged, false);
                 fanout.merge_reaction(others, &MergeableReaction { message: *message, single, merged });
             }
             _ => fanout.write_non_message(others, &encode(change, false)),

@@ -6,9 +6,11 @@ use super::*;
 #[test]
 fn disconnected_seat_stays_visible_to_a_pending_attach() {
     let metrics = Metrics::default();
-    let (seats, mut fanout) = (Seats::new(1, 1 << 20, EventEncoder::default(), &metrics), FanoutWriter::default());
+    let seats = Seats::new(1, 1 << 20, EventEncoder::default(), &metrics);
+    let mut fanout = FanoutWriter::default();
     let epoch = SessionEpoch { sid: Sid::from_random([1; _]), generation: 1 };
-    let (ns, user) = (Namespace::new("/").expect("a name"), User::new("ada").expect("a name"));
+    let ns = Namespace::new("/").expect("a name");
+    let user = User::new("ada").expect("a name");
     let disconnected =
         Effect::Unseated { holder: epoch.clone(), ns: ns.clone(), user: user.clone(), why: UnseatReason::Disconnected };
     let attached = AttachedSession {

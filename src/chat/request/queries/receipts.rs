@@ -27,7 +27,8 @@ impl Query<'_> {
     }
 
     pub(super) fn reactions(&mut self) -> QueryResult {
-        let (ns, (_, id)) = (&self.worker.seat.ns, self.payload.room_and_message_id()?);
+        let ns = &self.worker.seat.ns;
+        let (_, id) = self.payload.room_and_message_id()?;
         let tallies =
             self.read_small_room(|state, room| state.emoji_tallies(ns, room, id))?.ok_or(MESSAGE_NOT_FOUND)?;
         let reaction = |EmojiTally { emoji, count, users }| json!({ "emoji": emoji, "count": count, "users": users.names().collect::<Vec<_>>() });

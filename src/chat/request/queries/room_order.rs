@@ -149,7 +149,8 @@ mod tests {
         let live = [message(1, 50), join(2, Some(60)), message(3, 70), join(9, None), message(10, 90)];
         let imported = [message(4, 20), message(5, 65), message(6, 20), message(7, 10), message(8, 55)];
         for limit in 1..=11 {
-            let (mut listed, mut cursor) = (Vec::new(), Some(RoomCursor::START));
+            let mut listed = Vec::new();
+            let mut cursor = Some(RoomCursor::START);
             while let Some(before) = cursor {
                 let (page, next) = page_of_rooms([live, imported].concat(), before, limit);
                 listed.extend(page);

@@ -113,7 +113,8 @@ impl Query<'_> {
     /// Lists the rooms, the one with the newest message first. A room without messages is sorted by the time of the
     /// join.
     async fn room_details(&mut self, is_named: impl Fn(&Room) -> bool) -> QueryResult {
-        let (before, limit) = (self.payload.cursor("before")?, self.payload.page_size_or(PAGE_SIZE_MAX)?);
+        let before = self.payload.cursor("before")?;
+        let limit = self.payload.page_size_or(PAGE_SIZE_MAX)?;
         let worker @ EventWorker { chat, seat, .. } = self.worker;
         chat.marks.flush_user(&chat.store, &seat.ns, &seat.user).await;
         self.pause_seat().await;
@@ -155,7 +156,8 @@ impl Query<'_> {
 impl EventWorker {
     /// The event by which a room is sorted. `None` for a conversation that only this session has joined: it is not in the list.
     fn room_activity(&self, state: &State, room: &Room) -> Option<Activity> {
-        let (ns, joined) = (&self.seat.ns, self.join_position(state, room)?);
+        let ns = &self.seat.ns;
+        let joined = self.join_position(state, room)?;
         Some(match state.newest_message_head(ns, room) {
             Some(last) => Activity::Message { at: last.at, position: last.position },
             None => Activity::Join { position: joined, at: state.member_event_time(ns, room, joined) },
@@ -163,7 +165,8 @@ impl EventWorker {
     }
 
     fn join_position(&self, state: &State, room: &Room) -> Option<Position> {
-        let (ns, user) = (&self.seat.ns, &self.seat.user);
+        let ns = &self.seat.ns;
+        let user = &self.seat.user;
         let entered = || {
             let session = state.session(&self.seat.holder.sid).filter(|_| state.conversation(ns, room).is_none())?;
             session.entered.into_iter().find(|(entered, _)| entered == room).map(|(_, position)| position)
@@ -173,7 +176,8 @@ impl EventWorker {
 
     /// A room's entry in the list. `None` if the client has lost the room since the list was read.
     fn describe_room(&self, state: &State, room: &Room, with_join: bool) -> Option<RoomListEntry> {
-        let (ns, user) = (&self.seat.ns, &self.seat.user);
+        let ns = &self.seat.ns;
+        let user = &self.seat.user;
         self.access_facts_in(state, room).ok()?.check(Action::List).ok()?;
         let direct = state.conversation(ns, room).map(|conversation| {
             let other = conversation.other_user(user);

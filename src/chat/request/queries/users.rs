@@ -47,9 +47,12 @@ pub struct UserView {
 
 impl Query<'_> {
     pub(super) async fn users(&mut self) -> QueryResult {
-        let (worker, payload, ns) = (self.worker, self.payload, &self.worker.seat.ns);
-        let (after, limit, wants_nodes) =
-            (payload.user_field("after")?, payload.page_size()?, payload.is_field_true("nodes"));
+        let worker = self.worker;
+        let payload = self.payload;
+        let ns = &self.worker.seat.ns;
+        let after = payload.user_field("after")?;
+        let limit = payload.page_size()?;
+        let wants_nodes = payload.is_field_true("nodes");
         let named = payload.user_names()?;
         internal::prepare_online_count(&worker.chat.store, ns, &payload.room()?).await;
         let page = self.read_room(|state, room| {

@@ -43,8 +43,10 @@ impl BackendMetadata<'_> {
 impl<'a> MessageMetadata<'a> {
     /// `None` if there is nothing to add.
     pub fn of(entry: &RoomEntry, reactions: &'a Reactions, for_backend: BackendMetadata<'a>) -> Option<Self> {
-        let (edited, any) = (entry.what.edited_at(), Some(reactions).filter(|all| !all.counts.is_empty()));
-        let (reactions, mine) = (any.map(|all| EmojiCounts(&all.counts)), any.and_then(|all| all.mine.as_deref()));
+        let edited = entry.what.edited_at();
+        let any = Some(reactions).filter(|all| !all.counts.is_empty());
+        let reactions = any.map(|all| EmojiCounts(&all.counts));
+        let mine = any.and_then(|all| all.mine.as_deref());
         (edited.is_some() || any.is_some() || !for_backend.is_empty()).then_some(Self {
             edited,
             reactions,
@@ -101,7 +103,8 @@ pub fn message_change_event(
         MessageChange::Reacted { message, reactions, cause } => {
             let cause =
                 cause.as_ref().map(|it| UserReactionChange { user: &it.user, emoji: &it.emoji, removed: it.removed });
-            let (id, mine) = (message.to_string(), reactions.mine.as_deref().filter(|_| with_mine));
+            let id = message.to_string();
+            let mine = reactions.mine.as_deref().filter(|_| with_mine);
             (
                 "moim:reacted",
                 to_raw_json(&ReactionEvent { room, id, reactions: EmojiCounts(&reactions.counts), mine, cause }),

@@ -89,7 +89,8 @@ pub async fn show_user(admin: &AdminClient, name: &str) -> Result<(), CliError> 
         let reason = if reason.is_empty() { ".".to_owned() } else { format!(": {}", sanitize_for_terminal(reason)) };
         print_stdout(&format!("Banned until {until}{reason}\n"));
     }
-    let (mut sessions, mut rooms) = (Vec::new(), Vec::new());
+    let mut sessions = Vec::new();
+    let mut rooms = Vec::new();
     for UserInNamespace { ns, sids } in namespaces {
         for Session { sid, node, attached } in sids {
             sessions.push([sid, ns.clone(), node, if attached { "connected" } else { "away" }.to_owned()]);
@@ -109,7 +110,8 @@ pub async fn show_user(admin: &AdminClient, name: &str) -> Result<(), CliError> 
 
 /// All rooms of a user in one namespace.
 async fn fetch_rooms(admin: &AdminClient, user_path: &str, ns: &str) -> Result<Vec<UserRoom>, CliError> {
-    let (mut rooms, mut after) = (Vec::new(), String::new());
+    let mut rooms = Vec::new();
+    let mut after = String::new();
     loop {
         let page: UserRooms = admin.get_json(&format!("{user_path}/rooms?ns={}{after}", percent_encode(ns))).await?;
         rooms.extend(page.rooms);

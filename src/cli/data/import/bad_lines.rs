@@ -25,8 +25,8 @@ impl BadLines {
         if self.0 == 0 {
             return Ok(());
         }
-        let (bad, more) =
-            (pluralize(self.0, "bad line"), if self.are_too_many() { " and any more like them" } else { "" });
+        let bad = pluralize(self.0, "bad line");
+        let more = if self.are_too_many() { " and any more like them" } else { "" };
         Err(CliError::Usage(format!("nothing was imported; fix the {bad}{more}, then try again")))
     }
 }

@@ -30,7 +30,8 @@ impl<I: Iterator<Item = io::Result<Record>>> Batcher<I> {
     }
 
     pub fn next_batch(&mut self) -> io::Result<Option<ImportRequest>> {
-        let (mut rooms, mut bytes) = (Vec::<ImportRoom>::new(), 0);
+        let mut rooms = Vec::<ImportRoom>::new();
+        let mut bytes = 0;
         for _ in 0..IMPORT_MESSAGES_MAX {
             let fits = |next: &io::Result<Record>| {
                 bytes == 0 || bytes + next.as_ref().map_or(0, Record::bytes) <= REQUEST_BYTES_MAX

@@ -203,8 +203,13 @@ impl<R: BufRead> Rows<R> {
             self.lines.count(&[line_end]);
             self.input.consume(1);
         }
-        let (line, mut cells, mut row_bytes, mut has_quotes) = (self.lines.line, Vec::new(), 0, false);
-        let (mut raw, mut cell, mut output) = (Vec::new(), Vec::new(), [0; 1024]);
+        let line = self.lines.line;
+        let mut cells = Vec::new();
+        let mut row_bytes = 0;
+        let mut has_quotes = false;
+        let mut raw = Vec::new();
+        let mut cell = Vec::new();
+        let mut output = [0; 1024];
         loop {
             let buffer = self.input.fill_buf()?;
             let (result, read, written) = self.parser.read_field(buffer, &mut output);

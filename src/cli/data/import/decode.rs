@@ -78,7 +78,8 @@ struct Utf16 {
 
 impl Utf16 {
     fn decode_chunk(&mut self) -> io::Result<Vec<u8>> {
-        let (mut bytes, mut decoded) = (Vec::new(), Vec::new());
+        let mut bytes = Vec::new();
+        let mut decoded = Vec::new();
         self.input.by_ref().take(UTF16_CHUNK_BYTES).read_to_end(&mut bytes)?;
         // A chunk must not end between the halves of a surrogate pair.
         if bytes.last_chunk().is_some_and(|last| (0xd800..0xdc00).contains(&(self.unit)(*last))) {

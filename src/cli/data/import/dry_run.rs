@@ -192,7 +192,9 @@ impl RoomSummary {
     /// The reasons why an empty room would refuse the messages.
     fn refusals(&self, retention: Retention, now: Stamp) -> Vec<String> {
         let Self { name: (_, room), messages, bytes, oldest, newest } = self;
-        let (room, age, mut refusals) = (room.as_str(), now.saturating_sub(oldest.at), Vec::new());
+        let room = room.as_str();
+        let age = now.saturating_sub(oldest.at);
+        let mut refusals = Vec::new();
         if age > retention.ttl_ms {
             let days = age.div_ceil(DAY_MS);
             refusals

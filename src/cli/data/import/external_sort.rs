@@ -59,7 +59,8 @@ impl<T: Ord + Serialize + DeserializeOwned + 'static> ExternalSort<T> {
         let Self { mut buffer, mut runs, .. } = self;
         buffer.sort_unstable();
         runs.push(Box::new(buffer.into_iter().map(Ok)));
-        let (count, mut heads) = (runs.len(), BinaryHeap::new());
+        let count = runs.len();
+        let mut heads = BinaryHeap::new();
         let mut head_of =
             move |run: usize| runs[run].next().transpose().map(|head| head.map(|item| Reverse((item, run))));
         for run in 0..count {

@@ -43,7 +43,9 @@ impl JsonStream {
     }
 
     fn read_value(&mut self) -> io::Result<Object> {
-        let (line, mut bytes, mut scanner) = (self.line, Vec::new(), ValueScanner::default());
+        let line = self.line;
+        let mut bytes = Vec::new();
+        let mut scanner = ValueScanner::default();
         loop {
             let buffer = self.input.fill_buf()?;
             let end = buffer.iter().position(|byte| !scanner.accept(*byte));

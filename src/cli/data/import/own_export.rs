@@ -161,7 +161,8 @@ impl ExportImporter<'_> {
     }
 
     async fn send(&mut self) -> Result<ExportCounts, CliError> {
-        let (mut imported, mut progress) = (ExportCounts::default(), Progress::immediate());
+        let mut imported = ExportCounts::default();
+        let mut progress = Progress::immediate();
         let total = self.export.lines.records();
         let mut newest_sent = None;
         for batch in self.export.lines.take_batches().map_err(spool_error)? {

@@ -65,10 +65,14 @@ impl<'a> RecordParser<'a> {
         let object: RawJsonObject =
             serde_json::from_str(json).map_err(|error| describe_bad_json(line, json, &error))?;
         self.backslashes.observe(line, json, self.is_csv);
-        let (options, is_csv) = (self.options, self.is_csv);
-        let (ns, room) = (self.find(Field::Ns, line, &object)?, self.find(Field::Room, line, &object)?);
-        let (user, text) = (self.find(Field::User, line, &object)?, self.find(Field::Text, line, &object)?);
-        let (time, id) = (self.find(Field::Time, line, &object)?, self.find(Field::Id, line, &object)?);
+        let options = self.options;
+        let is_csv = self.is_csv;
+        let ns = self.find(Field::Ns, line, &object)?;
+        let room = self.find(Field::Room, line, &object)?;
+        let user = self.find(Field::User, line, &object)?;
+        let text = self.find(Field::Text, line, &object)?;
+        let time = self.find(Field::Time, line, &object)?;
+        let id = self.find(Field::Id, line, &object)?;
         let missing = |field| describe_missing(field, &options.map, &object);
         let name = |field, member, default: Option<&str>| match value(member) {
             Some(json) if is_csv && let Some(id) = cells::object_id(json) => Ok(id.to_owned()),
@@ -220,7 +224,8 @@ fn other_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool)
     members.retain(|(name, json)| !is_omitted(name, json) && (*name != "fields" || nested.is_none()));
     members.extend(nested.iter().flat_map(distinct_members));
     let names: HashSet<&str> = members.iter().map(|(name, _)| *name).collect();
-    let (mut keys, mut written) = (HashSet::new(), Vec::new());
+    let mut keys = HashSet::new();
+    let mut written = Vec::new();
     for (name, json) in members.into_iter().rev() {
         let mut key = name.to_owned();
         while is_reserved_field(&key.to_lowercase()) || keys.contains(&key) || key != name && names.contains(&*key) {

@@ -34,8 +34,10 @@ impl RoomCounter {
 
     pub fn finish(mut self) -> io::Result<RoomTotals> {
         self.flush()?;
-        let (mut partial, mut totals) = (self.partial.into_sorted()?.peekable(), ExternalSort::new(SORT_BUFFER_BYTES));
-        let (mut rooms, mut messages) = (0, 0);
+        let mut partial = self.partial.into_sorted()?.peekable();
+        let mut totals = ExternalSort::new(SORT_BUFFER_BYTES);
+        let mut rooms = 0;
+        let mut messages = 0;
         while let Some((room, mut total)) = partial.next().transpose()? {
             while let Some(Ok((_, count))) = partial.next_if(|next| next.as_ref().is_ok_and(|(it, _)| *it == room)) {
                 total += count;

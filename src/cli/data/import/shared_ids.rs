@@ -67,7 +67,8 @@ impl RecordSort {
     /// The sorted records without their shared ids, and a warning if there are such ids.
     pub fn into_sorted(self) -> io::Result<(impl Iterator<Item = io::Result<Record>>, Option<String>)> {
         let Self { records, uses, mut shared } = self;
-        let (mut previous, mut first_lines) = (None::<IdUse>, None);
+        let mut previous = None::<IdUse>;
+        let mut first_lines = None;
         for current in uses.into_sorted()? {
             let current = current?;
             if let Some(other) = &previous
@@ -98,7 +99,8 @@ fn remove_ids(
     shared: impl Iterator<Item = io::Result<(RoomName, u64, u64)>>,
 ) -> impl Iterator<Item = io::Result<Record>> {
     // `ids` has the sorted shared ids of the last time that had any.
-    let (mut shared, mut ids) = (shared.peekable(), Vec::new());
+    let mut shared = shared.peekable();
+    let mut ids = Vec::new();
     records.map(move |record| {
         let mut record = record?;
         let is_due = |next: &io::Result<(RoomName, u64, u64)>| {
@@ -146,7 +148,8 @@ mod tests {
         for bytes_max in [1, 1000, 100_000] {
             let mut sort = RecordSort::new(bytes_max);
             for (line, (room, id, micros, text)) in (1..).zip(lines) {
-                let (room, id) = ((Namespace::new("/").unwrap(), Room::new(room).unwrap()), Some(id.to_owned()));
+                let room = (Namespace::new("/").unwrap(), Room::new(room).unwrap());
+                let id = Some(id.to_owned());
                 let record =
                     Record { room, micros, line, index: 0, id, user: User::SERVER, text: text.into(), fields: None };
                 sort.push(record.bytes(), record).unwrap();

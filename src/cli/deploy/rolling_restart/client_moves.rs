@@ -93,7 +93,8 @@ struct SessionGapRow {
 impl MoveCursor {
     /// Returns a cursor at the present. Ends the last deploy, so that the next record has only this command's restarts.
     pub async fn begin(poller: &ClusterPoller) -> Result<Self, CliError> {
-        let (admin, cluster) = (poller.client(), poller.latest());
+        let admin = poller.client();
+        let cluster = poller.latest();
         Ok(match cluster.level >= Some(level::DEPLOY_MARKS) {
             true => {
                 admin.post("/v1/deploy/end").await?;
@@ -117,7 +118,8 @@ impl MoveCursor {
             Self::Gaps { position } => {
                 let seen: SessionGapsResponse = poller.client().get_json(&format!("/v1/gaps?after={position}")).await?;
                 let gaps_ms: Vec<u64> = seen.gaps.iter().map(|gap| gap.ms).collect();
-                let (recovered, longest_gap_ms) = (seen.resumed + seen.fresh, gaps_ms.iter().copied().max());
+                let recovered = seen.resumed + seen.fresh;
+                let longest_gap_ms = gaps_ms.iter().copied().max();
                 let moves = ClientMoves { moved: recovered.max(expected), recovered, lost: 0, gaps_ms, longest_gap_ms };
                 Ok(Some((moves, Self::Gaps { position: seen.position.max(*position) })))
             }
@@ -155,7 +157,8 @@ mod tests {
 
     #[test]
     fn record_of_another_deploy_counts_whole() {
-        let (old, new) = (deploy(1, [9, 9, 0], &[[50, 9]], 50), deploy(2, [1, 1, 0], &[[50, 1]], 50));
+        let old = deploy(1, [9, 9, 0], &[[50, 9]], 50);
+        let new = deploy(2, [1, 1, 0], &[[50, 1]], 50);
         assert_eq!(ClientMoves::between(Some(&old), &new), ClientMoves::between(None, &new));
     }
 }

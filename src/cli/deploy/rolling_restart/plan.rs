@@ -57,7 +57,8 @@ impl DeployPlan {
         methods: &RestartMethods,
         allows_refusals: bool,
     ) -> Result<Self, CliError> {
-        let (cluster, mut plans) = (poller.latest(), Vec::new());
+        let cluster = poller.latest();
+        let mut plans = Vec::new();
         for NodeStatus { name, .. } in running_nodes(cluster) {
             let plan = match poller.client().request_plan(cluster, name, methods.in_place).await {
                 Err(CliError::Unsafe(why)) => {

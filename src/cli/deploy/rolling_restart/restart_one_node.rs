@@ -124,7 +124,8 @@ impl Deploy {
     }
 
     async fn drain_and_restart(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
-        let (name, timeout) = (step.node.name.clone(), self.options.timeout);
+        let name = step.node.name.clone();
+        let timeout = self.options.timeout;
         let command = shell_command_for(self.options.methods.command.as_deref().unwrap_or_default(), &name)?;
         self.pass_gate(step, Phase::BeforeDrain, |_, _| Ok(true)).await?;
         let node = self.poller.latest().node_by_id(&step.node.id).unwrap_or(&step.node);
@@ -182,7 +183,9 @@ impl Deploy {
     /// Watches a node that is back for `--watch`, and until its clients have returned.
     async fn watch(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
         self.poller.prefer_newer_version().await;
-        let (began, watch, expected) = (Instant::now(), self.options.watch, step.expected);
+        let began = Instant::now();
+        let watch = self.options.watch;
+        let expected = step.expected;
         let is_done = |_: &NodeStatus, moves: &ClientMoves| {
             let are_back = moves.away() == 0 && moves.moved >= expected;
             Ok(began.elapsed() >= if are_back { watch } else { watch.max(LATE_RETURN_TIMEOUT) })
@@ -199,7 +202,9 @@ impl Deploy {
         phase: Phase,
         mut is_done: impl FnMut(&NodeStatus, &ClientMoves) -> Result<bool, CliError>,
     ) -> Result<(), CliError> {
-        let (mut responded_at, mut open_at, mut has_said_why) = (Instant::now(), Instant::now(), false);
+        let mut responded_at = Instant::now();
+        let mut open_at = Instant::now();
+        let mut has_said_why = false;
         loop {
             match self.poll_moves(step).await {
                 // A node may be silent for a moment, as during a leadership transfer.

@@ -52,10 +52,12 @@ impl SourceWatcher {
 
 /// Skips `node_modules`, hidden names, links to directories, and whatever cannot be read.
 fn scan_sources(directory: &Path) -> ModificationTimes {
-    let (mut times, mut directories) = (ModificationTimes::new(), vec![directory.to_owned()]);
+    let mut times = ModificationTimes::new();
+    let mut directories = vec![directory.to_owned()];
     while let Some(directory) = directories.pop() {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-            let (name, path) = (entry.file_name(), entry.path());
+            let name = entry.file_name();
+            let path = entry.path();
             if name == "node_modules" || name.as_encoded_bytes().starts_with(b".") {
                 continue;
             }
@@ -84,7 +86,8 @@ mod tests {
     #[test]
     fn only_new_content_of_a_source_file_is_a_change() {
         let directory = tempfile::tempdir().expect("a directory");
-        let (mut watcher, mut time) = (SourceWatcher::new(directory.path()), SystemTime::UNIX_EPOCH);
+        let mut watcher = SourceWatcher::new(directory.path());
+        let mut time = SystemTime::UNIX_EPOCH;
         for (name, content, is_change) in [
             ("src/a.js", "1", true),
             ("src/a.js", "1", false),

@@ -49,7 +49,8 @@ where
     /// Takes all packets that the client of a [paused](Transport::pause_polling) session has not polled yet, as one body.
     /// `None` if the session has ended.
     pub(crate) fn take_unpolled_packets(&self, transport: &Transport) -> Option<String> {
-        let (mut engine, internal) = (self.inner.clone(), transport.socketioxide_sid()?);
+        let mut engine = self.inner.clone();
+        let internal = transport.socketioxide_sid()?;
         // The poll completes at once if there are any packets.
         let queued = unconstrained(send_to_socketioxide(
             &mut engine,
@@ -104,8 +105,8 @@ where
             rewrite_open_packet(&open, self.max_payload, |sid| sid.to_string()).ok_or_else(session_ended_error)?;
         transport.register_inherited_ids(PollingIds { secret, internal });
         on_registered();
-        let (editor, connects) =
-            (transport.outbound_editor(), namespaces.iter().map(|ns| connect_packet(ns)).collect::<Vec<_>>());
+        let editor = transport.outbound_editor();
+        let connects = namespaces.iter().map(|ns| connect_packet(ns)).collect::<Vec<_>>();
         for packet in &connects {
             transport.record_inbound(packet);
         }

@@ -69,7 +69,9 @@ impl NodePausedForUpgrade<'_> {
         self.clients.iter().filter(|client| !is_paused(client)).for_each(|client| client.transport().cut());
         let moving =
             self.clients.iter().filter(is_paused).map(|client| client.detach(owners, service, self.step_timeout));
-        let (mut moved, mut clients, mut polling) = (Vec::new(), Vec::new(), Vec::new());
+        let mut moved = Vec::new();
+        let mut clients = Vec::new();
+        let mut polling = Vec::new();
         for client in join_all(moving).await.into_iter().flatten() {
             match client {
                 DetachedClient::WebSocket(connection, record) => {

@@ -275,7 +275,8 @@ impl Cluster {
     }
 
     fn decide(&mut self, id: NodeId, event: Event) {
-        let (sample, now) = (self.sample(id), self.now);
+        let sample = self.sample(id);
+        let now = self.now;
         let node = self.node(id);
         let eligibility = Eligibility { leads: node.leads(), unfit: node.unfit, has_known_commits: true };
         let process = &mut node.process;
@@ -294,7 +295,8 @@ impl Cluster {
     }
 
     fn poll_voters(&mut self, sample: &Sample) {
-        let (id, leader) = (sample.node, sample.vote.leader_id());
+        let id = sample.node;
+        let leader = sample.vote.leader_id();
         self.record(id, format!("asks who has lost {}", name(leader.voted_for)));
         let mut awaited = sample.voters();
         awaited.retain(|other| ![id, leader.voted_for].contains(other) && self.dial(id, *other).0 != DialOutcome::Lost);
@@ -323,7 +325,8 @@ impl Cluster {
 
     fn request_pre_votes(&mut self, id: NodeId) {
         self.record(id, "requests pre-votes".to_owned());
-        let (vote, last_entry) = (self.next_vote(id), self.nodes[&id].last_entry);
+        let vote = self.next_vote(id);
+        let last_entry = self.nodes[&id].last_entry;
         self.send_to_others(id, Duration::ZERO, Message::PreVote { vote, last_entry });
         self.node(id).process.pre_votes.clear();
         self.count_pre_vote(id, id);
@@ -337,7 +340,8 @@ impl Cluster {
     }
 
     fn request_votes(&mut self, id: NodeId) {
-        let (vote, last_entry) = (self.next_vote(id), self.nodes[&id].last_entry);
+        let vote = self.next_vote(id);
+        let last_entry = self.nodes[&id].last_entry;
         self.record(id, format!("stands in term {}", vote.leader_id().term));
         self.accept_vote(id, vote);
         self.send_to_others(id, self.sync_left(id), Message::Vote { vote, last_entry });
@@ -349,7 +353,8 @@ impl Cluster {
         if !self.is_quorum(&self.nodes[&id].process.votes) {
             return;
         }
-        let (term, now) = (self.nodes[&id].term(), self.now);
+        let term = self.nodes[&id].term();
+        let now = self.now;
         self.record(id, format!("leads in term {term}"));
         self.accept_vote(id, Vote::new_committed(term, id));
         let node = self.node(id);
@@ -375,7 +380,8 @@ impl Cluster {
 
     fn receive(&mut self, id: NodeId, from: NodeId, message: Message) {
         self.node(id).process.disconnected.remove(&from);
-        let (sample, state) = (self.sample(id), self.nodes[&id].process.state);
+        let sample = self.sample(id);
+        let state = self.nodes[&id].process.state;
         match message {
             Message::PreVote { vote, last_entry } => {
                 let is_granted = state.grants_pre_vote(&sample, vote, Some(last_entry));
@@ -449,7 +455,8 @@ impl Cluster {
 
     /// Stores a vote unless the node has a higher one, or one for another candidate of that term.
     fn accept_vote(&mut self, id: NodeId, vote: Vote) -> bool {
-        let (before, sync_begins) = (self.nodes[&id].vote, self.now + self.sync_left(id));
+        let before = self.nodes[&id].vote;
+        let sync_begins = self.now + self.sync_left(id);
         if vote > before {
             if self.node(id).process.leads_since.take().is_some() {
                 self.record(id, "steps down".to_owned());

@@ -87,7 +87,8 @@ impl History {
 }
 
 pub fn decide(history: History, sample: &Sample) -> (History, Decision) {
-    let (is_alone, is_refused) = (sample.own.is_alone, !sample.refusals.is_empty());
+    let is_alone = sample.own.is_alone;
+    let is_refused = !sample.refusals.is_empty();
     let seniority = match history.seniority {
         ServedOrNewcomer::Unknown(polls) if is_alone => {
             decide_served_or_newcomer(sample.node, is_refused, &sample.listeners, polls + 1)

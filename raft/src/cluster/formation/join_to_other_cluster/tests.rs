@@ -59,7 +59,8 @@ impl JoinRunner {
         let mut args = command.consume_args();
         let suffix = if args.lookup_parse("majority")? == Some(true) { REFUSAL_HAS_MAJORITY_SUFFIX } else { "" };
         let refusal = args.lookup("refused_by").map(|cluster| format!("b is in {}{suffix}", cluster.value));
-        let (times, listeners) = (args.lookup_parse("times")?.unwrap_or(1), args.rest_pos());
+        let times = args.lookup_parse("times")?.unwrap_or(1);
+        let listeners = args.rest_pos();
         args.reject_rest()?;
         let mut output = String::new();
         for _ in 0..times {

@@ -42,7 +42,8 @@ pub fn pairs_for_damaged_leaves(alphabet: u64, short_pairs: u8) -> Pairs {
 
 fn unflushed_sled_with(pairs: &Pairs) -> (TempDir, SledDb) {
     let dir = tempfile::tempdir().unwrap();
-    let (db, mut batch) = (open_sled_db(dir.path()).unwrap(), SplittingBatch::default());
+    let db = open_sled_db(dir.path()).unwrap();
+    let mut batch = SplittingBatch::default();
     for (key, value) in pairs {
         batch.insert(key, value);
         batch.apply(&db).unwrap();
@@ -101,7 +102,8 @@ fn a_free_slot_with_a_damaged_leaf_changes_no_pair() {
 fn scans_see_each_pair_while_leaves_are_resized() {
     let dir = tempfile::tempdir().unwrap();
     let directory = SledDirectory::create(dir.path().into()).unwrap();
-    let (reader, keys) = (&directory.reader(&SledHealth::new()), [[1], [2], [3]]);
+    let reader = &directory.reader(&SledHealth::new());
+    let keys = [[1], [2], [3]];
     keys.iter().for_each(|key| _ = directory.db.insert(key, key).unwrap());
     thread::scope(|scope| {
         let resize = move |key: &[u8; 1]| resize_leaf(&directory.db, key, Some(reader)).unwrap();

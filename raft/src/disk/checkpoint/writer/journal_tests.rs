@@ -83,7 +83,8 @@ impl ModelledWriter {
     }
 
     fn checkpoint(&mut self, policy: MergePolicy) {
-        let (sum, membership) = (self.kv.sum(), (&StoredMembership::default()).into());
+        let sum = self.kv.sum();
+        let membership = (&StoredMembership::default()).into();
         let point = AppliedPoint { applied: None, membership, hash: sum.hash, pairs: sum.pairs };
         self.writer.merge_policy = policy;
         self.writer.run_job(CheckpointJob::Checkpoint(self.kv.freeze(), point)).unwrap();
@@ -173,7 +174,8 @@ fn a_start_uses_the_checkpoints_before_damage_in_the_journal() {
     for damage in damages {
         state.change_randomly(50);
         state.checkpoint(NEVER_MERGE);
-        let (intact, length) = (state.model.clone(), state.writer.current.journal.bytes);
+        let intact = state.model.clone();
+        let length = state.writer.current.journal.bytes;
         state.change_randomly(50);
         state.checkpoint(NEVER_MERGE);
         let mut file = fs::read(state.journal_path()).unwrap();
@@ -330,7 +332,8 @@ fn scans_during_leaf_splits_see_each_pair_and_nothing_else() {
         state.checkpoint(ALWAYS_MERGE);
     };
     write_all(&mut state);
-    let (reader, keys) = (state.writer.reader.clone(), Vec::from_iter(state.model.keys().cloned()));
+    let reader = state.writer.reader.clone();
+    let keys = Vec::from_iter(state.model.keys().cloned());
     let scan = |back| reader.rows((Bound::Unbounded, Bound::Unbounded), back).map(|(key, _)| key.to_vec());
     thread::scope(|scope| {
         let writing = scope.spawn(|| (0..20).for_each(|_| write_all(&mut state)));

@@ -66,9 +66,11 @@ impl CheckpointWriter {
 
     /// Merges the journal, and the `changes` that lead from its end to `point`. Ends early if the node is stopping.
     pub(super) fn merge(&mut self, changes: &Overlay, point: &AppliedPoint) -> Result<()> {
-        let (began, journaled) = (Instant::now(), self.current.journal.memtable.clone());
+        let began = Instant::now();
+        let journaled = self.current.journal.memtable.clone();
         let mut rows = merge_sorted(journaled.iter(), changes.iter(), Ord::cmp).peekable();
-        let (mut steps, mut written) = (1, 0);
+        let mut steps = 1;
+        let mut written = 0;
         self.current.set_sled_point(SledPoint::MergingTo(point.clone()))?;
         self.apply_merge_step(&mut rows)?;
         if rows.peek().is_some() && self.current.point.as_ref() != Some(point) {
@@ -100,7 +102,8 @@ impl CheckpointWriter {
     fn apply_merge_step<'a>(&mut self, rows: &mut impl Iterator<Item = Change<'a>>) -> Result<()> {
         let leaves_end = self.current.leaves_read() + MERGE_STEP_LEAVES;
         let bytes_end = self.changed_bytes + MERGE_STEP_BYTES;
-        let (mut batch, mut removals) = (SplittingBatch::default(), 0);
+        let mut batch = SplittingBatch::default();
+        let mut removals = 0;
         for (key, value) in rows {
             self.changed_bytes += memtable::row_bytes((key, value)) as u64 + LEAF_PAIR_OVERHEAD_BYTES;
             match value {

@@ -23,12 +23,14 @@ fn checkpoint_of_new_pairs(kv: &mut Kv) -> CheckpointJob {
 fn with_rewrite_on_full_disk(test: impl FnOnce(CheckpointWriter, &mut Kv)) {
     let temp = tempfile::tempdir().unwrap();
     let disk = Mount::tmpfs(temp.path().join("disk"), "16m").unwrap();
-    let (dir, snapshots) = (disk.path.join("state"), Snapshots::open(&disk.path.join("snapshots")).unwrap());
-    let (current, health) =
-        (state_directory::open_or_rebuild_sled(&dir, &snapshots, &Default::default()).unwrap(), SledHealth::new());
+    let dir = disk.path.join("state");
+    let snapshots = Snapshots::open(&disk.path.join("snapshots")).unwrap();
+    let current = state_directory::open_or_rebuild_sled(&dir, &snapshots, &Default::default()).unwrap();
+    let health = SledHealth::new();
     let reader = current.reader(&health);
     let mut writer = CheckpointWriter::new(current, reader, snapshots, health, Arc::default());
-    let (mut kv, (respond, mut response)) = (Kv::default(), oneshot::channel());
+    let mut kv = Kv::default();
+    let (respond, mut response) = oneshot::channel();
     writer.run_job(checkpoint_of_new_pairs(&mut kv)).unwrap();
     writer.run_job(CheckpointJob::Rewrite(respond)).unwrap();
     writer.rewrite_next_batch().unwrap();
@@ -45,7 +47,8 @@ fn with_rewrite_on_full_disk(test: impl FnOnce(CheckpointWriter, &mut Kv)) {
 #[ignore = "needs mount"]
 fn checkpoint_that_fails_during_a_rewrite_is_reported() {
     with_rewrite_on_full_disk(|writer, kv| {
-        let (health, (sender, jobs)) = (writer.health.clone(), channel());
+        let health = writer.health.clone();
+        let (sender, jobs) = channel();
         sender.send(checkpoint_of_new_pairs(kv)).unwrap();
         drop(sender);
         writer.run(&jobs);
@@ -83,7 +86,8 @@ fn copy_that_cannot_be_closed_frees_its_space() {
 #[ignore = "needs mount"]
 fn writer_stops_during_a_rewrite_on_a_full_disk() {
     with_rewrite_on_full_disk(|writer, _| {
-        let (health, (_, jobs)) = (writer.health.clone(), channel());
+        let health = writer.health.clone();
+        let (_, jobs) = channel();
         writer.run(&jobs);
         assert_eq!(health.failed(), None);
     });

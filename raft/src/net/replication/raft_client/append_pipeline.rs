@@ -87,7 +87,8 @@ where
         loop {
             let deadline = self.pipelining_deadline();
             let may_send = self.in_flight.is_empty() || deadline.is_some();
-            let (oldest, requests) = (self.in_flight.front_mut(), self.requests.as_mut().filter(|_| may_send));
+            let oldest = self.in_flight.front_mut();
+            let requests = self.requests.as_mut().filter(|_| may_send);
             tokio::select! {
                 biased;
                 Some(response) = async { Some(oldest?.response.as_mut().await) } => {

@@ -21,7 +21,8 @@ impl AppendSizeLimit {
 
     /// Number and total size of the entries that go into one append. A single entry may exceed the limit.
     pub fn fit(&self, entry_sizes: impl IntoIterator<Item = usize>) -> (usize, usize) {
-        let (mut count, mut bytes) = (0, 0);
+        let mut count = 0;
+        let mut bytes = 0;
         for size in entry_sizes {
             if count > 0 && bytes + size > self.0 {
                 break;

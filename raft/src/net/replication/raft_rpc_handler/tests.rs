@@ -14,7 +14,8 @@ use crate::{
 /// it.
 async fn cluster_with_snapshot() -> (InProcessCluster, usize, Vote, SnapshotMeta, PathBuf) {
     let c = InProcessCluster::with_voters(2, 2).await;
-    let (leader, follower) = (c.leader_index().await, 1 - c.leader_index().await);
+    let leader = c.leader_index().await;
+    let follower = 1 - c.leader_index().await;
     let by = c.node(leader).open_lobby_session("ann").await;
     c.node(leader).execute_with_retry(publish_command(&by, "hello")).await;
     c.assert_converged().await;

@@ -85,7 +85,8 @@ impl Peers {
             join_all(waiting_nodes.map(|(node, addr)| self.read_traffic_report(*node, addr, &remote_traffic)));
         let resume = async |tunnel: ParkedStream| {
             let addr = addresses.get(&tunnel.node).ok_or_else(|| Error::unavailable("its node is not a member"))?;
-            let (local, remote) = (tunnel.end.readable(), remote_traffic[&tunnel.id].cancelled());
+            let local = tunnel.end.readable();
+            let remote = remote_traffic[&tunnel.id].cancelled();
             let _permit = match is_outbound(&tunnel.id) {
                 true => queues.acquire(local, remote).await,
                 false => queues.acquire(remote, local).await,

@@ -69,7 +69,8 @@ impl Peers {
     }
 
     pub(super) fn spawn_tunnel(&self, node: NodeId, id: TunnelId, there: PeerStream, here: ByteStream) {
-        let (local, mut tunnels) = (self.local.clone(), self.tunnels.lock());
+        let local = self.local.clone();
+        let mut tunnels = self.tunnels.lock();
         while tunnels.try_join_next().is_some() {}
         tunnels.spawn(async move { tunnel::run_tunnel(&local.tunnels, node, id, there, here).await });
     }
@@ -82,7 +83,8 @@ impl Peers {
         keys: &HashSet<TunnelKey>,
         within: Duration,
     ) -> (Vec<ParkedStream>, bool) {
-        let (leaving, deadline) = (self.local.tunnels.begin_parking(keys), Instant::now() + within);
+        let leaving = self.local.tunnels.begin_parking(keys);
+        let deadline = Instant::now() + within;
         let notified = join_all(nodes.iter().map(|(node, peer)| {
             let ids = leaving.iter().filter(|tunnel| tunnel.node == *node).map(|tunnel| tunnel.id).collect();
             async move { self.call(*node, &peer.addr, &CallRequest::ParkTunnels(ids), within).await.is_ok() }

@@ -17,14 +17,18 @@ impl StateScriptRunner {
     pub(super) fn parse_chat_command(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<Option<Command>> {
         Ok(Some(match line {
             "edit" => {
-                let (by, room, message) = (self.parse_epoch(args)?, args.next_room()?, args.next_position()?);
+                let by = self.parse_epoch(args)?;
+                let room = args.next_room()?;
+                let message = args.next_position()?;
                 Command::Edit { by, room, message, text: args.next("a text")?, fields: String::new() }
             }
             "delete_own" => {
                 Command::Delete { by: self.parse_epoch(args)?, room: args.next_room()?, message: args.next_position()? }
             }
             "react" => {
-                let (by, room, message) = (self.parse_epoch(args)?, args.next_room()?, args.next_position()?);
+                let by = self.parse_epoch(args)?;
+                let room = args.next_room()?;
+                let message = args.next_position()?;
                 Command::React { by, room, message, emoji: args.next("an emoji")?, remove: args.flag("remove") }
             }
             "read" => Command::Read(vec![ReadMark {
@@ -34,7 +38,9 @@ impl StateScriptRunner {
                 message: args.next_position()?,
             }]),
             "direct" => {
-                let (by, to, text) = (self.parse_epoch(args)?, args.next_user()?, args.next("a text")?);
+                let by = self.parse_epoch(args)?;
+                let to = args.next_user()?;
+                let text = args.next("a text")?;
                 let name = args.named_value("name").and_then(moim_raft::command::Room::new);
                 let message = DirectMessage { to, name, text, fields: String::new(), mid: args.named_value("mid") };
                 Command::Direct { by, message: Box::new(message) }

@@ -45,7 +45,9 @@ impl CheckedExport {
         let refuse = |why: String| read_error(io::Error::other(sanitize_for_terminal(why)));
         let first = objects.next_object().map_err(&read_error)?.and_then(|(_, json)| json.ok()).unwrap_or_default();
         let header = read_header(&first).map_err(|why| refuse(format!("in its header, {why}")))?;
-        let (mut survey, mut rooms, mut last_ns) = (Survey::default(), RoomIndexer::new(), None);
+        let mut survey = Survey::default();
+        let mut rooms = RoomIndexer::new();
+        let mut last_ns = None;
         let mut lines = Spool::new().map_err(CliError::failed)?;
         let mut outline = Spool::new().map_err(CliError::failed)?;
         let mut restrictions = RestrictionFilter::new(&header, is_superseded);
@@ -64,7 +66,8 @@ impl CheckedExport {
             rooms.add(line, &record)?;
             lines.push(&record, numbered)
         };
-        let (mut bad_lines, mut progress) = (BadLines::default(), Progress::delayed());
+        let mut bad_lines = BadLines::default();
+        let mut progress = Progress::delayed();
         while !bad_lines.are_too_many()
             && let Some((line, json)) = objects.next_object().map_err(&read_error)?
         {

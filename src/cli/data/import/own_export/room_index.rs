@@ -39,7 +39,8 @@ pub struct RoomIndexer {
 
 impl RoomIndexer {
     pub fn new() -> Self {
-        let (rooms, members) = (ExternalSort::new(SORT_BUFFER_BYTES), ExternalSort::new(SORT_BUFFER_BYTES));
+        let rooms = ExternalSort::new(SORT_BUFFER_BYTES);
+        let members = ExternalSort::new(SORT_BUFFER_BYTES);
         Self { digests: Vec::new(), current: None, is_in_conversation: false, rooms, members }
     }
 
@@ -82,7 +83,9 @@ impl RoomIndexer {
             }
             previous = Some(name);
         }
-        let (mut previous, mut rooms, mut rooms_per_user) = (None, 0, 0);
+        let mut previous = None;
+        let mut rooms = 0;
+        let mut rooms_per_user = 0;
         for member in self.members.into_sorted()? {
             let member = Some(member?);
             rooms = if member == previous { rooms + 1 } else { 1 };

@@ -138,7 +138,8 @@ mod tests {
     fn batches(letters: &str) -> Vec<String> {
         let mut spool = Spool::new().unwrap();
         for letter in letters.chars() {
-            let (ns, room) = (Namespace::new("/").unwrap(), Room::new("a").unwrap());
+            let ns = Namespace::new("/").unwrap();
+            let room = Room::new("a").unwrap();
             let record = match letter {
                 'r' => ExportRecord::Room { ns, room, about: Box::default() },
                 'i' => ExportRecord::InRoom { ns, room, item: RoomItem::ImportKeys(Vec::new()) },
