@@ -163,14 +163,15 @@ pub fn status_and_body(response: Response<Bytes>) -> (StatusCode, Bytes) {
 fn system_tls_config(uri: &Uri) -> Result<ClientConfig, String> {
     let tls = ClientConfig::builder_with_provider(crypto_provider());
     let tls = tls.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
-    let tls = match uri.scheme() == Some(&Scheme::HTTPS) {
-        true => tls.with_native_roots().map_err(|error| {
+    let tls = if uri.scheme() == Some(&Scheme::HTTPS) {
+        tls.with_native_roots().map_err(|error| {
             format!(
                 "this machine has no CA certificates to verify it with ({error}); install ca-certificates or set \
                  SSL_CERT_FILE"
             )
-        })?,
-        false => tls.with_root_certificates(RootCertStore::empty()),
+        })?
+    } else {
+        tls.with_root_certificates(RootCertStore::empty())
     };
     Ok(tls.with_no_client_auth())
 }

@@ -66,9 +66,10 @@ impl<'de: 'a, 'a> Deserialize<'de> for RawJsonObject<'a> {
             fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<RawJsonObject<'de>, A::Error> {
                 let mut members = Vec::new();
                 while let Some((name, json)) = map.next_entry::<&RawValue, &RawValue>()? {
-                    let name = match name.get().contains('\\') {
-                        true => Cow::Owned(strip_quotes(&minify_json(name.get())).to_owned()),
-                        false => Cow::Borrowed(strip_quotes(name.get())),
+                    let name = if name.get().contains('\\') {
+                        Cow::Owned(strip_quotes(&minify_json(name.get())).to_owned())
+                    } else {
+                        Cow::Borrowed(strip_quotes(name.get()))
                     };
                     members.push((name, json.get()));
                 }

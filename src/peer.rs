@@ -66,9 +66,10 @@ where
 {
     let response = decode_peer_message(&send(encode_peer_message(request).ok()?).await?)?;
     // The node has not executed a request that it does not know, so a retry is safe.
-    match response == PeerResponse::Unknown && legacy_json::needs_legacy_json(request) {
-        true => legacy_json::decode_legacy_json(&send(legacy_json::encode_legacy_json(request)).await?),
-        false => Some(response),
+    if response == PeerResponse::Unknown && legacy_json::needs_legacy_json(request) {
+        legacy_json::decode_legacy_json(&send(legacy_json::encode_legacy_json(request)).await?)
+    } else {
+        Some(response)
     }
 }
 

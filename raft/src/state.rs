@@ -418,9 +418,10 @@ impl State {
 
     /// Stores a set, or deletes its row if the set is empty.
     fn put_set_or_delete_empty(&mut self, key: KeyBytes, set: &NameSet) {
-        match set.is_empty() {
-            true => _ = self.kv.delete(&key),
-            false => self.put_row(key, set),
+        if set.is_empty() {
+            _ = self.kv.delete(&key);
+        } else {
+            self.put_row(key, set)
         }
     }
 

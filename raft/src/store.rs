@@ -244,9 +244,10 @@ impl Store {
     /// the command has no such fencing, so one that arrives late also ends a newer token.
     pub fn end_drain_command(&self, incarnation: Incarnation) -> Command {
         let node = self.node();
-        match self.cluster_supports(level::FENCED_UNDRAIN) {
-            true => Command::Undrain { node, incarnation },
-            false => Command::EndDrain { node },
+        if self.cluster_supports(level::FENCED_UNDRAIN) {
+            Command::Undrain { node, incarnation }
+        } else {
+            Command::EndDrain { node }
         }
     }
 
@@ -461,9 +462,10 @@ impl Store {
                 .or_else(|| self.0.address_claims.warning()),
             entering: self.0.startup_note.borrow().clone(),
             // The note is polled from the leader every other second. A node that got a vote meanwhile has none.
-            learner: match membership.voter_ids().any(|id| id == self.node()) {
-                true => String::new(),
-                false => self.0.members.state.learner_note.borrow().clone(),
+            learner: if membership.voter_ids().any(|id| id == self.node()) {
+                String::new()
+            } else {
+                self.0.members.state.learner_note.borrow().clone()
             },
             started: *self.0.started.borrow() && !(leads && self.0.clock.is_shift_pending()),
             refused: self.0.local.last_refusal_by_peer(),

@@ -53,9 +53,10 @@ pub fn parse_hmac_secrets(text: &str) -> Result<Vec<TokenKey>, String> {
         return Err("it is neither a secret, which is one line of text, nor PEM, nor a JWK".to_owned());
     }
     let inner = TokenKey::secret(secret.as_bytes());
-    match whole != secret && is_line(whole) {
-        true => Ok([TokenKey::secret(whole.as_bytes())?].into_iter().chain(inner.ok()).collect()),
-        false => Ok(vec![inner?]),
+    if whole != secret && is_line(whole) {
+        Ok([TokenKey::secret(whole.as_bytes())?].into_iter().chain(inner.ok()).collect())
+    } else {
+        Ok(vec![inner?])
     }
 }
 

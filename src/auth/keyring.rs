@@ -266,9 +266,12 @@ impl Keyring {
         let mut all: Vec<Vec<u8>> = sources
             .iter()
             .enumerate()
-            .flat_map(|(index, source)| match is_file(index) {
-                true => source.keys.iter().map(TokenKey::fingerprint).collect(),
-                false => vec![source.name.clone().into_bytes()],
+            .flat_map(|(index, source)| {
+                if is_file(index) {
+                    source.keys.iter().map(TokenKey::fingerprint).collect()
+                } else {
+                    vec![source.name.clone().into_bytes()]
+                }
             })
             .collect();
         all.sort_unstable();
@@ -408,14 +411,13 @@ impl KeySource {
     fn file_warning(&self) -> Option<String> {
         let name = &self.name;
         let why = self.failure.as_ref()?;
-        Some(match self.keys.is_empty() {
-            true => format!(
+        Some(if self.keys.is_empty() {
+            format!(
                 "jwt.keys names {name}, which provides no key: {why}. Correct the name, or remove it from the setting \
                  if its key was retired"
-            ),
-            false => {
-                format!("jwt.keys names {name}, which cannot be used: {why}. Its previous keys stay in use")
-            }
+            )
+        } else {
+            format!("jwt.keys names {name}, which cannot be used: {why}. Its previous keys stay in use")
         })
     }
 }

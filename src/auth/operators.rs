@@ -208,9 +208,10 @@ fn parse_operators(text: &str) -> Result<Vec<Operator>, String> {
     let lines = text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
     let read = |(at, line): (usize, &str)| line.parse().map_err(|why| format!("line {}: {why}", at + 1));
     let known: Vec<Operator> = lines.map(read).collect::<Result<_, _>>()?;
-    match known.is_empty() {
-        true => Err("it lists no tokens; \"moim token admin --role operate\" writes a token and its line".to_owned()),
-        false => Ok(known),
+    if known.is_empty() {
+        Err("it lists no tokens; \"moim token admin --role operate\" writes a token and its line".to_owned())
+    } else {
+        Ok(known)
     }
 }
 

@@ -86,9 +86,8 @@ impl Endpoint {
             request.extensions_mut().insert(Idempotent);
         }
         let response = timeout(self.timeout, self.client.fetch(request, response_bytes_max)).await;
-        response.map_err(|_| RequestFailure::Timeout(self.timeout))?.map_err(|error| match error.is_connect {
-            true => RequestFailure::Connect(error.why),
-            false => RequestFailure::Other(error.why),
+        response.map_err(|_| RequestFailure::Timeout(self.timeout))?.map_err(|error| {
+            if error.is_connect { RequestFailure::Connect(error.why) } else { RequestFailure::Other(error.why) }
         })
     }
 }

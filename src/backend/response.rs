@@ -61,9 +61,10 @@ pub fn parse_ack(status: StatusCode, body: &[u8]) -> ParsedResponse<Box<RawValue
 }
 
 fn success_text(status: StatusCode, body: &[u8]) -> Result<&str, String> {
-    match status.is_success() {
-        true => body_text(body).ok_or_else(|| "a response is not UTF-8".to_owned()),
-        false => Err(describe_status(status)),
+    if status.is_success() {
+        body_text(body).ok_or_else(|| "a response is not UTF-8".to_owned())
+    } else {
+        Err(describe_status(status))
     }
 }
 

@@ -64,12 +64,13 @@ fn parse_secret(content: &[u8]) -> Result<Vec<u8>, String> {
     let text = user_file::text(content)?;
     let text = user_file::extract_bare_secret(&text);
     let secret = STANDARD.decode(text.strip_prefix("whsec_").unwrap_or(text)).unwrap_or_default();
-    match secret.len() >= SECRET_BYTES_MIN {
-        true => Ok(secret),
-        false => Err(format!(
+    if secret.len() >= SECRET_BYTES_MIN {
+        Ok(secret)
+    } else {
+        Err(format!(
             "a secret must be one line with at least {SECRET_BYTES_MIN} bytes in standard base64 (with + and /, and \
              padded with =), with or without a whsec_ prefix; \"moim token secret\" generates one"
-        )),
+        ))
     }
 }
 

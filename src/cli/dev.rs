@@ -353,9 +353,10 @@ async fn dev_cluster_instructions(
     let program = program_name();
     let directory = directory.display();
     let dashboard = nodes.first().map_or(0, |node| node.admin_port);
-    let admin = match AdminConnectionArgs::default().finds_dev_cluster().await {
-        true => String::new(),
-        false => format!(" --admin 127.0.0.1:{dashboard}"),
+    let admin = if AdminConnectionArgs::default().finds_dev_cluster().await {
+        String::new()
+    } else {
+        format!(" --admin 127.0.0.1:{dashboard}")
     };
     let can_restart = can_spare_voter(nodes.len());
     let can_upgrade = check_system_support().is_ok();

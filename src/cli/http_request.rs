@@ -49,9 +49,12 @@ pub async fn fetch_http_with_options(
 ) -> Result<(StatusCode, Bytes), String> {
     wait_for_first_lookup(&node.address).await;
     let exchange = async { read_status_and_body(start_http_request(method, node, path, options).await?).await };
-    let late = |_| match resolver::is_unresolved(without_scheme(&node.address)) {
-        true => Err("its name resolution has timed out; check DNS".to_owned()),
-        false => Err(format!("no response within {} ms", duration.as_millis())),
+    let late = |_| {
+        if resolver::is_unresolved(without_scheme(&node.address)) {
+            Err("its name resolution has timed out; check DNS".to_owned())
+        } else {
+            Err(format!("no response within {} ms", duration.as_millis()))
+        }
     };
     timeout(duration, exchange).await.unwrap_or_else(late).map_err(|why| format!("{node}: {why}"))
 }

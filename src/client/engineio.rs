@@ -159,9 +159,10 @@ where
                     parts.uri = uri;
                 }
                 deep_copy_request_head(&mut parts);
-                return match websocket {
-                    true => self.open_websocket(parts, &connection, client).await,
-                    false => self.open_polling(parts, client).await,
+                return if websocket {
+                    self.open_websocket(parts, &connection, client).await
+                } else {
+                    self.open_polling(parts, client).await
                 };
             }
             Ok(EngineIoRequest::Existing { id, node, sid, operation }) => (id.to_owned(), node, sid, operation),

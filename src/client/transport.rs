@@ -249,9 +249,10 @@ impl Transport {
 
     /// Largest size of a packet, or of a post, that the client may send now.
     pub(super) fn packet_bytes_max(&self) -> usize {
-        match self.0.editor.connects.has_connected() {
-            true => self.0.packet_max,
-            false => self.0.packet_max.min(PRE_AUTH_PACKET_BYTES_MAX),
+        if self.0.editor.connects.has_connected() {
+            self.0.packet_max
+        } else {
+            self.0.packet_max.min(PRE_AUTH_PACKET_BYTES_MAX)
         }
     }
 

@@ -59,9 +59,10 @@ impl Config {
     /// Bytes of messages that each room of a new cluster keeps: `history.bytes` if it is set, or else 4 MiB for each 1000
     /// of `history.size`.
     pub fn history_bytes(&self, defaults: &ExplicitDefaults) -> usize {
-        match self.explicit_limits(defaults).contains_key(&Limit::HistoryBytes) {
-            true => self.history.bytes,
-            false => Limits::history_bytes_for(self.history.size as u64).try_into().unwrap_or(usize::MAX),
+        if self.explicit_limits(defaults).contains_key(&Limit::HistoryBytes) {
+            self.history.bytes
+        } else {
+            Limits::history_bytes_for(self.history.size as u64).try_into().unwrap_or(usize::MAX)
         }
     }
 

@@ -46,9 +46,10 @@ fn base_settings() -> Settings {
 
 /// The TOML text that sets `key` to `text`.
 fn toml_for_setting(key: &FullKey, text: &str) -> String {
-    let value = match key.many {
-        true => format!("[{}]", text.split(',').map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", ")),
-        false => format!("\"{text}\""),
+    let value = if key.many {
+        format!("[{}]", text.split(',').map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", "))
+    } else {
+        format!("\"{text}\"")
     };
     match key.name.split_once('.') {
         Some((section, name)) => format!("[{section}]\n{name} = {value}\n"),

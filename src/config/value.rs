@@ -272,9 +272,12 @@ pub mod networks {
 
     /// A single address is shown without its length.
     pub fn show(value: &[IpNet]) -> String {
-        let one = |network: &IpNet| match network.prefix_len() == network.max_prefix_len() {
-            true => network.addr().to_string(),
-            false => network.to_string(),
+        let one = |network: &IpNet| {
+            if network.prefix_len() == network.max_prefix_len() {
+                network.addr().to_string()
+            } else {
+                network.to_string()
+            }
         };
         value.iter().map(one).collect::<Vec<_>>().join(",")
     }

@@ -49,9 +49,10 @@ impl FullConfig {
     }
 
     pub(super) fn check_worker_settings(&self) -> Result<(), String> {
-        match self.workers.timeout.is_zero() {
-            true => Err("workers.timeout must be longer than 0s, or no client could wait for a worker".to_owned()),
-            false => Ok(()),
+        if self.workers.timeout.is_zero() {
+            Err("workers.timeout must be longer than 0s, or no client could wait for a worker".to_owned())
+        } else {
+            Ok(())
         }
     }
 }

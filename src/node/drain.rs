@@ -191,13 +191,14 @@ impl Drainer {
             self.warn_if_stop_ends_quorum();
         }
         tokio::select! {
-            biased;
-            () = self.wait_until_isolated() => match self.health.was_ever_ready() {
-                true => tracing::warn!("stopping without a quorum. The next start records which sessions have lost their connection"),
-                false => tracing::info!("stopping before this node had any clients"),
-            },
-            () = self.transfer_and_close_clients() => {}
-        }
+                    biased;
+                    () = self.wait_until_isolated() => if self.health.was_ever_ready() {
+        tracing::warn!("stopping without a quorum. The next start records which sessions have lost their connection")
+        } else {
+        tracing::info!("stopping before this node had any clients")
+        },
+                    () = self.transfer_and_close_clients() => {}
+                }
         self.sessions.transports.wait_for_websocket_probes().await;
         self.routes.close.cancel();
         self.routes.in_flight.wait_until_idle().await;

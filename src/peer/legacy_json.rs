@@ -24,18 +24,20 @@ impl JsonText {
 
 impl Serialize for JsonText {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        match serializer.is_human_readable() {
-            true => serde_json::from_str::<&RawValue>(&self.0).map_err(S::Error::custom)?.serialize(serializer),
-            false => self.0.serialize(serializer),
+        if serializer.is_human_readable() {
+            serde_json::from_str::<&RawValue>(&self.0).map_err(S::Error::custom)?.serialize(serializer)
+        } else {
+            self.0.serialize(serializer)
         }
     }
 }
 
 impl<'de> Deserialize<'de> for JsonText {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        match deserializer.is_human_readable() {
-            true => Box::<RawValue>::deserialize(deserializer).map(|json| Self(json.get().to_owned())),
-            false => String::deserialize(deserializer).map(Self),
+        if deserializer.is_human_readable() {
+            Box::<RawValue>::deserialize(deserializer).map(|json| Self(json.get().to_owned()))
+        } else {
+            String::deserialize(deserializer).map(Self)
         }
     }
 }

@@ -216,13 +216,12 @@ impl RunningNode {
 async fn drain_with_deadline(node: &Node) -> JobGuard {
     let began = Instant::now();
     if timeout(node.config.drain.deadline, node.drain.drain_for_shutdown()).await.is_err() {
-        match node.drain.is_app_work_running() {
-            true => tracing::warn!(
+        if node.drain.is_app_work_running() {
+            tracing::warn!(
                 "this app's handlers or requests are still running at drain.deadline. The node stops without them"
-            ),
-            false => tracing::warn!(
-                "moving the clients took longer than drain.deadline. The remaining ones are disconnected"
-            ),
+            )
+        } else {
+            tracing::warn!("moving the clients took longer than drain.deadline. The remaining ones are disconnected")
         }
     }
     let left = node.config.drain.deadline.saturating_sub(began.elapsed());

@@ -158,10 +158,11 @@ impl Sessions {
     ) -> Result<AttachedSeat, TransientFailure> {
         let user = owner.expect_session(session);
         let keep = Command::Keep(session.epoch());
-        let command = match self.store.cluster_supports(keep.level()) {
-            true => keep,
+        let command = if self.store.cluster_supports(keep.level()) {
+            keep
+        } else {
             // `Resume` is enough below that level: no deploy is recorded there, in which the session would count as moved.
-            false => Command::Resume { read: session.epoch(), ns: session.ns.clone(), user, pid: session.pid },
+            Command::Resume { read: session.epoch(), ns: session.ns.clone(), user, pid: session.pid }
         };
         let applied = self.store.propose_and_wait(command).await.map_err(|_| NO_QUORUM)?;
         let Reply::Seated { generation, .. } = applied.reply else {

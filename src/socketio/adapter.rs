@@ -284,9 +284,10 @@ impl PeerAdapter {
     fn join_or_leave_local(&self, opts: BroadcastOptions, rooms: Vec<Room>, joins: bool) {
         let opts = self.local_broadcast_options(opts);
         let moved = self.saved_socket_states(self.local.sockets(opts.clone()));
-        match joins {
-            true => self.local.add_sockets(opts, rooms.clone()),
-            false => self.local.del_sockets(opts, rooms.clone()),
+        if joins {
+            self.local.add_sockets(opts, rooms.clone())
+        } else {
+            self.local.del_sockets(opts, rooms.clone())
         }
         moved.iter().for_each(|saved| saved.save_room_change(&rooms, joins));
     }

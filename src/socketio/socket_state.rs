@@ -174,21 +174,23 @@ impl SocketStateSaver {
         if !self.can_save(state) {
             return;
         }
-        let is_new = |room: &&str| match has_joined {
-            // Each socket is in the room of its id anyway.
-            true => {
+        let is_new = |room: &&str| {
+            if has_joined {
+                // Each socket is in the room of its id anyway.
                 *room != self.epoch.sid.as_str() && !state.rooms.contains(*room) && state.rooms.insert((*room).into())
+            } else {
+                state.rooms.remove(*room)
             }
-            false => state.rooms.remove(*room),
         };
         let rooms: Vec<String> = rooms.filter(is_new).map(str::to_owned).collect();
         if rooms.is_empty() {
             return;
         }
         let change = if has_joined { SocketChange::Join(rooms) } else { SocketChange::Leave(rooms) };
-        match has_joined {
-            true => state.rooms_bytes += change.bytes(),
-            false => state.rooms_bytes -= change.bytes(),
+        if has_joined {
+            state.rooms_bytes += change.bytes()
+        } else {
+            state.rooms_bytes -= change.bytes()
         }
         self.propose(state, change);
     }

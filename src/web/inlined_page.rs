@@ -18,18 +18,19 @@ impl InlinedHtmlPage {
     /// Inlines the parts into the HTML, replacing the tags that name them. A part is a file's name and its text.
     pub fn new(html: &str, parts: &[(&str, &str)]) -> Self {
         Self(parts.iter().fold(html.to_owned(), |html, (name, text)| {
-            let (tag, part) = match name.ends_with(".css") {
-                true => (
+            let (tag, part) = if name.ends_with(".css") {
+                (
                     format!("<link rel=\"stylesheet\" href=\"{name}\">"),
                     format!("<style nonce=\"{CSP_NONCE_PLACEHOLDER}\">\n{text}</style>"),
-                ),
-                false => (
+                )
+            } else {
+                (
                     format!("<script src=\"{name}\"></script>"),
                     // `sourceURL` gives the script a name, so browsers show it in their tools as the file that it was.
                     format!(
                         "<script nonce=\"{CSP_NONCE_PLACEHOLDER}\">\n{text}\n//# sourceURL=/moim/{name}\n</script>"
                     ),
-                ),
+                )
             };
             html.replace(&tag, &part)
         }))

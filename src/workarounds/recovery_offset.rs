@@ -88,9 +88,10 @@ impl OffsetTracker {
         if is_offset {
             let json = &json[..json.len() - EVENT_OFFSET_SUFFIX.len()];
             let start = json.iter().rposition(|byte| *byte == b'"')? + 1;
-            match offset.len() == json.len() - start {
-                true => offset.copy_from_slice(&json[start..]),
-                false => *offset = json[start..].into(),
+            if offset.len() == json.len() - start {
+                offset.copy_from_slice(&json[start..])
+            } else {
+                *offset = json[start..].into()
             }
             return None;
         }

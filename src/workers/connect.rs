@@ -139,9 +139,10 @@ impl Workers {
         played: Position,
     ) -> Result<(), TransientFailure> {
         let seat = self.router().bind_inherited_socket(id, &connect.transport).ok_or(SEAT_GONE)?;
-        let attached = match seat.wants_offsets() {
-            true => self.keep_session(id, &connect.transport, &seat.holder, played).await?,
-            false => AttachedSeat::without_replay(seat),
+        let attached = if seat.wants_offsets() {
+            self.keep_session(id, &connect.transport, &seat.holder, played).await?
+        } else {
+            AttachedSeat::without_replay(seat)
         };
         self.prepare_socket(connect, id, attached, &ConnectReply::Suppressed);
         Ok(())

@@ -81,9 +81,10 @@ async fn large_poll_response_is_compressed_for_a_client_that_accepts_gzip() {
         tcp.read_to_end(&mut response).await.unwrap();
         let (head, body) = response.split_at(response.windows(4).position(|end| end == b"\r\n\r\n").unwrap() + 4);
         assert_eq!(String::from_utf8_lossy(head).contains("content-encoding: gzip"), is_compressed, "{accepted}");
-        let text = match is_compressed {
-            true => std::io::read_to_string(flate2::read::GzDecoder::new(body)),
-            false => std::io::read_to_string(body),
+        let text = if is_compressed {
+            std::io::read_to_string(flate2::read::GzDecoder::new(body))
+        } else {
+            std::io::read_to_string(body)
         };
         assert_eq!(text.unwrap(), format!(r#"42["said","{}"]"#, "a".repeat(bytes)));
     }

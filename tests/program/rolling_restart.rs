@@ -166,10 +166,7 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
          test {{name}} != '{fails}' && echo {{name}} >> {0}/order && touch {0}/{{name}}",
         directory.path().display()
     );
-    let out = || match unread {
-        true => Stdio::from(std::io::pipe().expect("a pipe").1),
-        false => Stdio::piped(),
-    };
+    let out = || if unread { Stdio::from(std::io::pipe().expect("a pipe").1) } else { Stdio::piped() };
     let output = Command::new(env!("CARGO_BIN_EXE_moim"))
         .args(["rolling-restart", "--json", "--timeout", "1", "--admin", &address, "--restart", &restart])
         .args(in_place)

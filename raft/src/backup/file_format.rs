@@ -144,9 +144,10 @@ impl Backup {
     pub(super) fn summarize_rows(&self) -> Result<DurableRows> {
         let found = self.open_rows().and_then(DurableRows::scan_snapshot).map_err(|e| damaged_backup_error(e.why()))?;
         // The header has a checksum of its own, so this only fails if two backups were mixed.
-        match found.last_command_position()? == self.about.position {
-            true => Ok(found),
-            false => Err(damaged_backup_error(&format!("{} has the header of another backup", self.path.display()))),
+        if found.last_command_position()? == self.about.position {
+            Ok(found)
+        } else {
+            Err(damaged_backup_error(&format!("{} has the header of another backup", self.path.display())))
         }
     }
 

@@ -144,16 +144,17 @@ fn compare_hashes(index: u64, hashes: BTreeMap<NodeId, u128>, before: Option<&Di
 
 fn describe_divergence(found: &Divergence, name: impl Fn(NodeId) -> String) -> String {
     let names = |ids: Vec<NodeId>| ids.into_iter().map(&name).collect::<Vec<_>>().join(", ");
-    match found.wrong.is_empty() {
-        true => format!(
+    if found.wrong.is_empty() {
+        format!(
             "the states of {} differ, and there is no majority to decide which is right: compare their rooms and \
              sessions, and replace the node that is wrong",
             names(found.hashes.keys().copied().collect())
-        ),
-        false => format!(
+        )
+    } else {
+        format!(
             "the state of {} differs from that of the majority: {DIVERGENCE_ADVICE}",
             names(found.wrong.iter().copied().collect())
-        ),
+        )
     }
 }
 

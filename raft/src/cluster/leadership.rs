@@ -101,9 +101,10 @@ impl Leadership {
         let has_withdrawn = self.progress.verdict().service != ServiceLevel::Serve;
         // A stalled link to this node is no reason against a successor if this node is the cause.
         let counts = |stall: Stall| !(has_withdrawn && stall.cause == StallCause::Link);
-        let is_stalled = match node == self.local.node() {
-            true => has_withdrawn,
-            false => self.progress.report_of(node).is_some_and(|it| it.is_degraded && it.stall.is_some_and(counts)),
+        let is_stalled = if node == self.local.node() {
+            has_withdrawn
+        } else {
+            self.progress.report_of(node).is_some_and(|it| it.is_degraded && it.stall.is_some_and(counts))
         };
         is_stalled.then_some(UnfitToLead::Stalled)
     }

@@ -106,9 +106,10 @@ impl ProgressMonitor {
 
     /// The latest report of this node or of another that responds.
     pub fn report_of(&self, node: NodeId) -> Option<ProgressReport> {
-        match node == self.consensus.own_node_id() {
-            true => Some(self.latest.lock().1.clone()),
-            false => self.consensus.probes.report_of(node),
+        if node == self.consensus.own_node_id() {
+            Some(self.latest.lock().1.clone())
+        } else {
+            self.consensus.probes.report_of(node)
         }
     }
 

@@ -257,9 +257,10 @@ impl RaftHandle {
 
     /// Fails while this leader pauses its heartbeats, because a read or a write would act as one.
     pub fn check_not_paused(&self) -> Result<()> {
-        match self.quiet.load(Ordering::Relaxed) {
-            true => Err(Error::unavailable("no quorum responds to this node")),
-            false => Ok(()),
+        if self.quiet.load(Ordering::Relaxed) {
+            Err(Error::unavailable("no quorum responds to this node"))
+        } else {
+            Ok(())
         }
     }
 

@@ -204,9 +204,10 @@ fn verdict_path(dir: &Path, node: NodeId) -> PathBuf {
 /// be the only one that did not go back, so a cold start waits longer for it.
 fn decide_start(voters: &[Option<&ProbedNode>], waited: Duration) -> Option<Start> {
     let is_running = |node: &&ProbedNode| node.responds() && node.report().is_none_or(|report| report.has_started);
-    let (start, timeout) = match voters.iter().flatten().any(is_running) {
-        true => (Start::Warm, START_PROBE_TIMEOUT),
-        false => (Start::Cold, COLD_START_PROBE_TIMEOUT),
+    let (start, timeout) = if voters.iter().flatten().any(is_running) {
+        (Start::Warm, START_PROBE_TIMEOUT)
+    } else {
+        (Start::Cold, COLD_START_PROBE_TIMEOUT)
     };
     (waited >= timeout || voters.iter().all(|node| node.is_some_and(|node| !node.is_silent))).then_some(start)
 }

@@ -77,10 +77,8 @@ macro_rules! name_type {
 /// already normalized.
 pub fn normalize_name(text: &str) -> Option<String> {
     let trimmed = text.trim();
-    let normalized = match trimmed.is_ascii() {
-        true => trimmed.into(),
-        false => ComposingNormalizerBorrowed::new_nfc().normalize(trimmed),
-    };
+    let normalized =
+        if trimmed.is_ascii() { trimmed.into() } else { ComposingNormalizerBorrowed::new_nfc().normalize(trimmed) };
     (normalized != text).then(|| normalized.into_owned())
 }
 

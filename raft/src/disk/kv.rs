@@ -155,10 +155,7 @@ impl ChangedValue<'_> {
         self.sum.remove(self.key, self.value);
         self.sum.add(self.key, value);
         *self.bytes = *self.bytes + value.len() - self.value.len();
-        match self.value.len() == value.len() {
-            true => self.value.copy_from_slice(value),
-            false => *self.value = value.into(),
-        }
+        if self.value.len() == value.len() { self.value.copy_from_slice(value) } else { *self.value = value.into() }
     }
 }
 

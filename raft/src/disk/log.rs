@@ -428,9 +428,10 @@ fn decode_log_entry(record: &WalRecord<'_>) -> Result<LogEntry> {
         return Err(Error::fatal(format!("found {record:?} where an entry was expected")));
     };
     let entry: LogEntry = codec::from_body::<WireEntry>(body)?.try_into()?;
-    match entry.log_id.index == *index {
-        true => Ok(entry),
-        false => Err(Error::refused(format!("found entry {} at index {index}", entry.log_id))),
+    if entry.log_id.index == *index {
+        Ok(entry)
+    } else {
+        Err(Error::refused(format!("found entry {} at index {index}", entry.log_id)))
     }
 }
 

@@ -95,12 +95,11 @@ mod tests {
         let names = ["b", "a", "ab", "방", "aa", "bb", "ba", "é"];
         for (nth, name) in (0..200).map(|nth| (nth, names[(nth * nth / 3) % names.len()])) {
             assert_eq!(set.contains(name), model.contains(name));
-            match model.remove(name) {
-                true => set.remove(name),
-                false => {
-                    set.insert(name);
-                    model.insert(name);
-                }
+            if model.remove(name) {
+                set.remove(name)
+            } else {
+                set.insert(name);
+                model.insert(name);
             }
             assert!(set.names().eq(model.iter().copied()), "{nth}");
             assert_eq!((set.len(), set.is_empty()), (model.len() as u64, model.is_empty()));

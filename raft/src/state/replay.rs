@@ -337,9 +337,10 @@ impl ReplayBudget {
     fn spend(&mut self, entries: usize, bytes: usize) -> Result<(), ReplayRefusalReason> {
         self.entries += entries;
         self.bytes += bytes;
-        match self.entries > self.limit.entries || self.bytes > self.limit.bytes {
-            true => Err(ReplayRefusalReason::TooLong),
-            false => Ok(()),
+        if self.entries > self.limit.entries || self.bytes > self.limit.bytes {
+            Err(ReplayRefusalReason::TooLong)
+        } else {
+            Ok(())
         }
     }
 

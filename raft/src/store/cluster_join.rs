@@ -33,12 +33,13 @@ const VOTER_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 impl Store {
     /// Runs the node until it stops, and then reports the reason.
     pub(super) async fn run_node(self, formation: Arc<Formation>, join: Vec<String>, sender: BatchSender) {
-        let why = match self.is_removed() {
-            true => sender.wait_for_expulsion().await,
-            false => match self.form_or_join_cluster(&formation, &join).await {
+        let why = if self.is_removed() {
+            sender.wait_for_expulsion().await
+        } else {
+            match self.form_or_join_cluster(&formation, &join).await {
                 Ok(outcome) => self.run_in_cluster(&outcome, &join, &sender).await,
                 Err(e) => e,
-            },
+            }
         };
         // No task sends proposals any more, so waiting and later proposals fail at once.
         self.0.proposals.refuse(&why.to_string());

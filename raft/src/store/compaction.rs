@@ -67,10 +67,7 @@ impl CompactionState {
 
     /// Excludes compactions if the disk has space for only one more copy of the state.
     pub async fn lock_if_low_on_space(&self, space: &SpaceMonitor) -> Option<MutexGuard<'_, ()>> {
-        match space.level() != DiskSpaceLevel::Enough {
-            true => Some(self.running.lock().await),
-            false => None,
-        }
+        if space.level() != DiskSpaceLevel::Enough { Some(self.running.lock().await) } else { None }
     }
 }
 

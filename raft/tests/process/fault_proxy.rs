@@ -284,9 +284,10 @@ impl Connection {
                 return;
             }
             if bytes.is_empty() {
-                match dropped {
-                    true => std::future::pending().await,
-                    false => _ = to.shutdown().await,
+                if dropped {
+                    std::future::pending().await
+                } else {
+                    _ = to.shutdown().await;
                 }
             }
         }

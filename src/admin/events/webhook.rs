@@ -94,8 +94,9 @@ pub async fn skip_webhook_event(
 }
 
 fn not_oldest_error(id: EventId, oldest: EventId) -> AdminFailure {
-    change_refused_error(match oldest == id {
-        true => format!("{id} is an event, not a gap"),
-        false => format!("only the oldest event of the backlog can be skipped. That is {oldest}, not {id}"),
+    change_refused_error(if oldest == id {
+        format!("{id} is an event, not a gap")
+    } else {
+        format!("only the oldest event of the backlog can be skipped. That is {oldest}, not {id}")
     })
 }

@@ -65,9 +65,10 @@ impl<'a> Fields<'a> {
 
     /// Reads the author of a message, which is `null` for the server.
     pub fn author(&mut self, field: &str) -> Result<User, String> {
-        match self.unread.iter().any(|(name, _)| *name == field) {
-            true => Ok(self.optional_name(field, User::new)?.unwrap_or(User::SERVER)),
-            false => Err(missing(field)),
+        if self.unread.iter().any(|(name, _)| *name == field) {
+            Ok(self.optional_name(field, User::new)?.unwrap_or(User::SERVER))
+        } else {
+            Err(missing(field))
         }
     }
 

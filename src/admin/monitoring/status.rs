@@ -318,9 +318,10 @@ pub async fn readyz(
             format!("ready\n{learner}").into_response()
         });
     };
-    let body = match verbose {
-        true => reasons.iter().map(|reason| format!("{}: {}\n", reason.word, reason.why)).chain([learner]).collect(),
-        false => first.word.to_owned(),
+    let body = if verbose {
+        reasons.iter().map(|reason| format!("{}: {}\n", reason.word, reason.why)).chain([learner]).collect()
+    } else {
+        first.word.to_owned()
     };
     Ok((StatusCode::SERVICE_UNAVAILABLE, body).into_response())
 }

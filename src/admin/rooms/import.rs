@@ -61,9 +61,10 @@ pub async fn import_messages(
         return Ok(MutationResponse::new(ImportCounts { resume, ..ImportCounts::default() }));
     }
     // A cluster with older nodes refuses ids, so that they are never ignored.
-    let command = match node.store.cluster_supports(level::IMPORT_IDS) || checked.iter().any(has_given_ids) {
-        true => Command::ImportWithIds(checked),
-        false => Command::Import(checked.into_iter().map(|room| room.import).collect()),
+    let command = if node.store.cluster_supports(level::IMPORT_IDS) || checked.iter().any(has_given_ids) {
+        Command::ImportWithIds(checked)
+    } else {
+        Command::Import(checked.into_iter().map(|room| room.import).collect())
     };
     if command.size() > TEXT_BYTES_MAX {
         return Err(too_large());

@@ -115,8 +115,9 @@ pub fn parse_source_id(json: &str) -> Option<String> {
 /// # Errors
 /// The reason, for the operator.
 pub fn check_imported_room(room: &Room) -> Result<(), &'static str> {
-    match Conversation::has_room_name_prefix(room) {
-        true => Err("names that begin with \"moim:\" are reserved; choose another room"),
-        false => Ok(()),
+    if Conversation::has_room_name_prefix(room) {
+        Err("names that begin with \"moim:\" are reserved; choose another room")
+    } else {
+        Ok(())
     }
 }

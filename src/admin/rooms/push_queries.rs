@@ -136,8 +136,5 @@ async fn catch_up_with(
     AdminReadRequest { node, .. }: &AdminReadRequest,
     position: Position,
 ) -> Result<(), AdminFailure> {
-    match node.store.read(State::position) < position {
-        true => await_fresh_state(node).await,
-        false => Ok(()),
-    }
+    if node.store.read(State::position) < position { await_fresh_state(node).await } else { Ok(()) }
 }

@@ -146,12 +146,13 @@ fn checked_record(node: &Node, header: &ExportHeader, line: &NumberedRecord) -> 
 fn check_needs(node: &Node, needs: &ImportNeeds) -> Result<(), AdminFailure> {
     let now = node.store.time();
     let lacking = node.store.read(|state| lacking_settings(needs, state.limits(), node.config.limits.text, now));
-    match lacking.is_empty() {
-        true => Ok(()),
-        false => Err(change_refused_error(format!(
+    if lacking.is_empty() {
+        Ok(())
+    } else {
+        Err(change_refused_error(format!(
             "the cluster would not keep the whole export; on the nodes, raise {}",
             lacking.join(", and ")
-        ))),
+        )))
     }
 }
 

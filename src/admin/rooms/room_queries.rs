@@ -108,9 +108,12 @@ impl MemberSessionCounter {
                 count_in_batches(store, |state, after| state.count_users(ns, after, STATE_SCAN_BATCH_ROWS, drop));
             self.users = Some(users.await);
         }
-        let sids = count_in_batches(store, |state, after| match self.users.is_some_and(|users| users < members) {
-            true => state.count_members_sids_by_session(ns, room, after, STATE_SCAN_BATCH_ROWS),
-            false => state.count_members_sids(ns, room, after, STATE_SCAN_BATCH_ROWS, &mut self.cache),
+        let sids = count_in_batches(store, |state, after| {
+            if self.users.is_some_and(|users| users < members) {
+                state.count_members_sids_by_session(ns, room, after, STATE_SCAN_BATCH_ROWS)
+            } else {
+                state.count_members_sids(ns, room, after, STATE_SCAN_BATCH_ROWS, &mut self.cache)
+            }
         });
         sids.await
     }

@@ -43,13 +43,12 @@ pub async fn download_backup(
     State(node): State<Arc<Node>>,
     params: QueryParams,
 ) -> Result<BackupResponse, AdminFailure> {
-    let taken = match params.is_flag_set("stale")? {
-        true => node.store.stale_backup(crate::VERSION).await,
-        false => {
-            // A node that has yielded its address is its own quorum, but its data is not the cluster's.
-            Requirement::Membership.check(&node)?;
-            node.store.backup(crate::VERSION).await
-        }
+    let taken = if params.is_flag_set("stale")? {
+        node.store.stale_backup(crate::VERSION).await
+    } else {
+        // A node that has yielded its address is its own quorum, but its data is not the cluster's.
+        Requirement::Membership.check(&node)?;
+        node.store.backup(crate::VERSION).await
     };
     let taken = taken.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
     let about = &taken.about;

@@ -129,11 +129,10 @@ pub async fn get_session(
     let workers = &read.node.workers;
     let found = read.read_or_not_found("sid", |state| {
         let session = state.session(&Sid::parse(&text)?)?;
-        let rooms = match workers.serves(session.ns.as_str()) {
-            true => listed_rooms(&state.socket_rooms(&session.sid).into_keys().collect(), &text)
-                .map(str::to_owned)
-                .collect(),
-            false => state.rooms_of_session(&session).iter().map(Room::to_string).collect(),
+        let rooms = if workers.serves(session.ns.as_str()) {
+            listed_rooms(&state.socket_rooms(&session.sid).into_keys().collect(), &text).map(str::to_owned).collect()
+        } else {
+            state.rooms_of_session(&session).iter().map(Room::to_string).collect()
         };
         Some((SessionRow::of(state, &session), rooms, session))
     });
@@ -151,17 +150,16 @@ pub async fn get_session(
     }
     let found = found?;
     let session = &found.data.2;
-    let transport = match found.data.0.place.attached {
-        true => {
-            peer_requests::send_request_to_node(
-                &read.node,
-                session.node,
-                PeerRequest::Transport(session.epoch()),
-                PEER_QUERY_TIMEOUT,
-            )
-            .await
-        }
-        false => None,
+    let transport = if found.data.0.place.attached {
+        peer_requests::send_request_to_node(
+            &read.node,
+            session.node,
+            PeerRequest::Transport(session.epoch()),
+            PEER_QUERY_TIMEOUT,
+        )
+        .await
+    } else {
+        None
     };
     let transport = match transport {
         Some(PeerResponse::Transport(transport)) => transport,

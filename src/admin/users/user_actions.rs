@@ -70,10 +70,11 @@ pub async fn disconnect_user(
             disconnected => disconnected?,
         };
     }
-    match body.reconnect {
+    if body.reconnect {
         // The clients reconnect by themselves and resume their sessions.
-        true => propose_removal(&node, Command::Lost(epochs)).await?,
-        false => propose_removal(&node, Command::Disconnect { user }).await?,
+        propose_removal(&node, Command::Lost(epochs)).await?
+    } else {
+        propose_removal(&node, Command::Disconnect { user }).await?
     };
     Ok(MutationResponse::new(DisconnectUserResponse { sessions })
         .with_audit_detail(format!("reconnect: {}", body.reconnect)))

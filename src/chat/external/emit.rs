@@ -191,9 +191,10 @@ impl EmitRequest {
         let sent = live.map(|node| {
             let emit = self.clone();
             async move {
-                let sockets = match node.id == chat.store.node() {
-                    true => Some(emit.send_locally(chat)),
-                    false => emit.send_to_node(chat, node.id).await,
+                let sockets = if node.id == chat.store.node() {
+                    Some(emit.send_locally(chat))
+                } else {
+                    emit.send_to_node(chat, node.id).await
                 };
                 sockets.ok_or(node.info.name)
             }
@@ -220,9 +221,10 @@ impl EmitRequest {
 
     /// Sends the event to the named sockets of this node, and returns their number.
     pub fn send_locally(self, chat: &Chat) -> usize {
-        let mut seats: Vec<_> = match self.all {
-            true => chat.seats.all().into_iter().filter(|seat| seat.ns == self.ns).collect(),
-            false => chat.seats.by_rooms_users_or_sids(&self.ns, &self.rooms, &self.users, &self.sids),
+        let mut seats: Vec<_> = if self.all {
+            chat.seats.all().into_iter().filter(|seat| seat.ns == self.ns).collect()
+        } else {
+            chat.seats.by_rooms_users_or_sids(&self.ns, &self.rooms, &self.users, &self.sids)
         };
         if let Some(EmitExceptions { rooms, users, sids }) = &self.except {
             let excepted = chat.seats.by_rooms_users_or_sids(&self.ns, rooms, users, sids);
@@ -233,11 +235,12 @@ impl EmitRequest {
         let event = EventEncodings { with_offset: plain.with_trailing_null().unwrap_or_else(|| plain.clone()), plain };
         for seat in &seats {
             let event = seat.choose_event_encoding(&event);
-            match self.volatile {
-                true => seat.write_volatile(event),
+            if self.volatile {
+                seat.write_volatile(event)
+            } else {
                 // A seat that cannot accept the event closes itself. Its client reconnects and recovers, but misses
                 // this event.
-                false => _ = seat.write_unlogged(event),
+                _ = seat.write_unlogged(event);
             }
         }
         seats.len()

@@ -70,9 +70,10 @@ fn checked_post_command(
 }
 
 pub(crate) fn checked_mid(mid: Option<String>) -> Result<Option<String>, ChatRefusal> {
-    match mid.as_ref().is_none_or(|mid| (1..=MID_CHARS_MAX).contains(&mid.chars().count())) {
-        true => Ok(mid),
-        false => Err(ChatRefusal::invalid_request(format!("mid must have 1 to {MID_CHARS_MAX} characters"))),
+    if mid.as_ref().is_none_or(|mid| (1..=MID_CHARS_MAX).contains(&mid.chars().count())) {
+        Ok(mid)
+    } else {
+        Err(ChatRefusal::invalid_request(format!("mid must have 1 to {MID_CHARS_MAX} characters")))
     }
 }
 

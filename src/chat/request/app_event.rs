@@ -119,10 +119,7 @@ fn start_app_event_handlers(
             "a handler was not called, because its parameters do not match the event's arguments"
         );
     }
-    match refusals.len() == handlers.len() {
-        true => refusals.pop().map_or(Ok(()), Err),
-        false => Ok(()),
-    }
+    if refusals.len() == handlers.len() { refusals.pop().map_or(Ok(()), Err) } else { Ok(()) }
 }
 
 impl EventWorker {

@@ -138,9 +138,10 @@ impl EventWorker {
 
     fn with_original_hashes(&self, command: Command, original: Vec<u64>) -> Command {
         let is_changed = !original.is_empty() && self.read_state(|state| state.mid_hashes(&command)) != original;
-        match is_changed && self.chat.store.cluster_supports(level::REWRITTEN_MESSAGES) {
-            true => Command::Rewritten { message: Box::new(command), original },
-            false => command,
+        if is_changed && self.chat.store.cluster_supports(level::REWRITTEN_MESSAGES) {
+            Command::Rewritten { message: Box::new(command), original }
+        } else {
+            command
         }
     }
 

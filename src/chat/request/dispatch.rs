@@ -152,9 +152,10 @@ impl EventWorker {
         payload.check_text_type(self.chat.text_type)?;
         let by = self.seat.holder.clone();
         // Other fields are dropped while the cluster has nodes of an older version, whose messages have none.
-        let command = match fields.is_empty() || !self.chat.store.cluster_supports(level::MESSAGE_FIELDS) {
-            true => Command::Publish { by, room, text, mid },
-            false => Command::PublishObject { by, room, text, fields, mid },
+        let command = if fields.is_empty() || !self.chat.store.cluster_supports(level::MESSAGE_FIELDS) {
+            Command::Publish { by, room, text, mid }
+        } else {
+            Command::PublishObject { by, room, text, fields, mid }
         };
         Ok(AcceptedEventAction::Propose(command, AckEchoedFields::None))
     }

@@ -199,9 +199,10 @@ impl MessageHandler<PeerAdapter, EventQueue> for EventQueue {
         // The application gets no event whose ack could no longer be written, so that the client can retry it.
         let is_too_late = || id.is_some() && self.transport.app_work().is_closing();
         if let Some(app) = &self.app {
-            return match is_too_late() {
-                true => self.reject_late_event(ClientEvent::new(&socket, data, id)),
-                false => self.queue_app_event(AppHandlerEvent { socket, data, id, jobs: app.begin_job() }),
+            return if is_too_late() {
+                self.reject_late_event(ClientEvent::new(&socket, data, id))
+            } else {
+                self.queue_app_event(AppHandlerEvent { socket, data, id, jobs: app.begin_job() })
             };
         }
         let event = ClientEvent::new(&socket, data, id);

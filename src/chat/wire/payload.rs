@@ -277,9 +277,10 @@ impl IncomingMessage {
 
 /// The emoji of a reaction, or the reason why this text cannot be one.
 pub fn parse_emoji(text: &str) -> Result<String, String> {
-    match (1..=EMOJI_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control) {
-        true => Ok(text.to_owned()),
-        false => Err(format!("emoji is no text of 1 to {EMOJI_BYTES_MAX} bytes without control characters")),
+    if (1..=EMOJI_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control) {
+        Ok(text.to_owned())
+    } else {
+        Err(format!("emoji is no text of 1 to {EMOJI_BYTES_MAX} bytes without control characters"))
     }
 }
 

@@ -183,15 +183,13 @@ impl ChatRefusal {
     }
 
     pub fn unknown_event(event: &str) -> Self {
-        let message = match reserved_names::is_reserved_event_name(event) {
-            true => format!(
-                "only the server sends an event with the name {}; choose another name",
-                quote_client_text(event)
-            ),
-            false => format!(
+        let message = if reserved_names::is_reserved_event_name(event) {
+            format!("only the server sends an event with the name {}; choose another name", quote_client_text(event))
+        } else {
+            format!(
                 "this server does not know the event {}; its operator can list it in the setting \"relay\"",
                 quote_client_text(event)
-            ),
+            )
         };
         Self::new("unknown_event", message)
     }

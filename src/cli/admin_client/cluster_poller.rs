@@ -64,9 +64,10 @@ impl ClusterPoller {
         }
         let first = self.complete_responder.as_ref().unwrap_or(&self.responder).clone();
         let own = self.read(&first).await;
-        let found = match own.as_ref().is_ok_and(ClusterStatus::has_leader) {
-            true => None,
-            false => self.find(&first, |cluster| cluster.has_leader() || own.is_err()).await,
+        let found = if own.as_ref().is_ok_and(ClusterStatus::has_leader) {
+            None
+        } else {
+            self.find(&first, |cluster| cluster.has_leader() || own.is_err()).await
         };
         (self.responder, self.latest) = match found {
             Some(found) => found,
@@ -121,9 +122,10 @@ impl ClusterPoller {
 
     async fn read(&self, address: &Endpoint) -> Result<ClusterStatus, CliError> {
         let cluster = self.given.at_address(address).cluster_status().await?;
-        match cluster.cluster == self.latest.cluster {
-            true => Ok(cluster),
-            false => Err(CliError::failed(format!("the node at {address} is not in this cluster"))),
+        if cluster.cluster == self.latest.cluster {
+            Ok(cluster)
+        } else {
+            Err(CliError::failed(format!("the node at {address} is not in this cluster")))
         }
     }
 

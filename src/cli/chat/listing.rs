@@ -44,10 +44,7 @@ impl ListArgs {
     pub async fn print<T: DeserializeOwned>(self, path: &str, print: fn(T)) -> Result<(), CliError> {
         let path = format!("{path}?{}&prefix={}", self.page.query(), percent_encode(&self.prefix.unwrap_or_default()));
         let admin = self.page.admin.open_client().await?;
-        match self.page.json {
-            true => print_json(&admin, &path).await,
-            false => admin.get_json(&path).await.map(print),
-        }
+        if self.page.json { print_json(&admin, &path).await } else { admin.get_json(&path).await.map(print) }
     }
 }
 
@@ -79,9 +76,10 @@ pub fn warn_of_unreachable(nodes: &[String]) {
 
 /// The path of a room, a user or a sid. `kind` is one of these words.
 pub fn path_of(kind: &str, name: &str) -> Result<String, CliError> {
-    match name.is_empty() {
-        true => Err(CliError::Usage(format!("the {kind}'s name is empty"))),
-        false => Ok(format!("/v1/{kind}s/{}", percent_encode(name))),
+    if name.is_empty() {
+        Err(CliError::Usage(format!("the {kind}'s name is empty")))
+    } else {
+        Ok(format!("/v1/{kind}s/{}", percent_encode(name)))
     }
 }
 

@@ -139,13 +139,10 @@ impl UserAdminCommand {
                 let changed =
                     post_user_action(&admin.open_client_for_change().await?, &name, "disconnect", &body).await?;
                 let sessions = pluralize(changed.sessions, "session");
-                match reconnect {
-                    true => format!("{name}: {sessions} disconnected. The clients reconnect automatically."),
-                    false => {
-                        format!(
-                            "{name}: {sessions} ended. The clients stay disconnected until their pages connect again."
-                        )
-                    }
+                if reconnect {
+                    format!("{name}: {sessions} disconnected. The clients reconnect automatically.")
+                } else {
+                    format!("{name}: {sessions} ended. The clients stay disconnected until their pages connect again.")
                 }
             }
             UserSubcommand::Join(RoomMembershipArgs { name, room, ns, admin }) => {

@@ -43,10 +43,7 @@ pub struct EventsCommand {
 impl EventsCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let admin = self.admin.open_client().await?;
-        let show = match self.json {
-            true => format_event_json as fn(&ServerSentEvent) -> String,
-            false => format_event_line,
-        };
+        let show = if self.json { format_event_json as fn(&ServerSentEvent) -> String } else { format_event_line };
         let print = |event: &ServerSentEvent| {
             if !event.data.is_empty() {
                 print_or_exit_if_closed(&show(event));
@@ -57,9 +54,10 @@ impl EventsCommand {
         let mut last_id = String::new();
         admin.stream_events(0, &path(false), &mut last_id, print).await?;
         // A node that restarts ends its response. The others have the same events.
-        let all_nodes = match self.follow {
-            true => admin.with_discovered_nodes(&admin.cluster_status().await?),
-            false => return Ok(()),
+        let all_nodes = if self.follow {
+            admin.with_discovered_nodes(&admin.cluster_status().await?)
+        } else {
+            return Ok(());
         };
         let mut is_silent = false;
         let mut first = 0;

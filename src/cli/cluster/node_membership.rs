@@ -172,9 +172,10 @@ fn render_node_table(nodes: &NodeList) -> String {
 fn voter_summary(nodes: &NodeList) -> String {
     let missing = |node: &&ListedNode| node.role == VOTER_ROLE && (node.up == Some(false) || node.draining);
     let missing: Vec<&str> = nodes.nodes.iter().filter(missing).map(|node| node.name.as_str()).collect();
-    let (reason, whom) = match missing.is_empty() {
-        true => (String::new(), "them"),
-        false => (format!("without {}, ", missing.join(" and ")), "the others"),
+    let (reason, whom) = if missing.is_empty() {
+        (String::new(), "them")
+    } else {
+        (format!("without {}, ", missing.join(" and ")), "the others")
     };
     let may_fail = match nodes.voters.saturating_sub(majority(nodes.voters) + missing.len()) {
         0 => format!("{reason}none of {whom} may fail"),

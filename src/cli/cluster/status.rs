@@ -74,9 +74,10 @@ pub struct StatusCommand {
 
 impl StatusCommand {
     pub async fn run(self) -> Result<(), CliError> {
-        let admin = match self.json || self.check || self.check_all {
-            true => self.admin.open_client().await?,
-            false => self.admin.open_client_for_display().await?,
+        let admin = if self.json || self.check || self.check_all {
+            self.admin.open_client().await?
+        } else {
+            self.admin.open_client_for_display().await?
         };
         if self.watch {
             return watch_cluster_status(admin).await;
@@ -109,13 +110,12 @@ impl StatusCommand {
 
 /// Writes the table, with colours in a terminal.
 fn print_cluster_status(cluster: &ClusterStatus) {
-    match stdout().is_terminal() {
-        true => {
-            print_stdout(&colour_lines(&wrap_lines(&render_status_table(cluster), terminal_line_width()), |line| {
-                status_line_colour(cluster, line)
-            }))
-        }
-        false => print_stdout(&render_status_table(cluster)),
+    if stdout().is_terminal() {
+        print_stdout(&colour_lines(&wrap_lines(&render_status_table(cluster), terminal_line_width()), |line| {
+            status_line_colour(cluster, line)
+        }))
+    } else {
+        print_stdout(&render_status_table(cluster))
     }
 }
 

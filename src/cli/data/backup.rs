@@ -184,9 +184,10 @@ pub fn describe_backup_contents(counts: &BackupCounts) -> String {
 
 /// Warning for a backup that lacks the newest data; empty for any other.
 pub fn stale_backup_warning(about: &BackupHeader) -> &'static str {
-    match about.is_stale() {
-        true => "It was taken without a quorum: messages that only the other nodes have are missing.\n",
-        false => "",
+    if about.is_stale() {
+        "It was taken without a quorum: messages that only the other nodes have are missing.\n"
+    } else {
+        ""
     }
 }
 

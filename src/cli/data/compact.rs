@@ -58,9 +58,10 @@ impl CompactionReport {
 impl CompactCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let mut admin = self.admin.open_client_for_change().await?;
-        let mut report = match self.status {
-            true => CompactionReport::fetch(&mut admin).await?,
-            false => admin.send_change_request(Method::POST, "/v1/compact", None).await?,
+        let mut report = if self.status {
+            CompactionReport::fetch(&mut admin).await?
+        } else {
+            admin.send_change_request(Method::POST, "/v1/compact", None).await?
         };
         if report.position == 0 {
             return Err(CliError::failed("this cluster has never been compacted; run \"moim compact\""));

@@ -204,9 +204,10 @@ fn progress_line(done: u64, total: Option<u64>) -> String {
 fn refuse_non_export(file: &Path) -> io::Result<()> {
     let mut first_line = Vec::new();
     open_input(file)?.take(HEADER_BYTES_MAX).read_until(b'\n', &mut first_line)?;
-    match str::from_utf8(&first_line).is_ok_and(is_header) {
-        true => Ok(()),
-        false => Err(io::Error::other("it already exists and is not a moim export; choose another file name")),
+    if str::from_utf8(&first_line).is_ok_and(is_header) {
+        Ok(())
+    } else {
+        Err(io::Error::other("it already exists and is not a moim export; choose another file name"))
     }
 }
 

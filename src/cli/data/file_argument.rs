@@ -53,9 +53,10 @@ pub fn open_input(argument: &Path) -> io::Result<BufReader<File>> {
         Some(stream) => stream,
         None => open_stream(argument, File::options().read(true), Duration::MAX)?,
     };
-    match file.is_terminal() {
-        true => Err(io::Error::other("it is a terminal, so specify a file, or pipe one in")),
-        false => Ok(BufReader::new(file)),
+    if file.is_terminal() {
+        Err(io::Error::other("it is a terminal, so specify a file, or pipe one in"))
+    } else {
+        Ok(BufReader::new(file))
     }
 }
 

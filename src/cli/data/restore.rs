@@ -94,9 +94,10 @@ pub fn open_backup(file: &Path) -> Result<Backup, CliError> {
     let unreadable = |error: io::Error| CliError::Unsafe(format!("cannot read {}: {error}", name.display()));
     let mut input = open_input(file).map_err(unreadable)?;
     refuse_compressed(&mut input).map_err(unreadable)?;
-    let backup = match input.get_ref().metadata().map_err(unreadable)?.is_file() {
-        true => Backup::from_file(input, name)?,
-        false => Backup::from_stream(input, name, temporary_file().map_err(CliError::failed)?)?,
+    let backup = if input.get_ref().metadata().map_err(unreadable)?.is_file() {
+        Backup::from_file(input, name)?
+    } else {
+        Backup::from_stream(input, name, temporary_file().map_err(CliError::failed)?)?
     };
     Ok(backup)
 }

@@ -126,10 +126,7 @@ fn clap_arg_for_setting(key: &'static FullKey) -> Arg {
         .help_heading(heading)
         .hide_short_help(!SHORT_HELP_SETTINGS.contains(&key.name))
         .help(format!("{}{default}", key.help));
-    match key.is_switch() {
-        true => arg.num_args(0..=1).default_missing_value("true"),
-        false => arg.allow_hyphen_values(true),
-    }
+    if key.is_switch() { arg.num_args(0..=1).default_missing_value("true") } else { arg.allow_hyphen_values(true) }
 }
 
 impl FromArgMatches for SettingsArgs {

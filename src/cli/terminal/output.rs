@@ -58,10 +58,7 @@ pub fn terminal_line_width() -> usize {
 /// Writes sentences and tables for people to standard output. They are wrapped for a terminal. A program gets each
 /// sentence in one line, which it can search.
 pub fn print_wrapped(text: &str) {
-    match stdout().is_terminal() {
-        true => print_stdout(&wrap_lines(text, terminal_line_width())),
-        false => print_stdout(text),
-    }
+    if stdout().is_terminal() { print_stdout(&wrap_lines(text, terminal_line_width())) } else { print_stdout(text) }
 }
 
 /// Writes an error or a remark to standard error.

@@ -82,16 +82,17 @@ pub(super) async fn accept_proxy_header_and_tls(
             });
         }
     };
-    let (peer, peer_kind, read) = match proxies.proxy_protocol && proxies.trusts(peer.ip()) {
-        true => match read_proxy_header(&mut tcp).await? {
+    let (peer, peer_kind, read) = if proxies.proxy_protocol && proxies.trusts(peer.ip()) {
+        match read_proxy_header(&mut tcp).await? {
             (Some(client), read) => {
                 // The balancer was reconfigured together with this node.
                 outcomes.handshakes().dismiss(&HandshakeProperty::NoProxyHeader);
                 (client.unwrap_or(peer), ConnectionOpenerKind::Client, read)
             }
             (None, read) => (peer, ConnectionOpenerKind::HeaderlessBalancer, read),
-        },
-        false => (peer, ConnectionOpenerKind::Client, Bytes::new()),
+        }
+    } else {
+        (peer, ConnectionOpenerKind::Client, Bytes::new())
     };
     let address_slot = match peer_kind {
         ConnectionOpenerKind::Client => {

@@ -112,10 +112,7 @@ fn cut_transport_and_respond(mut guard: PollGuard) -> Response<Body> {
 
 /// The response to a poll that socketioxide rejected, because the session has become a WebSocket or has just ended.
 fn rejected_poll_response(transport: &Transport) -> Response<Body> {
-    match transport.is_websocket() {
-        true => ENGINEIO_BAD_REQUEST_ERROR.response(),
-        false => UNKNOWN_SID_ERROR.response(),
-    }
+    if transport.is_websocket() { ENGINEIO_BAD_REQUEST_ERROR.response() } else { UNKNOWN_SID_ERROR.response() }
 }
 
 fn guarded_poll_response(guard: PollGuard, body: Bytes) -> Response<Body> {

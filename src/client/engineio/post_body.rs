@@ -50,9 +50,10 @@ where
         let Some(frame) = next else { break };
         let Ok(piece) = frame.map_err(|_| PostError::Broken)?.into_data() else { continue };
         length += piece.len() as u64;
-        match length <= max as u64 {
-            true => pieces.push(piece),
-            false => pieces.clear(),
+        if length <= max as u64 {
+            pieces.push(piece)
+        } else {
+            pieces.clear()
         }
         if length > POST_DISCARD_BYTES_MAX.max(max as u64) {
             break;

@@ -164,9 +164,10 @@ fn missing_returns(history: &History, now: &Cluster, step: Step) -> Option<Objec
             (&old.version, old.rules()) != (&node.version, node.rules()) || old.client_address != node.client_address
         })
     };
-    let sample_min = match returned_earlier > 0 && now.nodes.iter().any(has_changed) {
-        true => RETURN_SAMPLE_AFTER_CHANGE_MIN,
-        false => RETURN_SAMPLE_MIN,
+    let sample_min = if returned_earlier > 0 && now.nodes.iter().any(has_changed) {
+        RETURN_SAMPLE_AFTER_CHANGE_MIN
+    } else {
+        RETURN_SAMPLE_MIN
     };
     // Before the stop, a client may have returned to the draining node itself.
     if step.phase == Phase::Draining || returned > 0 && step.phase != Phase::BeforeStop || moved < sample_min {
@@ -175,9 +176,10 @@ fn missing_returns(history: &History, now: &Cluster, step: Step) -> Option<Objec
     // Clients without a balancer retry at their own node, and expired ones come back to be refused.
     let accounts_for_them = |node: &Member| {
         let Some(service) = &node.service else { return returned > 0 };
-        let came_back = match step.node == Some(&node.id) {
-            true => service.recent.clients.refused_for(ClientCause::NotReady.as_str()),
-            false => service.recent.sessions.refused_for(ClientCause::Expired.as_str()),
+        let came_back = if step.node == Some(&node.id) {
+            service.recent.clients.refused_for(ClientCause::NotReady.as_str())
+        } else {
+            service.recent.sessions.refused_for(ClientCause::Expired.as_str())
         };
         came_back * 4 >= moved || has_admitted_within(service, elapsed) && step.node != Some(&node.id)
     };

@@ -111,9 +111,12 @@ fn is_new(history: &History, now: &Cluster, node: &Member, problem: &ServiceProb
     }
     // A node notices that the application fails only when it has a request for it.
     let is_shared = [problem_kind::HOOK, problem_kind::BACKEND, problem_kind::WEBHOOK].contains(&kind);
-    let mut witnesses = history.nodes_at_beginning().iter().filter(|other| match is_shared {
-        true => other.rules() == before.rules() || other.rules().is_none() || before.rules().is_none(),
-        false => other.id == before.id,
+    let mut witnesses = history.nodes_at_beginning().iter().filter(|other| {
+        if is_shared {
+            other.rules() == before.rules() || other.rules().is_none() || before.rules().is_none()
+        } else {
+            other.id == before.id
+        }
     });
     let fails_often = |other: &Member| other.service.as_ref().is_some_and(|service| service.fails_often(kind));
     let was_there = witnesses.any(|other| other.problem(kind).is_some() || is_shared && fails_often(other));

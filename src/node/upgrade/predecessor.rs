@@ -220,9 +220,10 @@ impl<'a> NodePausedForUpgrade<'a> {
             );
         }
         let proxied = async {
-            match self.keeps_all_kinds {
-                true => proxy.drain_non_inheritable().await,
-                false => proxy.drain(iter::repeat_with(Instant::now)).await,
+            if self.keeps_all_kinds {
+                proxy.drain_non_inheritable().await
+            } else {
+                proxy.drain(iter::repeat_with(Instant::now)).await
             }
             while proxied_count() > 0 {
                 sleep(UPGRADE_PAUSE_POLL_INTERVAL).await;

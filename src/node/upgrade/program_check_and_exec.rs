@@ -103,9 +103,10 @@ impl ProgramCapabilities {
 
     /// Checks that the program reads the record and the data directory as this one leaves them.
     fn check_formats(&self) -> Result<(), UpgradeRefused> {
-        match (self.record, self.format) == (successor_record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION) {
-            true => Ok(()),
-            false => Err(incompatible_version_error()),
+        if (self.record, self.format) == (successor_record::UPGRADE_RECORD_VERSION, codec::ENVELOPE_FORMAT_VERSION) {
+            Ok(())
+        } else {
+            Err(incompatible_version_error())
         }
     }
 }
@@ -224,9 +225,10 @@ impl UpgradableProgram {
     fn command(&self, program: &Path, flags: &[String]) -> Command {
         let mut command = Command::new(program);
         command.arg0(&self.path).args(&self.arguments);
-        match self.is_app {
-            true => command.env(app::UPGRADE_ENV_VAR, format!("{} {}", std::process::id(), flags.join(" "))),
-            false => command.args(flags),
+        if self.is_app {
+            command.env(app::UPGRADE_ENV_VAR, format!("{} {}", std::process::id(), flags.join(" ")))
+        } else {
+            command.args(flags)
         };
         command
     }

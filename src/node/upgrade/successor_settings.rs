@@ -95,9 +95,10 @@ impl SuccessorSettings {
     /// Checks that the leader would accept a new name.
     fn check_name(&self, node: &Node) -> Result<(), String> {
         let Some(name) = self.written.get("name").filter(|name| **name != node.config.name) else { return Ok(()) };
-        match node.store.read(|state| state.nodes()).iter().any(|other| other.live && other.info.name == *name) {
-            true => Err(format!("another running node is named {name}; choose another --name")),
-            false => Ok(()),
+        if node.store.read(|state| state.nodes()).iter().any(|other| other.live && other.info.name == *name) {
+            Err(format!("another running node is named {name}; choose another --name"))
+        } else {
+            Ok(())
         }
     }
 
@@ -113,9 +114,10 @@ impl SuccessorSettings {
                 return Err(format!("the certificate in {setting}.cert has expired"));
             }
         }
-        match next.peer_tls == node.config.peer_tls {
-            true => Ok(None),
-            false => Ok(Some(next.peer_tls.open()?.as_ref().map(PeerTls::certificates).unwrap_or_default())),
+        if next.peer_tls == node.config.peer_tls {
+            Ok(None)
+        } else {
+            Ok(Some(next.peer_tls.open()?.as_ref().map(PeerTls::certificates).unwrap_or_default()))
         }
     }
 

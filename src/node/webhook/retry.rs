@@ -55,10 +55,11 @@ impl RetryPolicy {
     }
 
     pub fn record_delivery(&mut self) {
-        let events_max = match self.has_failed_alone {
+        let events_max = if self.has_failed_alone {
             // The size was not the cause, if even a single event has failed.
-            true => BATCH_EVENTS_MAX,
-            false => (self.events_max + self.events_max / 16 + 1).min(BATCH_EVENTS_MAX),
+            BATCH_EVENTS_MAX
+        } else {
+            (self.events_max + self.events_max / 16 + 1).min(BATCH_EVENTS_MAX)
         };
         *self = Self { events_max, ..Self::default() };
     }

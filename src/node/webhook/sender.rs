@@ -81,9 +81,10 @@ impl WebhookSender {
         if webhook.url.is_empty() {
             return Ok(None);
         }
-        let types = match webhook.events.is_empty() {
-            true => CHAT_EVENT_TYPES.map(str::to_owned).into(),
-            false => webhook.events.iter().cloned().collect(),
+        let types = if webhook.events.is_empty() {
+            CHAT_EVENT_TYPES.map(str::to_owned).into()
+        } else {
+            webhook.events.iter().cloned().collect()
         };
         let mut endpoint = Endpoint::open("webhook.url", &webhook.url, webhook.timeout, 1)?;
         endpoint.set_header_file(credentials.webhook_headers());

@@ -229,9 +229,10 @@ impl Sample {
 const RECOVERING_TEXT: &str = "this node had stalled, and is ready again once it has made progress for a while";
 
 fn not_ready_starting_text(why: &str) -> String {
-    match why.is_empty() {
-        true => "this node has not started in its cluster yet".to_owned(),
-        false => format!("this node has not started in its cluster yet: {why}"),
+    if why.is_empty() {
+        "this node has not started in its cluster yet".to_owned()
+    } else {
+        format!("this node has not started in its cluster yet: {why}")
     }
 }
 

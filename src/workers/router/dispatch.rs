@@ -95,9 +95,12 @@ impl Router {
             }
             ChangeRooms { id, to, rooms, join, call, epochs } => {
                 let sessions = self.change_selected_rooms(Call { worker, number: call }, &to, &rooms, join);
-                self.with_link(worker, |link| match epochs {
-                    true => link.respond(id, &sessions),
-                    false => link.respond(id, &Vec::from_iter(sessions.iter().map(|epoch| &epoch.sid))),
+                self.with_link(worker, |link| {
+                    if epochs {
+                        link.respond(id, &sessions)
+                    } else {
+                        link.respond(id, &Vec::from_iter(sessions.iter().map(|epoch| &epoch.sid)))
+                    }
                 });
             }
             DisconnectSockets { to, close, call } => {

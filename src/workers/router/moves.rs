@@ -118,9 +118,10 @@ impl Router {
             }
         }
         let moves_sockets = self.tables.links.get(&worker).is_some_and(|link| link.hello.moves_sockets());
-        let why = unmovable.as_deref().unwrap_or(match moves_sockets {
-            true => "the app closed its connection",
-            false => "its worker does not use the handover option",
+        let why = unmovable.as_deref().unwrap_or(if moves_sockets {
+            "the app closed its connection"
+        } else {
+            "its worker does not use the handover option"
         });
         self.abort_move(id, worker, false, claims);
         if !self.end_move_with_reconnect(id, why) && self.is_stopping(worker) {
@@ -133,9 +134,10 @@ impl Router {
     pub(super) fn close_clients_of_lost_worker(&mut self, link: &Link, clients: Vec<ClientId>, cause: &str) {
         let worker = link.hello.worker;
         let was_stopping = link.phase == WorkerPhase::Stopping;
-        let why = match was_stopping {
-            true => format!("its worker was lost before it finished shutting down: {cause}"),
-            false => format!("its worker was lost without a graceful shutdown: {cause}"),
+        let why = if was_stopping {
+            format!("its worker was lost before it finished shutting down: {cause}")
+        } else {
+            format!("its worker was lost without a graceful shutdown: {cause}")
         };
         let mut is_recorded = was_stopping;
         for id in clients {

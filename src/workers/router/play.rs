@@ -146,9 +146,10 @@ impl Router {
         let event = encoder.encode_broadcast(played, broadcast);
         let except = BTreeSet::from_iter(broadcast.except.iter().cloned());
         for id in ids {
-            match self.tables.sockets.get(id).is_some_and(|socket| socket.is_in_any(&except)) {
-                true => self.write(id, |seat| seat.skip_broadcast(&encoder, played)),
-                false => self.write(id, |seat| seat.write_broadcast(&event)),
+            if self.tables.sockets.get(id).is_some_and(|socket| socket.is_in_any(&except)) {
+                self.write(id, |seat| seat.skip_broadcast(&encoder, played))
+            } else {
+                self.write(id, |seat| seat.write_broadcast(&event))
             }
         }
     }

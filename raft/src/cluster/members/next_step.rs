@@ -143,17 +143,16 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
         && seen.availability.is_none()
         && view.members[&voter].silent_for < view.replace_after
     {
-        return Some(match view.is_up(voter) {
-            true => format!(
-                "a running voter is also named {name} (id {voter}): stop one of the two processes, or rename it"
-            ),
-            false => format!(
+        return Some(if view.is_up(voter) {
+            format!("a running voter is also named {name} (id {voter}): stop one of the two processes, or rename it")
+        } else {
+            format!(
                 "the name {name} belongs to a voter that is down (id {voter}); this node replaces it when it has been \
                  down for {} s (now {} s), or at once with \"moim node replace {name}\". If the disk of {name} was \
                  just not mounted, stop this node, mount the disk and start it again",
                 view.replace_after.as_secs(),
                 view.members[&voter].silent_for.as_secs()
-            ),
+            )
         });
     }
     if let Err(why) = view.check_promotable(id) {

@@ -93,10 +93,8 @@ pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History
     let stall = sample.stall();
     let are_others_well = sample.are_others_well(stall.as_ref());
     let is_outlier = stall.is_some() && are_others_well;
-    history.cluster_slow_left = match sample.are_commits_slow() {
-        true => CLUSTER_SLOW_HOLD,
-        false => history.cluster_slow_left.saturating_sub(step),
-    };
+    history.cluster_slow_left =
+        if sample.are_commits_slow() { CLUSTER_SLOW_HOLD } else { history.cluster_slow_left.saturating_sub(step) };
     let is_cluster_slow = sample.has_contact && !history.cluster_slow_left.is_zero();
     let is_cut_off = !is_cluster_slow && stall.as_ref().is_some_and(|stall| stall.cause == StallCause::Link);
 

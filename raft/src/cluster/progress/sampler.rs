@@ -64,9 +64,10 @@ impl Sampler {
             let applied = *monitor.replica.applied().borrow();
             let committed = consensus.log.committed().map_or(0, |id| id.index).max(applied);
             ages.apply = self.unapplied.sample(applied, committed, now);
-            let in_transit = match leads {
-                true => self.commit_age(consensus, committed, now),
-                false => self.follower_age(monitor, committed, ages.apply, now),
+            let in_transit = if leads {
+                self.commit_age(consensus, committed, now)
+            } else {
+                self.follower_age(monitor, committed, ages.apply, now)
             };
             ages.link = in_transit.min(now - self.last_slow_sync).max(silence);
         }

@@ -67,9 +67,10 @@ impl CheckpointVerifier {
 
     fn compare_final_checksum(&self, current: &SledDirectory) -> Result<bool> {
         let expected = current.point.as_ref().map(super::AppliedPoint::sum).unwrap_or_default();
-        match self.sum == expected {
-            true => Ok(true),
-            false => Err(Error::refused(format!("{} pairs do not add up to its hash", self.sum.pairs))),
+        if self.sum == expected {
+            Ok(true)
+        } else {
+            Err(Error::refused(format!("{} pairs do not add up to its hash", self.sum.pairs)))
         }
     }
 }

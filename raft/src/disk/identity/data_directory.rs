@@ -132,9 +132,10 @@ pub(crate) fn check_directory_empty(path: &Path) -> Result<()> {
     let Some(found) = names.iter().find(|name| !is_ignored(name)) else {
         return folder_marker::check_folder_marker_writable(path);
     };
-    let what = match !has_only_waited && names.iter().any(|name| name == IDENTITY_FILE) {
-        true => "the data of a node".to_owned(),
-        false => found.clone(),
+    let what = if !has_only_waited && names.iter().any(|name| name == IDENTITY_FILE) {
+        "the data of a node".to_owned()
+    } else {
+        found.clone()
     };
     Err(Error::refused(format!(
         "{} is not empty: it contains {what}. Choose a directory that is empty or does not exist yet, or move this one \

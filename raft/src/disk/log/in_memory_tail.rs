@@ -251,10 +251,7 @@ impl LogTail {
         let mut high = at;
         while low < high {
             let middle = (low + high) / 2;
-            match fits(middle) {
-                true => high = middle,
-                false => low = middle + 1,
-            }
+            if fits(middle) { high = middle } else { low = middle + 1 }
         }
         self.first + low as u64
     }

@@ -205,10 +205,7 @@ impl SnapshotReader {
         if sum != end || self.input.by_ref().bytes().next().is_some() {
             return Err(damaged("its end does not match"));
         }
-        match sum == self.point.sum() {
-            true => Ok(()),
-            false => Err(damaged("it does not add up to its hash")),
-        }
+        if sum == self.point.sum() { Ok(()) } else { Err(damaged("it does not add up to its hash")) }
     }
 }
 

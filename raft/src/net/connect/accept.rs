@@ -41,9 +41,10 @@ pub async fn accept(local: &LocalNode, stream: TcpStream) -> Result<(PeerStream,
 async fn accept_tls_if_offered(local: &LocalNode, stream: TcpStream) -> Result<PeerStream> {
     let mut first = [0];
     stream.peek(&mut first).await.map_err(Error::unavailable)?;
-    match first == [tls::TLS_FIRST_BYTE] && tls::levels_support_tls(local.levels) {
-        true => local.tls_config()?.accept(stream).await,
-        false => Ok(PeerStream::Plain(stream)),
+    if first == [tls::TLS_FIRST_BYTE] && tls::levels_support_tls(local.levels) {
+        local.tls_config()?.accept(stream).await
+    } else {
+        Ok(PeerStream::Plain(stream))
     }
 }
 
@@ -117,9 +118,10 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
 fn record_address_claim(local: &LocalNode, stream: &PeerStream, theirs: &Hello) {
     let wants_other = theirs.settled && theirs.wanted.is_some_and(|wanted| wanted != local.node());
     // A version without TLS may claim an address too, unless certificates are required.
-    let is_trusted = match stream.is_encrypted() {
-        true => local.check_certificate(stream, &theirs.name).is_ok(),
-        false => !local.certificates.are_required(),
+    let is_trusted = if stream.is_encrypted() {
+        local.check_certificate(stream, &theirs.name).is_ok()
+    } else {
+        !local.certificates.are_required()
     };
     if let Some(cluster) = theirs.cluster.clone().filter(|_| wants_other && is_trusted) {
         local.address_claims.newest.send_replace(Some(AddressClaim { cluster, caller: theirs.name.clone() }));

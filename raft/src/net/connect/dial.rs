@@ -77,9 +77,12 @@ pub(super) async fn dial_exact_address(
     lane: Lane,
     wanted: Option<NodeId>,
 ) -> Result<(PeerStream, RemoteNode)> {
-    let timed_out = |_| match resolver::is_unresolved(addr) {
-        true => Error::unavailable(format!("name resolution of {addr} takes more than {HANDSHAKE_TIMEOUT:?}")),
-        false => Error::unavailable(format!("{addr} does not answer within {HANDSHAKE_TIMEOUT:?}")),
+    let timed_out = |_| {
+        if resolver::is_unresolved(addr) {
+            Error::unavailable(format!("name resolution of {addr} takes more than {HANDSHAKE_TIMEOUT:?}"))
+        } else {
+            Error::unavailable(format!("{addr} does not answer within {HANDSHAKE_TIMEOUT:?}"))
+        }
     };
     let deadline = Instant::now() + HANDSHAKE_TIMEOUT;
     let connected = timeout_at(deadline, connect_tcp(addr)).await.map_err(timed_out)??;
@@ -99,12 +102,13 @@ async fn handshake_as_dialer(
     wanted: Option<NodeId>,
 ) -> Result<(PeerStream, RemoteNode)> {
     let encrypt = local.uses_tls() && !wanted.is_some_and(|node| local.peer_seems_to_lack_tls(node));
-    let mut stream = match encrypt {
-        false => PeerStream::Plain(connected),
-        true => match local.tls_config()?.connect(connected).await {
+    let mut stream = if encrypt {
+        match local.tls_config()?.connect(connected).await {
             Err(_) if !local.requires_tls() => PeerStream::Plain(connect_tcp(addr).await?),
             encrypted => encrypted?,
-        },
+        }
+    } else {
+        PeerStream::Plain(connected)
     };
     local.check_certificate(&stream, addr)?;
     let mut hellos = HelloExchange::start(local, &mut stream, lane, wanted).await?;

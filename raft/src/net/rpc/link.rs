@@ -178,9 +178,10 @@ impl Link {
     /// Queues a request at once, so that requests leave in the order of the calls. `Unavailable` if the link is full.
     pub(crate) fn try_request(&self, body: Bytes) -> Result<PendingResponse> {
         let pending = self.register_request()?;
-        match self.outbox.try_send(&Frame { id: pending.id, what: FrameBody::Request(body) })? {
-            true => Ok(pending),
-            false => Err(Error::unavailable("the connection is closed, or its queue is full")),
+        if self.outbox.try_send(&Frame { id: pending.id, what: FrameBody::Request(body) })? {
+            Ok(pending)
+        } else {
+            Err(Error::unavailable("the connection is closed, or its queue is full"))
         }
     }
 

@@ -32,9 +32,10 @@ impl Predecessor {
     pub fn new(cluster: ClusterId, last: Position, time: Stamp, now: Stamp, is_over: bool) -> Self {
         // Positions follow the clock. So the ids of two clusters that started from the same backup differ, and those of a later
         // new cluster are higher.
-        let skipped = match now > time {
-            true => position_after(last, time, now),
-            false => Position(last.0 + SKIPPED_POSITIONS_WITHOUT_CLOCK),
+        let skipped = if now > time {
+            position_after(last, time, now)
+        } else {
+            Position(last.0 + SKIPPED_POSITIONS_WITHOUT_CLOCK)
         };
         Self { cluster, last, skipped, is_over }
     }

@@ -66,9 +66,10 @@ impl State {
 
     /// The form in which a `mid` is stored. Equal names in two namespaces may be different people.
     pub(super) fn mid_in_namespace<'a>(&self, ns: &Namespace, mid: &'a str) -> Cow<'a, str> {
-        match ns.as_str() != "/" && self.cluster_supports(level::SCOPED_MIDS) {
-            true => format!("{ns}\0{mid}").into(),
-            false => mid.into(),
+        if ns.as_str() != "/" && self.cluster_supports(level::SCOPED_MIDS) {
+            format!("{ns}\0{mid}").into()
+        } else {
+            mid.into()
         }
     }
 

@@ -277,16 +277,15 @@ impl State {
             spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, span));
         }
         spans.spans.retain(|span| !is_past(span));
-        match spans.spans.is_empty() {
-            true => {
-                self.kv.delete(&row);
-                // The user's sessions must still learn that a replay would not be complete.
-                if self.has_sessions(ns, user) && spans.dropped > Position(0) {
-                    let dropped = self.last_dropped_membership_end(ns, user).max(spans.dropped);
-                    self.put_row(keys::dropped_spans_key(ns, user), &dropped);
-                }
+        if spans.spans.is_empty() {
+            self.kv.delete(&row);
+            // The user's sessions must still learn that a replay would not be complete.
+            if self.has_sessions(ns, user) && spans.dropped > Position(0) {
+                let dropped = self.last_dropped_membership_end(ns, user).max(spans.dropped);
+                self.put_row(keys::dropped_spans_key(ns, user), &dropped);
             }
-            false => self.put_row(row, &spans),
+        } else {
+            self.put_row(row, &spans)
         }
     }
 }

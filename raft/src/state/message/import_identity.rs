@@ -74,9 +74,10 @@ impl<'a> KnownMessages<'a> {
         let key = ImportKey { at: message.at, digest: message.digest };
         let Some(ImportId::Given { id, repeat, alias }) = id else {
             let masks: &[u64] = if state.cluster_supports(level::IMPORT_IDS) { &[0, CLAIMED, CHANGED] } else { &[0] };
-            return match self.has_any(state, key, masks) {
-                true => Recognition::Known,
-                false => Recognition::New { key, is_possible_duplicate: false },
+            return if self.has_any(state, key, masks) {
+                Recognition::Known
+            } else {
+                Recognition::New { key, is_possible_duplicate: false }
             };
         };
         let key_of = |nth| if nth == repeat { key } else { content_key(message.at, &message.user, &message.text, nth) };

@@ -101,9 +101,10 @@ impl State {
         let start = keys::room_entry_key(table, ns, room, after);
         // sled has no row above its own position. So most replays read no leaf, however many rooms their sessions have.
         let merged = self.kv.merged_position(&keys::meta_row_key("position"));
-        let scan = match merged.is_some_and(|merged| after >= decode_state_value_or_panic::<Position>(merged)) {
-            true => self.kv.scan_unmerged_from(&rows, Bound::Excluded(&start)),
-            false => self.kv.scan_from(&rows, Bound::Excluded(&start)),
+        let scan = if merged.is_some_and(|merged| after >= decode_state_value_or_panic::<Position>(merged)) {
+            self.kv.scan_unmerged_from(&rows, Bound::Excluded(&start))
+        } else {
+            self.kv.scan_from(&rows, Bound::Excluded(&start))
         };
         scan.map(|(_, value)| decode_state_value_or_panic(&value))
     }

@@ -51,18 +51,17 @@ impl State {
                 // Each entry needs a position of its own, also when one command writes several.
                 self.position.0 += u64::from(messages > 0);
                 messages += 1;
-                match self.cluster_supports(level::DELETIONS) {
-                    true => self.add_tombstone(ns, room, *position, effects),
-                    false => {
-                        _ = self.append_room_entry(
-                            ns,
-                            room,
-                            &User::SERVER,
-                            RoomEntryBody::Deleted { message: *position },
-                            |_| {},
-                            effects,
-                        )
-                    }
+                if self.cluster_supports(level::DELETIONS) {
+                    self.add_tombstone(ns, room, *position, effects)
+                } else {
+                    _ = self.append_room_entry(
+                        ns,
+                        room,
+                        &User::SERVER,
+                        RoomEntryBody::Deleted { message: *position },
+                        |_| {},
+                        effects,
+                    )
                 }
             } else if self.delete_member_event(ns, room, *position, &mut first_event) {
                 member_events += 1;

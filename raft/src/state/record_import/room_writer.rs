@@ -244,11 +244,10 @@ impl<'a> RoomWriter<'a> {
 
 fn history_entry(message: &ExportedMessage) -> RoomEntry {
     let ExportedMessage { id, at, user, text, fields, mid, edited, reactions, .. } = message;
-    let what = match edited.is_some() || !reactions.is_empty() {
-        true => {
-            RoomEntryBody::Changed { text: text.clone(), fields: fields.clone(), mid: mid.clone(), edited: *edited }
-        }
-        false => message.content().into(),
+    let what = if edited.is_some() || !reactions.is_empty() {
+        RoomEntryBody::Changed { text: text.clone(), fields: fields.clone(), mid: mid.clone(), edited: *edited }
+    } else {
+        message.content().into()
     };
     RoomEntry { position: *id, at: *at, user: user.clone(), what }
 }

@@ -54,9 +54,10 @@ impl State {
             let StoredBroadcast { broadcast, .. } =
                 self.get_row(&keys::broadcast_row_key(position)).ok_or(ReplayRefusalReason::Trimmed)?;
             budget.spend(0, broadcast.bytes())?;
-            match broadcast.except.iter().any(|room| rooms.get(room).is_some_and(|since| *since < position)) {
-                true => replay.skipped = Some(position),
-                false => replay.broadcasts.push((position, broadcast)),
+            if broadcast.except.iter().any(|room| rooms.get(room).is_some_and(|since| *since < position)) {
+                replay.skipped = Some(position)
+            } else {
+                replay.broadcasts.push((position, broadcast))
             }
         }
         Ok(())

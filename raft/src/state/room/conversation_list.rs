@@ -58,9 +58,10 @@ impl State {
         let mut rooms = self.conversations_of(ns, user);
         self.activity_cache.invalidate(ns, room);
         rooms.retain(|listed| listed != room);
-        match rooms.is_empty() {
-            true => _ = self.kv.delete(&key),
-            false => self.put_row(key, &rooms),
+        if rooms.is_empty() {
+            _ = self.kv.delete(&key);
+        } else {
+            self.put_row(key, &rooms)
         }
     }
 

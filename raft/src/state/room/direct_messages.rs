@@ -88,9 +88,10 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let DirectMessage { to, name, text, fields, mid } = message;
         let content = MessageContent { text, fields, mid: mid.as_deref() };
-        let (sender, scope) = match as_server {
-            true => (User::SERVER, [user.min(to), user.max(to)].map(recipient_scope).concat()),
-            false => (user.clone(), recipient_scope(to)),
+        let (sender, scope) = if as_server {
+            (User::SERVER, [user.min(to), user.max(to)].map(recipient_scope).concat())
+        } else {
+            (user.clone(), recipient_scope(to))
         };
         let known = self.conversation_of(ns, user, to);
         if let Some(first) =

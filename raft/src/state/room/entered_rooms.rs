@@ -28,9 +28,10 @@ impl State {
             return Ok(Reply::Done);
         }
         let conversations = self.entered_conversations(&session).count();
-        let is_at_limit = match is_conversation {
-            true => conversations >= CONVERSATIONS_PER_USER_MAX,
-            false => (session.entered.len() - conversations) as u64 >= self.limits.rooms_per_user,
+        let is_at_limit = if is_conversation {
+            conversations >= CONVERSATIONS_PER_USER_MAX
+        } else {
+            (session.entered.len() - conversations) as u64 >= self.limits.rooms_per_user
         };
         if is_at_limit {
             return Err(Refusal::TooManyRooms);

@@ -21,9 +21,10 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let session = self.session_at_epoch(by)?;
         let stays = self.cluster_supports(level::MEMBER_REJOIN) && self.is_member(&session.ns, &session.user, room);
-        match stays || self.may_rejoin(&session, room) {
-            true => self.join_room_as_member(by, room, effects),
-            false => Err(Refusal::Forbidden),
+        if stays || self.may_rejoin(&session, room) {
+            self.join_room_as_member(by, room, effects)
+        } else {
+            Err(Refusal::Forbidden)
         }
     }
 

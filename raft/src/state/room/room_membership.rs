@@ -65,9 +65,10 @@ impl State {
     ) -> Result<Reply, Refusal> {
         let session = self.session_if_allowed(by, room, Action::Join)?;
         self.unsilence_room(&session, room, effects);
-        match self.has_rejoin_right(&session, room) {
-            true => self.grant_membership(&session.ns, &session.user, room, effects),
-            false => self.add_member(&session.ns, &session.user, room, effects),
+        if self.has_rejoin_right(&session, room) {
+            self.grant_membership(&session.ns, &session.user, room, effects)
+        } else {
+            self.add_member(&session.ns, &session.user, room, effects)
         }
     }
 
@@ -246,9 +247,10 @@ impl State {
         let last_message = if is_announced { Position(0) } else { self.span_replay_floor(ns, room, span) };
         let room = self.member_room(ns, user, room);
         let left = UserChange::Left { room, joined: span.joined, last_message, is_room_deleted: false };
-        match is_announced {
-            true => self.store_user_event(ns, user, left),
-            false => self.publish_user_event(ns, user, left, effects),
+        if is_announced {
+            self.store_user_event(ns, user, left)
+        } else {
+            self.publish_user_event(ns, user, left, effects)
         }
     }
 

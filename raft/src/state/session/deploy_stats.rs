@@ -253,9 +253,10 @@ impl State {
         let lost_before = deploy.lost;
         record(&mut deploy);
         // A lost session does not prolong the deploy, because it expires long after the last restart.
-        match deploy.lost > lost_before && self.cluster_supports(level::DEPLOY_MARKS) {
-            true => self.put_row(keys::meta_row_key("deploy"), &deploy),
-            false => self.put_deploy(deploy),
+        if deploy.lost > lost_before && self.cluster_supports(level::DEPLOY_MARKS) {
+            self.put_row(keys::meta_row_key("deploy"), &deploy)
+        } else {
+            self.put_deploy(deploy)
         }
     }
 

@@ -170,9 +170,10 @@ impl State {
         record: &AudienceRecord,
     ) -> bool {
         let has_receivers = self.audience_has_sessions(ns, audience, record);
-        match has_receivers {
-            true => self.put_row(keys::audience_row_key(ns, audience), record),
-            false => _ = self.kv.delete(&keys::audience_row_key(ns, audience)),
+        if has_receivers {
+            self.put_row(keys::audience_row_key(ns, audience), record)
+        } else {
+            _ = self.kv.delete(&keys::audience_row_key(ns, audience));
         }
         has_receivers
     }

@@ -63,12 +63,11 @@ async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
         for (j, to) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
             for lane in ALL_LANES {
                 let dialed = dial(&from.local, &to.addr, lane, Some(to.id)).await;
-                match i.min(j) == 0 && i.max(j) >= 2 {
-                    false => drop(dialed.unwrap_or_else(|e| panic!("{i} to {j} for {lane:?}: {e}"))),
-                    true => {
-                        let why = refusal_reason(dialed);
-                        assert!(why.contains("--peer-tls-cert and --peer-tls-key"), "{i} to {j} for {lane:?}: {why}");
-                    }
+                if i.min(j) == 0 && i.max(j) >= 2 {
+                    let why = refusal_reason(dialed);
+                    assert!(why.contains("--peer-tls-cert and --peer-tls-key"), "{i} to {j} for {lane:?}: {why}");
+                } else {
+                    drop(dialed.unwrap_or_else(|e| panic!("{i} to {j} for {lane:?}: {e}")))
                 }
             }
         }

@@ -109,9 +109,10 @@ fn answer_in_an_older_conversation_outlives_its_deletion_and_its_expiry() {
         s.send_direct(&ann, "bob", "hi").unwrap();
         s.apply(Command::SetLevel(level::ACCESS_RULE));
         s.stamp += 8 * DAY_MS;
-        s.apply(match is_deleted {
-            true => Command::Delete { by: bob, room: room.clone(), message },
-            false => Command::Sweep(vec![(test_ns(), room.clone())]),
+        s.apply(if is_deleted {
+            Command::Delete { by: bob, room: room.clone(), message }
+        } else {
+            Command::Sweep(vec![(test_ns(), room.clone())])
         });
         assert_eq!(s.state.message(&test_ns(), &room, message), None);
         assert!(s.state.is_visible_in(&test_ns(), &room, &test_user("bob")));

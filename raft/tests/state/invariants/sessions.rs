@@ -28,9 +28,10 @@ fn a_node_start_or_failure_detaches_its_sessions_without_rewriting_them() {
         s.proposer = 2;
         let elsewhere = s.open_session("b", "bob");
         s.state.kv_mut().freeze();
-        match by_start {
-            true => s.start_node(1),
-            false => drop(s.apply(Command::Down { node: 1, incarnation: 1 })),
+        if by_start {
+            s.start_node(1)
+        } else {
+            drop(s.apply(Command::Down { node: 1, incarnation: 1 }))
         }
         let changed = s.state.kv().changed_keys();
         assert!(changed <= 5, "{changed} pairs were written");

@@ -78,10 +78,7 @@ impl RoomCursor {
 impl fmt::Display for RoomCursor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { position, message: (at, message), join } = self;
-        match self.is_position() {
-            true => position.fmt(f),
-            false => write!(f, "{position}.{at:x}.{:x}.{:x}", message.0, join.0),
-        }
+        if self.is_position() { position.fmt(f) } else { write!(f, "{position}.{at:x}.{:x}.{:x}", message.0, join.0) }
     }
 }
 

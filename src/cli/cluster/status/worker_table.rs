@@ -24,9 +24,10 @@ pub fn render_worker_table(cluster: &ClusterStatus) -> String {
         links.entry((&link.name, link.id)).or_default().push(link);
     }
     let rows: Vec<_> = links.values().filter_map(|links| worker_row(links, cluster.nodes.len())).collect();
-    let table = match rows.is_empty() {
-        true => "no worker is connected\n".to_owned(),
-        false => format_table(WORKER_TABLE_HEADINGS, &rows),
+    let table = if rows.is_empty() {
+        "no worker is connected\n".to_owned()
+    } else {
+        format_table(WORKER_TABLE_HEADINGS, &rows)
     };
     let waiting = match reports.iter().map(|report| report.waiting_clients as u64).sum() {
         0 => String::new(),

@@ -165,9 +165,10 @@ impl Header {
         let mut seen = HashSet::new();
         let key = |(number, name): (usize, &String)| {
             let name = if name.is_empty() { format!("column_{number}") } else { name.clone() };
-            match seen.insert(name.clone()) {
-                true => Ok(Value::String(name).to_string()),
-                false => Err(format!("the header in line {} has the column {name:?} twice, so rename one", self.line)),
+            if seen.insert(name.clone()) {
+                Ok(Value::String(name).to_string())
+            } else {
+                Err(format!("the header in line {} has the column {name:?} twice, so rename one", self.line))
             }
         };
         (1..).zip(&self.names).map(key).collect()

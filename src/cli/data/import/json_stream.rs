@@ -36,9 +36,10 @@ impl JsonStream {
             }
             self.input.consume(1);
         }
-        match self.is_in_array {
-            true => Err(io::Error::other(format!("the array is cut short in line {}, so export it again", self.line))),
-            false => Ok(None),
+        if self.is_in_array {
+            Err(io::Error::other(format!("the array is cut short in line {}, so export it again", self.line)))
+        } else {
+            Ok(None)
         }
     }
 
@@ -62,9 +63,10 @@ impl JsonStream {
         self.line += scanner.line_feeds;
         // After a wrong quote, the start of the next object is unknown.
         if scanner.is_in_string {
-            let cause = match backslashes::has_doubled_quote_escape(&String::from_utf8_lossy(&bytes)) {
-                true => backslashes::CAUSE,
-                false => "a quote is missing, or the file is cut short",
+            let cause = if backslashes::has_doubled_quote_escape(&String::from_utf8_lossy(&bytes)) {
+                backslashes::CAUSE
+            } else {
+                "a quote is missing, or the file is cut short"
             };
             return Err(io::Error::other(format!("a string in line {} is unterminated: {cause}", self.line)));
         }

@@ -49,9 +49,10 @@ impl<'a> BatchSender<'a> {
 
     pub async fn send(&mut self, mut batch: ImportRequest) -> Result<ImportCounts, CliError> {
         batch.explicit_ids = self.supports_ids;
-        match self.supports_ids {
-            true => batch.resume = Some(BackfillCursor::default()),
-            false => self.drop_ids(&mut batch),
+        if self.supports_ids {
+            batch.resume = Some(BackfillCursor::default())
+        } else {
+            self.drop_ids(&mut batch)
         }
         loop {
             let body = serde_json::to_string(&batch).map_err(CliError::failed)?;

@@ -67,13 +67,12 @@ impl Deploy {
         let mut sentences = Vec::new();
         sentences.extend((!restarted.is_empty()).then(|| format!("Restarted: {restarted}")));
         sentences.extend((!untouched.is_empty()).then(|| format!("Not restarted by this command: {untouched}")));
-        sentences.push(match restarted.is_empty() {
-            true => "Remove the cause, and run this command again".to_owned(),
-            false => {
-                "Remove the cause, or restore the previous settings and binary to roll back, and run this command \
+        sentences.push(if restarted.is_empty() {
+            "Remove the cause, and run this command again".to_owned()
+        } else {
+            "Remove the cause, or restore the previous settings and binary to roll back, and run this command \
                  again"
-                    .to_owned()
-            }
+                .to_owned()
         });
         let takes_clients = |before: &&NodeStatus| {
             self.poller.latest().node_by_id(&before.id).is_some_and(|now| now.ready == Some(true))

@@ -95,12 +95,11 @@ impl MoveCursor {
     pub async fn begin(poller: &ClusterPoller) -> Result<Self, CliError> {
         let admin = poller.client();
         let cluster = poller.latest();
-        Ok(match cluster.level >= Some(level::DEPLOY_MARKS) {
-            true => {
-                admin.post("/v1/deploy/end").await?;
-                Self::Deploy { position: cluster.position, record: cluster.deploy.clone() }
-            }
-            false => Self::Gaps { position: admin.get_json::<SessionGapsResponse>("/v1/gaps?after=0").await?.position },
+        Ok(if cluster.level >= Some(level::DEPLOY_MARKS) {
+            admin.post("/v1/deploy/end").await?;
+            Self::Deploy { position: cluster.position, record: cluster.deploy.clone() }
+        } else {
+            Self::Gaps { position: admin.get_json::<SessionGapsResponse>("/v1/gaps?after=0").await?.position }
         })
     }
 

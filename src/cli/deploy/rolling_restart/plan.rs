@@ -143,9 +143,10 @@ fn level_warning(cluster: &ClusterStatus, nodes: &[PlannedNode]) -> Option<Strin
     let level = cluster.level?;
     let stopped = cluster.nodes.iter().filter(|node| is_stopped_learner(node)).filter_map(|node| node.max_level);
     let next = nodes.iter().map(|node| node.next.max_level.unwrap_or(KNOWN.max)).chain(stopped).min()?;
-    let condition = match nodes.iter().all(|node| node.next.max_level.is_some()) {
-        true => String::new(),
-        false => format!("if the new binary is {}, ", crate::VERSION),
+    let condition = if nodes.iter().all(|node| node.next.max_level.is_some()) {
+        String::new()
+    } else {
+        format!("if the new binary is {}, ", crate::VERSION)
     };
     let step = if nodes.len() == 1 { "this step" } else { "the last step" };
     (next > level).then(|| {
@@ -189,9 +190,10 @@ fn blind_gate_warning(cluster: &ClusterStatus) -> Option<String> {
 impl fmt::Display for DeployPlan {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let nodes = pluralize(self.nodes.len() as u64, "node");
-        let mut lines = vec![match self.in_place {
-            true => format!("plan: upgrade {nodes} in place"),
-            false => format!("plan: restart {nodes}"),
+        let mut lines = vec![if self.in_place {
+            format!("plan: upgrade {nodes} in place")
+        } else {
+            format!("plan: restart {nodes}")
         }];
         for PlannedNode { node, version, next, .. } in &self.nodes {
             let version = version.as_deref().unwrap_or("?");

@@ -80,10 +80,7 @@ impl Deploy {
         let id = step.node.id.clone();
         let cluster = self.poller.latest();
         warn_if_upgrade_irreversible(cluster, &id, plan.next_level(&id, cluster), self.options.progress).await;
-        let upgraded = match self.options.methods.in_place {
-            true => self.try_upgrade(step).await?,
-            false => None,
-        };
+        let upgraded = if self.options.methods.in_place { self.try_upgrade(step).await? } else { None };
         if upgraded.is_none() {
             self.drain_and_restart(step).await?;
         }

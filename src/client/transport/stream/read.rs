@@ -169,12 +169,13 @@ impl ClientStream {
             if phase == ConnectionPhase::Open && self.incoming.holds_early_packet() {
                 self.register_waker(cx);
                 self.buffered = self.process_incoming(&[]).unwrap_or_default();
-                match self.incoming.holds_early_packet()
+                if self.incoming.holds_early_packet()
                     && self.buffered.is_empty()
                     && self.phase() == ConnectionPhase::Open
                 {
-                    true => return Poll::Pending,
-                    false => continue,
+                    return Poll::Pending;
+                } else {
+                    continue;
                 }
             }
             let result = match self.phase() {
@@ -186,9 +187,10 @@ impl ClientStream {
                 buf.set_filled(before);
                 self.buffered = instead;
                 self.copy_buffered(buf);
-                match buf.filled().len() > before {
-                    true => return Poll::Ready(Ok(())),
-                    false => continue,
+                if buf.filled().len() > before {
+                    return Poll::Ready(Ok(()));
+                } else {
+                    continue;
                 }
             }
             if result.is_err() || buf.remaining() > 0 {

@@ -86,16 +86,15 @@ impl NodePausedForUpgrade<'_> {
         self.node.sessions.transports.wait_for_websocket_probes().await;
         let kept = clients.len() + polling.len();
         let tunnels = moved.iter().zip(&clients).filter(|(_, client)| client.relayed_as.is_some());
-        let proxied = match self.keeps_all_kinds {
-            true => {
-                DetachedProxyState::detach(
-                    self.node,
-                    tunnels.map(|(moved, _)| moved.stream()).collect(),
-                    self.step_timeout + UPGRADE_PEER_REPLY_TIMEOUT,
-                )
-                .await
-            }
-            false => DetachedProxyState::default(),
+        let proxied = if self.keeps_all_kinds {
+            DetachedProxyState::detach(
+                self.node,
+                tunnels.map(|(moved, _)| moved.stream()).collect(),
+                self.step_timeout + UPGRADE_PEER_REPLY_TIMEOUT,
+            )
+            .await
+        } else {
+            DetachedProxyState::default()
         };
         tracing::info!(clients = kept, "upgrading in place: the new binary is taking over the clients");
         let (played, online) = stopped.unwrap_or_default();

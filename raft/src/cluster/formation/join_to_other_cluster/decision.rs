@@ -97,9 +97,10 @@ pub fn decide(history: History, sample: &Sample) -> (History, Decision) {
     };
     let has_served = seniority == ServedOrNewcomer::Served;
     let decision = Decision {
-        status: match is_alone {
-            true => resolve_cluster_conflict(sample.cluster, &sample.refusals, has_served, &sample.own.predecessors),
-            false => ForeignClusterStatus::default(),
+        status: if is_alone {
+            resolve_cluster_conflict(sample.cluster, &sample.refusals, has_served, &sample.own.predecessors)
+        } else {
+            ForeignClusterStatus::default()
         },
         logs_refusals: is_refused && !history.was_refused,
         stores_mark: has_served && seniority != history.seniority,

@@ -87,9 +87,10 @@ impl Peers {
             let addr = addresses.get(&tunnel.node).ok_or_else(|| Error::unavailable("its node is not a member"))?;
             let local = tunnel.end.readable();
             let remote = remote_traffic[&tunnel.id].cancelled();
-            let _permit = match is_outbound(&tunnel.id) {
-                true => queues.acquire(local, remote).await,
-                false => queues.acquire(remote, local).await,
+            let _permit = if is_outbound(&tunnel.id) {
+                queues.acquire(local, remote).await
+            } else {
+                queues.acquire(remote, local).await
             };
             // Boxed, so that a tunnel needs little memory while it waits.
             Box::pin(self.resume_tunnel(tunnel, addr)).await
