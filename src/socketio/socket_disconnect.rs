@@ -35,9 +35,11 @@ pub fn disconnect_permanently<A: Adapter>(socket: SocketRef<A>) -> Result<(), So
 /// Corrects a socket's disconnect reason. socketioxide sends the DISCONNECT packet before it ends the socket. A quick
 /// client closes its connection in between, and socketioxide then reports that as the reason.
 pub fn corrected_disconnect_reason<A: Adapter>(socket: &Socket<A>, reported: DisconnectReason) -> DisconnectReason {
-    match SocketStateSaver::of(socket).is_some_and(|saved| saved.is_disconnected()) {
-        true if reported != DisconnectReason::ClientNSDisconnect => DisconnectReason::ServerNSDisconnect,
-        _ => reported,
+    let is_disconnected = SocketStateSaver::of(socket).is_some_and(|saved| saved.is_disconnected());
+    if is_disconnected && reported != DisconnectReason::ClientNSDisconnect {
+        DisconnectReason::ServerNSDisconnect
+    } else {
+        reported
     }
 }
 

@@ -204,15 +204,16 @@ impl BatchSender {
 
     fn start_command(&self, is_cold: bool) -> Command {
         let info = self.node_info.clone();
-        self.replica.read(|state| match is_cold && state.cluster_supports(level::COLD_STARTS) {
+        self.replica.read(|state| {
+            if !is_cold || !state.cluster_supports(level::COLD_STARTS) {
+                return Command::Started(info);
+            }
             #[expect(
                 clippy::disallowed_methods,
                 reason = "skips positions by the wall clock, because the state's time may have gone back"
             )]
-            true => {
-                Command::ColdStarted { info: info.into(), position: state.cold_start_position(clock::wall_clock()) }
-            }
-            false => Command::Started(info),
+            let position = state.cold_start_position(clock::wall_clock());
+            Command::ColdStarted { info: info.into(), position }
         })
     }
 

@@ -156,8 +156,8 @@ impl Clock {
     /// Compares the clocks once. The last result stays if no majority responds.
     pub async fn compare_clocks(&self) {
         let voters = self.consensus.voters();
-        #[expect(clippy::disallowed_methods, reason = "compares the clock with those of the other nodes")]
         let at = Instant::now();
+        #[expect(clippy::disallowed_methods, reason = "compares the clock with those of the other nodes")]
         let local_clock = wall_clock();
         let requests =
             voters.iter().filter(|(id, _)| *id != self.node).map(|(id, peer)| self.fetch_voter_time(*id, peer, at));

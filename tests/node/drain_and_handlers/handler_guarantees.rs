@@ -40,8 +40,8 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
     #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
     let late = ended.clone();
-    #[expect(clippy::disallowed_methods, reason = "a test")]
     let opens = gate.clone();
+    #[expect(clippy::disallowed_methods, reason = "a test")]
     let begun = Arc::new(Semaphore::new(0));
     let begins = begun.clone();
     let handlers = Handlers::default().on_connect("/late", move |socket: SocketRef| {
