@@ -19,7 +19,7 @@ list_tests() {
       sub(/.*\//, "", program)
       sub(/-[^-]*$/, "", program)
       if (program == "moim_raft") program = "raft"
-      if (program == "moim") program = ($3 == "src/lib.rs" ? "lib" : "bin")
+      if (program == "moim") program = "lib"
     }
     sub(/: test$/, "") { print program "/" $0 }' || return
   echo doc/all
@@ -44,7 +44,7 @@ select_tests() {
   awk -v wanted="${1-}" -v table="$AREAS" '
     function fail(why) { print why | "cat >&2"; failed = 1 }
     FILENAME == table {
-      if (/^[a-z]/) heading = substr($1, 1, length($1) - 1)
+      if (/^[a-z]/) is_area[heading = substr($1, 1, length($1) - 1)] = 1
       if (/^[ \t]/ && $1 != "needs:") for (i = 1; i <= NF; i++) {
         area[++count] = heading
         pattern[count] = $i
@@ -54,14 +54,16 @@ select_tests() {
       next
     }
     {
-      has_area = 0
-      is_wanted = (wanted == "")
+      directory = (split($0, path, "/") > 2 && path[1] == "clients") ? path[2] : ""
+      has_area = (directory in is_area && directory != "quick")
+      is_wanted = (wanted == "" || wanted == directory)
       for (i = 1; i <= count; i++) if ($0 ~ regex[i]) {
         has_test[i] = 1
         if (area[i] != "quick") has_area = 1
         if (area[i] == wanted) is_wanted = 1
       }
-      if (!has_area) fail("the test " $0 " belongs to no area: add it to " table)
+      advice = (path[1] == "clients" ? "move it to tests/clients/AREA/" : "add it to " table)
+      if (!has_area) fail("the test " $0 " belongs to no area: " advice)
       if (is_wanted) print
     }
     END {

@@ -74,7 +74,7 @@ soak() {
 aged() {
   cargo build --release --locked && install_npm_packages &&
     MOIM_BIN=$PWD/target/release/moim MOIM_TEST_AGED_MESSAGES=${MOIM_TEST_AGED_MESSAGES:-1000000} \
-      node --test --test-reporter=spec --test-force-exit tests/clients/upgrade_aged.test.mjs
+      node --test --test-reporter=spec --test-force-exit tests/clients/deploy/upgrade_aged.test.mjs
 }
 
 crowd() {

@@ -79,7 +79,6 @@ rust_tests() {
   case $1 in
     doc) cargo test --locked --profile "$profile" --doc; return ;;
     lib | raft) program=(--lib) ;;
-    bin) program=(--bins) ;;
   esac
   while read -r name; do
     if can_run "$name"; then names+=("$name"); fi

@@ -7,7 +7,7 @@ import { Client, unique } from "./harness/client.mjs";
 import { withCluster } from "./harness/cluster.mjs";
 import { Raw } from "./harness/raw.mjs";
 import { eventually } from "./harness/wait.mjs";
-import { holdsNamespaces } from "./workers/namespaces.mjs";
+import { holdsNamespaces } from "./workers/support/namespaces.mjs";
 
 const NS = "/group-chat";
 

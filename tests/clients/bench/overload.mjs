@@ -11,13 +11,13 @@
 // MOIM_BIN names the moim to measure.
 import { availableParallelism } from "node:os";
 import { parseArgs } from "node:util";
-import { Authority } from "../deploys/certificates.mjs";
+import { Authority } from "../deploy/support/certificates.mjs";
 import { Backend } from "../harness/backend.mjs";
 import { Cluster } from "../harness/cluster.mjs";
 import { Haproxy } from "../harness/haproxy.mjs";
 import { clientsThrough } from "../harness/stock_crowd.mjs";
 import { eventually, sleep } from "../harness/wait.mjs";
-import { Application } from "../workers/harness.mjs";
+import { Application } from "../workers/support/harness.mjs";
 import { checkRatios, metric, percentile, processorTime, sum, useTokens } from "./common.mjs";
 import { SplitCrowd } from "./split_crowd.mjs";
 import { startTlsClient } from "./tls_client.mjs";

@@ -5,7 +5,7 @@
 //
 // Default clients chat behind HAProxy. Every deploy uses only SIGTERM and /readyz. MOIM_BIN names the moim to measure.
 import { parseArgs } from "node:util";
-import { Fleet, HEALTH_CHECK } from "../fleet/fleet.mjs";
+import { Fleet, HEALTH_CHECK } from "../harness/fleet.mjs";
 import { withBalancedChat } from "./balanced_chat.mjs";
 import { checkRatios, sum } from "./common.mjs";
 

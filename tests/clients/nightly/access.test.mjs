@@ -1,6 +1,6 @@
-// The long run of `../access_model.test.mjs`: four seeds from `MOIM_TEST_SEED` on, which have all combinations of small limits.
+// The long run of `../auth/access_model.test.mjs`: four seeds from `MOIM_TEST_SEED` on, which have all combinations of small limits.
 import test from "node:test";
-import { round } from "../access/round.mjs";
+import { round } from "../auth/access/round.mjs";
 
 const SEED = Number(process.env.MOIM_TEST_SEED ?? 100);
 const ROUNDS = 4;

@@ -1,15 +1,15 @@
-// Every bad deploy of `deploys/rows.mjs` by restart and in place, healthy rolls under churn that may never stop, and the problems
+// Every bad deploy of `deploy/support/rows.mjs` by restart and in place, healthy rolls under churn that may never stop, and the problems
 // that a node reports. MOIM_TEST_ROLLS sets the number of healthy rolls.
 import test from "node:test";
 import assert from "node:assert/strict";
-import { testBadDeploy } from "../deploys/bad_deploy.mjs";
-import { SHORT_PINGS, addChurn, refusedClients } from "../deploys/churn.mjs";
-import { EXIT } from "../deploys/command.mjs";
-import { IN_PLACE, METHODS, RESTART, address, withDeployment } from "../deploys/deployment.mjs";
-import { healthyDeploy } from "../deploys/healthy_deploy.mjs";
-import { ROWS } from "../deploys/rows.mjs";
-import { metric, readiness, reportsProblem, serviceOf } from "../deploys/service_report.mjs";
-import { ISSUER, ORIGIN, SigningKey, deadUrl } from "../deploys/services.mjs";
+import { testBadDeploy } from "../deploy/support/bad_deploy.mjs";
+import { SHORT_PINGS, addChurn, refusedClients } from "../deploy/support/churn.mjs";
+import { EXIT } from "../deploy/support/command.mjs";
+import { IN_PLACE, METHODS, RESTART, address, withDeployment } from "../deploy/support/deployment.mjs";
+import { healthyDeploy } from "../deploy/support/healthy_deploy.mjs";
+import { ROWS } from "../deploy/support/rows.mjs";
+import { metric, readiness, reportsProblem, serviceOf } from "../deploy/support/service_report.mjs";
+import { ISSUER, ORIGIN, SigningKey, deadUrl } from "../deploy/support/services.mjs";
 import { BIN } from "../harness/cluster.mjs";
 import { freePort } from "../harness/ports.mjs";
 import { skipWithoutRelease } from "../harness/releases.mjs";

@@ -1,9 +1,9 @@
 // Rolls out a harmful value of every setting, in each of three ways. Users must still connect and write afterwards, whatever the
-// tool has reported. `bad_deploys.test.mjs` checks that `deploys/harmful_values.mjs` has a row for every setting.
+// tool has reported. `deploy/bad_deploys.test.mjs` checks that `deploy/support/harmful_values.mjs` has a row for every setting.
 import test from "node:test";
-import { withDeployment } from "../deploys/deployment.mjs";
-import { HARMFUL_VALUES, harmfulSettings } from "../deploys/harmful_values.mjs";
-import { ROLLOUTS } from "../deploys/rollouts.mjs";
+import { withDeployment } from "../deploy/support/deployment.mjs";
+import { HARMFUL_VALUES, harmfulSettings } from "../deploy/support/harmful_values.mjs";
+import { ROLLOUTS } from "../deploy/support/rollouts.mjs";
 
 for (const [name, row] of Object.entries(HARMFUL_VALUES).filter(([, row]) => typeof row !== "string")) {
   for (const [way, rollOut] of Object.entries(ROLLOUTS)) {

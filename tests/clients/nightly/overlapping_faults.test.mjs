@@ -1,6 +1,6 @@
-// The long run of `../overlapping_faults.test.mjs`: three seeds from `MOIM_TEST_SEED` on, in each of which every fault occurs four times.
+// The long run of `../cluster/overlapping_faults.test.mjs`: three seeds from `MOIM_TEST_SEED` on, in each of which every fault occurs four times.
 import test from "node:test";
-import { trial } from "../overlapping_faults/trial.mjs";
+import { trial } from "../cluster/overlapping_faults/trial.mjs";
 
 const SEED = Number(process.env.MOIM_TEST_SEED ?? 100);
 /// The workers of each seed.

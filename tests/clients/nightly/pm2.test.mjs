@@ -9,7 +9,7 @@ import { promisify } from "node:util";
 import { spawnGuarded } from "../harness/guard.mjs";
 import { freePort } from "../harness/ports.mjs";
 import { PATIENCE, eventually } from "../harness/wait.mjs";
-import { withWorkers } from "../workers/harness.mjs";
+import { withWorkers } from "../workers/support/harness.mjs";
 
 const PM2 = "pm2@7.0.4";
 /// The package's default, which the test programs would replace with a longer timeout.
@@ -67,7 +67,7 @@ test(
           apps: [
             {
               name,
-              script: path("../workers/programs/stopping.mjs"),
+              script: path("../workers/support/programs/stopping.mjs"),
               args,
               log_file: log,
               merge_logs: true,

@@ -5,8 +5,8 @@ import { readFileSync } from "node:fs";
 import { http } from "../harness/http.mjs";
 import { Raw } from "../harness/raw.mjs";
 import { eventually } from "../harness/wait.mjs";
-import { range, withWorkers } from "../workers/harness.mjs";
-import { connectAll, holdsNamespaces } from "../workers/namespaces.mjs";
+import { range, withWorkers } from "../workers/support/harness.mjs";
+import { connectAll, holdsNamespaces } from "../workers/support/namespaces.mjs";
 
 const DOCUMENTS = 10_000;
 const SOCKETS = 30_000;
