@@ -2,10 +2,9 @@
 //!
 //! The schema of the body's type says where an object or a list is expected, so no field has to opt in:
 //!
-//! | the body has | where the schema has | result |
-//! | --- | --- | --- |
-//! | `null`, `[]` or `{}` | an object or a list | the empty one of that type; an optional member is left out |
-//! | `null` | any other optional member | the member is left out |
+//! - `null` in an optional member counts as absent.
+//! - Elsewhere, `null`, `[]` and `{}` become the empty object or list that the schema expects.
+//! - An optional object that has required members cannot be empty, so all three forms count as absent there.
 //!
 //! Everything else stays byte for byte, such as a message's text, the items of `args`, and members that the schema lacks.
 
@@ -47,7 +46,7 @@ fn normalize_members(json: &str, schema: &Value) -> Option<String> {
     let is_required = |name: &str| schema["required"].as_array().is_some_and(|all| all.iter().any(|it| it == name));
     let members = object.members().filter_map(|(name, json)| {
         let Some(member) = schema["properties"].get(name) else { return Some((name, Cow::Borrowed(json))) };
-        let has_no_value = json == "null" || is_empty(json) && empty_collection(member).is_some();
+        let has_no_value = json == "null" || (is_empty(json) && member.get("required").is_some());
         (!has_no_value || is_required(name)).then(|| (name, normalize(json, member)))
     });
     let members: Vec<_> = members.collect();
@@ -78,23 +77,43 @@ fn is_empty(json: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{admin::rooms::import_types::ImportRequest, chat::external::emit::EmitRequest};
+    use crate::{
+        admin::{record_import_types::RecordImportRequest, rooms::import_types::ImportRequest},
+        chat::external::emit::EmitRequest,
+    };
 
     #[test]
     fn empty_values_take_the_form_of_their_type_at_any_depth() {
-        for empty in ["null", "[]", "{}", "[\n ]"] {
-            let with = |json: &str| json.replace('_', empty);
+        for empty in ["[]", "{}", "[\n ]"] {
+            let fill = |json: &str| json.replace('_', empty);
             assert_eq!(normalize_empty_values::<EmitRequest>(empty), "{}");
-            let emit = with(r#"{"users":_,"args":_,"except":{"rooms":_,"users":["ada"]}}"#);
-            assert_eq!(normalize_empty_values::<EmitRequest>(&emit), r#"{"except":{"users":["ada"]}}"#);
             assert_eq!(
-                normalize_empty_values::<ImportRequest>(&with(
-                    r#"{"rooms":[{"messages":_},{"messages":[{"text":_,"fields":_}]}]}"#
-                )),
-                with(r#"{"rooms":[{"messages":[]},{"messages":[{"text":_}]}]}"#)
+                normalize_empty_values::<EmitRequest>(&fill(r#"{"users":_,"except":{"rooms":_,"users":["ada"]}}"#)),
+                r#"{"users":[],"except":{"rooms":[],"users":["ada"]}}"#
+            );
+            let import = fill(r#"{"rooms":[{"messages":_},{"messages":[{"text":_,"fields":_}]}],"resume":_}"#);
+            assert_eq!(
+                normalize_empty_values::<ImportRequest>(&import),
+                fill(r#"{"rooms":[{"messages":[]},{"messages":[{"text":_,"fields":{}}]}]}"#)
             );
         }
-        assert_eq!(normalize_empty_values::<EmitRequest>(r#"{"all":null,"event":null}"#), r#"{"event":null}"#);
+    }
+
+    #[test]
+    fn null_is_absent_in_an_optional_member_and_empty_in_a_required_one() {
+        assert_eq!(normalize_empty_values::<EmitRequest>("null"), "{}");
+        assert_eq!(
+            normalize_empty_values::<EmitRequest>(r#"{"users":null,"all":null,"except":{"rooms":null},"event":null}"#),
+            r#"{"except":{},"event":null}"#
+        );
+        assert_eq!(normalize_empty_values::<ImportRequest>(r#"{"rooms":null}"#), r#"{"rooms":[]}"#);
+    }
+
+    #[test]
+    fn an_empty_check_is_still_a_check() {
+        for json in [r#"{"check":{}}"#, r#"{"check":[]}"#] {
+            assert_eq!(normalize_empty_values::<RecordImportRequest>(json), r#"{"check":{}}"#);
+        }
     }
 
     #[test]

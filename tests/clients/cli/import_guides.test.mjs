@@ -228,6 +228,18 @@ test(
       assert.doesNotMatch(await importInto(node, input), /warning/);
     });
 
+    await step("a request with an empty check imports nothing", async () => {
+      const [header, room, first] = exportOf("checked")
+        .split("\n", 3)
+        .map((line) => JSON.parse(line));
+      const records = [
+        { line: 2, record: room, digest: 1 },
+        { line: 3, record: first },
+      ];
+      for (const check of [{}, []]) await change(node, "/v1/import/records", { header, records, check });
+      assert.equal((await http(node.admin, "/v1/rooms/checked?consistency=linearizable")).status, 404);
+    });
+
     await step("the fragment of an interrupted import is called incomplete", async () => {
       const input = exportOf("fragment");
       const [header, room, first] = input.split("\n", 3).map((line) => JSON.parse(line));

@@ -19,6 +19,7 @@ use clap::Args;
 use http::Method;
 use moim_raft::{command::Stamp, level};
 use serde::de::IgnoredAny;
+use serde_json::value::RawValue;
 
 pub use self::checked_export::CheckedExport;
 use self::spool::Batch;
@@ -64,10 +65,24 @@ pub async fn is_superseded(admin: &mut AdminClient, header_json: &str) -> Result
     if !all_nodes_support(admin, level::RECORD_IMPORTS).await? {
         return Ok(false);
     }
-    // An empty `check` would count as absent.
-    let body = format!(r#"{{"header":{header_json},"check":{{"room_messages":0}}}}"#);
-    let response: RecordImportResponse = admin.send_idempotent(Method::POST, RECORDS_PATH, body.into()).await?;
-    Ok(response.predates_restore)
+    let request = RecordImportRequest {
+        header: RawValue::from_string(header_json.to_owned()).map_err(CliError::failed)?,
+        records: Vec::new(),
+        resumes: false,
+        continues: false,
+        skip_existing: false,
+        all_existing: false,
+        check: Some(ImportNeeds::default()),
+    };
+    Ok(post_records(admin, &request).await?.predates_restore)
+}
+
+async fn post_records(
+    admin: &mut AdminClient,
+    request: &RecordImportRequest,
+) -> Result<RecordImportResponse, CliError> {
+    let body = serde_json::to_vec(request).map_err(CliError::failed)?;
+    admin.send_idempotent(Method::POST, RECORDS_PATH, body.into()).await
 }
 
 pub struct ExportImporter<'a> {
@@ -227,8 +242,7 @@ impl ExportImporter<'_> {
             all_existing: self.options.replace,
             check,
         };
-        let body = serde_json::to_vec(&request).map_err(CliError::failed)?;
-        self.admin.send_idempotent(Method::POST, RECORDS_PATH, body.into()).await
+        post_records(self.admin, &request).await
     }
 }
 
