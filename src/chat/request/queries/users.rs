@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use moim_raft::{
+    access::Action,
     command::{Namespace, NodeId, Room, Stamp, User},
     internal,
     state::State,
@@ -54,7 +55,12 @@ impl Query<'_> {
         let limit = payload.page_size()?;
         let wants_nodes = payload.is_field_true("nodes");
         let named = payload.user_names()?;
-        internal::prepare_online_count(&worker.chat.store, ns, &payload.room()?).await;
+        let room = payload.room()?;
+        // The first count of a large room is costly, so only a client that may read the room can cause it.
+        let facts = worker.read_state(|state| worker.access_facts_in(state, &room));
+        if facts.is_ok_and(|facts| facts.check(Action::Read).is_ok()) {
+            internal::prepare_online_count(&worker.chat.store, ns, &room).await;
+        }
         let page = self.read_room(|state, room| {
             let canonical =
                 |names: Vec<User>| names.into_iter().map(|name| state.canonical_user_in(ns, name)).collect();
