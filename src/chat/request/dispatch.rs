@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{EventWorker, ack_body::AckEchoedFields, queries::QueryKind};
 use crate::{
     chat::wire::{
-        payload::{EventPayload, IncomingMessage},
+        payload::{EventPayload, IncomingMessage, MessageRules},
         refusal::{ChatRefusal, SESSION_ONLY_UNSUPPORTED},
         server_events,
     },
@@ -147,9 +147,12 @@ impl EventWorker {
         }
     }
 
+    fn message_rules(&self) -> MessageRules {
+        MessageRules { bytes_max: self.chat.settings.text_bytes_max, text_type: self.chat.text_type }
+    }
+
     fn publish_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
-        let (room, IncomingMessage { text, fields, mid }) = payload.room_message(self.chat.settings.text_bytes_max)?;
-        payload.check_text_type(self.chat.text_type)?;
+        let (room, IncomingMessage { text, fields, mid }) = payload.room_message(self.message_rules())?;
         let by = self.seat.holder.clone();
         // Other fields are dropped while the cluster has nodes of an older version, whose messages have none.
         let command = if fields.is_empty() || !self.chat.store.cluster_supports(level::MESSAGE_FIELDS) {
@@ -162,8 +165,7 @@ impl EventWorker {
 
     fn send_direct_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let to = self.parse_other_user(payload, "to")?;
-        let IncomingMessage { text, fields, mid } = payload.direct_message(self.chat.settings.text_bytes_max)?;
-        payload.check_text_type(self.chat.text_type)?;
+        let IncomingMessage { text, fields, mid } = payload.direct_message(self.message_rules())?;
         let name = self.rights.may_start_direct_chat(to.as_str()).then(|| Conversation::random_name(random_bytes()));
         let message = Box::new(DirectMessage { to, name, text, fields, mid });
         Ok(AcceptedEventAction::Propose(
@@ -174,8 +176,7 @@ impl EventWorker {
 
     fn edit_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, message) = payload.room_and_message_id()?;
-        let IncomingMessage { text, fields, .. } = payload.edited_message(self.chat.settings.text_bytes_max)?;
-        payload.check_text_type(self.chat.text_type)?;
+        let IncomingMessage { text, fields, .. } = payload.edited_message(self.message_rules())?;
         Ok(AcceptedEventAction::Propose(
             Command::Edit { by: self.seat.holder.clone(), room, message, text, fields },
             AckEchoedFields::None,

@@ -46,6 +46,14 @@ pub struct IncomingMessage {
     pub mid: Option<String>,
 }
 
+/// The settings that restrict a message's content.
+#[derive(Clone, Copy)]
+pub struct MessageRules {
+    /// See [`IncomingMessage::check_size`].
+    pub bytes_max: usize,
+    pub text_type: TextType,
+}
+
 impl<'a> EventPayload<'a> {
     pub fn new(
         event: &'a str,
@@ -193,37 +201,33 @@ impl<'a> EventPayload<'a> {
         self.object.as_ref().is_some_and(|object| object.get(name).is_some())
     }
 
-    /// Reads a message of at most `bytes_max` bytes: see [`IncomingMessage::check_size`].
-    pub fn room_message(&self, bytes_max: usize) -> Result<(Room, IncomingMessage), ChatRefusal> {
+    pub fn room_message(&self, rules: MessageRules) -> Result<(Room, IncomingMessage), ChatRefusal> {
         self.object.as_ref().ok_or_else(|| self.bad_request("room and text are missing"))?;
-        Ok((self.room()?, self.parse_message(None, bytes_max)?))
+        Ok((self.room()?, self.parse_message(None, rules)?))
     }
 
     /// Reads a direct message. `to` does not become one of its fields.
-    pub fn direct_message(&self, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
-        self.parse_message(Some("to"), bytes_max)
+    pub fn direct_message(&self, rules: MessageRules) -> Result<IncomingMessage, ChatRefusal> {
+        self.parse_message(Some("to"), rules)
     }
 
     /// Reads the new text and fields of an edit. A `mid` belongs to the original message, and is ignored.
-    pub fn edited_message(&self, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
-        self.parse_message(Some("mid"), bytes_max)
+    pub fn edited_message(&self, rules: MessageRules) -> Result<IncomingMessage, ChatRefusal> {
+        self.parse_message(Some("mid"), rules)
     }
 
-    pub(crate) fn check_text_type(&self, allowed: TextType) -> Result<(), ChatRefusal> {
-        if allowed == TextType::Any || self.non_null_field("text").is_some_and(|json| json.starts_with('"')) {
-            return Ok(());
-        }
-        Err(self.bad_request("text must be a string on this server (text-type)"))
-    }
-
-    fn parse_message(&self, ignored: Option<&str>, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
+    fn parse_message(&self, ignored: Option<&str>, rules: MessageRules) -> Result<IncomingMessage, ChatRefusal> {
         let object = self.object.as_ref().ok_or_else(|| self.bad_request("text is missing"))?;
         let text = object.get("text").ok_or_else(|| self.bad_request("text is missing"))?;
         let mid =
             if ignored == Some("mid") { None } else { parse_mid(object).map_err(|wrong| self.bad_request(wrong))? };
-        let fields = custom_message_fields(object.members().filter(|(name, _)| Some(*name) != ignored));
-        IncomingMessage { text: text.to_owned(), fields: fields.map_err(|wrong| self.bad_request(wrong))?, mid }
-            .check_size(bytes_max)
+        let members = object.members().filter(|(name, _)| Some(*name) != ignored);
+        let fields = custom_message_fields(members).map_err(|wrong| self.bad_request(wrong))?;
+        let message = IncomingMessage { text: text.to_owned(), fields, mid }.check_size(rules.bytes_max)?;
+        if rules.text_type != TextType::Any && !text.starts_with('"') {
+            return Err(self.bad_request("text must be a string on this server (text-type)"));
+        }
+        Ok(message)
     }
 
     /// All members except `room` and `user`, as JSON without braces. A relayed event carries them.

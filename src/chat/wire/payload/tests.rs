@@ -1,7 +1,8 @@
 use super::*;
 
 fn parse_test_message(json: &str, bytes_max: usize) -> Result<IncomingMessage, ChatRefusal> {
-    EventPayload::new("message", Some(json), &[], &|room| room).room_message(bytes_max).map(|(_, message)| message)
+    let rules = MessageRules { bytes_max, text_type: TextType::Any };
+    EventPayload::new("message", Some(json), &[], &|room| room).room_message(rules).map(|(_, message)| message)
 }
 
 fn refusal_code_and_text(refused: Result<IncomingMessage, ChatRefusal>) -> (&'static str, String) {
