@@ -24,6 +24,7 @@ pub use crate::{
         availability::Availability,
         limit_schedule::{LimitKey, LimitSchedule, LimitSettings, PendingFall},
     },
+    disk::identity::owner::{Owner, intended_owner},
     shell::shell_quote,
     store::open::StoreOptions,
 };

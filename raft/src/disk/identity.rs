@@ -96,14 +96,14 @@ impl Identity {
         let directory = DataDirectory::acquire(dir)?;
         let dir = &directory.path;
         let marker = &directory.marker;
-        let found = disk::read_if_exists(&dir.join(IDENTITY_FILE))
-            .map_err(|e| data_directory_error(dir, "read the identity in", &e))?;
-        let new = found.is_none();
-        discard_unfinished_successor(dir, !new)?;
-        let stored: StoredIdentity = match found {
-            Some(bytes) => {
-                codec::decode(EnvelopeKind::Identity, &bytes).map_err(|e| damaged_identity_error(dir, &e))?
-            }
+        let existing = StoredIdentity::read_from(dir).map_err(|error| match error {
+            Error::Refused(_) => damaged_identity_error(dir, &error),
+            io_error => io_error,
+        })?;
+        let is_new = existing.is_none();
+        discard_unfinished_successor(dir, !is_new)?;
+        let stored = match existing {
+            Some(stored) => stored,
             None => StoredIdentity { node: random_node_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
         };
         // Decided by the contents and not by whether the directory is new, so that the second start still knows that the
@@ -115,7 +115,7 @@ impl Identity {
         let mut identity = Self { directory, stored: stored.clone(), process, lost };
         match &stored.belongs {
             ClusterBinding::Settled { cluster, .. } => identity.directory.marker.set_cluster(cluster)?,
-            _ if new => identity.write_to_disk(stored)?,
+            _ if is_new => identity.write_to_disk(stored)?,
             _ => {}
         }
         Ok(identity)

@@ -4,7 +4,7 @@ use std::{
     fs::{self, File},
     io,
     os::unix::fs::MetadataExt,
-    path::Path,
+    path::{self, Path},
 };
 
 use rustix::process::geteuid;
@@ -15,6 +15,21 @@ use crate::{
     error::{Error, Result},
     shell::shell_quote,
 };
+
+#[derive(Clone, Copy)]
+pub struct Owner {
+    pub user: u32,
+    pub group: u32,
+}
+
+/// The user that a node in `dir` is meant to run as: the owner of the directory, or of its parent if the directory is
+/// missing or belongs to root. `None` if root owns both.
+pub fn intended_owner(dir: &Path) -> Option<Owner> {
+    let dir = dir.canonicalize().or_else(|_| path::absolute(dir)).ok()?;
+    let metadata =
+        dir.ancestors().take(2).filter_map(|path| path.metadata().ok()).find(|metadata| metadata.uid() != 0)?;
+    Some(Owner { user: metadata.uid(), group: metadata.gid() })
+}
 
 /// # Errors
 /// `Refused` if this user cannot read the node's files, or is root and would leave files that the node's user cannot read.
@@ -44,9 +59,9 @@ pub(crate) fn check_owner(dir: &Path) -> Result<()> {
     // Each start rewrites the identity. Before the first one, nothing tells whether the node will always run as root.
     let has_run = StoredIdentity::read_from(dir).is_ok_and(|found| found.is_some_and(|it| it.incarnation > 0));
     if !has_run {
-        if let Some(owner) = dir.ancestors().take(2).find_map(other_owner) {
-            let name = user_name(owner);
-            tracing::warn!("this node runs as root. To start it as user {name} later, first run: {}", chown(owner));
+        if let Some(Owner { user, .. }) = intended_owner(dir) {
+            let name = user_name(user);
+            tracing::warn!("this node runs as root. To start it as user {name} later, first run: {}", chown(user));
         }
     } else if let Some(owner) = other_owner(&identity)
         && owner_of_new_files(dir).is_ok_and(|uid| uid != owner)
