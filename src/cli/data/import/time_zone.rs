@@ -2,10 +2,8 @@
 
 use std::str::FromStr;
 
-use chrono::{NaiveDateTime, NaiveTime, Timelike};
-use tz::TimeZoneRef;
-
-const SECONDS_PER_DAY: i64 = 86_400;
+use chrono::{Datelike, NaiveDateTime, NaiveTime, Timelike};
+use tz::{DateTime, TimeZoneRef, datetime::FoundDateTimeKind};
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum TimeZone {
@@ -18,20 +16,24 @@ impl TimeZone {
     /// The instants at which the zone's clocks showed this time, in microseconds since 1970, earliest first. There are none if
     /// the clocks skipped it, and two if they were set back.
     pub fn instants(self, local: NaiveDateTime) -> Vec<i64> {
-        let seconds = local.and_utc().timestamp();
-        let nearby = [seconds - SECONDS_PER_DAY, seconds + SECONDS_PER_DAY];
-        let mut offsets: Vec<_> = nearby.into_iter().filter_map(|at| self.offset_at(at)).collect();
-        offsets.dedup();
-        offsets.retain(|&offset| self.offset_at(seconds - offset) == Some(offset));
+        let offsets = match self {
+            Self::Named(zone) => utc_offsets(zone, local),
+            Self::Fixed(offset) => vec![offset],
+        };
         offsets.into_iter().map(|offset| local.and_utc().timestamp_micros() - offset * 1_000_000).collect()
     }
+}
 
-    fn offset_at(self, unix_seconds: i64) -> Option<i64> {
-        match self {
-            Self::Named(zone) => zone.find_local_time_type(unix_seconds).ok().map(|time| time.ut_offset().into()),
-            Self::Fixed(offset) => Some(offset),
-        }
-    }
+/// The offsets, in seconds, with which a zone's clocks showed this time.
+fn utc_offsets(zone: &TimeZoneRef, local: NaiveDateTime) -> Vec<i64> {
+    let [month, day, hour, minute, second] =
+        [local.month(), local.day(), local.hour(), local.minute(), local.second()].map(|field| field as u8);
+    let found = DateTime::find(local.year(), month, day, hour, minute, second, 0, *zone).unwrap_or_default();
+    let offset = |kind| match kind {
+        FoundDateTimeKind::Normal(time) => Some(time.local_time_type().ut_offset().into()),
+        FoundDateTimeKind::Skipped { .. } => None,
+    };
+    found.into_inner().into_iter().filter_map(offset).collect()
 }
 
 impl FromStr for TimeZone {
