@@ -3,10 +3,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering::Relaxed},
-    },
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -205,8 +202,6 @@ pub struct OutcomeCounters(Arc<OutcomeCountersInner>);
 struct OutcomeCountersInner {
     admitted: IntCounter,
     refused_clients: IntCounterVec,
-    /// True once a client has waited for a worker. The metrics of a node without workers do not mention them.
-    has_lacked_worker: AtomicBool,
     received_events: IntCounter,
     refused_events: IntCounterVec,
     sessions: Mutex<Outcomes>,
@@ -229,7 +224,6 @@ impl Default for OutcomeCountersInner {
             ),
             received_events: counter("moim_events_received_total", "Client events received, including refused ones."),
             refused_events: by_cause("moim_events_refused_total", "Client events refused, by cause."),
-            has_lacked_worker: AtomicBool::new(false),
             sessions: Mutex::default(),
             handshakes: HandshakeWatch::default(),
             last_admission: Mutex::default(),
@@ -252,7 +246,6 @@ impl OutcomeCounters {
     /// Counts clients under one of the labels in [`cause`].
     pub(crate) fn count_unserved_clients(&self, cause: &str, count: u64) {
         self.0.refused_clients.with_label_values(&[cause]).inc_by(count);
-        self.0.has_lacked_worker.fetch_or(cause == cause::NO_WORKER, Relaxed);
     }
 
     pub fn count_refused_session(&self, cause: ClientCause) {
@@ -291,19 +284,15 @@ impl OutcomeCounters {
         totals.since(oldest)
     }
 
-    /// The outcomes since the node's start.
-    pub(crate) fn totals(&self) -> NodeOutcomes {
-        let counts = |counter: &IntCounterVec, causes: &mut dyn Iterator<Item = &str>| -> BTreeMap<String, u64> {
-            let all = causes.map(|cause| (cause, counter.with_label_values(&[cause]).get()));
-            all.filter(|(_, count)| *count > 0).map(|(cause, count)| (cause.to_owned(), count)).collect()
-        };
-        let no_worker = self.0.has_lacked_worker.load(Relaxed).then_some(cause::NO_WORKER);
-        let unserved = [cause::PATH, cause::NO_REPLY].into_iter().chain(no_worker);
-        let mut client_causes = ClientCause::ALL.iter().map(|cause| cause.as_str()).chain(unserved);
-        let clients = counts(&self.0.refused_clients, &mut client_causes);
-        let events = counts(&self.0.refused_events, &mut EVENT_CAUSES.into_iter());
+    /// The connection attempts since the node started.
+    pub(crate) fn client_totals(&self) -> Outcomes {
+        Outcomes { accepted: self.0.admitted.get(), refused: counts_by_cause(&self.0.refused_clients) }
+    }
+
+    fn totals(&self) -> NodeOutcomes {
+        let events = counts_by_cause(&self.0.refused_events);
         NodeOutcomes {
-            clients: Outcomes { accepted: self.0.admitted.get(), refused: clients },
+            clients: self.client_totals(),
             sessions: self.0.sessions.lock().clone(),
             events: Outcomes {
                 accepted: self.0.received_events.get().saturating_sub(events.values().sum()),
@@ -314,9 +303,14 @@ impl OutcomeCounters {
 
     /// The counters for a registry of Prometheus.
     pub fn prometheus_counters(&self) -> [Box<dyn Collector>; 4] {
-        // Reading the totals uses each label value once. A value that was never used is missing from the output.
-        self.totals();
         let OutcomeCountersInner { admitted, refused_clients, received_events, refused_events, .. } = &*self.0;
+        // Create each series, so that it is reported as 0. `NO_WORKER` is left out, because most nodes have no workers.
+        for cause in ClientCause::ALL.iter().map(|cause| cause.as_str()).chain([cause::PATH, cause::NO_REPLY]) {
+            refused_clients.with_label_values(&[cause]);
+        }
+        for cause in EVENT_CAUSES {
+            refused_events.with_label_values(&[cause]);
+        }
         [
             Box::new(admitted.clone()),
             Box::new(refused_clients.clone()),
@@ -324,6 +318,15 @@ impl OutcomeCounters {
             Box::new(refused_events.clone()),
         ]
     }
+}
+
+/// The nonzero counts of a counter whose only label is the cause.
+fn counts_by_cause(counter: &IntCounterVec) -> BTreeMap<String, u64> {
+    let families = counter.collect();
+    let series = families.iter().flat_map(|family| family.get_metric());
+    let counts =
+        series.map(|series| (series.get_label()[0].value().to_owned(), series.get_counter().get_value() as u64));
+    counts.filter(|(_, count)| *count > 0).collect()
 }
 
 /// A code that is not one of moim's own counts as the application's, which bounds the labels.

@@ -145,8 +145,12 @@ impl Node {
     /// Compares this node with the others, and updates its readiness. Call it periodically.
     pub(crate) fn check_service(&self) {
         let others = self.service.others.lock();
-        self.update_verdict(&others);
-        let own = self.service_status();
+        let lacks_worker = self.workers.status().is_some_and(|workers| !workers.has_ready_worker());
+        self.count_clients_without_reply(lacks_worker);
+        let mut own = self.service_status();
+        self.update_verdict(&own, &others, lacks_worker);
+        // The verdict is one of the problems.
+        own.problems = self.service_problems();
         let cause = withdrawal_cause(self.store.node(), &own, &others);
         self.health.set_withdrawal(cause.map(|cause| describe_withdrawal(&self.config.name, &own, cause)));
         let has_old_node = others.iter().any(|other| other.is_older && other.may_decide_otherwise(&own));
@@ -172,11 +176,8 @@ impl Node {
         self.service.judge.lock().inherited = verdict;
     }
 
-    fn update_verdict(&self, others: &[OtherNode]) {
+    fn update_verdict(&self, service: &ServiceStatus, others: &[OtherNode], lacks_worker: bool) {
         let outcomes = &self.sessions.metrics.outcomes;
-        let lacks_worker = self.workers.status().is_some_and(|workers| !workers.has_ready_worker());
-        self.count_clients_without_reply(lacks_worker);
-        let service = self.service_status();
         let certificate = self.client_tls.as_ref().and_then(PortTls::summary);
         let found = {
             let mut judge = self.service.judge.lock();
@@ -184,9 +185,9 @@ impl Node {
             evidence.connects.forget_old_refusals(Instant::now());
             evidence.messages.forget_old_refusals(Instant::now());
             let mut own = OwnNode {
-                service: &service,
+                service,
                 evidence: &mut evidence,
-                clients: outcomes.totals().clients,
+                clients: outcomes.client_totals(),
                 refused_handshakes: outcomes.handshakes().refusals(),
                 certificate: certificate.as_ref(),
                 lacks_worker,
