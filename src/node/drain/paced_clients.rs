@@ -6,7 +6,7 @@ use futures_util::{
     Stream, StreamExt,
     stream::{self, BoxStream, SelectAll},
 };
-use moim_raft::NodeId;
+use moim_raft::{NodeId, internal};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep};
 
 use crate::{
@@ -60,7 +60,7 @@ impl<'a, C: Closable> Pacer<'a, C> {
     fn new(sessions: &'a Sessions, clients: Vec<C>, window: Duration) -> Self {
         let mut steps = interval(STEP_INTERVAL);
         steps.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let nodes = sessions.store.read(|state| state.nodes());
+        let nodes = internal::member_nodes(&sessions.store);
         Self {
             pace: Pace::new(clients.len(), window),
             waiting: clients.into_iter().rev().collect(),
