@@ -1,6 +1,6 @@
 //! Starts a node: its store, its background tasks, and its ports.
 
-use std::sync::Arc;
+use std::{future, sync::Arc};
 
 use axum::Router;
 use futures_util::{FutureExt, future::BoxFuture};
@@ -143,9 +143,13 @@ impl NodeTasks {
 
     fn serve_operators_and_peers(&self, node: &Arc<Node>, admin_port: TcpListener, tls: Option<PortTls>) {
         self.spawn_graceful(|stop| admin::serve(admin_port, tls, node.clone(), stop));
-        let responding = node.clone();
-        node.store
-            .set_request_handler(Box::new(move |request| admin::respond_to_peer(responding.clone(), request).boxed()));
+        // The node owns the store, so a strong reference here would keep both alive, with their files open.
+        let weak_node = Arc::downgrade(node);
+        node.store.set_request_handler(Box::new(move |request| match weak_node.upgrade() {
+            Some(node) => admin::respond_to_peer(node, request).boxed(),
+            // The store has closed by then, so nobody waits for the response.
+            None => future::pending().boxed(),
+        }));
     }
 
     fn run_maintenance(&self, node: &Arc<Node>, known_addresses: resolver::KnownAddresses) {

@@ -1,28 +1,29 @@
-//! An application on three nodes: it changes rooms, gets responses from the other nodes and is notified when sessions
-//! end, also while a node restarts.
+//! The `Cluster` and `Namespace` handles of an application that runs on three nodes.
 
-use moim::handlers::{Cluster, EndReason, Namespace, SessionEnd};
-use rustix::process::{Resource, getrlimit};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::atomic::{AtomicBool, Ordering},
+};
+
+use moim::handlers::{CallError, Cluster, EndReason, Namespace, SessionEnd};
 use serde_json::json;
 use socketioxide::extract::Data;
 use tokio::sync::mpsc;
 
 use super::*;
 
-/// TTL of a lost session, after all nodes have restarted.
-const SHORT_SESSION_TTL: Duration = Duration::from_millis(200);
+const NODES: usize = 3;
+/// The first `on_session_end` call for this user never returns.
+const STUCK_USER: &str = "stuck";
 
-struct GameTestCluster {
-    configs: Vec<Config>,
-    handlers: Vec<Handlers>,
-    running: Vec<Option<InProcessNode>>,
-    /// Node and session of each call of the `on_session_end` handler.
-    session_ends: mpsc::UnboundedReceiver<(usize, SessionEnd)>,
-    _data: tempfile::TempDir,
+/// A call of the `on_session_end` handler.
+struct HandledEnd {
+    node: usize,
+    session: SessionEnd,
 }
 
-/// The handlers of one node. The first `on_session_end` call for the user "slow" never returns.
-fn game_app_handlers(n: usize, ended: mpsc::UnboundedSender<(usize, SessionEnd)>, slow: Arc<Mutex<bool>>) -> Handlers {
+fn game_handlers(node: usize, ends: mpsc::UnboundedSender<HandledEnd>, has_got_stuck: Arc<AtomicBool>) -> Handlers {
     Handlers::default()
         .on_connect("/game", async |socket: SocketRef| {
             socket.on("sit", async |socket: SocketRef, game: Namespace, Data::<String>(table), ack: AckSender| {
@@ -31,228 +32,315 @@ fn game_app_handlers(n: usize, ended: mpsc::UnboundedSender<(usize, SessionEnd)>
                 ack.send(&json!([count, members])).expect("connected");
             });
         })
-        .on_server_side("add", move |to: usize| async move { n + to })
-        .on_session_end("/game", move |end: SessionEnd| {
-            let is_first = end.user == "slow" && !std::mem::replace(&mut *slow.lock().expect("no panic"), true);
-            ended.send((n, end)).expect("the test listens");
+        .on_server_side("add", move |number: usize| async move { number + node })
+        .on_session_end("/game", move |session: SessionEnd| {
+            let gets_stuck = session.user == STUCK_USER && !has_got_stuck.swap(true, Ordering::Relaxed);
+            ends.send(HandledEnd { node, session }).expect("the test listens");
             async move {
-                if is_first {
+                if gets_stuck {
                     std::future::pending::<()>().await;
                 }
             }
         })
 }
 
-impl GameTestCluster {
+/// Three in-process nodes with the handlers above. Methods take a node's index.
+struct GameCluster {
+    configs: Vec<Config>,
+    handlers: Vec<Handlers>,
+    running: [Option<InProcessNode>; NODES],
+    session_ends: mpsc::UnboundedReceiver<HandledEnd>,
+    _data: tempfile::TempDir,
+}
+
+impl GameCluster {
     fn new() -> Self {
         let data = tempfile::tempdir().expect("a directory");
-        let addresses = ports::reserve_addresses(9);
-        let join: Vec<String> = addresses[6..].iter().map(ToString::to_string).collect();
-        let config = |n: usize| Config {
-            join: join.clone(),
-            expect: Some(3),
-            ..in_process_node::single_node_config(
-                &format!("node{n}"),
-                data.path().join(n.to_string()),
-                [addresses[n], addresses[n + 3], addresses[n + 6]],
-            )
-        };
-        let (ended, session_ends) = mpsc::unbounded_channel();
-        let slow = Arc::default();
-        let handlers = (0..3).map(|n| game_app_handlers(n, ended.clone(), Arc::clone(&slow))).collect();
-        Self {
-            configs: (0..3).map(config).collect(),
-            handlers,
-            running: vec![None, None, None],
-            session_ends,
-            _data: data,
+        let mut configs: Vec<Config> = (0..NODES)
+            .map(|node| {
+                let name = format!("node{node}");
+                let addresses = ports::reserve_addresses(3).try_into().expect("client, admin and peer");
+                in_process_node::single_node_config(&name, data.path().join(&name), addresses)
+            })
+            .collect();
+        let peers: Vec<String> = configs.iter().map(|config| config.peer.to_string()).collect();
+        for config in &mut configs {
+            config.join = peers.clone();
+            config.expect = Some(NODES);
+        }
+        let (ends, session_ends) = mpsc::unbounded_channel();
+        let has_got_stuck = Arc::default();
+        let handlers = (0..NODES).map(|node| game_handlers(node, ends.clone(), Arc::clone(&has_got_stuck))).collect();
+        Self { configs, handlers, running: Default::default(), session_ends, _data: data }
+    }
+
+    async fn started() -> Self {
+        let mut app = Self::new();
+        app.start_all().await;
+        app
+    }
+
+    fn start(&mut self, node: usize) {
+        self.running[node] =
+            Some(InProcessNode::with_handlers(self.configs[node].clone(), self.handlers[node].clone()));
+    }
+
+    async fn wait_until_ready(&self, node: usize) {
+        http::wait_for_node_ready(self.configs[node].client).await;
+    }
+
+    async fn start_all(&mut self) {
+        (0..NODES).for_each(|node| self.start(node));
+        for node in 0..NODES {
+            self.wait_until_ready(node).await;
         }
     }
 
-    fn start_node(&mut self, n: usize) {
-        self.running[n] = Some(InProcessNode::with_handlers(self.configs[n].clone(), self.handlers[n].clone()));
+    fn request_stop(&mut self, node: usize) {
+        self.running[node].as_mut().expect("the node runs").request_stop();
     }
 
-    async fn wait_ready(&self, n: usize) {
-        http::wait_for_node_ready(self.configs[n].client).await;
+    async fn wait_until_stopped(&mut self, node: usize) {
+        let result = self.running[node].take().expect("the node ran").exit_result(TEST_WAIT_TIMEOUT).await;
+        assert_eq!(result.expect("no error"), ExitReason::Shutdown);
+        wait_until_files_closed(&self.configs[node].data).await;
     }
 
-    fn request_node_stop(&mut self, n: usize) {
-        self.running[n].as_mut().expect("it runs").request_stop();
+    async fn stop_all(&mut self) {
+        (0..NODES).for_each(|node| self.request_stop(node));
+        for node in 0..NODES {
+            self.wait_until_stopped(node).await;
+        }
     }
 
-    async fn wait_stopped(&mut self, n: usize) {
-        let ended = self.running[n].take().expect("it ran").exit_result(TEST_WAIT_TIMEOUT).await;
-        assert_eq!(ended.expect("no error"), ExitReason::Shutdown);
+    fn cluster(&self, node: usize) -> Cluster {
+        self.handlers[node].cluster()
     }
 
-    fn cluster_handle(&self, n: usize) -> Cluster {
-        self.handlers[n].cluster()
+    fn game(&self, node: usize) -> Namespace {
+        self.cluster(node).namespace("/game")
     }
 
-    fn game_namespace(&self, n: usize) -> Namespace {
-        self.cluster_handle(n).namespace("/game")
-    }
-
-    /// A client on a node, and its id.
-    async fn connect_client(&self, n: usize, user: &str) -> (WebSocketStream<TcpStream>, String) {
-        let address = self.configs[n].client;
-        let tcp = TcpStream::connect(address).await.expect("accepted");
-        let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
-        let (mut ws, _) = tokio_tungstenite::client_async(url, tcp).await.expect("upgraded");
+    async fn connect(&self, node: usize, user: &str) -> Player {
+        let mut ws = open_websocket(self.configs[node].client).await;
         send_packet(&mut ws, &format!("40/game,{}", json!({ "user": user }))).await;
-        let reply: Value =
-            serde_json::from_str(&wait_for_packet(&mut ws, "40/game,").await["40/game,".len()..]).expect("JSON");
-        wait_for_packet(&mut ws, "42/game,[\"ready\"").await;
-        (ws, reply["sid"].as_str().expect("text").to_owned())
+        let reply = wait_for_packet(&mut ws, "40/game,").await;
+        let reply: Value = serde_json::from_str(&reply["40/game,".len()..]).expect("JSON");
+        wait_for_packet(&mut ws, r#"42/game,["ready""#).await;
+        Player { ws, id: reply["sid"].as_str().expect("text").to_owned() }
     }
 
-    async fn next_session_end(&mut self) -> (usize, SessionEnd) {
-        timeout(TEST_WAIT_TIMEOUT, self.session_ends.recv()).await.expect("in time").expect("open")
+    async fn next_session_end(&mut self) -> HandledEnd {
+        timeout(TEST_WAIT_TIMEOUT, self.session_ends.recv()).await.expect("a session ends").expect("an open channel")
     }
 }
 
-/// Returns the texts of all messages up to and including `last`.
-async fn read_message_texts_until(ws: &mut WebSocketStream<TcpStream>, last: &str) -> Vec<String> {
-    let mut texts = Vec::new();
-    while texts.last().is_none_or(|text| text != last) {
-        let event = wait_for_packet(ws, "42/game,[\"message\"").await;
-        let event: Value = serde_json::from_str(&event["42/game,".len()..]).expect("JSON");
-        texts.push(event[1]["text"].as_str().expect("text").to_owned());
-    }
-    texts
+/// A client of the `/game` namespace.
+struct Player {
+    ws: WebSocketStream<TcpStream>,
+    id: String,
 }
 
-fn room_member_names(game: &Namespace, room: &str) -> Vec<String> {
+impl Player {
+    /// Emits `sit`, and returns the ack's packet.
+    async fn sit(&mut self, table: &str) -> String {
+        send_packet(&mut self.ws, &format!(r#"42/game,1["sit","{table}"]"#)).await;
+        wait_for_packet(&mut self.ws, "43/game,1").await
+    }
+
+    async fn disconnect(&mut self) {
+        send_packet(&mut self.ws, "41/game,").await;
+    }
+
+    /// Returns the texts of all messages up to and including `last`.
+    async fn texts_until(&mut self, last: &str) -> Vec<String> {
+        let mut texts = Vec::new();
+        while texts.last().is_none_or(|text| text != last) {
+            let event = wait_for_packet(&mut self.ws, r#"42/game,["message""#).await;
+            let event: Value = serde_json::from_str(&event["42/game,".len()..]).expect("JSON");
+            texts.push(event[1]["text"].as_str().expect("text").to_owned());
+        }
+        texts
+    }
+}
+
+fn member_names(game: &Namespace, room: &str) -> Vec<String> {
     game.members(room).into_iter().map(|member| member.user).collect()
 }
 
+/// The files below `dir` that this process has open. Only Linux lists them.
+fn open_files(dir: &Path) -> Vec<PathBuf> {
+    let dir = dir.canonicalize().expect("the directory exists");
+    let descriptors = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).filter(|file| file.starts_with(&dir)).collect()
+}
+
+/// A stopped node must close its files, or an application that restarts it would run out of descriptors.
+async fn wait_until_files_closed(dir: &Path) {
+    let closing = async {
+        while !open_files(dir).is_empty() {
+            sleep(Duration::from_millis(20)).await;
+        }
+    };
+    assert!(timeout(TEST_WAIT_TIMEOUT, closing).await.is_ok(), "still open: {:?}", open_files(dir));
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn app_reaches_all_nodes_and_handles_each_session_end_once() {
-    let mut app = GameTestCluster::new();
-    // A game loop may begin before its node runs.
-    let game = app.game_namespace(0);
-    let early = tokio::spawn(async move { game.join("ada", "lobby").await });
-    (0..3).for_each(|n| app.start_node(n));
-    for n in 0..3 {
-        app.wait_ready(n).await;
+async fn a_call_before_the_node_starts_succeeds_or_may_be_retried() {
+    let mut app = GameCluster::new();
+    let game = app.game(0);
+    let early_join = tokio::spawn(async move { game.join("ada", "lobby").await });
+    app.start_all().await;
+    match early_join.await.expect("no panic") {
+        Ok(members) => assert_eq!(members, 1),
+        Err(error) => assert!(error.retry, "{error}"),
     }
-    let early = early.await.expect("no panic");
-    assert!(early.as_ref().is_ok_and(|count| *count == 1) || early.is_err_and(|why| why.retry));
-    assert_eq!(app.game_namespace(0).join("ada", "lobby").await, Ok(1), "it is idempotent");
+    assert_eq!(app.game(0).join("ada", "lobby").await, Ok(1), "joining is idempotent");
+    app.stop_all().await;
+}
 
-    let (mut ada, _) = app.connect_client(0, "ada").await;
-    let (mut tab, _) = app.connect_client(1, "ada").await;
-    let (mut bob, bob_id) = app.connect_client(2, "bob").await;
-    assert_eq!(app.game_namespace(1).join("bob", "lobby").await, Ok(2));
-    assert_eq!(room_member_names(&app.game_namespace(1), "lobby"), ["ada", "bob"]);
-    app.game_namespace(2).publish("lobby", "hello").await.expect("sent");
-    // A message with the same `mid` from two nodes is one message.
+#[tokio::test(flavor = "multi_thread")]
+async fn messages_from_any_node_reach_each_member_once() {
+    let mut app = GameCluster::started().await;
+    assert_eq!(app.game(0).join("ada", "lobby").await, Ok(1));
+    let mut players = [app.connect(0, "ada").await, app.connect(1, "ada").await, app.connect(2, "bob").await];
+    assert_eq!(app.game(1).join("bob", "lobby").await, Ok(2));
+    assert_eq!(member_names(&app.game(1), "lobby"), ["ada", "bob"]);
+
+    app.game(2).publish("lobby", "hello").await.expect("sent");
     let goal = json!({ "text": "goal", "mid": "1", "round": 7 });
-    let first = app.game_namespace(0).publish_as("bob", "lobby", &goal).await.expect("sent");
-    assert_eq!(app.game_namespace(1).publish_as("bob", "lobby", &goal).await.expect("sent"), first);
-    app.game_namespace(1).publish("lobby", "over").await.expect("sent");
-    for client in [&mut ada, &mut tab, &mut bob] {
-        assert_eq!(read_message_texts_until(client, "over").await, ["hello", "goal", "over"]);
+    let original = app.game(0).publish_as("bob", "lobby", &goal).await.expect("sent");
+    let retry = app.game(1).publish_as("bob", "lobby", &goal).await.expect("sent");
+    assert_eq!(retry, original, "the mid deduplicates across nodes");
+    app.game(1).publish("lobby", "over").await.expect("sent");
+    for player in &mut players {
+        assert_eq!(player.texts_until("over").await, ["hello", "goal", "over"]);
     }
-    let history = app.game_namespace(1).history("lobby", None, 2);
-    assert_eq!(
-        (&history[0]["id"], &history[0]["round"], &history[0]["user"]),
-        (&json!(first.id), &json!(7), &json!("bob"))
-    );
-    assert_eq!((&history[1]["text"], &history[1]["user"]), (&json!("over"), &Value::Null));
 
-    // A handler can make the same calls.
-    send_packet(&mut bob, r#"42/game,1["sit","table"]"#).await;
-    assert_eq!(wait_for_packet(&mut bob, "43/game,1").await, r#"43/game,1[[1,[{"online":true,"user":"bob"}]]]"#);
-    assert_eq!(app.game_namespace(2).rooms("bob"), ["lobby", "table"]);
-    assert_eq!(app.game_namespace(2).leave("bob", "table").await, Ok(()));
-    assert_eq!(app.game_namespace(2).leave("bob", "table").await, Ok(()), "it is idempotent");
-    assert_eq!(app.game_namespace(1).send_to_user("ada", "hint", &(1, "left")).await, Ok(2));
-    for client in [&mut ada, &mut tab] {
-        assert!(wait_for_packet(client, "42/game,[\"hint\"").await.starts_with(r#"42/game,["hint",1,"left""#));
+    let history = app.game(1).history("lobby", None, 2);
+    assert_eq!(history[0]["id"], json!(original.id));
+    assert_eq!(history[0]["round"], 7);
+    assert_eq!(history[0]["user"], "bob");
+    assert_eq!(history[1]["text"], "over");
+    assert_eq!(history[1]["user"], Value::Null);
+    drop(players);
+    app.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn handlers_and_other_code_share_rooms_and_users() {
+    let mut app = GameCluster::started().await;
+    let mut tabs = [app.connect(0, "ada").await, app.connect(1, "ada").await];
+    let mut bob = app.connect(2, "bob").await;
+    assert_eq!(app.game(1).join("bob", "lobby").await, Ok(1));
+
+    assert_eq!(bob.sit("table").await, r#"43/game,1[[1,[{"online":true,"user":"bob"}]]]"#);
+    assert_eq!(app.game(2).rooms("bob"), ["lobby", "table"]);
+    assert_eq!(app.game(2).leave("bob", "table").await, Ok(()));
+    assert_eq!(app.game(2).leave("bob", "table").await, Ok(()), "leaving is idempotent");
+
+    assert_eq!(app.game(1).send_to_user("ada", "hint", &(1, "left")).await, Ok(2));
+    for tab in &mut tabs {
+        let hint = wait_for_packet(&mut tab.ws, r#"42/game,["hint""#).await;
+        assert!(hint.starts_with(r#"42/game,["hint",1,"left""#), "{hint}");
     }
-    let online = app.game_namespace(2).users().into_iter().map(|user| (user.user, user.online)).collect::<Vec<_>>();
-    assert_eq!(online, [("ada".to_owned(), true), ("bob".to_owned(), true)]);
+    let users: Vec<_> = app.game(2).users().into_iter().map(|user| (user.user, user.online)).collect();
+    assert_eq!(users, [("ada".to_owned(), true), ("bob".to_owned(), true)]);
+    drop((tabs, bob));
+    app.stop_all().await;
+}
 
-    // Calls that cannot succeed return the reason.
-    let code = |result: Result<u64, moim::handlers::CallError>| result.map_err(|why| (why.code, why.retry));
-    assert_eq!(code(app.game_namespace(0).join("ada", "").await), Err(("room_name", false)));
-    assert_eq!(code(app.game_namespace(0).join("", "lobby").await), Err(("bad_request", false)));
-    assert_eq!(code(app.cluster_handle(0).namespace("/gmae").join("ada", "lobby").await), Err(("not_found", false)));
-    let reused = app.game_namespace(0).publish_as("bob", "lobby", &json!({ "text": "other", "mid": "1" })).await;
-    assert_eq!(reused.expect_err("it was used").code, "mid_reused");
-    assert_eq!(
-        app.game_namespace(0).publish("lobby", &json!({ "round": 1 })).await.expect_err("no text").code,
-        "bad_request"
-    );
-    assert_eq!(
-        app.game_namespace(0).send_to_user("ada", "message", &1).await.expect_err("the chat's").code,
-        "bad_request"
-    );
-
-    // Each of the other nodes sends its own response.
-    let added = app.cluster_handle(0).server_side_emit::<usize>("add", &10).await.expect("sent");
-    assert_eq!(added.answers, [("node1".to_owned(), 11), ("node2".to_owned(), 12)]);
-    assert!(added.missing.is_empty());
-    let wrong = app.cluster_handle(0).server_side_emit::<usize>("add", "ten").await.expect("sent");
-    assert_eq!((wrong.answers, wrong.missing), (vec![], vec!["node1".to_owned(), "node2".to_owned()]));
-    let unknown = app.cluster_handle(0).server_side_emit::<usize>("subtract", &1).await.expect("sent");
-    assert!(unknown.answers.is_empty() && unknown.missing.is_empty(), "nobody has a handler for it");
-
-    // A session's end is handled once, even if the node that has begun to handle it stops.
-    let (mut slow, slow_id) = app.connect_client(1, "slow").await;
-    send_packet(&mut slow, r#"42/game,1["sit","lobby"]"#).await;
-    wait_for_packet(&mut slow, "43/game,1").await;
-    send_packet(&mut slow, "41/game,").await;
-    let (down, end) = app.next_session_end().await;
-    assert_eq!((end.id.as_str(), end.user.as_str(), end.reason), (&*slow_id, "slow", EndReason::Closed));
-    assert_eq!((end.namespace.as_str(), &end.rooms), ("/game", &vec!["lobby".to_owned()]));
-    app.request_node_stop(down);
-    let up = (down + 1) % 3;
-    let (mut eve, eve_id) = app.connect_client(up, "eve").await;
-    send_packet(&mut eve, "41/game,").await;
-    app.wait_stopped(down).await;
-    let one = app.next_session_end().await;
-    let two = app.next_session_end().await;
-    let mut handled = [&one, &two].map(|(_, end)| end.id.to_string());
-    handled.sort_unstable();
-    let mut expected = [slow_id, eve_id];
-    expected.sort_unstable();
-    assert_eq!(handled, expected);
-    assert!([&one, &two].iter().all(|(n, end)| end.user != "slow" || *n != down));
-    app.game_namespace(up).publish("lobby", "one is away").await.expect("sent");
-    app.start_node(down);
-    app.wait_ready(down).await;
-    assert_eq!(room_member_names(&app.game_namespace(down), "lobby"), ["ada", "bob", "slow"]);
-
-    // Sessions whose clients do not come back after a stop of all nodes have ended too.
-    drop((ada, tab, bob));
-    (0..3).for_each(|n| app.request_node_stop(n));
-    for n in 0..3 {
-        app.wait_stopped(n).await;
-        app.configs[n].session.ttl = SHORT_SESSION_TTL;
+#[tokio::test(flavor = "multi_thread")]
+async fn invalid_calls_fail_with_their_reason() {
+    fn code_of<T: std::fmt::Debug>(result: Result<T, CallError>) -> &'static str {
+        let error = result.expect_err("the call is invalid");
+        assert!(!error.retry, "{error}");
+        error.code
     }
-    (0..3).for_each(|n| app.start_node(n));
-    let mut users = Vec::new();
-    for _ in 0..3 {
-        let (_, end) = app.next_session_end().await;
-        assert_eq!(end.reason, EndReason::Expired);
-        assert!(end.user != "bob" || end.id.as_str() == bob_id);
-        users.push(end.user);
+
+    let mut app = GameCluster::started().await;
+    let game = app.game(0);
+    assert_eq!(code_of(game.join("ada", "").await), "room_name");
+    assert_eq!(code_of(game.join("", "lobby").await), "bad_request");
+    assert_eq!(code_of(app.cluster(0).namespace("/gmae").join("ada", "lobby").await), "not_found");
+    assert_eq!(code_of(game.publish("lobby", &json!({ "no": "text" })).await), "bad_request");
+    assert_eq!(code_of(game.send_to_user("ada", "message", &1).await), "bad_request", "the chat reserves this name");
+
+    game.join("bob", "lobby").await.expect("joined");
+    game.publish_as("bob", "lobby", &json!({ "text": "goal", "mid": "1" })).await.expect("sent");
+    assert_eq!(code_of(game.publish_as("bob", "lobby", &json!({ "text": "other", "mid": "1" })).await), "mid_reused");
+    app.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn server_side_emit_collects_a_response_from_each_other_node() {
+    let mut app = GameCluster::started().await;
+    let sums = app.cluster(0).server_side_emit::<usize>("add", &10).await.expect("sent");
+    assert_eq!(sums.answers, [("node1".to_owned(), 11), ("node2".to_owned(), 12)]);
+    assert!(sums.missing.is_empty());
+
+    let wrong_type = app.cluster(0).server_side_emit::<usize>("add", "ten").await.expect("sent");
+    assert!(wrong_type.answers.is_empty());
+    assert_eq!(wrong_type.missing, ["node1", "node2"]);
+
+    let unhandled = app.cluster(0).server_side_emit::<usize>("subtract", &1).await.expect("sent");
+    assert!(unhandled.answers.is_empty() && unhandled.missing.is_empty(), "no node has a handler for it");
+    app.stop_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn another_node_handles_a_session_end_if_the_first_stops_meanwhile() {
+    let mut app = GameCluster::started().await;
+    let mut stuck = app.connect(1, STUCK_USER).await;
+    stuck.sit("lobby").await;
+    stuck.disconnect().await;
+    let HandledEnd { node: stopping, session } = app.next_session_end().await;
+    assert_eq!((session.id.as_str(), session.user.as_str()), (stuck.id.as_str(), STUCK_USER));
+    assert_eq!((session.namespace.as_str(), session.reason), ("/game", EndReason::Closed));
+    assert_eq!(session.rooms, ["lobby"]);
+
+    // A second session ends while the node with the stuck handler shuts down.
+    app.request_stop(stopping);
+    let survivor = (stopping + 1) % NODES;
+    let mut eve = app.connect(survivor, "eve").await;
+    eve.disconnect().await;
+    app.wait_until_stopped(stopping).await;
+
+    let ends = [app.next_session_end().await, app.next_session_end().await];
+    let node_that_handled =
+        |player: &Player| ends.iter().find(|end| end.session.id.as_str() == player.id).map(|end| end.node);
+    assert!(node_that_handled(&eve).is_some());
+    assert!(node_that_handled(&stuck).is_some_and(|node| node != stopping));
+
+    app.game(survivor).publish("lobby", "one node is down").await.expect("sent");
+    app.start(stopping);
+    app.wait_until_ready(stopping).await;
+    assert_eq!(member_names(&app.game(stopping), "lobby"), [STUCK_USER]);
+    drop((stuck, eve));
+    app.stop_all().await;
+    assert!(app.session_ends.try_recv().is_err(), "no end is handled again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn sessions_that_do_not_return_after_a_full_restart_expire_once() {
+    let mut app = GameCluster::started().await;
+    let players = [app.connect(0, "ada").await, app.connect(1, "ada").await, app.connect(2, "bob").await];
+    let mut lost_ids = players.map(|player| player.id);
+    app.stop_all().await;
+    for config in &mut app.configs {
+        config.session.ttl = Duration::from_millis(200);
     }
+    app.start_all().await;
+
+    let ends = [app.next_session_end().await, app.next_session_end().await, app.next_session_end().await];
+    assert!(ends.iter().all(|end| end.session.reason == EndReason::Expired));
+    let mut users = ends.each_ref().map(|end| end.session.user.as_str());
     users.sort_unstable();
     assert_eq!(users, ["ada", "ada", "bob"]);
-    // The four stopped nodes still have their files open, so the running ones report "full" under a low limit.
-    let has_spare_files = getrlimit(Resource::Nofile).current.is_none_or(|limit| limit >= 2048);
-    for n in 0..3 {
-        if has_spare_files {
-            app.wait_ready(n).await;
-        }
-        app.request_node_stop(n);
-    }
-    for n in 0..3 {
-        app.wait_stopped(n).await;
-    }
-    assert!(app.session_ends.try_recv().is_err(), "each once");
+    let mut ended_ids = ends.map(|end| end.session.id.to_string());
+    ended_ids.sort_unstable();
+    lost_ids.sort_unstable();
+    assert_eq!(ended_ids, lost_ids);
+    app.stop_all().await;
+    assert!(app.session_ends.try_recv().is_err(), "no end is handled again");
 }
