@@ -79,8 +79,8 @@ impl LimitPlan {
         Self { in_force: NamedLimits::of(in_force), next: NamedLimits::of(&next), ..Self::default() }
     }
 
-    /// The cluster's schedule, on a clock that began with the grace period.
-    fn schedule(&self) -> LimitSchedule {
+    /// Today's schedule, on a clock that started with the grace period.
+    fn current_schedule(&self) -> LimitSchedule {
         let in_force = self.in_force.by_key();
         let values = self.pending.by_key();
         LimitSchedule {
@@ -90,21 +90,22 @@ impl LimitPlan {
     }
 
     /// The schedule if all voters had this node's next settings.
-    fn if_unanimous(&self) -> LimitSchedule {
-        self.schedule().with_voters(&[Some(self.next.settings())], self.waited_ms)
+    fn schedule_if_all_agree(&self) -> LimitSchedule {
+        self.current_schedule().with_voters(&[Some(self.next.settings())], self.waited_ms)
     }
 
     /// Makes the changes of limits begin at the values in force, and adds those that no comparison of files shows.
     pub(crate) fn correct_changes(&self, changes: &mut Vec<SettingChange>) {
-        let after = self.if_unanimous().after_fall();
+        let eventual = self.schedule_if_all_agree().after_fall();
         for (name, key) in limit_keys() {
-            let Some(&before) = self.in_force.0.get(name) else { continue };
-            let is_listed = changes.extract_if(.., |change| change.setting == name).count() > 0;
-            if is_listed || after.get(key) != before {
+            let Some(&in_force) = self.in_force.0.get(name) else { continue };
+            let was_listed = changes.iter().any(|change| change.setting == name);
+            changes.retain(|change| change.setting != name);
+            if was_listed || eventual.get(key) != in_force {
                 changes.push(SettingChange {
                     setting: name.to_owned(),
-                    from: Some(show_value(key, before)),
-                    to: Some(show_value(key, after.get(key))),
+                    from: Some(show_value(key, in_force)),
+                    to: Some(show_value(key, eventual.get(key))),
                     open_connections: Some(OpenConnections::Stay),
                 });
             }
@@ -122,21 +123,28 @@ pub fn is_cluster_limit(setting: &str) -> bool {
 pub fn forecast_limits(plans: &BTreeMap<&str, &LimitPlan>) -> Vec<String> {
     // The plan of an earlier version lists no voters.
     let Some(cluster) = plans.values().max_by_key(|plan| plan.voters.len()) else { return Vec::new() };
-    let next_of = |id: &str| plans.get(id).map(|plan| &plan.next);
-    let voters: Vec<_> =
-        cluster.voters.iter().map(|(id, now)| Some(next_of(id).or(now.as_ref())?.settings())).collect();
-    let before = cluster.schedule();
-    let after = before.with_voters(&voters, cluster.waited_ms);
-    let settled = after.after_fall();
+    let voters_after_deploy: Vec<_> = cluster
+        .voters
+        .iter()
+        .map(|(id, declared)| match plans.get(id.as_str()) {
+            Some(plan) => Some(plan.next.settings()),
+            None => declared.as_ref().map(NamedLimits::settings),
+        })
+        .collect();
+    let current = cluster.current_schedule();
+    let after_deploy = current.with_voters(&voters_after_deploy, cluster.waited_ms);
+    let after_grace = after_deploy.after_fall();
 
     let mut warnings = Vec::new();
-    warnings.extend(LimitFalls::cancelled(&before, &after).map(|falls| falls.list("no longer falls")));
-    warnings.extend(LimitFalls::between(&before, &after).map(|falls| falls.warning("with this deploy")));
-    if let (Some(falls), Some(deadline)) = (LimitFalls::pending(&after), after.deadline()) {
+    warnings.extend(LimitFalls::cancelled(&current, &after_deploy).map(|falls| falls.list("no longer falls")));
+    warnings.extend(LimitFalls::between(&current, &after_deploy).map(|falls| falls.warning("with this deploy")));
+    if let (Some(falls), Some(deadline)) = (LimitFalls::pending(&after_deploy), after_deploy.deadline()) {
         warnings.push(falls.pending_warning(deadline.saturating_sub(cluster.waited_ms)));
     }
     for (id, plan) in plans {
-        for warning in possible_fall_warning(&settled, plan).into_iter().chain(removal_warnings(&settled, id, plan)) {
+        let node_warnings =
+            possible_fall_warning(&after_grace, plan).into_iter().chain(removal_warnings(&after_grace, id, plan));
+        for warning in node_warnings {
             if !warnings.contains(&warning) {
                 warnings.push(warning);
             }
@@ -145,37 +153,36 @@ pub fn forecast_limits(plans: &BTreeMap<&str, &LimitPlan>) -> Vec<String> {
     warnings
 }
 
-/// Warns of each setting that the node with this id loses, because its limit does not return to the default.
-fn removal_warnings(settled: &LimitSchedule, id: &str, plan: &LimitPlan) -> Vec<String> {
-    let unset = unset_values(settled);
+/// Warns about each limit that this node no longer sets, because removing a setting does not restore its default.
+fn removal_warnings(after_grace: &LimitSchedule, id: &str, plan: &LimitPlan) -> Vec<String> {
+    let defaults = unset_values(after_grace);
     let warning = |(name, key): (&str, _)| {
         let next = plan.next.0.get(name).copied();
         if plan.voters.is_empty() && next == Some(LimitSchedule::default().get(key)) {
             return Some(format!("if {name} was only removed, the cluster keeps its current value"));
         }
         let is_removed = next.is_none() && plan.voters.get(id)?.as_ref()?.0.contains_key(name);
-        (is_removed && settled.get(key) != unset.get(key)).then(|| format!(
+        (is_removed && after_grace.get(key) != defaults.get(key)).then(|| format!(
             "{name} stays {}, because a removed setting keeps the cluster's value. To return to the default, set it to {}",
-            show_value(key, settled.get(key)),
-            show_value(key, unset.get(key))
+            show_value(key, after_grace.get(key)),
+            show_value(key, defaults.get(key))
         ))
     };
     limit_keys().filter_map(warning).collect()
 }
 
-/// Warns of the lower values in a plan to which the other voters have yet to agree.
-fn possible_fall_warning(settled: &LimitSchedule, plan: &LimitPlan) -> Option<String> {
-    let unanimous = plan.if_unanimous();
-    let lowest = unanimous.after_fall();
-    let before = plan.schedule();
-    let falls = LimitFalls::between(
-        &before,
-        &LimitSchedule::from_fn(
-            |key| if lowest.get(key) < settled.get(key) { lowest.get(key) } else { before.get(key) },
-        ),
-    )?;
-    Some(falls.warning(&match unanimous.grace_ms.max(settled.grace_ms) {
+/// Warns about lower values in a plan that the other voters have not agreed to yet.
+fn possible_fall_warning(after_grace: &LimitSchedule, plan: &LimitPlan) -> Option<String> {
+    let current = plan.current_schedule();
+    let if_all_agree = plan.schedule_if_all_agree();
+    let wanted = if_all_agree.after_fall();
+    // A fall that this deploy causes anyway has its own warning.
+    let awaits_agreement = |key| wanted.get(key) < after_grace.get(key);
+    let with_possible_falls =
+        LimitSchedule::from_fn(|key| if awaits_agreement(key) { wanted.get(key) } else { current.get(key) });
+    let when = match if_all_agree.grace_ms.max(after_grace.grace_ms) {
         0 => "as soon as all voters have these settings".to_owned(),
         grace_ms => format!("{} after all voters have these settings", show_value(LimitKey::Grace, grace_ms)),
-    }))
+    };
+    LimitFalls::between(&current, &with_possible_falls).map(|falls| falls.warning(&when))
 }

@@ -235,7 +235,9 @@ impl Default for OutcomeCountersInner {
 impl OutcomeCounters {
     pub fn count_admitted_client(&self, has_session: bool) {
         self.0.admitted.inc();
-        self.0.sessions.lock().accepted += u64::from(has_session);
+        if has_session {
+            self.0.sessions.lock().accepted += 1;
+        }
         *self.0.last_admission.lock() = Some(Instant::now());
     }
 

@@ -36,8 +36,8 @@ use crate::{
 /// learns of the hook's recovery only when it is ready again.
 const HOOK_RETRY_DELAY: Duration = Duration::from_secs(10);
 
-/// Time for which a node that was full keeps that problem.
-const FULL_MEMORY: Duration = Duration::from_secs(5);
+/// How long a node keeps reporting that it was full.
+const FULL_REPORT_DURATION: Duration = Duration::from_secs(5);
 
 /// Interval at which a withdrawn node retries a hook that has never worked. It is short enough to keep the node withdrawn.
 const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(3);
@@ -129,7 +129,7 @@ impl Node {
             before.iter().find(|other| other.id == id && is_live)?.after_missed_report()
         };
         let members: Vec<_> = reports.map(|(id, report)| report.or_else(|| last_report(id))).collect();
-        let are_all = members.iter().all(Option::is_some);
+        let have_all_reported = members.iter().all(Option::is_some);
         self.service.is_only_member.store(members.is_empty(), Relaxed);
         let others: Vec<_> = members.into_iter().flatten().collect();
         if let Some(own) = self.client_tls.as_ref().and_then(PortTls::summary) {
@@ -138,7 +138,13 @@ impl Node {
         }
         let own = self.service_status();
         let handshakes = self.sessions.metrics.outcomes.handshakes();
-        self.service.judge.lock().observe(&own, &others, are_all, &mut self.sessions.evidence.lock(), handshakes);
+        self.service.judge.lock().observe(
+            &own,
+            &others,
+            have_all_reported,
+            &mut self.sessions.evidence.lock(),
+            handshakes,
+        );
         *self.service.others.lock() = others;
     }
 
@@ -179,7 +185,7 @@ impl Node {
     fn update_verdict(&self, service: &ServiceStatus, others: &[OtherNode], lacks_worker: bool) {
         let outcomes = &self.sessions.metrics.outcomes;
         let certificate = self.client_tls.as_ref().and_then(PortTls::summary);
-        let found = {
+        let new_verdict = {
             let mut judge = self.service.judge.lock();
             let mut evidence = self.sessions.evidence.lock();
             evidence.connects.forget_old_refusals(Instant::now());
@@ -199,7 +205,7 @@ impl Node {
         let is_overridden = self.service.overridden.lock().contains(problem_kind::REFUSALS);
         let mut verdict = self.service.verdict.lock();
         let was_judged = verdict.is_some();
-        *verdict = if is_overridden { None } else { found };
+        *verdict = if is_overridden { None } else { new_verdict };
         if !was_judged && let Some(verdict) = &*verdict {
             let users: Vec<_> = verdict.refused_users().iter().take(LOGGED_USERS_MAX).map(User::as_str).collect();
             tracing::warn!(?users, "this node fails its deploy check: {verdict}");
@@ -233,7 +239,7 @@ impl Node {
             (problem_kind::BACKEND, backend.filter(|failure| failure.is_repeated()).map(|failure| failure.why)),
             (problem_kind::CLIENT_CERTIFICATE, self.client_tls.as_ref().and_then(PortTls::renewal_warning)),
             (problem_kind::WEBHOOK, self.webhook.failure_warning()),
-            (problem_kind::FULL, self.capacity.recent_full_reason(FULL_MEMORY)),
+            (problem_kind::FULL, self.capacity.recent_full_reason(FULL_REPORT_DURATION)),
         ];
         let others = others.into_iter().filter_map(|(kind, why)| Some(ServiceProblem::new(kind, why?)));
         let certificates = self.certificates.iter().filter_map(certificate_problem);
@@ -255,10 +261,12 @@ impl Node {
             }),
             AuthMode::Hook(hook) => {
                 let failure = hook.failures.last_failure().filter(|failure| failure.is_repeated())?;
-                let certainty = match () {
-                    () if failure.is_connect => Certainty::Certain,
-                    () if hook.failures.has_responded() => Certainty::Uncertain,
-                    () => Certainty::IfRulesDiffer,
+                let certainty = if failure.is_connect {
+                    Certainty::Certain
+                } else if hook.failures.has_responded() {
+                    Certainty::Uncertain
+                } else {
+                    Certainty::IfRulesDiffer
                 };
                 Some(ServiceProblem {
                     admits_nobody: failure.age < HOOK_RETRY_DELAY,
@@ -271,7 +279,10 @@ impl Node {
 }
 
 fn certificate_problem(certificate: &PortCertificateExpiry) -> Option<ServiceProblem> {
-    let why = certificate.warning().filter(|_| certificate.expiry.has_expired())?;
+    if !certificate.expiry.has_expired() {
+        return None;
+    }
+    let why = certificate.warning()?;
     let problem = ServiceProblem::new(&format!("{}_certificate", certificate.port), why);
     Some(ServiceProblem { admits_nobody: problem.kind == problem_kind::CLIENT_CERTIFICATE, ..problem })
 }

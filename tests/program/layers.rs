@@ -86,6 +86,17 @@ fn each_module_has_a_layer() {
 }
 
 #[test]
+fn lib_rs_lists_the_internal_modules_by_layer() {
+    let source = fs::read_to_string("src/lib.rs").unwrap();
+    let section =
+        source.split("\n// ").find(|section| section.starts_with("Internals")).expect("the section's heading");
+    let declared: Vec<_> = section.lines().filter_map(|line| line.split_once("mod ")?.1.strip_suffix(';')).collect();
+    let (_, order) = MODULE_LAYER_ORDER[0];
+    let elsewhere = ["config", "handlers", "server", "aliases"];
+    assert_eq!(declared, order.split_whitespace().filter(|module| !elsewhere.contains(module)).collect::<Vec<_>>());
+}
+
+#[test]
 fn layer_check_parses_every_form_of_use_statement() {
     let text = "use crate::{\n    admin::{self, Role as Other},\n    node::Node,\n};\n\
                 use super::super::wire::*;\n\

@@ -20,7 +20,7 @@ pub struct SourceId {
 
 impl SourceId {
     pub fn new(id: &str) -> Self {
-        let digits = id.chars().filter_map(|it| it.to_digit(16)).take(PREFIX_DIGITS);
+        let digits = id.chars().filter_map(|character| character.to_digit(16)).take(PREFIX_DIGITS);
         Self { prefix: digits.fold(0, |prefix, digit| prefix << 4 | u64::from(digit)), digest: digest(id) }
     }
 }
@@ -28,10 +28,15 @@ impl SourceId {
 /// The id of an imported message, by where it was found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportId {
-    /// The import names the id, which identifies the message. `repeat` is the argument of the message's [`content_digest`].
-    /// `alias` is another id in its fields, which an earlier import may have used. It counts only together with the content.
-    Given { id: SourceId, repeat: u64, alias: Option<SourceId> },
-    /// The message's fields have the id. It is only recorded for later imports, because other messages may have it too.
+    /// The import file states the id, which alone identifies the message.
+    Given {
+        id: SourceId,
+        /// The `repeat` argument of the message's [`content_digest`].
+        repeat: u64,
+        /// A second id among the message's fields, which an earlier import may have used. It matches only if the content does too.
+        alias: Option<SourceId>,
+    },
+    /// A field such as `original_id` holds the id. It may not be unique, so it is only recorded for later imports.
     InFields(SourceId),
     /// A field has a value that a later import may name as the id. It counts only together with the message's time.
     Candidate(SourceId),

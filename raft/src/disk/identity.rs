@@ -51,12 +51,18 @@ pub type FoundingMembers = Vec<(NodeId, Peer)>;
 pub enum ClusterBinding {
     /// The directory belongs to no cluster yet.
     Nowhere,
-    /// `founder`, which may be this node, has proposed to form this cluster. It is not known yet whether the cluster
-    /// exists.
-    Proposed { cluster: ClusterId, founder: NodeId, members: FoundingMembers },
-    /// The directory belongs to this cluster permanently. `founding` holds the members with which the founder initialises
-    /// Raft, again after a crash; it is empty on all other nodes.
-    Settled { cluster: ClusterId, founding: FoundingMembers },
+    /// `founder`, which may be this node, has proposed this cluster, but it may not exist yet.
+    Proposed {
+        cluster: ClusterId,
+        founder: NodeId,
+        members: FoundingMembers,
+    },
+    /// The directory belongs to this cluster permanently. On the founder, `founding` lists the members to initialise
+    /// Raft with, which is repeated after a crash. It is empty on all other nodes.
+    Settled {
+        cluster: ClusterId,
+        founding: FoundingMembers,
+    },
 }
 
 /// Contents of the identity file. A changed layout is a new struct under a new codec format.
@@ -106,9 +112,8 @@ impl Identity {
             Some(stored) => stored,
             None => StoredIdentity { node: random_node_id()?, incarnation: 0, belongs: ClusterBinding::Nowhere },
         };
-        // Decided by the contents and not by whether the directory is new, so that the second start still knows that the
-        // directory was lost.
-        let lost = marker.cluster().filter(|_| stored.belongs == ClusterBinding::Nowhere);
+        // This depends on the binding rather than on `is_new`, so that a second start still knows of the loss.
+        let lost = if stored.belongs == ClusterBinding::Nowhere { marker.cluster() } else { None };
         marker.check_incarnation(dir, stored.node, stored.incarnation)?;
         let mut process = ProcessToken::default();
         getrandom::fill(&mut process).map_err(Error::fatal)?;

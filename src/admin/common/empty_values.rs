@@ -43,7 +43,8 @@ fn normalize<'a>(json: &'a str, schema: &Value) -> Cow<'a, str> {
 /// Rewrites an object. `None` if nothing changes, so that the positions in a parser's error stay right.
 fn normalize_members(json: &str, schema: &Value) -> Option<String> {
     let object = RawJsonObject::read(json)?;
-    let is_required = |name: &str| schema["required"].as_array().is_some_and(|all| all.iter().any(|it| it == name));
+    let is_required =
+        |name: &str| schema["required"].as_array().is_some_and(|required| required.contains(&name.into()));
     let members = object.members().filter_map(|(name, json)| {
         let Some(member) = schema["properties"].get(name) else { return Some((name, Cow::Borrowed(json))) };
         let has_no_value = json == "null" || (is_empty(json) && member.get("required").is_some());
@@ -65,7 +66,7 @@ fn normalize_items(json: &str, item: &Value) -> Option<String> {
 /// JSON of the empty object or list, if the schema describes one of the two.
 fn empty_collection(schema: &Value) -> Option<&'static str> {
     let types = &schema["type"];
-    let allows = |name: &str| types == name || types.as_array().is_some_and(|all| all.iter().any(|it| it == name));
+    let allows = |name: &str| types == name || types.as_array().is_some_and(|types| types.contains(&name.into()));
     [("object", "{}"), ("array", "[]")].into_iter().find(|(name, _)| allows(name)).map(|(_, empty)| empty)
 }
 

@@ -1,5 +1,7 @@
 //! Queries for sessions and users: lists and details.
 
+use std::sync::Arc;
+
 use moim_raft::{
     command::{Namespace, Room, Sid, Stamp, User},
     state::{Session, State},
@@ -14,6 +16,7 @@ use crate::{
         peers::{peer_requests, worker_sockets::Routers},
         rooms::room_queries::SessionLocation,
     },
+    node::Node,
     peer::{PEER_QUERY_TIMEOUT, PeerRequest, PeerResponse},
     session::owner::Owner,
     workers::operator_request::{Page, SocketFilter, SocketReport, listed_rooms},
@@ -34,7 +37,7 @@ pub struct SessionList {
 #[schemars(rename = "SidRow")]
 struct SessionRow {
     #[serde(flatten)]
-    place: SessionLocation,
+    location: SessionLocation,
     ns: Namespace,
     /// 1 for a new session; increases each time the session resumes.
     generation: u64,
@@ -46,7 +49,7 @@ impl SessionRow {
     fn of(state: &State, session: &Session) -> Self {
         let lost_at = state.lost_since(session).map(|at| state.time_of_day_at(at));
         Self {
-            place: SessionLocation::of(state, session),
+            location: SessionLocation::of(state, session),
             ns: session.ns.clone(),
             generation: session.generation,
             lost_at,
@@ -57,7 +60,7 @@ impl SessionRow {
     fn of_worker_socket(sid: &str, socket: SocketReport) -> Option<Self> {
         let ns = socket.ns.clone();
         let generation = socket.generation.unwrap_or(1);
-        Some(Self { place: SessionLocation::of_worker_socket(sid, socket)?, ns, generation, lost_at: None })
+        Some(Self { location: SessionLocation::of_worker_socket(sid, socket)?, ns, generation, lost_at: None })
     }
 }
 
@@ -68,46 +71,56 @@ pub async fn list_sessions(read: AdminReadRequest) -> AdminReadResult<SessionLis
     let user =
         read.params.parse_name("user", |text| User::new(text))?.map(|user| read.node.chat.canonical_user_in(&ns, user));
     let after = read.params.parse_value("after", "a session id", Sid::parse)?;
-    let node = read.params.get("node");
+    let node_name = read.params.get("node");
+    // A stopped learner may have the same name as the node that replaced it, so a live node is preferred.
     let members = moim_raft::internal::member_nodes(&read.node.store);
-    let found = read.read_page(after.clone(), limit, |state, after, limit| {
-        // A stopped learner may have the name of the node that has replaced it.
-        let node = node.map(|name| {
-            members.iter().filter(|node| node.info.name == name).max_by_key(|node| node.live).map(|node| node.id)
-        });
-        let wanted = |session: &Session| {
-            let here = node.is_none_or(|node| node == Some(session.node));
-            (session.ns == ns && here).then(|| SessionRow::of(state, session))
+    let named_members = members.iter().filter(|member| Some(member.info.name.as_str()) == node_name);
+    let node_id = named_members.max_by_key(|member| member.live).map(|member| member.id);
+    let stored = read.read_page(after.clone(), limit, |state, after, limit| {
+        let matching_row = |session: &Session| {
+            let is_on_node = node_name.is_none() || node_id == Some(session.node);
+            (session.ns == ns && is_on_node).then(|| SessionRow::of(state, session))
         };
-        let (sids, next) = match &user {
+        let (rows, next) = match &user {
             Some(user) => {
                 let mut sessions = state.sessions_of(&ns, user);
                 sessions.retain(|session| after.is_none_or(|after| session.sid > *after));
-                scan_page(sessions.into_iter(), limit, wanted)
+                scan_page(sessions.into_iter(), limit, matching_row)
             }
-            None => scan_page(state.sessions_after(after), limit, wanted),
+            None => scan_page(state.sessions_after(after), limit, matching_row),
         };
-        (sids, next.map(|session| session.sid))
+        (rows, next.map(|session| session.sid))
     });
-    let found = found.await;
-    let Some(mut routers) = Routers::of_namespace(&read.node, &ns) else {
-        return Ok(found.map(|(sids, next)| SessionList { sids, next, unreachable: None }));
-    };
+    let stored = stored.await.map(|(sids, next)| SessionList { sids, next, unreachable: None });
+    let Some(mut routers) = Routers::of_namespace(&read.node, &ns) else { return Ok(stored) };
 
-    if let Some(node) = node {
-        routers.retain_node(node);
+    if let Some(name) = node_name {
+        routers.retain_node(name);
     }
     let filter = SocketFilter { ns: Some(ns), room: None, sid: user.as_ref().map(User::to_string) };
-    let live = routers.sockets(filter, false, after.as_ref().map(Sid::to_string), limit).await;
-    let live = live.map(|sid, socket| SessionRow::of_worker_socket(sid, socket));
-    // The log adds the sessions of clients that are away, or on a node that has not responded.
-    Ok(found.map(|(rows, next)| {
-        let rows = rows.into_iter().map(|row| (row.place.sid.to_string(), Some(row))).collect();
-        let stored = Page { rows, next: next.as_ref().map(Sid::to_string), total: 0 };
-        let Page { rows, next, .. } = Page::merge(vec![live, stored], limit, |_, _| {});
-        let sids = rows.into_iter().filter_map(|(_, row)| row).collect();
-        SessionList { sids, next: next.as_deref().and_then(Sid::parse), unreachable: Some(routers.unreachable()) }
-    }))
+    let sockets = routers.sockets(filter, false, after.as_ref().map(Sid::to_string), limit).await;
+    Ok(stored.map(|stored| merge_with_sockets(stored, sockets, limit, routers.unreachable())))
+}
+
+/// Merges two pages by sid. The stored sessions add the clients that are away, or whose node did not respond.
+fn merge_with_sockets(
+    stored: SessionList,
+    sockets: Page<String, SocketReport>,
+    limit: usize,
+    unreachable: Vec<String>,
+) -> SessionList {
+    let stored = Page {
+        rows: stored.sids.into_iter().map(|row| (row.location.sid.to_string(), Some(row))).collect(),
+        next: stored.next.as_ref().map(Sid::to_string),
+        total: 0,
+    };
+    let sockets = sockets.map(|sid, socket| SessionRow::of_worker_socket(sid, socket));
+    let merged = Page::merge(vec![sockets, stored], limit, |_, _| {});
+    SessionList {
+        sids: merged.rows.into_iter().filter_map(|(_, row)| row).collect(),
+        next: merged.next.as_deref().and_then(Sid::parse),
+        unreachable: Some(unreachable),
+    }
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -123,49 +136,57 @@ pub struct SessionDetails {
 
 /// `GET /v1/sids/{sid}`
 pub async fn get_session(
-    PathNameExtractor(text): PathNameExtractor,
+    PathNameExtractor(sid): PathNameExtractor,
     read: AdminReadRequest,
 ) -> AdminReadResult<SessionDetails> {
     let workers = &read.node.workers;
-    let found = read.read_or_not_found("sid", |state| {
-        let session = state.session(&Sid::parse(&text)?)?;
+    let stored = read.read_or_not_found("sid", |state| {
+        let session = state.session(&Sid::parse(&sid)?)?;
         let rooms = if workers.serves(session.ns.as_str()) {
-            listed_rooms(&state.socket_rooms(&session.sid).into_keys().collect(), &text).map(str::to_owned).collect()
+            listed_rooms(&state.socket_rooms(&session.sid).into_keys().collect(), &sid).map(str::to_owned).collect()
         } else {
             state.rooms_of_session(&session).iter().map(Room::to_string).collect()
         };
-        Some((SessionRow::of(state, &session), rooms, session))
+        Some(StoredSession { row: SessionRow::of(state, &session), rooms, session })
     });
-    if found.as_ref().map_or(workers.is_enabled(), |found| workers.serves(found.data.2.ns.as_str())) {
+
+    // A worker's socket has a stored session only if the application uses recovery, so the routers are asked first.
+    let may_be_worker_socket = match &stored {
+        Ok(stored) => workers.serves(stored.data.session.ns.as_str()),
+        Err(_) => workers.is_enabled(),
+    };
+    if may_be_worker_socket {
         let mut routers = Routers::all(&read.node);
-        if let Some(details) = find_worker_socket(&mut routers, &text).await {
+        if let Some(details) = find_worker_socket(&mut routers, &sid).await {
             return Ok(read.read_state(|_| details));
         }
         let unreachable = routers.unreachable().join(", ");
-        if found.is_err() && !unreachable.is_empty() {
+        if stored.is_err() && !unreachable.is_empty() {
             return Err(AdminFailure::not_found(format!(
                 "there is no such sid, unless it is on a node that did not respond: {unreachable}"
             )));
         }
     }
-    let found = found?;
-    let session = &found.data.2;
-    let transport = if found.data.0.place.attached {
-        peer_requests::send_request_to_node(
-            &read.node,
-            session.node,
-            PeerRequest::Transport(session.epoch()),
-            PEER_QUERY_TIMEOUT,
-        )
-        .await
-    } else {
-        None
-    };
-    let transport = match transport {
-        Some(PeerResponse::Transport(transport)) => transport,
+
+    let stored = stored?;
+    let StoredSession { session, row, .. } = &stored.data;
+    let transport = if row.location.attached { fetch_transport(&read.node, session).await } else { None };
+    Ok(stored.map(|StoredSession { row, rooms, .. }| SessionDetails { row, rooms, transport }))
+}
+
+struct StoredSession {
+    session: Session,
+    row: SessionRow,
+    rooms: Vec<String>,
+}
+
+/// Asks a session's node which transport the client uses.
+async fn fetch_transport(node: &Arc<Node>, session: &Session) -> Option<String> {
+    let request = PeerRequest::Transport(session.epoch());
+    match peer_requests::send_request_to_node(node, session.node, request, PEER_QUERY_TIMEOUT).await? {
+        PeerResponse::Transport(transport) => transport,
         _ => None,
-    };
-    Ok(found.map(|(row, rooms, _)| SessionDetails { row, rooms, transport }))
+    }
 }
 
 async fn find_worker_socket(routers: &mut Routers, sid: &str) -> Option<SessionDetails> {
@@ -199,7 +220,7 @@ pub async fn list_users(read: AdminReadRequest) -> AdminReadResult<UserList> {
     let limit = read.params.page_limit()?;
     let prefix = read.params.get("prefix").unwrap_or_default();
     let after = read.params.parse_name("after", |text| User::new(text))?;
-    let found = read.read_page(after, limit, |state, after, limit| {
+    let page = read.read_page(after, limit, |state, after, limit| {
         let row = |user: &User| {
             let rooms = state.rooms_of_user(&ns, user).len();
             let sids = state.sids_of_user(&ns, user).len();
@@ -208,7 +229,7 @@ pub async fn list_users(read: AdminReadRequest) -> AdminReadResult<UserList> {
         };
         scan_page(state.users_after(&ns, prefix, after), limit, row)
     });
-    Ok(found.await.map(|(users, next)| UserList { users, next }))
+    Ok(page.await.map(|(users, next)| UserList { users, next }))
 }
 
 #[derive(Serialize, JsonSchema)]
@@ -242,15 +263,16 @@ pub async fn get_user(
     let now = read.node.store.time();
     read.read_or_not_found("user", |state| {
         let user = state.canonical_user(User::new(name)?);
-        let within = |ns: Namespace| {
+        let details_in = |ns: Namespace| {
             let rooms = state.rooms_of_user(&ns, &user);
             let sessions = state.sessions_of(&ns, &user);
             let sids: Vec<SessionLocation> =
                 sessions.iter().map(|session| SessionLocation::of(state, session)).collect();
-            let known = !rooms.is_empty() || !sids.is_empty();
-            known.then(|| UserInNamespace { online: state.is_online(&ns, &user), ns, rooms, sids })
+            let is_present = !rooms.is_empty() || !sids.is_empty();
+            is_present.then(|| UserInNamespace { online: state.is_online(&ns, &user), ns, rooms, sids })
         };
-        let namespaces: Vec<UserInNamespace> = state.namespaces_of_user(&user).into_iter().filter_map(within).collect();
+        let namespaces: Vec<UserInNamespace> =
+            state.namespaces_of_user(&user).into_iter().filter_map(details_in).collect();
         let online = namespaces.iter().any(|ns| ns.online);
         let banned: Option<BanDetails> = state.active_ban(&user).and_then(|ban| BanDetails::active_at(now, ban, state));
         (!namespaces.is_empty() || banned.is_some()).then_some(UserDetails { user, online, banned, namespaces })

@@ -45,7 +45,8 @@ use crate::{
 /// Number of timeouts in a row after which the events that have waited behind them fail too. Otherwise each would wait for
 /// its own timeout, and a long queue for hours.
 const CONSECUTIVE_TIMEOUTS_MAX: u8 = 2;
-/// A verdict may have `limits.text` with six bytes for each escaped character, and this many more.
+/// The response to a check may contain a text of `limits.text` in which every character is escaped, plus some overhead.
+const ESCAPED_CHAR_BYTES: usize = 6;
 const VERDICT_OVERHEAD_BYTES: usize = 16 << 10;
 
 /// A refusal by the chat or by the backend.
@@ -57,7 +58,34 @@ impl From<ChatRefusal> for HookRefusal {
     }
 }
 
-/// An event for the backend. A planned stop waits until this is dropped.
+enum HookError {
+    Refused(BackendRefusal),
+    /// The backend sent no valid response.
+    Failed(RequestFailure),
+}
+
+impl HookError {
+    fn invalid_response(why: String) -> Self {
+        Self::Failed(RequestFailure::Other(why))
+    }
+
+    fn flatten<T>(response: ParsedResponse<T>) -> Result<T, Self> {
+        response.map_err(Self::invalid_response)?.map_err(Self::Refused)
+    }
+}
+
+impl From<HookError> for HookRefusal {
+    fn from(error: HookError) -> Self {
+        match error {
+            HookError::Refused(BackendRefusal { code, message, retry }) => {
+                Self { code, message: message.into(), retry }
+            }
+            HookError::Failed(_) => BACKEND_UNAVAILABLE.into(),
+        }
+    }
+}
+
+/// An event that is waiting for the backend. A graceful shutdown waits until this is dropped.
 pub(super) struct HookJob {
     arrived_at: Instant,
     _guards: [JobGuard; 2],
@@ -106,19 +134,21 @@ impl EventWorker {
     pub(super) async fn check_and_propose(
         &mut self,
         command: Command,
-        original: Option<Vec<u64>>,
-        subject: AckEchoedFields,
+        sent_hashes: Option<Vec<u64>>,
+        echoed: AckEchoedFields,
         name: &str,
         ack: AckHandle,
     ) {
-        let original = original.unwrap_or_else(|| self.read_state(|state| state.mid_hashes(&command)));
-        if let Some(first) = self.ack_of_first_attempt(&command, &original) {
-            return self.send_hook_ack(name, ack, Ok(first)).await;
+        let sent_hashes = sent_hashes.unwrap_or_else(|| self.read_state(|state| state.mid_hashes(&command)));
+        if let Some(first_ack) = self.ack_of_first_attempt(&command, &sent_hashes) {
+            return self.send_hook_ack(name, ack, Ok(first_ack)).await;
         }
         match self.check_with_backend(name, &command).await {
             Ok(checked) => {
-                self.propose(self.with_original_hashes(checked, original), subject, name.to_owned(), ack).await;
-                // A planned stop waits for the commands of connected clients only, so this event counts until its commit.
+                let command = self.keep_sent_hashes(checked, sent_hashes);
+                self.propose(command, echoed, name.to_owned(), ack).await;
+                // A graceful shutdown waits only for the commands of connected clients, so hold this event's job until
+                // the commit.
                 if self.seat.has_ended() || self.seat.is_transport_closed() {
                     drop(self.seat.wait_until_commands_acked().await);
                 }
@@ -126,7 +156,8 @@ impl EventWorker {
             Err(refused) => {
                 // The first attempt may have been in flight, and a stored message must not be reported as refused.
                 drop(self.seat.wait_until_commands_acked().await);
-                self.send_hook_ack(name, ack, self.ack_of_first_attempt(&command, &original).ok_or(refused)).await;
+                let result = self.ack_of_first_attempt(&command, &sent_hashes).ok_or(refused);
+                self.send_hook_ack(name, ack, result).await;
             }
         }
     }
@@ -136,10 +167,11 @@ impl EventWorker {
         AckEchoedFields::None.ack_body(&self.chat.store, &self.budget, &self.seat.ns, &reply).ok()
     }
 
-    fn with_original_hashes(&self, command: Command, original: Vec<u64>) -> Command {
-        let is_changed = !original.is_empty() && self.read_state(|state| state.mid_hashes(&command)) != original;
+    /// Attaches the hashes to a message that was changed, so that a retry of the unchanged one is still recognised.
+    fn keep_sent_hashes(&self, command: Command, sent_hashes: Vec<u64>) -> Command {
+        let is_changed = !sent_hashes.is_empty() && self.read_state(|state| state.mid_hashes(&command)) != sent_hashes;
         if is_changed && self.chat.store.cluster_supports(level::REWRITTEN_MESSAGES) {
-            Command::Rewritten { message: Box::new(command), original }
+            Command::Rewritten { message: Box::new(command), original: sent_hashes }
         } else {
             command
         }
@@ -159,42 +191,38 @@ impl EventWorker {
             }
             _ => {}
         }
-        let body =
-            self.read_state(|state| HookRequest::new(self, state, name).map(|it| it.check_json(state, command)))?;
-        let bytes_max = chat.settings.text_bytes_max;
-        let parse = |status, body: &[u8]| match response::parse_verdict(status, body)? {
-            Ok(changes) => apply_changes(command.clone(), changes, bytes_max).map(Ok),
-            Err(refused) => Ok(Err(refused)),
+        let body = self.read_state(|state| {
+            HookRequest::new(self, state, name).map(|request| request.check_json(state, command))
+        })?;
+        let text_bytes_max = chat.settings.text_bytes_max;
+        let parse = |status, body: &[u8]| {
+            let changes = HookError::flatten(response::parse_verdict(status, body))?;
+            apply_changes(command.clone(), changes, text_bytes_max).map_err(HookError::invalid_response)
         };
-        let response_bytes_max = bytes_max * 6 + VERDICT_OVERHEAD_BYTES;
+        let response_bytes_max = text_bytes_max * ESCAPED_CHAR_BYTES + VERDICT_OVERHEAD_BYTES;
         let checked = self.call_backend(hooks, BackendRequestKind::Check, body, response_bytes_max, parse).await;
         if name == MESSAGE_EVENT
             && let Err(refused) = &checked
         {
-            let has_failed = refused.message == BACKEND_UNAVAILABLE.message;
-            let cause = if has_failed {
-                MessageCause::BackendFailure
-            } else {
-                MessageCause::Refused(event_cause(&refused.code))
-            };
-            self.acks.witness.record_backend_refusal(&self.seat.user, cause);
+            self.record_refused_message(refused);
         }
         checked
     }
 
+    /// Records the refusal as evidence for the deploy check.
+    fn record_refused_message(&self, refused: &HookRefusal) {
+        let cause = if refused.message == BACKEND_UNAVAILABLE.message {
+            MessageCause::BackendFailure
+        } else {
+            MessageCause::Refused(event_cause(&refused.code))
+        };
+        self.acks.witness.record_backend_refusal(&self.seat.user, cause);
+    }
+
     /// Sends an event to the backend, and its response to the client.
     pub(super) async fn forward_to_backend(&mut self, hooks: &EventHooks, name: &str, event: ClientEvent) {
-        let result = async {
-            if event.is_binary || json::is_nested_too_deep(&event.json) {
-                let why = if event.is_binary { BINARY_DATA_MESSAGE } else { json::JSON_TOO_DEEP_MESSAGE };
-                return Err(ChatRefusal::invalid_request(why).into());
-            }
-            let body = self.read_state(|state| HookRequest::new(self, state, name))?.forward_json(&event.json);
-            let bytes_max = self.chat.settings.queue_bytes_max / 2;
-            self.call_backend(hooks, BackendRequestKind::Forward, body, bytes_max, response::parse_ack).await
-        };
-        match result.await {
-            // The ack may be large, so it has the backpressure of a query.
+        match self.request_ack(hooks, name, &event).await {
+            // The ack may be large, so it is subject to backpressure like a query's.
             Ok(body) if event.ack.is_requested() => {
                 let _permit = self.seat.prepare_large_ack().await;
                 _ = self.seat.write_large_ack(event.ack, &body);
@@ -203,14 +231,31 @@ impl EventWorker {
         }
     }
 
-    /// Sends one request, and reads its response with `parse`.
+    async fn request_ack(
+        &mut self,
+        hooks: &EventHooks,
+        name: &str,
+        event: &ClientEvent,
+    ) -> Result<Box<RawValue>, HookRefusal> {
+        if event.is_binary {
+            return Err(ChatRefusal::invalid_request(BINARY_DATA_MESSAGE).into());
+        }
+        if json::is_nested_too_deep(&event.json) {
+            return Err(ChatRefusal::invalid_request(json::JSON_TOO_DEEP_MESSAGE).into());
+        }
+        let body = self.read_state(|state| HookRequest::new(self, state, name))?.forward_json(&event.json);
+        let response_bytes_max = self.chat.settings.queue_bytes_max / 2;
+        let parse = |status, body: &[u8]| HookError::flatten(response::parse_ack(status, body));
+        self.call_backend(hooks, BackendRequestKind::Forward, body, response_bytes_max, parse).await
+    }
+
     async fn call_backend<T>(
         &mut self,
         hooks: &EventHooks,
         kind: BackendRequestKind,
         body: String,
         response_bytes_max: usize,
-        parse: impl FnOnce(StatusCode, &[u8]) -> ParsedResponse<T>,
+        parse: impl FnOnce(StatusCode, &[u8]) -> Result<T, HookError>,
     ) -> Result<T, HookRefusal> {
         if self.hook_state.fails_fast {
             return Err(BACKEND_UNAVAILABLE.into());
@@ -223,17 +268,15 @@ impl EventWorker {
         let address = self.hook_state.address;
         let response = hooks.post(&id, user_slots, address, request, || self.chat.cluster_time()).await;
         self.hook_state.end_request(matches!(response, Err(RequestFailure::Timeout(_) | RequestFailure::Busy(_))));
-        let parsed = response.and_then(|(status, body)| parse(status, &body).map_err(RequestFailure::Other));
-        hooks.record_outcome(parsed.as_ref().err());
-        let (outcome, result) = match parsed {
-            Ok(Ok(value)) => (BackendOutcome::Ok, Ok(value)),
-            Ok(Err(BackendRefusal { code, message, retry })) => {
-                (BackendOutcome::Refused, Err(HookRefusal { code, message: message.into(), retry }))
-            }
-            Err(_) => (BackendOutcome::Failed, Err(BACKEND_UNAVAILABLE.into())),
+        let result = response.map_err(HookError::Failed).and_then(|(status, body)| parse(status, &body));
+        let (outcome, failure) = match &result {
+            Ok(_) => (BackendOutcome::Ok, None),
+            Err(HookError::Refused(_)) => (BackendOutcome::Refused, None),
+            Err(HookError::Failed(failure)) => (BackendOutcome::Failed, Some(failure)),
         };
+        hooks.record_outcome(failure);
         self.chat.metrics.backend.record_request(kind, outcome, began.elapsed());
-        result
+        result.map_err(HookRefusal::from)
     }
 
     async fn send_hook_ack(&self, name: &str, ack: AckHandle, result: Result<Box<RawValue>, HookRefusal>) {

@@ -42,7 +42,7 @@ impl EventWorker {
         &mut self,
         kind: EventKind,
         payload: &EventPayload<'_>,
-        original: Option<Vec<u64>>,
+        sent_hashes: Option<Vec<u64>>,
         ack: AckHandle,
     ) {
         let name = payload.event_name();
@@ -67,13 +67,13 @@ impl EventWorker {
             EventKind::Receipts => Ok(AcceptedEventAction::Query(QueryKind::Receipts)),
             EventKind::Reactions => Ok(AcceptedEventAction::Query(QueryKind::Reactions)),
         };
-        let may_be_changed = original.is_some() || self.chat.hooks.as_ref().is_some_and(|hooks| hooks.checks(name));
+        let may_be_changed = sent_hashes.is_some() || self.chat.hooks.as_ref().is_some_and(|hooks| hooks.checks(name));
         match action {
-            Ok(AcceptedEventAction::Propose(command, subject)) if may_be_changed => {
-                Box::pin(self.check_and_propose(command, original, subject, name, ack)).await
+            Ok(AcceptedEventAction::Propose(command, echoed)) if may_be_changed => {
+                Box::pin(self.check_and_propose(command, sent_hashes, echoed, name, ack)).await
             }
-            Ok(AcceptedEventAction::Propose(command, subject)) => {
-                self.propose(command, subject, name.to_owned(), ack).await
+            Ok(AcceptedEventAction::Propose(command, echoed)) => {
+                self.propose(command, echoed, name.to_owned(), ack).await
             }
             Ok(AcceptedEventAction::Acknowledge(fields)) => {
                 self.send_ack(name, ack, Ok(server_events::ok_ack(&fields))).await
@@ -98,13 +98,15 @@ impl EventWorker {
     fn join(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let by = self.seat.holder.clone();
         let room = payload.room()?;
-        let subject = AckEchoedFields::JoinedRoom(room.clone());
-        let command = match self.is_session_only(payload)? {
-            true => Command::Enter { by, room },
-            false if self.is_rejoin(&room) => Command::Rejoin { by, room },
-            false => Command::Join { by, room },
+        let echoed = AckEchoedFields::JoinedRoom(room.clone());
+        let command = if self.is_session_only(payload)? {
+            Command::Enter { by, room }
+        } else if self.is_rejoin(&room) {
+            Command::Rejoin { by, room }
+        } else {
+            Command::Join { by, room }
         };
-        Ok(AcceptedEventAction::Propose(command, subject))
+        Ok(AcceptedEventAction::Propose(command, echoed))
     }
 
     /// True if a grant or a membership allows this join, and not the token alone. The log then has to decide, because a
@@ -119,32 +121,32 @@ impl EventWorker {
         let user = &self.seat.user;
         let by = self.seat.holder.clone();
         let room = payload.room()?;
-        let subject = AckEchoedFields::Room(room.clone());
-        let command = match self.is_session_only(payload)? {
-            true if payload.mutes_room()? => Command::Exit { by, room },
-            true if self.chat.store.cluster_supports(level::ACCESS_RULE) => Command::UndoEnter { by, room },
-            // Older nodes cannot undo the join of a member without muting the room, so the session stays in it.
-            true if Conversation::has_room_name_prefix(&room)
-                || self.read_state(|state| state.is_member(ns, user, &room)) =>
-            {
-                return Ok(AcceptedEventAction::Acknowledge(json!({ "room": room })));
-            }
-            true => Command::Exit { by, room },
-            false => {
-                self.chat.marks.discard(ns, user, &room);
-                Command::Leave { by, room }
-            }
+        let echoed = AckEchoedFields::Room(room.clone());
+        let command = if !self.is_session_only(payload)? {
+            self.chat.marks.discard(ns, user, &room);
+            Command::Leave { by, room }
+        } else if payload.mutes_room()? {
+            Command::Exit { by, room }
+        } else if self.chat.store.cluster_supports(level::ACCESS_RULE) {
+            Command::UndoEnter { by, room }
+        } else if Conversation::has_room_name_prefix(&room) || self.read_state(|state| state.is_member(ns, user, &room))
+        {
+            // Older nodes cannot undo a member's join without muting the room, so the session stays in it.
+            return Ok(AcceptedEventAction::Acknowledge(json!({ "room": room })));
+        } else {
+            Command::Exit { by, room }
         };
-        Ok(AcceptedEventAction::Propose(command, subject))
+        Ok(AcceptedEventAction::Propose(command, echoed))
     }
 
     /// True if the request is for this session alone. Refused while the cluster has nodes of an older version, which
     /// cannot take one session out of a room in which its user stays.
     fn is_session_only(&self, payload: &EventPayload) -> Result<bool, ChatRefusal> {
-        match payload.is_session_only()? {
-            true if !self.chat.store.cluster_supports(level::SESSION_ONLY) => Err(SESSION_ONLY_UNSUPPORTED),
-            only => Ok(only),
+        let is_session_only = payload.is_session_only()?;
+        if is_session_only && !self.chat.store.cluster_supports(level::SESSION_ONLY) {
+            return Err(SESSION_ONLY_UNSUPPORTED);
         }
+        Ok(is_session_only)
     }
 
     fn message_rules(&self) -> MessageRules {
@@ -204,8 +206,8 @@ impl EventWorker {
     fn block_user(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let user = self.parse_other_user(payload, "user")?;
         let remove = payload.strict_bool_field("remove")?;
-        let subject = AckEchoedFields::User(user.clone());
-        Ok(AcceptedEventAction::Propose(Command::Block { by: self.seat.holder.clone(), user, remove }, subject))
+        let echoed = AckEchoedFields::User(user.clone());
+        Ok(AcceptedEventAction::Propose(Command::Block { by: self.seat.holder.clone(), user, remove }, echoed))
     }
 
     /// Records a read mark. An id beyond the room's newest message is clamped to that message, so it covers no later
@@ -249,7 +251,10 @@ impl EventWorker {
     /// Reads the member `name` as a user who is not this client's own.
     pub(super) fn parse_other_user(&self, payload: &EventPayload, name: &str) -> Result<User, ChatRefusal> {
         let user = payload.user_field(name)?.ok_or_else(|| payload.bad_request(format_args!("{name} is missing")))?;
-        let other = Some(self.chat.canonical_user_in(&self.seat.ns, user)).filter(|user| *user != self.seat.user);
-        other.ok_or_else(|| payload.bad_request(format_args!("{name} is this client's own user")))
+        let user = self.chat.canonical_user_in(&self.seat.ns, user);
+        if user == self.seat.user {
+            return Err(payload.bad_request(format_args!("{name} is this client's own user")));
+        }
+        Ok(user)
     }
 }

@@ -174,13 +174,10 @@ impl<'a> EventPayload<'a> {
 
     /// The same as [`Self::page_size`], with another default.
     pub fn page_size_or(&self, default: usize) -> Result<usize, ChatRefusal> {
-        let limit = self
-            .non_null_field("limit")
-            .map(|json| json::name_from_json(json).ok().and_then(|digits| digits.parse().ok()));
-        match limit {
-            None => Ok(default),
-            Some(Some(limit @ 1..)) => Ok(PAGE_SIZE_MAX.min(limit)),
-            Some(_) => Err(self.bad_request("limit is not a whole number above 0")),
+        let Some(json) = self.non_null_field("limit") else { return Ok(default) };
+        match json::name_from_json(json).ok().and_then(|digits| digits.parse().ok()) {
+            Some(limit @ 1..) => Ok(PAGE_SIZE_MAX.min(limit)),
+            _ => Err(self.bad_request("limit is not a whole number above 0")),
         }
     }
 

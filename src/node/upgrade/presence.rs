@@ -37,21 +37,21 @@ pub fn emit_presence_changes(node: &Node, before: &OnlineUsers, played: Position
         for ((ns, user), online) in &changed {
             let (rooms, profile) =
                 node.store.read(|state| (state.rooms_notified_of_presence(ns, user), state.profile(ns, user)));
-            let seen = profile.and_then(|profile| profile.seen).filter(|_| !online);
+            let seen = if *online { None } else { profile.and_then(|profile| profile.seen) };
             for room in rooms {
                 let event = server_events::presence(&room, user, *online, seen);
-                // An error means that the seat is gone.
-                node.chat
-                    .seats
-                    .by_rooms_users_or_sids(ns, &[room], &[], &[])
-                    .iter()
-                    .for_each(|seat| _ = seat.write_unlogged(&event));
+                // A write fails only if the seat is gone.
+                for seat in node.chat.seats.by_rooms_users_or_sids(ns, &[room], &[], &[]) {
+                    _ = seat.write_unlogged(&event);
+                }
             }
         }
         // The player may have emitted a newer change before the older one was written here.
         changed.retain_mut(|((ns, user), emitted)| {
             let online = node.store.read(|state| state.is_online(ns, user));
-            std::mem::replace(emitted, online) != online
+            let is_outdated = *emitted != online;
+            *emitted = online;
+            is_outdated
         });
     }
 }

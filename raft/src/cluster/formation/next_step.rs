@@ -121,8 +121,12 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
     members.sort_by_key(|(id, _)| *id);
     let found = members.len();
     let mut names = BTreeMap::new();
-    if let Some((one, other)) = members.iter().find_map(|(_, peer)| Some((names.insert(&peer.name, peer)?, peer))) {
-        return FormationStep::Wait(format!("{one} and {other} have the same name: give each node its own --name"));
+    for (_, peer) in &members {
+        if let Some(namesake) = names.insert(&peer.name, peer) {
+            return FormationStep::Wait(format!(
+                "{namesake} and {peer} have the same name: give each node its own --name"
+            ));
+        }
     }
     if found < expect {
         return FormationStep::Wait(formation_wait_message(&format!("{} of {expect} nodes", expect - found), seen));
@@ -166,20 +170,18 @@ mod tests {
     use super::*;
     use crate::raft::Peer;
 
-    fn unformed_probe_response(id: NodeId, expect: u64) -> ProbeResponse {
+    /// A node without a cluster, started with `--expect`.
+    fn unformed(id: NodeId, expect: u64) -> ProbeResponse {
         let peer = Peer { name: format!("n{id}"), addr: format!("127.0.0.1:{id}") };
         ProbeResponse { node: id, peer, cluster: None, formed: false, expect, barred: None, clock_ms: 0 }
     }
 
-    fn formed_probe_response(id: NodeId, cluster: &str) -> ProbeResponse {
-        ProbeResponse { cluster: Some(cluster.to_owned()), formed: true, ..unformed_probe_response(id, 3) }
+    fn formed(id: NodeId, cluster: &str) -> ProbeResponse {
+        ProbeResponse { cluster: Some(cluster.to_owned()), formed: true, ..unformed(id, 3) }
     }
 
-    fn formation_step_for_probes(
-        me: ProbeResponse,
-        others: impl IntoIterator<Item = ProbeResponse>,
-        missing: usize,
-    ) -> FormationStep {
+    /// The step of `me`, if `others` respond to its probes and `missing` addresses do not.
+    fn step(me: ProbeResponse, others: impl IntoIterator<Item = ProbeResponse>, missing: usize) -> FormationStep {
         let nodes = others.into_iter().map(|node| (node.node, node)).collect();
         next_formation_step(
             &me,
@@ -187,174 +189,83 @@ mod tests {
         )
     }
 
-    fn unwrap_proposed_members(step: FormationStep) -> Vec<NodeId> {
+    fn proposed(step: FormationStep) -> Vec<NodeId> {
         let FormationStep::Propose { members } = step else { panic!("{step:?}") };
         members.iter().map(|(id, _)| *id).collect()
     }
 
-    fn unwrap_wait_reason(step: FormationStep) -> String {
+    fn wait_reason(step: FormationStep) -> String {
         let FormationStep::Wait(text) = step else { panic!("{step:?}") };
         text
     }
 
     #[test]
     fn the_node_with_the_lowest_id_proposes_the_lowest_ids() {
-        assert_eq!(
-            unwrap_proposed_members(formation_step_for_probes(
-                unformed_probe_response(1, 3),
-                [unformed_probe_response(4, 3), unformed_probe_response(2, 3), unformed_probe_response(3, 3)],
-                0
-            )),
-            [1, 2, 3]
-        );
-        assert!(
-            unwrap_wait_reason(formation_step_for_probes(
-                unformed_probe_response(2, 3),
-                [unformed_probe_response(1, 3), unformed_probe_response(3, 3)],
-                0
-            ))
-            .contains("n1")
-        );
-        assert_eq!(unwrap_proposed_members(formation_step_for_probes(unformed_probe_response(1, 1), [], 0)), [1]);
+        assert_eq!(proposed(step(unformed(1, 3), [unformed(4, 3), unformed(2, 3), unformed(3, 3)], 0)), [1, 2, 3]);
+        assert!(wait_reason(step(unformed(2, 3), [unformed(1, 3), unformed(3, 3)], 0)).contains("n1"));
+        assert_eq!(proposed(step(unformed(1, 1), [], 0)), [1]);
     }
 
     /// The nodes that are not seen could form a cluster at the same moment.
     #[test]
     fn nodes_that_are_no_majority_wait_for_all_known_nodes() {
-        assert_eq!(
-            unwrap_proposed_members(formation_step_for_probes(
-                unformed_probe_response(1, 3),
-                [unformed_probe_response(2, 3), unformed_probe_response(3, 3)],
-                2
-            )),
-            [1, 2, 3]
-        );
-        assert!(
-            unwrap_wait_reason(formation_step_for_probes(
-                unformed_probe_response(1, 3),
-                [unformed_probe_response(2, 3), unformed_probe_response(3, 3)],
-                3
-            ))
-            .contains("all 6 nodes")
-        );
-        assert!(
-            unwrap_wait_reason(formation_step_for_probes(unformed_probe_response(1, 1), [], 1)).contains("all 2 nodes")
-        );
-        assert_eq!(
-            unwrap_proposed_members(formation_step_for_probes(
-                unformed_probe_response(1, 1),
-                [unformed_probe_response(2, 1)],
-                0
-            )),
-            [1]
-        );
+        assert_eq!(proposed(step(unformed(1, 3), [unformed(2, 3), unformed(3, 3)], 2)), [1, 2, 3]);
+        assert!(wait_reason(step(unformed(1, 3), [unformed(2, 3), unformed(3, 3)], 3)).contains("all 6 nodes"));
+        assert!(wait_reason(step(unformed(1, 1), [], 1)).contains("all 2 nodes"));
+        assert_eq!(proposed(step(unformed(1, 1), [unformed(2, 1)], 0)), [1]);
     }
 
     #[test]
     fn a_missing_expect_flag_is_reported() {
-        let why = unwrap_wait_reason(formation_step_for_probes(
-            unformed_probe_response(1, EXPECTED_NODES_JOIN_ONLY),
-            [unformed_probe_response(2, EXPECTED_NODES_JOIN_ONLY)],
-            1,
-        ));
+        let why = wait_reason(step(unformed(1, EXPECTED_NODES_JOIN_ONLY), [unformed(2, EXPECTED_NODES_JOIN_ONLY)], 1));
         assert!(why.starts_with("waiting for a cluster to join: it does not respond. To form a new one"), "{why}");
-        let why = unwrap_wait_reason(formation_step_for_probes(
-            unformed_probe_response(1, 3),
-            [unformed_probe_response(2, EXPECTED_NODES_JOIN_ONLY), unformed_probe_response(3, 3)],
-            0,
-        ));
+        let why = wait_reason(step(unformed(1, 3), [unformed(2, EXPECTED_NODES_JOIN_ONLY), unformed(3, 3)], 0));
         assert!(why.starts_with("n2@127.0.0.1:2 was started without --expect"), "{why}");
     }
 
     #[test]
     fn duplicate_names_prevent_forming() {
         let named = |id, name: &str| ProbeResponse {
-            peer: Peer { name: name.to_owned(), ..unformed_probe_response(id, 3).peer },
-            ..unformed_probe_response(id, 3)
+            peer: Peer { name: name.to_owned(), ..unformed(id, 3).peer },
+            ..unformed(id, 3)
         };
-        let why = unwrap_wait_reason(formation_step_for_probes(named(1, "a"), [named(2, "b"), named(3, "a")], 0));
+        let why = wait_reason(step(named(1, "a"), [named(2, "b"), named(3, "a")], 0));
         assert_eq!(why, "a@127.0.0.1:1 and a@127.0.0.1:3 have the same name: give each node its own --name");
     }
 
     #[test]
     fn joining_a_cluster_is_preferred_to_forming_one() {
         let join = FormationStep::Join { cluster: "one".to_owned() };
-        assert_eq!(
-            formation_step_for_probes(
-                unformed_probe_response(1, 3),
-                [unformed_probe_response(2, 3), unformed_probe_response(3, 3), formed_probe_response(4, "one")],
-                0
-            ),
-            join
-        );
-        assert_eq!(
-            formation_step_for_probes(formed_probe_response(1, "one"), [formed_probe_response(4, "one")], 0),
-            join
-        );
+        assert_eq!(step(unformed(1, 3), [unformed(2, 3), unformed(3, 3), formed(4, "one")], 0), join);
+        assert_eq!(step(formed(1, "one"), [formed(4, "one")], 0), join);
+        assert!(wait_reason(step(unformed(1, 3), [formed(4, "one"), formed(5, "two")], 0)).contains("two clusters"));
+        assert!(wait_reason(step(formed(1, "one"), [formed(4, "two")], 0)).contains("a different cluster"));
         assert!(
-            unwrap_wait_reason(formation_step_for_probes(
-                unformed_probe_response(1, 3),
-                [formed_probe_response(4, "one"), formed_probe_response(5, "two")],
-                0
-            ))
-            .contains("two clusters")
-        );
-        assert!(
-            unwrap_wait_reason(formation_step_for_probes(
-                formed_probe_response(1, "one"),
-                [formed_probe_response(4, "two")],
-                0
-            ))
-            .contains("a different cluster")
-        );
-        assert!(
-            unwrap_wait_reason(formation_step_for_probes(
-                formed_probe_response(1, "one"),
-                [unformed_probe_response(2, 3), unformed_probe_response(3, 3)],
-                0
-            ))
-            .contains("a node of its cluster")
+            wait_reason(step(formed(1, "one"), [unformed(2, 3), unformed(3, 3)], 0)).contains("a node of its cluster")
         );
     }
 
     #[test]
     fn a_node_barred_from_forming_may_still_join_a_cluster() {
-        let barred = |id| ProbeResponse { barred: Some("lost".to_owned()), ..unformed_probe_response(id, 3) };
-        assert_eq!(
-            unwrap_wait_reason(formation_step_for_probes(
-                barred(1),
-                [unformed_probe_response(2, 3), unformed_probe_response(3, 3)],
-                0
-            )),
-            "lost"
-        );
-        assert!(
-            unwrap_wait_reason(formation_step_for_probes(
-                unformed_probe_response(1, 3),
-                [barred(2), unformed_probe_response(3, 3)],
-                0
-            ))
-            .contains("n2@127.0.0.1:2: lost")
-        );
-        assert_eq!(
-            formation_step_for_probes(barred(1), [formed_probe_response(2, "one")], 0),
-            FormationStep::Join { cluster: "one".to_owned() }
-        );
+        let barred = |id| ProbeResponse { barred: Some("lost".to_owned()), ..unformed(id, 3) };
+        assert_eq!(wait_reason(step(barred(1), [unformed(2, 3), unformed(3, 3)], 0)), "lost");
+        assert!(wait_reason(step(unformed(1, 3), [barred(2), unformed(3, 3)], 0)).contains("n2@127.0.0.1:2: lost"));
+        assert_eq!(step(barred(1), [formed(2, "one")], 0), FormationStep::Join { cluster: "one".to_owned() });
     }
 
     #[test]
     fn unlisted_founder_is_allowed_only_if_the_listed_nodes_cannot_do_without_it() {
-        let members: FoundingMembers = [1, 2, 3].map(|id| (id, unformed_probe_response(id, 3).peer)).to_vec();
+        let members: FoundingMembers = [1, 2, 3].map(|id| (id, unformed(id, 3).peer)).to_vec();
         let cluster = "one".to_owned();
         let allows = |others: &[ProbeResponse], missing: usize| {
             let nodes = others.iter().map(|node| (node.node, node.clone())).collect();
             let seen = FormationProbeResults { nodes, missing: vec![String::new(); missing] };
             ListedNodes::probed(&[], &seen).allows_founder(&cluster, &members)
         };
-        assert!(!allows(&[unformed_probe_response(3, 3)], 1), "the missing node may still start");
-        assert!(allows(&[unformed_probe_response(3, 3)], 0), "two nodes are too few");
-        assert!(allows(&[unformed_probe_response(1, 3)], 1), "the founder is listed");
-        let bound = ProbeResponse { cluster: Some(cluster.clone()), ..unformed_probe_response(3, 3) };
+        assert!(!allows(&[unformed(3, 3)], 1), "the missing node may still start");
+        assert!(allows(&[unformed(3, 3)], 0), "two nodes are too few");
+        assert!(allows(&[unformed(1, 3)], 1), "the founder is listed");
+        let bound = ProbeResponse { cluster: Some(cluster.clone()), ..unformed(3, 3) };
         assert!(allows(&[bound], 1), "an earlier version agrees to any founder");
         let before_first_round = |join: [&str; 2]| ListedNodes::unprobed(&join.map(str::to_owned));
         assert!(!before_first_round(["b:1", "c:1"]).allows_founder(&cluster, &members));

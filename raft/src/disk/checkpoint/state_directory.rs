@@ -36,33 +36,57 @@ const REBUILD_SPACE_FACTOR: u64 = 2;
 /// empty one is created.
 pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
     fs::create_dir_all(dir).map_err(|e| disk::fatal_io_error("create", dir, &e))?;
-    let named = current_sled_dir_path(dir)?;
-    let found = named.as_deref().map(|path| open_sled_dir_if_usable(dir, path, heartbeat)).transpose()?.flatten();
-    if found.is_none() {
-        quarantine_sled_dir(dir, named.as_deref())?;
+    let current_path = current_sled_dir_path(dir)?;
+    let current = match &current_path {
+        Some(path) => open_sled_dir_if_usable(dir, path, heartbeat)?,
+        None => None,
+    };
+    if current.is_none() {
+        quarantine_sled_dir(dir, current_path.as_deref())?;
     }
-    remove_other_sled_dirs(dir, found.as_ref().map(|found| found.path.as_path()))?;
+    remove_other_sled_dirs(dir, current.as_ref().map(|current| current.path.as_path()))?;
     make_space_for_rebuild(dir, snapshots);
-    if found.is_none() && dir.join(SLED_QUARANTINE_DIR).exists() {
+    if current.is_none() && dir.join(SLED_QUARANTINE_DIR).exists() {
         disk::write_atomically(&dir.join(CURRENT_SLED_POINTER_FILE), REBUILDING_POINTER.as_bytes())?;
     }
-    let known = found.as_ref().and_then(|found| found.point.as_ref()?.index());
+
+    let applied_index = current.as_ref().and_then(|current| current.point.as_ref()?.index());
+    if let Some(rebuilt) = build_from_newer_snapshot(dir, current_path.as_deref(), applied_index, snapshots)? {
+        set_current_sled_dir(dir, &rebuilt)?;
+        drop(current);
+        remove_other_sled_dirs(dir, Some(&rebuilt.path))?;
+        return Ok(rebuilt);
+    }
+    if let Some(current) = current {
+        return Ok(current);
+    }
+    let empty = SledDirectory::create(next_sled_dir_path(dir, current_path.as_deref()))?;
+    set_current_sled_dir(dir, &empty)?;
+    Ok(empty)
+}
+
+/// Builds a checkpoint from the newest usable snapshot, unless that is no newer than `applied_index`.
+fn build_from_newer_snapshot(
+    dir: &Path,
+    previous: Option<&Path>,
+    applied_index: Option<u64>,
+    snapshots: &Snapshots,
+) -> Result<Option<SledDirectory>> {
     for file in snapshots.newest_first() {
-        let point = match SnapshotReader::open(&file).map(|reading| reading.point().clone()) {
-            Ok(point) if known.is_some() && point.index() <= known => break,
-            Ok(point) => point,
+        let index = match SnapshotReader::open(&file) {
+            Ok(reader) => reader.point().index(),
             Err(e) => {
                 tracing::error!("the snapshot is not usable: {e}");
                 continue;
             }
         };
-        match build_sled_from_snapshot(dir, named.as_deref(), &file, &SledCallHeartbeat::default()) {
+        if applied_index.is_some() && index <= applied_index {
+            break;
+        }
+        match build_sled_from_snapshot(dir, previous, &file, &SledCallHeartbeat::default()) {
             Ok(built) => {
-                tracing::warn!(index = point.index(), "rebuilt the checkpoint from a snapshot");
-                set_current_sled_dir(dir, &built)?;
-                drop(found);
-                remove_other_sled_dirs(dir, Some(&built.path))?;
-                return Ok(built);
+                tracing::warn!(index, "rebuilt the checkpoint from a snapshot");
+                return Ok(Some(built));
             }
             Err(e @ Error::Refused(_)) => {
                 tracing::error!("the snapshot is not usable: {e}");
@@ -73,14 +97,7 @@ pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledC
             Err(e) => return Err(e),
         }
     }
-    match found {
-        Some(found) => Ok(found),
-        None => {
-            let fresh = SledDirectory::create(next_sled_dir_path(dir, named.as_deref()))?;
-            set_current_sled_dir(dir, &fresh)?;
-            Ok(fresh)
-        }
-    }
+    Ok(None)
 }
 
 /// Deletes the quarantined directory if a rebuild may need its space. It stays if all snapshots are damaged too, because it can be the
@@ -98,13 +115,13 @@ fn make_space_for_rebuild(dir: &Path, snapshots: &Snapshots) {
 /// Progress is reported to `heartbeat`.
 pub fn build_sled_from_snapshot(
     dir: &Path,
-    before: Option<&Path>,
+    previous: Option<&Path>,
     file: &Path,
-    pulse: &SledCallHeartbeat,
+    heartbeat: &SledCallHeartbeat,
 ) -> Result<SledDirectory> {
-    let reading = SnapshotReader::open(file)?;
-    let path = next_sled_dir_path(dir, before);
-    load_snapshot_into_sled(&path, reading, pulse).or_else(|e| remove_dir_if_exists(&path).and(Err(e)))
+    let reader = SnapshotReader::open(file)?;
+    let path = next_sled_dir_path(dir, previous);
+    load_snapshot_into_sled(&path, reader, heartbeat).or_else(|e| remove_dir_if_exists(&path).and(Err(e)))
 }
 
 /// Makes this directory the current one.
@@ -137,7 +154,7 @@ fn open_sled_dir_if_usable(dir: &Path, path: &Path, heartbeat: &SledCallHeartbea
         return Ok(None);
     }
     match catch_unwind(AssertUnwindSafe(|| load_sled_dir_with_journal(path, heartbeat))) {
-        Ok(Ok(found)) => return Ok(Some(found)),
+        Ok(Ok(opened)) => return Ok(Some(opened)),
         Ok(Err(e @ Error::Fatal(_))) => return Err(e),
         Ok(Err(e)) => tracing::error!("the checkpoint is not usable and will be rebuilt: {e}"),
         Err(_) => {
@@ -155,19 +172,19 @@ pub fn current_sled_dir_path(dir: &Path) -> Result<Option<PathBuf>> {
     Ok(name.and_then(number).map(|number| dir.join(number.to_string())))
 }
 
-/// Renames the unusable directory that `CURRENT` has `named`, so that it can be examined. It replaces the one that was quarantined
-/// before. If `CURRENT` itself is damaged, the oldest directory is kept, because newer ones may be incomplete.
-fn quarantine_sled_dir(dir: &Path, named: Option<&Path>) -> Result<()> {
+/// Moves an unusable checkpoint aside for inspection, replacing the previous one there. If `CURRENT` itself is damaged,
+/// the oldest checkpoint is chosen, because newer ones may be incomplete.
+fn quarantine_sled_dir(dir: &Path, current: Option<&Path>) -> Result<()> {
     let aside = dir.join(SLED_QUARANTINE_DIR);
     let pointer = dir.join(CURRENT_SLED_POINTER_FILE);
-    let unusable = match named.filter(|path| path.exists()) {
+    let unusable = match current.filter(|path| path.exists()) {
         Some(path) => Some(path.to_path_buf()),
         // An interrupted rebuild leaves an incomplete directory, which must not replace the quarantined one.
         None if fs::read(&pointer).is_ok_and(|content| content == REBUILDING_POINTER.as_bytes()) => None,
         None => list_sled_dirs(dir)?.min_by_key(|path| sled_dir_number(path)),
     };
     if let Some(path) = unusable {
-        if named != Some(&path) {
+        if current != Some(&path) {
             tracing::warn!("{} is missing or damaged, so the checkpoint will be rebuilt", pointer.display());
         }
         remove_dir_if_exists(&aside)?;
@@ -187,9 +204,9 @@ fn list_sled_dirs(dir: &Path) -> Result<impl Iterator<Item = PathBuf>> {
     Ok(entries.flatten().map(|entry| entry.path()).filter(|path| sled_dir_number(path).is_some()))
 }
 
-/// Path for a new directory: the first unused number after that of `before`.
-pub fn next_sled_dir_path(dir: &Path, before: Option<&Path>) -> PathBuf {
-    let mut number = before.and_then(sled_dir_number).unwrap_or(0) + 1;
+/// The path for a new checkpoint: the first unused number after `previous`.
+pub fn next_sled_dir_path(dir: &Path, previous: Option<&Path>) -> PathBuf {
+    let mut number = previous.and_then(sled_dir_number).unwrap_or(0) + 1;
     while dir.join(number.to_string()).exists() {
         number += 1;
     }

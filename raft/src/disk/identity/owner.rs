@@ -38,8 +38,8 @@ pub(crate) fn check_owner(dir: &Path) -> Result<()> {
     let identity = dir.join(IDENTITY_FILE);
     let quote = |path: &Path| shell_quote(&path.to_string_lossy());
     let chown = |uid| format!("chown -R {} {} {}", user_name(uid), quote(dir), quote(&marker));
-    let own = geteuid().as_raw();
-    let other_owner = |path: &Path| Some(path.metadata().ok()?.uid()).filter(|uid| *uid != own);
+    let own_uid = geteuid().as_raw();
+    let other_owner = |path: &Path| Some(path.metadata().ok()?.uid()).filter(|uid| *uid != own_uid);
 
     for path in [dir, &marker, &identity] {
         if let Some(owner) = other_owner(path)
@@ -49,15 +49,16 @@ pub(crate) fn check_owner(dir: &Path) -> Result<()> {
                 "cannot read {}, which belongs to user {}. Start the node as that user, or run as root: {}",
                 path.display(),
                 user_name(owner),
-                chown(own)
+                chown(own_uid)
             )));
         }
     }
     if !geteuid().is_root() {
         return Ok(());
     }
-    // Each start rewrites the identity. Before the first one, nothing tells whether the node will always run as root.
-    let has_run = StoredIdentity::read_from(dir).is_ok_and(|found| found.is_some_and(|it| it.incarnation > 0));
+    // Before the first start, nothing tells whether the node will always run as root, so that case only warns.
+    let has_run =
+        StoredIdentity::read_from(dir).is_ok_and(|stored| stored.is_some_and(|stored| stored.incarnation > 0));
     if !has_run {
         if let Some(Owner { user, .. }) = intended_owner(dir) {
             let name = user_name(user);
@@ -71,7 +72,7 @@ pub(crate) fn check_owner(dir: &Path) -> Result<()> {
              always run it as root: {}",
             dir.display(),
             user_name(owner),
-            chown(own)
+            chown(own_uid)
         )));
     }
     Ok(())

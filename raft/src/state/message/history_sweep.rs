@@ -36,39 +36,28 @@ impl State {
         for (ns, room) in rooms {
             let Some(mut record) = self.room(ns, room) else { continue };
             self.store_conversation_users(ns, room, None);
-            let kept = self.keeps_newest_message(ns, room, &record).then(|| self.newest_message(ns, room)).flatten();
-            let is_old =
-                |state: &Self, old: &EntryTrimInfo| state.is_past_history_ttl(old.at) && Some(old.position) != kept;
-            let mut swept =
-                self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut remaining, is_old);
-            if let Some(bounds) = self.exceeded_size_limits(ns, room, &record).filter(|_| remaining > 0) {
-                self.migrate_member_events(ns, room, &mut record);
-                self.trim_to_limits(ns, room, &mut record.trim_counters_mut(), bounds, &mut remaining);
-                swept = true;
-            }
-            if swept {
-                // The record is stored before member events are removed, because the gap that a dropped membership span
-                // leaves depends on the floor.
+            let newest_to_keep =
+                if self.keeps_newest_message(ns, room, &record) { self.newest_message(ns, room) } else { None };
+            let is_expired = |state: &Self, entry: &EntryTrimInfo| {
+                state.is_past_history_ttl(entry.at) && Some(entry.position) != newest_to_keep
+            };
+
+            let trimmed_history = self.sweep_history(ns, room, &mut record, &mut remaining, is_expired);
+            if trimmed_history {
+                // Store the record before removing member events: the gap that a dropped membership span leaves depends on the floor.
                 self.put_row(keys::room_row_key(ns, room), &record);
                 expiries.push(Effect::Expired { ns: ns.clone(), room: room.clone(), floor: record.floor });
             }
-            if let Some(mut events) = self.member_event_counts(ns, room)
-                && self.remove_oldest_entries_while(ns, room, &mut events.trim_counters_mut(), &mut remaining, is_old)
-            {
-                self.put_row(keys::member_event_counts_key(ns, room), &events);
-                swept = true;
-            }
-            if let Some(mut changes) = self.room_change_counts(ns, room)
-                && self.remove_oldest_entries_while(ns, room, &mut changes.trim_counters_mut(), &mut remaining, is_old)
-            {
-                self.put_room_change_counts(ns, room, &changes);
-                swept = true;
-            }
+            let trimmed_events = self.sweep_member_events(ns, room, &mut remaining, is_expired);
+            let trimmed_changes = self.sweep_changes(ns, room, &mut remaining, is_expired);
+
             if self.is_abandoned_conversation(ns, room, &record) {
-                // Each entry needs a position of its own, also when one command writes several.
-                self.position.0 += u64::from(!effects.is_empty());
+                // Each entry needs a unique position, even when one command writes several.
+                if !effects.is_empty() {
+                    self.position.0 += 1;
+                }
                 self.delete_room(ns, room, effects)?;
-            } else if swept {
+            } else if trimmed_history || trimmed_events || trimmed_changes {
                 self.put_room(ns, room, &record);
             }
         }
@@ -76,8 +65,62 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// The limits to which a sweep trims a history that is too large. A room with changed messages may keep twice the
-    /// bytes, because an edit never trims the history.
+    /// Removes expired messages, and then those beyond the size limits. Returns true if either step applied.
+    fn sweep_history(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        record: &mut RoomRecord,
+        remaining: &mut usize,
+        is_expired: impl Fn(&Self, &EntryTrimInfo) -> bool,
+    ) -> bool {
+        let had_expired =
+            self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), remaining, is_expired);
+        if *remaining == 0 {
+            return had_expired;
+        }
+        let Some(limits) = self.exceeded_size_limits(ns, room, record) else { return had_expired };
+        self.migrate_member_events(ns, room, record);
+        self.trim_to_limits(ns, room, &mut record.trim_counters_mut(), limits, remaining);
+        true
+    }
+
+    /// Removes expired joins and leaves. Returns true if there were any.
+    fn sweep_member_events(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        remaining: &mut usize,
+        is_expired: impl Fn(&Self, &EntryTrimInfo) -> bool,
+    ) -> bool {
+        let Some(mut counts) = self.member_event_counts(ns, room) else { return false };
+        let had_expired =
+            self.remove_oldest_entries_while(ns, room, &mut counts.trim_counters_mut(), remaining, is_expired);
+        if had_expired {
+            self.put_row(keys::member_event_counts_key(ns, room), &counts);
+        }
+        had_expired
+    }
+
+    /// Removes the expired records of deleted messages. Returns true if there were any.
+    fn sweep_changes(
+        &mut self,
+        ns: &Namespace,
+        room: &Room,
+        remaining: &mut usize,
+        is_expired: impl Fn(&Self, &EntryTrimInfo) -> bool,
+    ) -> bool {
+        let Some(mut counts) = self.room_change_counts(ns, room) else { return false };
+        let had_expired =
+            self.remove_oldest_entries_while(ns, room, &mut counts.trim_counters_mut(), remaining, is_expired);
+        if had_expired {
+            self.put_room_change_counts(ns, room, &counts);
+        }
+        had_expired
+    }
+
+    /// Returns the size limits if the history exceeds them. A room with edits may keep twice the bytes, because an edit
+    /// never trims the history.
     pub(in crate::state) fn exceeded_size_limits(
         &self,
         ns: &Namespace,
@@ -85,9 +128,9 @@ impl State {
         record: &RoomRecord,
     ) -> Option<HistoryTrimLimits> {
         let may_have_grown = record.bytes > self.limits.history_bytes && self.room_change_counts(ns, room).is_some();
-        let bounds = self.history_trim_limits(Table::History).by_size(if may_have_grown { 2 } else { 1 });
-        let is_exceeded = !bounds.is_satisfied_by(&record.clone().trim_counters_mut());
-        (is_exceeded && self.cluster_supports(level::BOUNDED_TRIM)).then_some(bounds)
+        let limits = self.history_trim_limits(Table::History).by_size(if may_have_grown { 2 } else { 1 });
+        let is_exceeded = !limits.is_satisfied_by(&record.clone().trim_counters_mut());
+        (is_exceeded && self.cluster_supports(level::BOUNDED_TRIM)).then_some(limits)
     }
 
     /// True if a room may need several sweeps: it is too large, or has more old entries than one sweep removes.
@@ -117,24 +160,25 @@ impl State {
         limit: usize,
     ) -> (Vec<RoomName>, Option<RoomName>) {
         let now = self.time_of_day_for_expiry_at(self.clock_after_stamp(stamp), self.limits.history_ttl_ms);
-        let bounds = self.history_trim_limits(Table::History).at(now);
+        let limits = self.history_trim_limits(Table::History).at(now);
         let prefix = TableKeyBuilder::new(Table::Rooms).finish();
         let from = after.map(|(ns, room)| keys::room_row_key(ns, room));
         let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
         let mut stale = Vec::new();
         let mut last = None;
-        let mut seen = 0;
+        let mut scanned = 0;
         for (key, value) in self.kv.scan_from(&prefix, from).take(limit) {
-            seen += 1;
+            scanned += 1;
             let Some((ns, room)) = keys::split_key_into_two_texts(&key[prefix.len()..]) else { continue };
-            let Some(name) = Namespace::new(ns).zip(Room::new(room)) else { continue };
+            let (Some(ns), Some(room)) = (Namespace::new(ns), Room::new(room)) else { continue };
             let record: RoomRecord = decode_state_value_or_panic(&value);
-            if self.is_room_due_for_sweep(&name.0, &name.1, &record, bounds) {
-                stale.push(name.clone());
+            if self.is_room_due_for_sweep(&ns, &room, &record, limits) {
+                stale.push((ns.clone(), room.clone()));
             }
-            last = Some(name);
+            last = Some((ns, room));
         }
-        (stale, last.filter(|_| seen == limit))
+        let cursor = if scanned == limit { last } else { None };
+        (stale, cursor)
     }
 
     fn is_room_due_for_sweep(
@@ -142,26 +186,34 @@ impl State {
         ns: &Namespace,
         room: &Room,
         record: &RoomRecord,
-        bounds: HistoryTrimLimits,
+        limits: HistoryTrimLimits,
     ) -> bool {
-        let is_old = |entries: u64, oldest: Stamp| entries > 0 && bounds.is_too_old(oldest);
-        let begins_with_newest = || {
-            let first = || self.room_rows_after::<RoomEntry>(Table::History, ns, room, record.floor).next();
-            record.entries == 1 || first().map(|entry| entry.position) == self.newest_message(ns, room)
-        };
-        is_old(record.entries, record.oldest) && !(self.keeps_newest_message(ns, room, record) && begins_with_newest())
-            || self.member_event_counts(ns, room).is_some_and(|events| is_old(events.entries, events.oldest))
-            || self.room_change_counts(ns, room).is_some_and(|changes| is_old(changes.deletions, changes.oldest))
+        let has_expired = |entries: u64, oldest: Stamp| entries > 0 && limits.is_too_old(oldest);
+        let has_expired_history =
+            has_expired(record.entries, record.oldest) && !self.begins_with_kept_message(ns, room, record);
+        has_expired_history
+            || self.member_event_counts(ns, room).is_some_and(|events| has_expired(events.entries, events.oldest))
+            || self.room_change_counts(ns, room).is_some_and(|changes| has_expired(changes.deletions, changes.oldest))
             || self.exceeded_size_limits(ns, room, record).is_some()
             || self.is_abandoned_conversation(ns, room, record)
     }
 
-    fn keeps_newest_message(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
-        self.cluster_supports(level::KEEP_NEWEST_MESSAGE)
-            && record.members > u64::from(self.conversation(ns, room).is_some())
+    /// True if the oldest entry is the message that the room keeps, so that a sweep would remove nothing.
+    fn begins_with_kept_message(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
+        let oldest = || self.room_rows_after::<RoomEntry>(Table::History, ns, room, record.floor).next();
+        self.keeps_newest_message(ns, room, record)
+            && (record.entries == 1 || oldest().map(|entry| entry.position) == self.newest_message(ns, room))
     }
 
-    /// True for a conversation that one of its users has left, and that has neither a message nor a deletion.
+    fn keeps_newest_message(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
+        if !self.cluster_supports(level::KEEP_NEWEST_MESSAGE) {
+            return false;
+        }
+        let members_needed = if self.conversation(ns, room).is_some() { 2 } else { 1 };
+        record.members >= members_needed
+    }
+
+    /// True for a conversation that one of its users has left, and that contains neither a message nor a deletion.
     fn is_abandoned_conversation(&self, ns: &Namespace, room: &Room, record: &RoomRecord) -> bool {
         record.members < 2
             && record.entries == 0

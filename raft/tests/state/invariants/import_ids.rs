@@ -11,22 +11,22 @@ fn room_import<'a>(texts: impl IntoIterator<Item = &'a str>) -> RoomImport {
     for text in texts {
         let user = test_user("old");
         let at = TEST_START_TIME_MS - DAY_MS;
-        let digest = content_digest(&user, text, messages.iter().filter(|it| it.text == text).count() as u64);
+        let digest = content_digest(&user, text, messages.iter().filter(|entry| entry.text == text).count() as u64);
         messages.push(ImportedMessage { at, digest, user, text: text.into(), fields: String::new() });
     }
     RoomImport { ns: test_ns(), room: test_room("r"), total: 0, messages }
 }
 
-/// Imports words of the form `id:text` or `text`, all of the same time. Returns the number of imported messages, and the
-/// indexes of the changed ones.
-fn import(s: &mut StateTestDriver, file: &str) -> (u64, Vec<usize>) {
+/// Imports a file whose lines are words of the form `id:text` or `text`, all with the same time. Returns the number of
+/// new messages, and the indexes of known ids whose text has changed.
+fn import(driver: &mut StateTestDriver, file: &str) -> (u64, Vec<usize>) {
     let lines: Vec<_> = file.split_whitespace().map(|line| line.split_once(':').unwrap_or(("", line))).collect();
     let ids = lines.iter().enumerate().map(|(nth, (id, text))| {
         let repeat = lines[..nth].iter().filter(|(_, earlier)| earlier == text).count() as u64;
         (!id.is_empty()).then(|| ImportId::Given { id: SourceId::new(id), repeat, alias: None })
     });
     let room = RoomImportWithIds { import: room_import(lines.iter().map(|(_, text)| *text)), ids: ids.collect() };
-    match s.apply_for_reply(Command::ImportWithIds(vec![room])) {
+    match driver.apply_for_reply(Command::ImportWithIds(vec![room])) {
         Reply::ImportedWithIds { outcome, changed, .. } => (outcome.imported, changed),
         other => panic!("{other:?}"),
     }
@@ -36,8 +36,14 @@ fn backfill(ids: Vec<(Position, ImportId)>, is_last: bool) -> Command {
     Command::BackfillImportIds(Box::new(ImportIdBackfill { ns: test_ns(), room: test_room("r"), ids, is_last }))
 }
 
-fn positions_to_backfill(s: &StateTestDriver) -> Option<Vec<Position>> {
-    Some(s.state.entries_for_id_backfill(&test_ns(), &test_room("r"), Position(0))?.map(|it| it.position).collect())
+fn positions_to_backfill(driver: &StateTestDriver) -> Option<Vec<Position>> {
+    Some(
+        driver
+            .state
+            .entries_for_id_backfill(&test_ns(), &test_room("r"), Position(0))?
+            .map(|entry| entry.position)
+            .collect(),
+    )
 }
 
 #[test]
@@ -54,63 +60,66 @@ fn files_with_and_without_ids_add_each_message_once() {
         ("1:a | 1:x | 2:x", "a x"),
         ("a 1:a | a 1:a | 1:a a", "a a"),
     ] {
-        let mut s = StateTestDriver::at_newest_level(|_| {});
+        let mut driver = StateTestDriver::at_newest_level(|_| {});
         for file in files.split('|') {
-            import(&mut s, file);
+            import(&mut driver, file);
         }
-        assert_eq!(s.history_texts("r").join(" "), expected, "{files}");
-        assert_eq!(positions_to_backfill(&s), None);
+        assert_eq!(driver.history_texts("r").join(" "), expected, "{files}");
+        assert_eq!(positions_to_backfill(&driver), None);
     }
 }
 
 #[test]
 fn changed_message_is_reported_each_time() {
-    let mut s = StateTestDriver::at_newest_level(|_| {});
-    import(&mut s, "1:a 2:b");
-    assert_eq!(import(&mut s, "3:a 1:a 2:x"), (1, vec![2]));
-    assert_eq!(import(&mut s, "3:a 1:a 2:x"), (0, vec![2]));
+    let mut driver = StateTestDriver::at_newest_level(|_| {});
+    import(&mut driver, "1:a 2:b");
+    assert_eq!(import(&mut driver, "3:a 1:a 2:x"), (1, vec![2]));
+    assert_eq!(import(&mut driver, "3:a 1:a 2:x"), (0, vec![2]));
 }
 
 #[test]
 fn any_number_of_equal_messages_with_different_ids_is_imported() {
-    let mut s = StateTestDriver::at_newest_level(|_| {});
+    let mut driver = StateTestDriver::at_newest_level(|_| {});
     for expected in [1, 0] {
         for nth in 0..200 {
-            assert_eq!(import(&mut s, &format!("{}:a", nth * 37 % 200)), (expected, vec![]));
+            let shuffled_id = nth * 37 % 200;
+            assert_eq!(import(&mut driver, &format!("{shuffled_id}:a")), (expected, vec![]));
         }
     }
 }
 
 #[test]
 fn each_of_many_equal_messages_is_claimed_once() {
-    let mut s = StateTestDriver::at_newest_level(|_| {});
-    import(&mut s, &"a ".repeat(70));
+    let mut driver = StateTestDriver::at_newest_level(|_| {});
+    import(&mut driver, &"a ".repeat(70));
     for id in 0..80 {
-        assert_eq!(import(&mut s, &format!("{id}:a")).0, u64::from(id >= 70), "{id}");
+        let (imported, _) = import(&mut driver, &format!("{id}:a"));
+        assert_eq!(imported, if id < 70 { 0 } else { 1 }, "{id}");
     }
 }
 
 #[test]
 fn backfill_records_the_ids_of_imported_messages_only() {
-    let mut s = StateTestDriver::at_newest_level(|_| {});
-    s.apply(Command::Import(vec![room_import(["a", "a", "b"])]));
-    let bob = s.open_session("b", "bob");
-    s.join(&bob, "r");
-    s.publish(&bob, "r", "live");
+    let mut driver = StateTestDriver::at_newest_level(|_| {});
+    driver.apply(Command::Import(vec![room_import(["a", "a", "b"])]));
+    let bob = driver.open_session("b", "bob");
+    driver.join(&bob, "r");
+    driver.publish(&bob, "r", "live");
     let [one, two, three, four] = ["1", "2", "3", "4"].map(SourceId::new);
     let ids = [ImportId::InFields(one), ImportId::InFields(two), ImportId::Candidate(three), ImportId::InFields(four)];
     for is_last in [false, true] {
-        s.apply(backfill(positions_to_backfill(&s).unwrap().into_iter().zip(ids).collect(), is_last));
+        driver.apply(backfill(positions_to_backfill(&driver).unwrap().into_iter().zip(ids).collect(), is_last));
     }
-    assert_eq!(positions_to_backfill(&s), None);
-    assert_eq!(import(&mut s, "5:a 1:x 2:y 3:z 4:c"), (2, vec![1, 2, 3]));
+    assert_eq!(positions_to_backfill(&driver), None);
+    assert_eq!(import(&mut driver, "5:a 1:x 2:y 3:z 4:c"), (2, vec![1, 2, 3]));
 }
 
 #[test]
 fn deleted_room_keeps_no_ids() {
-    let mut s = StateTestDriver::at_newest_level(|_| {});
-    import(&mut s, "1:a");
-    while s.apply_for_reply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") }) == Reply::Unfinished {}
-    s.apply(backfill(Vec::new(), true));
-    assert!(!s.state.pairs().any(|(key, _)| key[1..].starts_with(b"/\0r\0")));
+    let mut driver = StateTestDriver::at_newest_level(|_| {});
+    import(&mut driver, "1:a");
+    while driver.apply_for_reply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") }) == Reply::Unfinished {}
+    driver.apply(backfill(Vec::new(), true));
+    // A room'driver keys are a table byte, followed by its namespace and name.
+    assert!(!driver.state.pairs().any(|(key, _)| key[1..].starts_with(b"/\0r\0")));
 }

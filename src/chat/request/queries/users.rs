@@ -54,7 +54,7 @@ impl Query<'_> {
         let after = payload.user_field("after")?;
         let limit = payload.page_size()?;
         let wants_nodes = payload.is_field_true("nodes");
-        let named = payload.user_names()?;
+        let requested = payload.user_names()?;
         let room = payload.room()?;
         // The first count of a large room is costly, so only a client that may read the room can cause it.
         let facts = worker.read_state(|state| worker.access_facts_in(state, &room));
@@ -64,17 +64,17 @@ impl Query<'_> {
         let page = self.read_room(|state, room| {
             let canonical =
                 |names: Vec<User>| names.into_iter().map(|name| state.canonical_user_in(ns, name)).collect();
-            let named: Option<BTreeSet<User>> = named.map(canonical);
-            let mut names = match named {
-                Some(named) => named
+            let requested: Option<BTreeSet<User>> = requested.map(canonical);
+            let mut names = match requested {
+                Some(requested) => requested
                     .into_iter()
                     .filter(|user| Some(user) > after.as_ref() && state.is_member(ns, user, room))
                     .collect(),
                 None => state.members(ns, room, after.as_ref(), limit + 1),
             };
-            let more = names.len() > limit;
+            let has_more = names.len() > limit;
             names.truncate(limit);
-            let next = names.last().filter(|_| more).cloned();
+            let next = if has_more { names.last().cloned() } else { None };
             let member = |user: User| Member { view: worker.view_user(state, room, &user, wants_nodes), user };
             Ok(UsersPage {
                 users: names.into_iter().map(member).collect(),
@@ -110,12 +110,12 @@ impl EventWorker {
             return UserView { nodes: wants_nodes.then(Vec::new), ..UserView::default() };
         }
         let online = state.is_online(ns, user);
-        // Profiles are published only with the setting `user-info`.
-        let profile = self.chat.auth.info.as_ref().and_then(|_| state.profile(ns, user));
+        // Profiles are published only if `user-info` is set.
+        let profile = if self.chat.auth.info.is_some() { state.profile(ns, user) } else { None };
         UserView {
             online,
             nodes: wants_nodes.then(|| node_names_of_user(state, ns, user)),
-            seen: profile.as_ref().and_then(|profile| profile.seen).filter(|_| !online),
+            seen: if online { None } else { profile.as_ref().and_then(|profile| profile.seen) },
             info: profile.and_then(|profile| readable_json(&profile.info)).filter(|info| info.get() != "null"),
         }
     }
@@ -124,6 +124,7 @@ impl EventWorker {
 /// Names of the nodes that a user is connected to.
 fn node_names_of_user(state: &State, ns: &Namespace, user: &User) -> Vec<String> {
     let sessions = state.sessions_of(ns, user);
-    let ids: BTreeSet<NodeId> = sessions.iter().filter(|each| state.is_attached(each)).map(|each| each.node).collect();
+    let ids: BTreeSet<NodeId> =
+        sessions.iter().filter(|session| state.is_attached(session)).map(|session| session.node).collect();
     ids.into_iter().filter_map(|id| state.node(id)).map(|node| node.info.name).collect()
 }

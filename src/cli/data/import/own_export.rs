@@ -109,8 +109,8 @@ impl ExportImporter<'_> {
     /// Refuses a cluster that would not take or keep all records.
     async fn check_cluster(&mut self) -> Result<(), CliError> {
         let ExportOptions { allow_expired, skip_existing, replace } = self.options;
-        let is_of_user = self.export.header.selection.user.is_some();
-        if replace && is_of_user {
+        let is_single_user = self.export.header.selection.user.is_some();
+        if replace && is_single_user {
             let why = "a single user's export would replace everyone else's messages; leave --replace out";
             return Err(CliError::Unsafe(why.to_owned()));
         }
@@ -118,7 +118,7 @@ impl ExportImporter<'_> {
             return Err(CliError::Unsafe("some nodes are too old to import an export; upgrade all of them".to_owned()));
         }
         let needs = ImportNeeds {
-            oldest: self.export.survey.needs.oldest.filter(|_| !allow_expired),
+            oldest: if allow_expired { None } else { self.export.survey.needs.oldest },
             rooms_per_user: self.export.rooms.rooms_per_user,
             ..self.export.survey.needs
         };
@@ -147,7 +147,7 @@ impl ExportImporter<'_> {
             rooms if replace => print_error(&format!("--replace deletes {rooms}")),
             rooms => {
                 let or_replace =
-                    if is_of_user { "" } else { ", or --replace to delete them and import the exported ones" };
+                    if is_single_user { "" } else { ", or --replace to delete them and import the exported ones" };
                 return Err(CliError::Unsafe(format!(
                     "the cluster already has {rooms} from the export, and histories cannot be merged. Add --skip-existing to \
                      keep the cluster's rooms{or_replace}"
@@ -159,7 +159,8 @@ impl ExportImporter<'_> {
 
     /// Deletes the rooms that begin in a batch. This happens just before the batch, so that each room is missing only briefly.
     async fn delete_rooms_of(&mut self, batch: &Batch, deleted: &mut Vec<ExistingRoom>) -> Result<(), CliError> {
-        let new_lines = batch.records.iter().skip(usize::from(batch.resumes));
+        // A batch that resumes a room repeats that room's line first.
+        let new_lines = batch.records.iter().skip(if batch.resumes { 1 } else { 0 });
         let records: Vec<_> =
             new_lines.filter(|record| self.export.rooms.digest_at(record.line).is_some()).cloned().collect();
         if records.is_empty() {

@@ -43,8 +43,9 @@ impl CheckedExport {
         read_error: impl Fn(io::Error) -> CliError,
     ) -> Result<Self, CliError> {
         let refuse = |why: String| read_error(io::Error::other(sanitize_for_terminal(why)));
-        let first = objects.next_object().map_err(&read_error)?.and_then(|(_, json)| json.ok()).unwrap_or_default();
-        let header = read_header(&first).map_err(|why| refuse(format!("in its header, {why}")))?;
+        let header_line =
+            objects.next_object().map_err(&read_error)?.and_then(|(_, json)| json.ok()).unwrap_or_default();
+        let header = read_header(&header_line).map_err(|why| refuse(format!("in its header, {why}")))?;
         let mut survey = Survey::default();
         let mut rooms = RoomIndexer::new();
         let mut last_ns = None;
@@ -57,7 +58,10 @@ impl CheckedExport {
             }
             let numbered = NumberedRecord { line, record: RawValue::from_string(json)?, digest: None };
             let is_in_outline = match &record {
-                ExportRecord::OfUser { ns, .. } => last_ns.replace(ns.clone()).as_ref() != Some(ns),
+                ExportRecord::OfUser { ns, .. } => {
+                    let previous_ns = last_ns.replace(ns.clone());
+                    previous_ns.as_ref() != Some(ns)
+                }
                 other => matches!(other, ExportRecord::Room { .. }),
             };
             if is_in_outline {
@@ -95,7 +99,7 @@ impl CheckedExport {
         if let Some(notice) = restrictions.notice() {
             print_error(&notice);
         }
-        let header_json = RawValue::from_string(first).map_err(CliError::failed)?;
+        let header_json = RawValue::from_string(header_line).map_err(CliError::failed)?;
         Ok(Self { header, header_json, survey, rooms, lines, outline })
     }
 }

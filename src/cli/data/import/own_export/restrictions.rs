@@ -12,20 +12,20 @@ const EXAMPLES_MAX: usize = 20;
 pub struct RestrictionFilter {
     /// True if the export is an earlier state of the target cluster.
     is_superseded: bool,
-    is_of_room: bool,
+    is_single_room: bool,
     examples: Vec<String>,
     has_more: bool,
 }
 
 impl RestrictionFilter {
     pub fn new(header: &ExportHeader, is_superseded: bool) -> Self {
-        Self { is_superseded, is_of_room: header.selection.room.is_some(), examples: Vec::new(), has_more: false }
+        Self { is_superseded, is_single_room: header.selection.room.is_some(), examples: Vec::new(), has_more: false }
     }
 
     /// Returns false for a record that must be skipped, and remembers it for the notice.
     pub fn admit(&mut self, record: &ExportRecord) -> bool {
         let example = match record {
-            ExportRecord::Ban { user, .. } if self.is_superseded || self.is_of_room => {
+            ExportRecord::Ban { user, .. } if self.is_superseded || self.is_single_room => {
                 format!("the ban on {:?}", user.as_str())
             }
             ExportRecord::OfUser { user, item: UserItem::Block(other), .. } if self.is_superseded => {
