@@ -2,8 +2,8 @@
 //!
 //! # A server with your own events
 //!
-//! `moim serve` is a whole server. Your own program can be one too, with your events beside the chat's. It needs this line
-//! in `Cargo.toml`:
+//! `moim serve` is a complete server. Your own binary can be one too, with your events alongside the chat's. Add this
+//! line to `Cargo.toml`:
 //!
 //! ```toml
 //! moim = { git = "URL of this repository", default-features = false }
@@ -24,28 +24,28 @@
 //! }
 //! ```
 //!
-//! Any Socket.IO client can connect: `io("http://localhost:3000/game")`. This server is a cluster of one node. Run the same
-//! program three times for a cluster of three. Each node needs a [`name`](Config::name), ports and [`data`](Config::data) of its
-//! own. All need [`join`](Config::join) with the three peer addresses, and [`expect`](Config::expect) with `Some(3)`. Any of
-//! them may then be restarted, and its clients continue with the same session on another one.
+//! Any Socket.IO client can now connect with `io("http://localhost:3000/game")`. This is a cluster of one node. For
+//! three, run the binary three times, each with its own [`name`](Config::name), ports and [`data`](Config::data)
+//! directory. Set [`join`](Config::join) to the three peer addresses and [`expect`](Config::expect) to `Some(3)`. You
+//! can then restart any node, and its clients resume their sessions on another.
 //!
-//! | to | read |
+//! | To | See |
 //! | --- | --- |
-//! | know what a handler can do and rely on | [`handlers`] |
-//! | bring a server that was written for Socket.IO on Node.js | [`handlers`](handlers#migrate-from-nodejs) |
-//! | read and write JSON without a line for it in `Cargo.toml` | [`serde_json`], and [`serde`] for types of your own |
-//! | bring a server that was written with plain socketioxide | [`handlers`](handlers#migrate-from-socketioxide) |
+//! | learn what a handler can do and rely on | [`handlers`] |
+//! | port a Socket.IO server from Node.js | [`handlers`](handlers#migrate-from-nodejs) |
+//! | port a plain socketioxide server | [`handlers`](handlers#migrate-from-socketioxide) |
+//! | use JSON without adding a dependency | [`serde_json`] and [`serde`] |
 //! | reach rooms and users from a game loop or an HTTP route | [`Server::cluster`] |
-//! | emit from a game loop or an HTTP route, with `io` | [`Cluster::io`] |
+//! | emit with `io` from a game loop or an HTTP route | [`Cluster::io`] |
 //! | serve your own [`axum`] routes on the same port | [`Server::serve`] |
 //! | read the settings from the environment, like `moim serve` | [`FullConfig`] |
-//! | test your handlers on one node or several, with free ports and a temporary directory | [`TestCluster`] |
-//! | write moim's log with a subscriber of your own | [`TRACE_FILTER`]: `EnvFilter::new(format!("{TRACE_FILTER},info"))` |
+//! | test your handlers on one or several nodes | [`TestCluster`] |
+//! | log with your own subscriber | [`TRACE_FILTER`]: `EnvFilter::new(format!("{TRACE_FILTER},info"))` |
 //!
 //! # Changing moim itself
 //!
-//! [`design`] (`src/docs/develop/design.md`) explains how the server works, and where to begin reading.
-//! `src/docs/develop/tests.md` shows how to run and add a test.
+//! [`design`] (`src/docs/develop/design.md`) explains how the server works and where to start reading.
+//! `src/docs/develop/tests.md` shows how to run and add tests.
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the commands use some private items"))]
 

@@ -1,7 +1,7 @@
 //! Internal interface for the `moim` server. **It may change in any release**, so other programs must not use it.
 //!
-//! A new item that only the server needs is `pub(crate)`, or in a private module, and is exported here. A method gets a function of
-//! the same name, because a public method would become part of its type's API.
+//! Make a new item that only the server needs `pub(crate)`, or put it in a private module, and export it here. Wrap a
+//! method in a function of the same name, because a public method would become part of its type's API.
 
 use std::net::IpAddr;
 

@@ -1,22 +1,23 @@
-//! moim's replicated store: one order of commands, the same on every node, that survives the loss of any node.
+//! moim's replicated store: a single log of commands, identical on every node, that survives the loss of any one node.
 //!
 //! # Promises
 //!
-//! - **Acknowledged commands are kept.** When a [`Ticket`] gets `Ok`, a quorum has committed the command and synced it
-//!   to disk, and this node has applied and played it.
-//! - **Once, and in order.** The commands of a node take effect once, in the order in which the node made them,
-//!   whatever happens to leaders, links and processes in between.
-//! - **One state.** All nodes have the same bytes, and the same [hash](Store::hash_at), at the same applied index.
-//! - **No older state after a restart.** A node that was restarted serves nothing before it has caught up with what it
-//!   served.
+//! - **Acknowledged commands are durable.** When a [`Ticket`] receives `Ok`, a quorum has committed the command and
+//!   synced it to disk, and this node has applied and played it.
+//! - **Exactly once, in order.** A node's commands take effect once, in the order it proposed them, whatever happens to
+//!   leaders, links and processes in between.
+//! - **One state.** At the same applied index, all nodes have the same bytes and the same [hash](Store::hash_at).
+//! - **No stale state after a restart.** A restarted node serves nothing until it has caught up with what it served
+//!   before.
 //! - **No progress without a quorum.** A node that is cut off acknowledges nothing and serves no linearizable read.
 //!
-//! # Where to begin
+//! # Where to start
 //!
-//! [`Store`] is the interface: open it, propose a [command](mod@command), read the [state](mod@state), and follow the feed.
+//! [`Store`] is the interface: open it, propose a [command](mod@command), read the [state](mod@state), and follow the
+//! feed of applied commands.
 //!
-//! [`design`] (`src/docs/develop/store.md` in the repository) explains how the store keeps these promises, and has its
-//! invariants, its modules and its known limits.
+//! [`design`] (`src/docs/develop/store.md` in the repository) explains how the store keeps these promises, and lists
+//! its invariants, modules and known limits.
 
 // The test cluster is used by tests inside the crate and outside of it, and names the crate as those outside do.
 #[cfg(test)]
@@ -85,7 +86,7 @@ pub use store::{Feeds, Store, StoreConfig, StoreGauges, StoreStatus};
 #[doc(hidden)]
 pub use crate::aliases::root::*;
 
-/// Directives for tracing's filter, to be put before those of an operator. openraft reports an absent peer ten times a
-/// second and a failed disk four times. This crate reports each of them once, in its own words. sled warns
-/// that it cannot run `sync`, which is intended, and logs its own closing as an error.
+/// Tracing filter directives to put before the operator's. openraft reports an absent peer ten times a second and a
+/// failed disk four times, while this crate reports each once. sled warns that it cannot run `sync`, which is intended,
+/// and logs its own closing as an error.
 pub const TRACE_FILTER: &str = "openraft=off,sled::heap=error,sled::metadata_store=off";

@@ -1,4 +1,7 @@
-//! Predicts what a deploy does to the cluster's limits, by the rule that the leader applies.
+//! Predicts how a deploy changes the cluster-wide limits, such as `history.size`, using the leader's own rule.
+//!
+//! A limit is lowered (it *falls*) only when every voter asks for that, and a history limit then waits for
+//! `history.grace`. A [`LimitSchedule`] holds the values in force and the fall that is pending.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +17,7 @@ use super::{
     open_connections::OpenConnections,
 };
 
-/// Limits by the name of their setting. Times are in milliseconds, and sizes in bytes.
+/// Limits by setting name. Times are in milliseconds, and sizes in bytes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct NamedLimits(BTreeMap<String, u64>);
 
@@ -43,7 +46,7 @@ impl NamedLimits {
     }
 }
 
-/// The cluster's limits, and those that one node would ask for after its next start.
+/// The cluster's limits, and those that one node would request after its next start.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(!default)]
@@ -51,11 +54,11 @@ pub struct LimitPlan {
     in_force: NamedLimits,
     /// Lower values that wait for the end of `history.grace`.
     pending: NamedLimits,
-    /// Time for which they have waited.
+    /// How long they have been pending.
     waited_ms: u64,
-    /// The values that each voter asks for now, by its id. `null` if they are not known.
+    /// The values that each voter currently requests, by node id. `null` if they are unknown.
     voters: BTreeMap<String, Option<NamedLimits>>,
-    /// The values that the node's next settings contain.
+    /// The values in the node's next settings.
     next: NamedLimits,
 }
 
@@ -70,8 +73,8 @@ impl LimitPlan {
         Self { in_force, pending: NamedLimits::from_fn(|key| cluster.pending_value(key)), waited_ms, voters, next }
     }
 
-    /// The plan of a node of an earlier version, which reports only the changes of its own settings. It cannot tell a
-    /// removed setting from its default, so no fall is certain.
+    /// Builds the plan for a node of an older version, which reports only how its settings change. Such a node cannot
+    /// tell a removed setting from its default, so no fall is certain.
     pub(crate) fn from_changes(in_force: &LimitSettings, changes: &[SettingChange]) -> Self {
         let written = changes.iter().filter_map(|change| Some((change.setting.clone(), change.to.clone()?))).collect();
         let config = FullConfig::read_known(&written);
@@ -94,7 +97,8 @@ impl LimitPlan {
         self.current_schedule().with_voters(&[Some(self.next.settings())], self.waited_ms)
     }
 
-    /// Makes the changes of limits begin at the values in force, and adds those that no comparison of files shows.
+    /// Corrects a list of changes that came from comparing settings files: each limit starts from the value in force,
+    /// and limits that change although the files are equal are added.
     pub(crate) fn correct_changes(&self, changes: &mut Vec<SettingChange>) {
         let eventual = self.schedule_if_all_agree().after_fall();
         for (name, key) in limit_keys() {
@@ -114,14 +118,14 @@ impl LimitPlan {
     }
 }
 
-/// True for a setting of which the cluster has one value.
+/// True for a setting that has one value for the whole cluster.
 pub fn is_cluster_limit(setting: &str) -> bool {
     limit_keys().any(|(name, _)| name == setting)
 }
 
-/// Says what happens to the cluster's limits when the nodes with these ids get their next settings.
+/// Returns warnings about the cluster's limits, for a deploy to the nodes with these ids.
 pub fn forecast_limits(plans: &BTreeMap<&str, &LimitPlan>) -> Vec<String> {
-    // The plan of an earlier version lists no voters.
+    // Take the cluster's state from a plan that lists the voters, which those of older versions do not.
     let Some(cluster) = plans.values().max_by_key(|plan| plan.voters.len()) else { return Vec::new() };
     let voters_after_deploy: Vec<_> = cluster
         .voters

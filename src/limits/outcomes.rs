@@ -1,5 +1,5 @@
-//! Counts the clients and events that a node accepts and refuses, by cause: in total for Prometheus, and for the last minute
-//! for the node's status.
+//! Counts the clients and events that a node accepts and refuses, by cause. Prometheus gets the totals, and the node's
+//! status gets the last minute.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -14,14 +14,14 @@ use serde::{Deserialize, Serialize};
 
 use super::usual_handshake::HandshakeWatch;
 
-/// Time for which an outcome counts as recent.
+/// How long an outcome counts as recent.
 pub const RECENT_WINDOW: Duration = Duration::from_secs(60);
-/// Interval between two samples of the totals. An outcome stays recent for up to this much longer than the window.
+/// How often the totals are sampled. An outcome may stay recent for this much longer than the window.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 
 macro_rules! client_causes {
     ($($(#[$doc:meta])* $variant:ident = $label:literal,)*) => {
-        /// Cause of the refusal of a client.
+        /// Why a client was refused.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         pub enum ClientCause { $($(#[$doc])* $variant,)* }
 
@@ -37,40 +37,40 @@ macro_rules! client_causes {
 
 client_causes! {
     NotReady = "not_ready",
-    /// The TLS handshake has failed, or the client speaks plain HTTP on a port with TLS.
+    /// The TLS handshake failed, or the client sent plain HTTP to a TLS port.
     Tls = "tls",
-    /// A trusted balancer has sent no PROXY header.
+    /// A trusted balancer sent no PROXY header.
     ProxyHeader = "proxy_header",
     Origin = "origin",
     AddressLimit = "address_limit",
     /// This node does not serve the namespace.
     Namespace = "namespace",
     NoToken = "no_token",
-    /// The token or the client's `auth` cannot be read.
+    /// The token or the client's `auth` object cannot be parsed.
     Malformed = "malformed",
     /// The keys cannot be fetched.
     Keys = "keys",
-    /// None of the keys has signed the token.
+    /// The token's signature matches none of the keys.
     Signature = "signature",
     /// The token has expired, or is not valid yet.
     Expired = "expired",
     Issuer = "issuer",
     Audience = "audience",
     Claim = "claim",
-    /// The client has no right to be in the namespace.
+    /// The token does not grant access to the namespace.
     Rights = "rights",
-    /// The backend at `hook.url` has given no valid response.
+    /// The backend at `hook.url` sent no valid response.
     Hook = "hook",
-    /// The application's backend, admission check or worker has refused the client.
+    /// The application's backend, admission check or worker refused the client.
     Application = "application",
     Banned = "banned",
     UserLimit = "user_limit",
-    /// The client was admitted, and is disconnected because it has not responded to a ping in time.
+    /// The client was admitted, but then missed a ping and was disconnected.
     PingTimeout = "ping_timeout",
 }
 
 impl ClientCause {
-    /// `None` for a cause that only another version knows.
+    /// Returns `None` for a cause that only another version knows.
     pub fn from_label(label: &str) -> Option<Self> {
         Self::ALL.iter().copied().find(|cause| cause.as_str() == label)
     }
@@ -88,40 +88,40 @@ impl ClientCause {
     }
 }
 
-/// Causes for which a client is not admitted, although no check has refused it.
+/// Causes for clients that were not admitted, although no check refused them.
 pub(crate) mod cause {
-    /// The client's handshake came at a path that this node does not serve.
+    /// The handshake used a path that this node does not serve.
     pub const PATH: &str = "path";
-    /// The client has waited while no worker was ready.
+    /// The client waited while no worker was ready.
     pub const NO_WORKER: &str = "no_worker";
     /// The client's CONNECT got no reply for any other reason.
     pub const NO_REPLY: &str = "no_reply";
 }
 
-/// Causes that say the same about a node's settings.
+/// Groups causes by what they reveal about a node's settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CauseClass {
-    /// A node with any other settings or program would have refused the client too.
+    /// Any other settings or binary would have refused the client too.
     Unrelated,
     /// The token has a valid signature, which a stranger cannot make.
     SignedToken,
     /// There is no token with a valid signature.
     BadToken,
-    /// A dependency or the client has given no valid response.
+    /// A dependency or the client sent no valid response.
     NoResponse,
-    /// The application has refused the client, as it does after a logout.
+    /// The application refused the client, as it does after a logout.
     Application,
-    /// The way in which the client connects is not allowed, whatever its token.
+    /// The way the client connects is not allowed, whatever its token.
     Connection,
 }
 
-/// Cause of the refusal of an event whose code the application's backend has chosen.
+/// The application's backend refused the event with a custom code.
 pub const APPLICATION_EVENT_CAUSE: &str = "application";
-/// Cause of the refusal of an event about which `backend.url` has given no valid response.
+/// `backend.url` sent no valid response about the event.
 pub const BACKEND_EVENT_CAUSE: &str = "backend";
-/// Cause of the refusal of an event during an election or a drain.
+/// The event arrived during an election or a drain.
 pub const TRANSIENT_EVENT_CAUSE: &str = "unavailable";
-/// Causes of the refusal of an event. All but the first two are the error codes that clients get.
+/// All causes for refusing an event. Except for the first two, they are the error codes that clients receive.
 const EVENT_CAUSES: [&str; 17] = [
     APPLICATION_EVENT_CAUSE,
     BACKEND_EVENT_CAUSE,
@@ -142,13 +142,13 @@ const EVENT_CAUSES: [&str; 17] = [
     "unknown_event",
 ];
 
-/// Numbers of clients or of events.
+/// Counts of clients or events.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(!default)]
 pub struct Outcomes {
     pub accepted: u64,
-    /// Refusals by cause. A cause without any is missing.
+    /// Refusals by cause. Causes without any are omitted.
     pub refused: BTreeMap<String, u64>,
 }
 
@@ -172,14 +172,15 @@ impl Outcomes {
     }
 }
 
-/// The outcomes of a node in some period.
+/// A node's outcomes over some period.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
 #[schemars(!default)]
 pub struct NodeOutcomes {
-    /// Attempts of clients to connect.
+    /// Connection attempts.
     pub clients: Outcomes,
-    /// Clients that came with a session, so that a node had admitted them before. A refused one counts once.
+    /// Clients that returned with a session, which proves that a node admitted them before. Each refused session counts
+    /// once.
     pub sessions: Outcomes,
     pub events: Outcomes,
 }
@@ -207,7 +208,7 @@ struct OutcomeCountersInner {
     sessions: Mutex<Outcomes>,
     handshakes: HandshakeWatch,
     last_admission: Mutex<Option<Instant>>,
-    /// Earlier totals, the oldest first.
+    /// Earlier totals, oldest first.
     samples: Mutex<VecDeque<(Instant, NodeOutcomes)>>,
 }
 
@@ -266,14 +267,14 @@ impl OutcomeCounters {
         &self.0.handshakes
     }
 
-    /// Time since a client was last admitted. `None` if this process has admitted none.
+    /// How long ago a client was last admitted. `None` if this process has admitted none.
     pub fn time_since_admission(&self) -> Option<Duration> {
         self.0.last_admission.lock().map(|at| at.elapsed())
     }
 
     /// The outcomes of the last [`RECENT_WINDOW`]. Call it periodically, because it also takes the samples.
     pub fn recent(&self, now: Instant) -> NodeOutcomes {
-        // The totals are read under the lock, so that no sample is newer than they are.
+        // Read the totals under the lock, so that no sample is newer than they are.
         let mut samples = self.0.samples.lock();
         let totals = self.totals();
         if samples.back().is_none_or(|(at, _)| now.duration_since(*at) >= SAMPLE_INTERVAL) {
@@ -303,7 +304,6 @@ impl OutcomeCounters {
         }
     }
 
-    /// The counters for a registry of Prometheus.
     pub fn prometheus_counters(&self) -> [Box<dyn Collector>; 4] {
         let OutcomeCountersInner { admitted, refused_clients, received_events, refused_events, .. } = &*self.0;
         // Create each series, so that it is reported as 0. `NO_WORKER` is left out, because most nodes have no workers.
@@ -331,7 +331,7 @@ fn counts_by_cause(counter: &IntCounterVec) -> BTreeMap<String, u64> {
     counts.filter(|(_, count)| *count > 0).collect()
 }
 
-/// A code that is not one of moim's own counts as the application's, which bounds the labels.
+/// Maps an error code to its label. Unknown codes count as the application's, which bounds the number of labels.
 pub(crate) fn event_cause(code: &str) -> &'static str {
     EVENT_CAUSES.into_iter().find(|cause| *cause == code).unwrap_or(APPLICATION_EVENT_CAUSE)
 }

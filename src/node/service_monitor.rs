@@ -1,4 +1,6 @@
-//! Collects a node's [`ServiceStatus`], and acts on it: the node withdraws if it cannot serve clients.
+//! Collects the inputs of the deploy check and acts on its result. It builds this node's [`ServiceStatus`], keeps the
+//! other nodes' reports, and *withdraws* the node (makes it unready) if it cannot serve clients. The decisions
+//! themselves are in [`crate::deploy`].
 
 use std::{
     collections::BTreeSet,
@@ -32,36 +34,35 @@ use crate::{
     tls::PortTls,
 };
 
-/// Time after the hook's last failure for which the node counts as admitting nobody. A withdrawn node gets no clients, so it
-/// learns of the hook's recovery only when it is ready again.
+/// How long after the auth hook's last failure the node counts as admitting nobody. This has to expire, because a
+/// withdrawn node gets no clients and so would never notice that the hook has recovered.
 const HOOK_RETRY_DELAY: Duration = Duration::from_secs(10);
 
 /// How long a node keeps reporting that it was full.
 const FULL_REPORT_DURATION: Duration = Duration::from_secs(5);
 
-/// Interval at which a withdrawn node retries a hook that has never worked. It is short enough to keep the node withdrawn.
+/// How often a withdrawn node retries a hook that has never worked. It is short enough to keep the node withdrawn.
 const HOOK_RETRY_INTERVAL: Duration = Duration::from_secs(3);
 
-/// Time after which a client without a reply counts as not admitted.
+/// A client that has had no CONNECT reply for this long counts as not admitted.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
-/// The same while no worker is ready. These clients no longer count once one is.
+/// The same timeout while no worker is ready. These clients stop counting once one is.
 const NO_WORKER_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Number of clients from which a node finds its usual handshake.
+/// The number of clients sampled to find the usual handshake.
 const HANDSHAKE_SAMPLE_SIZE: usize = 100;
-/// Maximum number of refused users that the log names.
 const LOGGED_USERS_MAX: usize = 10;
 
 #[derive(Default)]
 pub struct ServiceMonitor {
-    /// The other nodes that have responded last. Lock it before `judge`.
+    /// The latest reports from the other nodes. Lock this before `judge`.
     others: Mutex<Vec<OtherNode>>,
     is_only_member: AtomicBool,
-    /// True once another node has had a certificate for the same name.
+    /// True once another node has presented a certificate for the same name.
     shares_name: AtomicBool,
     judge: Mutex<Judge>,
     verdict: Mutex<Option<DeployVerdict>>,
-    /// The kinds of problems for which an operator has ended the withdrawal of this process.
+    /// The kinds of problems that an operator has overridden for this process.
     overridden: Mutex<BTreeSet<String>>,
     settings_fingerprint: OnceLock<String>,
 }
@@ -74,7 +75,7 @@ impl ServiceMonitor {
 }
 
 impl Node {
-    /// This node's report. `withdrawn` is left to the caller, which knows the other reasons against readiness.
+    /// This node's report. The caller sets `withdrawn`, because it knows the other reasons for being unready.
     pub(crate) fn service_status(&self) -> ServiceStatus {
         let outcomes = &self.sessions.metrics.outcomes;
         let settings = self.service.settings_fingerprint.get_or_init(|| comparison::rules_fingerprint(&self.config));
@@ -93,7 +94,7 @@ impl Node {
         }
     }
 
-    /// The facts with which a changed node compares itself.
+    /// The facts that a changed node compares itself with.
     pub(crate) fn baseline(&self) -> Baseline {
         let handshake = self.usual_handshake();
         let evidence = self.sessions.evidence.lock();
@@ -120,10 +121,11 @@ impl Node {
         })
     }
 
-    /// Records the reports of all other members. `None` stands for one that has not responded.
+    /// Records the reports of all other members. `None` stands for a member that did not respond.
     pub(crate) fn update_other_nodes(&self, reports: impl Iterator<Item = (NodeId, Option<OtherNode>)>) {
         let before = self.service.others.lock().clone();
-        // One late response of the last old node must not end a withdrawal, so its report holds until it is declared down.
+        // One late response from the last old node must not end a withdrawal, so its report stands until it is declared
+        // down.
         let last_report = |id| {
             let is_live = self.store.read(|state| state.node(id).is_some_and(|node| node.live));
             before.iter().find(|other| other.id == id && is_live)?.after_missed_report()
@@ -164,7 +166,7 @@ impl Node {
         self.sessions.refusal_delay.forget_old_refusals();
     }
 
-    /// Ends the withdrawal for the node's present problems, until the process ends.
+    /// Puts the node back into service despite its current problems, for the life of this process.
     pub(crate) fn override_withdrawal(&self) {
         for problem in self.service_problems().into_iter().filter(|problem| problem.admits_nobody) {
             tracing::warn!("an operator has put this node into service, although: {}", problem.why);
@@ -216,13 +218,13 @@ impl Node {
         let (timeout, cause) =
             if lacks_worker { (NO_WORKER_REPLY_TIMEOUT, cause::NO_WORKER) } else { (REPLY_TIMEOUT, cause::NO_REPLY) };
         let count = self.sessions.transports.take_unsettled_arrivals(timeout);
-        // A drain or a lost quorum cuts clients on any node.
+        // During a drain or without a quorum, any node would leave clients unanswered.
         if count > 0 && self.health.not_ready_causes().is_empty() {
             self.sessions.metrics.outcomes.count_unserved_clients(cause, count as u64);
         }
     }
 
-    /// Retries a hook that has never worked, so that a withdrawn node stays so until it responds. Returns once it has.
+    /// Retries a hook that has never worked, so that a withdrawn node stays withdrawn. Returns once the hook responds.
     pub(crate) async fn retry_failed_hook(&self) {
         let AuthMode::Hook(hook) = &self.chat.auth.mode else { return };
         while !hook.failures.has_responded() {
@@ -287,7 +289,7 @@ fn certificate_problem(certificate: &PortCertificateExpiry) -> Option<ServicePro
     Some(ServiceProblem { admits_nobody: problem.kind == problem_kind::CLIENT_CERTIFICATE, ..problem })
 }
 
-/// The version and the size of the running program. The size tells builds of an application apart, which have moim's version.
+/// The running binary's version and size. The size tells apart builds of an application, which share moim's version.
 pub(super) fn program_fingerprint() -> &'static str {
     static FINGERPRINT: OnceLock<String> = OnceLock::new();
     FINGERPRINT.get_or_init(|| {

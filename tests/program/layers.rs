@@ -1,14 +1,15 @@
-//! The layers of both crates: a module uses only those below it, at the top level and inside the large directories.
+//! Checks the layers of both crates: a module may use only those below it, both at the top level and inside the large
+//! directories.
 //!
-//! A line that uses a higher layer puts two modules into a cycle, and neither can be understood or tested alone any more.
-//! Move what both need to the lower one.
+//! Using a higher layer creates a cycle, after which neither module can be understood or tested alone. To fix one, move
+//! what both need into the lower layer.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
-/// Directories, each with its modules from the ground up.
+/// Each directory with its modules, lowest layer first.
 const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
     (
         "src",
@@ -47,7 +48,6 @@ const MODULE_LAYER_ORDER: &[(&str, &str)] = &[
         "name_set cluster session room read listing message user record_import replay dispatch command_cost command_events",
     ),
 ];
-/// Modules that stand above all layers of their directory.
 const MODULES_ABOVE_ALL_LAYERS: [&str; 5] = ["lib", "main", "examples", "docs", "build"];
 
 /// A path from the root of its crate, such as `["chat", "wire", "payload"]`.
@@ -61,7 +61,7 @@ fn no_module_imports_from_a_higher_layer() {
         for_each_source_file(Path::new(directory), &mut |file, text| {
             let module = module_path_of_file(file);
             let Some(own) = layers.layer_of(&module) else { return };
-            // An import of the whole directory would give access to every layer under a name that this check does not follow.
+            // Importing the whole directory would expose every layer under a name that this check cannot follow.
             let is_upward = |path: &ModulePath| *path == layers.module || layers.layer_of(path) > Some(own);
             let upward = used_module_paths(text, &module).into_iter().filter(is_upward);
             wrong.extend(upward.map(|path| format!("{} uses {}", file.display(), path.join("::"))));
@@ -118,11 +118,10 @@ fn a_re_export_has_the_layer_of_its_module() {
     assert_eq!(["Transport", "accept", "AllowedOrigins", "Unknown"].map(layer_of), [Some(0), Some(1), Some(1), None]);
 }
 
-/// The layers of one directory.
 struct DirectoryModuleLayers {
     module: ModulePath,
     order: Vec<&'static str>,
-    /// Paths that the directory's own module imports or re-exports from its layers.
+    /// The paths that the directory's root module imports or re-exports from its layers.
     re_exports: Vec<ModulePath>,
 }
 
@@ -142,7 +141,7 @@ impl DirectoryModuleLayers {
         Self { re_exports: used_module_paths(&text, &module), module, order }
     }
 
-    /// Number of the layer that a path leads into. `None` if it leads into none of this directory.
+    /// The index of the layer that a path points into, or `None` if it points elsewhere.
     fn layer_of(&self, path: &[String]) -> Option<usize> {
         let name = path.strip_prefix(&self.module[..])?.first()?;
         let position = |name: &str| self.order.iter().position(|layer| *layer == name);
@@ -152,7 +151,7 @@ impl DirectoryModuleLayers {
     }
 }
 
-/// Calls `visit` with the path and the text of each source file below a directory, except the files of tests.
+/// Calls `visit` with the path and text of each source file below a directory, except for `tests.rs`.
 pub fn for_each_source_file(directory: &Path, visit: &mut impl FnMut(&Path, &str)) {
     for entry in fs::read_dir(directory).expect("a directory") {
         let path = entry.expect("an entry").path();
@@ -171,7 +170,7 @@ fn module_path_of_file(file: &Path) -> ModulePath {
     names.skip_while(|name| name != "src").skip(1).filter(|name| name != "lib").collect()
 }
 
-/// The paths into its own crate that the file of `module` uses. Comments, tests and the re-exports of aliases are left out.
+/// The paths within its crate that a module's source uses, ignoring comments, tests and re-exported aliases.
 fn used_module_paths(text: &str, module: &[String]) -> Vec<ModulePath> {
     let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
     let lines = text.lines().filter(|line| !line.contains("pub use crate::aliases::"));
@@ -185,7 +184,7 @@ fn used_module_paths(text: &str, module: &[String]) -> Vec<ModulePath> {
     paths
 }
 
-/// Reads one path that begins at `path`, or a tree of them in braces. Returns the text after it.
+/// Parses one path, or a tree of them in braces, relative to `path`. Returns the remaining text.
 fn parse_use_tree<'a>(text: &'a str, mut path: ModulePath, paths: &mut Vec<ModulePath>) -> &'a str {
     if let Some(mut rest) = text.strip_prefix('{') {
         while !rest.trim_start().starts_with('}') {

@@ -1,19 +1,22 @@
-//! The ids that imported messages have in their source, and the digest of their content. Both are stored, so the functions
-//! that compute them must not change.
+//! Identifiers that let a repeated `moim import` skip the messages that a room already has.
+//!
+//! A message is identified by its id in the chat system that it came from (the *source*), or by a digest of its content
+//! if it has none. Both are stored, so the functions that compute them must never change.
+//! `state::message::import_identity` has the matching rules.
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::{Namespace, Position, Room, RoomImport, User};
 
-/// Number of an id's hexadecimal digits that decide where it is stored.
+/// How many of an id's hexadecimal digits go into [`SourceId::prefix`].
 const PREFIX_DIGITS: usize = 15;
 
-/// The id of a message in its source, reduced to a fixed size.
+/// A message's id in its source, reduced to a fixed size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SourceId {
-    /// The id's first hexadecimal digits as a number. Counters and time-based ids keep their order, so that a batch writes
-    /// few pages of keys. By the digest alone, it would write one page for each message.
+    /// The id's first hexadecimal digits, as a number. It keeps counters and time-based ids in order, so that a batch
+    /// touches few sled pages. Keys that began with the digest would touch one page per message.
     pub(crate) prefix: u64,
     pub(crate) digest: u64,
 }
@@ -25,7 +28,7 @@ impl SourceId {
     }
 }
 
-/// The id of an imported message, by where it was found.
+/// An imported message's id. The variant says where the id was found, and thus how far it can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ImportId {
     /// The import file states the id, which alone identifies the message.
@@ -38,29 +41,29 @@ pub enum ImportId {
     },
     /// A field such as `original_id` holds the id. It may not be unique, so it is only recorded for later imports.
     InFields(SourceId),
-    /// A field has a value that a later import may name as the id. It counts only together with the message's time.
+    /// A field such as `uuid`, which a later import may use as the id. It matches only if the message's time does too.
     Candidate(SourceId),
 }
 
-/// A [`RoomImport`] with one item of `ids` for each message.
+/// A [`RoomImport`] whose nth message has the nth of `ids`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomImportWithIds {
     pub import: RoomImport,
     pub ids: Vec<Option<ImportId>>,
 }
 
-/// The ids of some messages that a room has imported before ids were recorded.
+/// A batch of ids for messages that were imported before moim recorded ids.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportIdBackfill {
     pub ns: Namespace,
     pub room: Room,
     pub ids: Vec<(Position, ImportId)>,
-    /// True if the room has no further messages.
+    /// True for the room's last batch.
     pub is_last: bool,
 }
 
-/// Identifies a message among those of its room and time. `repeat` is the number of equal messages before it. Fields do not
-/// count, because a later export may have others, such as a number of replies.
+/// Identifies a message among those with the same room and time. `repeat` is the number of identical messages before
+/// it. Custom fields are ignored, because they may differ in a later export, as a reply count does.
 pub fn content_digest(user: &User, text: &str, repeat: u64) -> u64 {
     digest(&format!("{repeat}\0{user}\0{text}"))
 }

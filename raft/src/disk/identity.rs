@@ -1,13 +1,13 @@
-//! Identity of a data directory: its node, its cluster, and how often it was started.
+//! The identity of a data directory: its node id, its cluster, and how often it has been started.
 //!
-//! A node *is* its data directory. The id is made together with the directory and never used for another one. Invariants:
+//! A node *is* its data directory: the id is created with the directory and never reused. Invariants:
 //!
-//! * one process at a time uses a directory, which a file lock ensures;
-//! * everything in memory here is on disk: a change counts only after it was written to a new file, synced and renamed,
-//!   and the directory was synced;
-//! * a directory that has belonged to a cluster has a [*marker*](crate::disk::folder_marker) beside it. So an empty directory
-//!   next to a marker is recognised as lost or not mounted, and forms no new cluster. An old copy that was put back is
-//!   recognised too, and refused.
+//! - A file lock ensures that only one process uses a directory at a time.
+//! - Memory never runs ahead of disk: a change takes effect only after a new file has been written, synced and renamed,
+//!   and the directory synced.
+//! - A directory that has ever belonged to a cluster has a [*marker*](crate::disk::folder_marker) beside it. An empty
+//!   directory with a marker is recognised as lost or unmounted, and forms no new cluster. An old copy that was put
+//!   back is refused too.
 
 pub(crate) mod data_directory;
 pub(crate) mod owner;
@@ -34,22 +34,20 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::disk_identity::*;
 
-/// Name of the file in the data directory.
 pub const IDENTITY_FILE: &str = "identity";
 
-/// Name of an empty file in the data directory: see [`Identity::has_served_clients`]. Versions before 0.2 ignore it.
+/// An empty file that records [`Identity::has_served_clients`]. Versions before 0.2 ignore it.
 const SERVED_CLIENTS_MARKER_FILE: &str = "identity.served";
 
-/// Id of a cluster: 16 random lower-case base-32 characters.
+/// 16 random lower-case base-32 characters.
 pub type ClusterId = String;
 
-/// Voters of a cluster that is being formed, by ascending id.
+/// The voters of a cluster that is being formed, sorted by id.
 pub type FoundingMembers = Vec<(NodeId, Peer)>;
 
-/// Binding of a directory to a cluster. The value is stored, so variants may only be added at the end.
+/// The cluster that a directory belongs to. This is stored, so variants may only be appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterBinding {
-    /// The directory belongs to no cluster yet.
     Nowhere,
     /// `founder`, which may be this node, has proposed this cluster, but it may not exist yet.
     Proposed {
@@ -65,7 +63,7 @@ pub enum ClusterBinding {
     },
 }
 
-/// Contents of the identity file. A changed layout is a new struct under a new codec format.
+/// The contents of the identity file. A changed layout needs a new struct and a new codec format.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StoredIdentity {
     pub node: NodeId,
@@ -73,7 +71,7 @@ pub(crate) struct StoredIdentity {
     pub belongs: ClusterBinding,
 }
 
-/// Token for one opening of a data directory: 16 random bytes, which also distinguish a directory from its copy.
+/// Random bytes that identify one opening of a data directory, and thus tell a directory from its copy.
 pub type ProcessToken = [u8; 16];
 
 /// The identity of an opened, locked data directory.
@@ -87,13 +85,12 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// Unlocks the directory, once nothing in this process writes to it any more. Dropping does the same.
+    /// Unlocks the directory, as dropping does. Nothing in this process may write to it afterwards.
     pub fn unlock(&self) {
         self.directory.unlock();
     }
 
-    /// Opens the directory and keeps it locked until the identity is dropped. A missing directory is created, with a new node
-    /// id.
+    /// Opens and locks the directory. If it is missing, it is created with a new node id.
     ///
     /// # Errors
     /// `Refused` when another process uses the directory, the directory belongs to something else or is an older copy, its
@@ -130,7 +127,6 @@ impl Identity {
         self.stored.node
     }
 
-    /// The unique token of this opening of the directory.
     pub fn process(&self) -> ProcessToken {
         self.process
     }
@@ -139,7 +135,6 @@ impl Identity {
         &self.directory
     }
 
-    /// Path of the directory.
     pub fn dir(&self) -> &Path {
         &self.directory.path
     }
@@ -148,7 +143,7 @@ impl Identity {
         &self.stored.belongs
     }
 
-    /// Cluster that this node is in, or has agreed to join.
+    /// The cluster that this node is in, or has agreed to join.
     pub fn cluster(&self) -> Option<&ClusterId> {
         match &self.stored.belongs {
             ClusterBinding::Nowhere => None,
@@ -161,7 +156,7 @@ impl Identity {
         self.dir().join(SERVED_CLIENTS_MARKER_FILE).exists()
     }
 
-    /// Records for later starts that this node has served: see [`Identity::has_served_clients`].
+    /// Makes [`Identity::has_served_clients`] true for later starts.
     pub(crate) fn mark_served_clients(&self) -> Result<()> {
         disk::write_atomically(&self.dir().join(SERVED_CLIENTS_MARKER_FILE), b"")
     }
@@ -170,7 +165,7 @@ impl Identity {
         matches!(self.stored.belongs, ClusterBinding::Settled { .. })
     }
 
-    /// True if a node has run in this directory before. Then there must be a log of its votes and acknowledgements.
+    /// True if a node has run in this directory before, in which case its log of votes and entries must exist.
     pub fn is_used(&self) -> bool {
         self.stored.incarnation > 0 || self.stored.belongs != ClusterBinding::Nowhere
     }
@@ -180,22 +175,21 @@ impl Identity {
         refuse_if_lost(self.lost())
     }
 
-    /// Reason to believe that the directory was lost, and what to do; `None` if it was not.
+    /// If the directory seems to have been lost, returns the evidence and what to do.
     pub fn lost(&self) -> Option<String> {
         self.lost.as_ref().map(|cluster| describe_lost_directory(self.dir(), cluster))
     }
 
-    /// Increments the node's incarnation and returns it. The new number is synced to the identity file first, and then
-    /// to the marker. `known` is the last incarnation that the cluster has seen. It is the higher number if an older
-    /// identity file was put back.
+    /// Increments and returns the node's incarnation, syncing it to the identity file and then to the marker. `known`
+    /// is the last incarnation that the cluster has seen, which is higher if an older identity file was put back.
     pub fn next_incarnation(&mut self, known: u64) -> Result<u64> {
         let incarnation = self.incarnation_writer(known)()?;
         self.set_stored_incarnation(incarnation);
         Ok(incarnation)
     }
 
-    /// The I/O of [`Identity::next_incarnation`], for a caller that must not hold a lock while the disk hangs. Its
-    /// result goes to [`Identity::set_stored_incarnation`]. Nothing else may change the identity in between.
+    /// The I/O part of [`Identity::next_incarnation`], for callers that must not hold a lock while the disk hangs. Pass
+    /// its result to [`Identity::set_stored_incarnation`], and do not change the identity in between.
     pub(crate) fn incarnation_writer(&self, known: u64) -> impl FnOnce() -> Result<u64> + use<> {
         let next = StoredIdentity { incarnation: self.stored.incarnation.max(known) + 1, ..self.stored.clone() };
         let dir = self.dir().to_owned();
@@ -213,16 +207,15 @@ impl Identity {
         self.stored.incarnation = incarnation;
     }
 
-    /// The marker beside the directory.
     pub fn marker(&self) -> Arc<FolderMarker> {
         Arc::clone(&self.directory.marker)
     }
 
-    /// Changes the binding to a cluster. The identity file, and the marker if the cluster is settled, are on disk when
-    /// this returns.
+    /// Changes the cluster binding. When this returns, the identity file is on disk, and so is the marker of a settled
+    /// cluster.
     ///
     /// # Errors
-    /// `Refused` when the directory has settled in another cluster: that never changes.
+    /// `Refused` if the directory has settled in another cluster, which is permanent.
     pub fn set_cluster_binding(&mut self, belongs: ClusterBinding) -> Result<()> {
         if let (ClusterBinding::Settled { cluster: old, .. }, new) = (&self.stored.belongs, &belongs)
             && !matches!(new, ClusterBinding::Settled { cluster, .. } if cluster == old)
@@ -230,8 +223,8 @@ impl Identity {
             return Err(Error::refused(format!("the data directory belongs to cluster {old} permanently")));
         }
         if let ClusterBinding::Settled { cluster, .. } = &belongs {
-            // The marker is written first. A needless marker causes a refusal with a reason, but a missing one would
-            // allow a second cluster.
+            // Write the marker first: a needless one only causes a clear refusal, but a missing one would allow a
+            // second cluster.
             self.directory.marker.set_cluster(cluster)?;
         }
         self.write_to_disk(StoredIdentity { belongs, ..self.stored.clone() })?;
@@ -255,7 +248,7 @@ impl Identity {
     }
 }
 
-/// [`Identity::check_may_form_cluster`] for an empty or missing directory, without writing to it.
+/// Like [`Identity::check_may_form_cluster`], for an empty or missing directory. It writes nothing.
 pub(crate) fn check_empty_directory_may_form_cluster(dir: &Path) -> Result<()> {
     refuse_if_lost(FolderMarker::open(dir)?.cluster().map(|cluster| describe_lost_directory(dir, &cluster)))
 }
@@ -278,19 +271,17 @@ fn refuse_if_lost(lost: Option<String>) -> Result<()> {
 }
 
 impl StoredIdentity {
-    /// Reads the identity file of a directory, if it has one.
     pub fn read_from(dir: &Path) -> Result<Option<Self>> {
         let path = dir.join(IDENTITY_FILE);
         let found = disk::read_if_exists(&path).map_err(|e| disk::fatal_io_error("read", &path, &e))?;
         found.map(|bytes| codec::decode(EnvelopeKind::Identity, &bytes)).transpose()
     }
 
-    /// Writes and syncs the identity file of a directory.
     pub fn write_to(&self, dir: &Path) -> Result<()> {
         disk::write_atomically(&dir.join(IDENTITY_FILE), &codec::encode_with_envelope(EnvelopeKind::Identity, self)?)
     }
 
-    /// The identity of a new node that is in this cluster from the beginning.
+    /// The identity of a new node that belongs to this cluster from the start.
     pub fn new_in_cluster(cluster: ClusterId) -> Result<Self> {
         Ok(Self {
             node: random_node_id()?,
@@ -300,7 +291,6 @@ impl StoredIdentity {
     }
 }
 
-/// Makes a new cluster id.
 pub fn new_cluster_id() -> Result<ClusterId> {
     const BASE32_ALPHABET: &[u8; 32] = b"abcdefghijklmnopqrstuvwxyz234567";
     let mut random = [0; 16];

@@ -1,12 +1,13 @@
-//! Empty values in a request's body. PHP writes an empty object as `[]`, and Go writes an empty list or map as `null`.
+//! Normalises empty values in a request body. PHP encodes an empty object as `[]`, and Go encodes an empty list or map
+//! as `null`.
 //!
-//! The schema of the body's type says where an object or a list is expected, so no field has to opt in:
+//! The body type's JSON schema says where an object or list is expected, so no field has to opt in:
 //!
 //! - `null` in an optional member counts as absent.
 //! - Elsewhere, `null`, `[]` and `{}` become the empty object or list that the schema expects.
 //! - An optional object that has required members cannot be empty, so all three forms count as absent there.
 //!
-//! Everything else stays byte for byte, such as a message's text, the items of `args`, and members that the schema lacks.
+//! Everything else is kept byte for byte, including a message's text, the items of `args` and unknown members.
 
 use std::{any::TypeId, borrow::Cow, collections::BTreeMap, sync::Arc};
 
@@ -16,7 +17,7 @@ use serde_json::{Value, value::RawValue};
 
 use crate::{chat::wire::payload::join_json_members, json::RawJsonObject};
 
-/// Rewrites the empty values of a body into the form that `T` reads. Invalid JSON stays as it is.
+/// Rewrites a body's empty values into the form that `T` expects. Invalid JSON is returned unchanged.
 pub fn normalize_empty_values<T: JsonSchema + 'static>(json: &str) -> Cow<'_, str> {
     normalize(json, &cached_schema::<T>())
 }
@@ -40,7 +41,7 @@ fn normalize<'a>(json: &'a str, schema: &Value) -> Cow<'a, str> {
     rewritten.map_or(Cow::Borrowed(json), Cow::Owned)
 }
 
-/// Rewrites an object. `None` if nothing changes, so that the positions in a parser's error stay right.
+/// Rewrites an object. Returns `None` if nothing changes, so that the positions in a parse error stay correct.
 fn normalize_members(json: &str, schema: &Value) -> Option<String> {
     let object = RawJsonObject::read(json)?;
     let is_required =
@@ -55,7 +56,7 @@ fn normalize_members(json: &str, schema: &Value) -> Option<String> {
     members().ne(object.members()).then(|| format!("{{{}}}", join_json_members(members())))
 }
 
-/// Rewrites a list. `None` if nothing changes.
+/// Rewrites a list. Returns `None` if nothing changes.
 fn normalize_items(json: &str, item: &Value) -> Option<String> {
     empty_collection(item)?;
     let given: Vec<&RawValue> = serde_json::from_str(json).ok()?;
@@ -63,7 +64,7 @@ fn normalize_items(json: &str, item: &Value) -> Option<String> {
     items.iter().any(|item| matches!(item, Cow::Owned(_))).then(|| format!("[{}]", items.join(",")))
 }
 
-/// JSON of the empty object or list, if the schema describes one of the two.
+/// Returns `{}` or `[]` if the schema describes an object or a list.
 fn empty_collection(schema: &Value) -> Option<&'static str> {
     let types = &schema["type"];
     let allows = |name: &str| types == name || types.as_array().is_some_and(|types| types.contains(&name.into()));

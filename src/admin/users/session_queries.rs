@@ -1,4 +1,4 @@
-//! Queries for sessions and users: lists and details.
+//! The admin routes that list sessions and users, or describe a single one.
 
 use std::sync::Arc;
 
@@ -28,7 +28,7 @@ pub struct SessionList {
     sids: Vec<SessionRow>,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<Sid>,
-    /// Nodes whose sockets are missing. Only in a namespace of workers.
+    /// The nodes that did not respond, so their sockets are missing. Present only in a namespace that workers serve.
     #[serde(skip_serializing_if = "Option::is_none")]
     unreachable: Option<Vec<String>>,
 }
@@ -41,7 +41,7 @@ struct SessionRow {
     ns: Namespace,
     /// 1 for a new session; increases each time the session resumes.
     generation: u64,
-    /// Time at which the session lost its transport, in milliseconds since the Unix epoch. `null` while it is attached.
+    /// When the session lost its transport, in milliseconds since the Unix epoch. `null` while it is attached.
     lost_at: Option<Stamp>,
 }
 
@@ -238,7 +238,7 @@ pub struct UserDetails {
     user: User,
     /// True if the user is online in at least one namespace.
     online: bool,
-    /// The user's ban, if one is in force now.
+    /// The user's ban, if one is in force.
     banned: Option<BanDetails>,
     namespaces: Vec<UserInNamespace>,
 }
@@ -248,8 +248,7 @@ pub struct UserDetails {
 #[schemars(rename = "UserIn")]
 struct UserInNamespace {
     ns: Namespace,
-    /// Online status as other users see it: for the time `presence.grace`, a user without a transport still counts as
-    /// online.
+    /// The status that other users see. A user stays online for `presence.grace` after losing the last transport.
     online: bool,
     rooms: Vec<Room>,
     sids: Vec<SessionLocation>,

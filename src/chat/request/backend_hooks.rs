@@ -1,9 +1,10 @@
-//! Has the application's backend check or handle a client's event.
+//! Sends a client's event to the application's backend, which either checks it before it is stored or handles it alone.
 //!
 //! Invariants:
-//! - The socket's worker waits for the response. So the client's events keep their order, and no other client waits.
-//! - The backend checks the command, not the payload. So it sees the canonical names, and what would be stored.
-//! - A retry of a stored message gets the first ack, whatever the backend would say now.
+//! - The socket's worker waits for the response, so the client's events stay in order and no other client is delayed.
+//! - The backend checks the command rather than the payload, so it sees canonical names and exactly what would be
+//!   stored.
+//! - A retry of a stored message receives the first ack, whatever the backend would say now.
 
 use std::net::IpAddr;
 
@@ -42,8 +43,8 @@ use crate::{
     socketio::AckHandle,
 };
 
-/// Number of timeouts in a row after which the events that have waited behind them fail too. Otherwise each would wait for
-/// its own timeout, and a long queue for hours.
+/// After this many consecutive timeouts, the events that were queued behind them fail immediately. Otherwise each would
+/// wait for its own timeout, and a long queue would take hours.
 const CONSECUTIVE_TIMEOUTS_MAX: u8 = 2;
 /// The response to a check may contain a text of `limits.text` in which every character is escaped, plus some overhead.
 const ESCAPED_CHAR_BYTES: usize = 6;
@@ -92,7 +93,7 @@ pub(super) struct HookJob {
 }
 
 impl HookJob {
-    /// `None` if the backend does not get the event with this name.
+    /// Returns `None` if the backend does not receive this event.
     pub fn begin(chat: &Chat, transport: &Transport, name: impl FnOnce() -> String) -> Option<Self> {
         let hooks = chat.hooks.as_ref()?;
         let name = name();
@@ -107,7 +108,7 @@ impl HookJob {
 pub(super) struct HookState {
     pub address: IpAddr,
     consecutive_timeouts: u8,
-    /// Time at which the last request ended.
+    /// When the last request ended.
     ended_at: Option<Instant>,
     /// True if the current event has waited behind too many timeouts.
     fails_fast: bool,
@@ -130,7 +131,8 @@ impl HookState {
 }
 
 impl EventWorker {
-    /// Proposes a command that a middleware has changed, or that the backend checks first.
+    /// Proposes a command that a middleware has changed, or that the backend must check first. `sent_hashes` identify
+    /// the message as the client sent it, and are given if a middleware has changed it.
     pub(super) async fn check_and_propose(
         &mut self,
         command: Command,
@@ -154,7 +156,8 @@ impl EventWorker {
                 }
             }
             Err(refused) => {
-                // The first attempt may have been in flight, and a stored message must not be reported as refused.
+                // This may be a retry whose first attempt is still in flight. A stored message must not be reported as
+                // refused.
                 drop(self.seat.wait_until_commands_acked().await);
                 let result = self.ack_of_first_attempt(&command, &sent_hashes).ok_or(refused);
                 self.send_hook_ack(name, ack, result).await;
@@ -181,7 +184,7 @@ impl EventWorker {
     async fn check_with_backend(&mut self, name: &str, command: &Command) -> Result<Command, HookRefusal> {
         let chat = self.chat.clone();
         let Some(hooks) = chat.hooks.as_ref().filter(|hooks| hooks.checks(name)) else { return Ok(command.clone()) };
-        // The log checks this again. Here it spares the backend the events of clients that are not in the room.
+        // The state machine checks this too. Checking early spares the backend events from clients outside the room.
         match command {
             Command::Publish { room, .. } | Command::PublishObject { room, .. } => {
                 _ = self.require_access(room.clone(), Action::Send).await?

@@ -1,4 +1,4 @@
-//! The action for each kind of event. Most make a command for the log.
+//! Decides what to do with each kind of chat event. Most become a command for the log.
 
 use std::time::Instant;
 
@@ -22,21 +22,22 @@ use crate::{
     socketio::AckHandle,
 };
 
-/// Bytes that are charged for each receiver of a volatile event, besides its body.
+/// The bytes charged for each receiver of a volatile event, in addition to its body.
 const RECEIVER_OVERHEAD_BYTES: usize = 512;
 
-/// Next step for an event that is accepted.
+/// What happens next with an accepted event.
 enum AcceptedEventAction {
-    /// The ack is written when the command is played.
+    /// Propose the command, and write the ack when it is played.
     Propose(Command, AckEchoedFields),
-    /// The event has been processed, and its ack has these fields.
+    /// The event is done, and its ack has these fields.
     Acknowledge(Value),
-    /// The ack is a view of the state.
+    /// Read the ack from the state.
     Query(QueryKind),
 }
 
 impl EventWorker {
-    /// Processes an event that has passed the checks of its kind. `original` has the hashes of a message that a middleware has changed.
+    /// Processes an event that has passed its kind's checks. If a middleware has changed a message, `sent_hashes`
+    /// identify it as the client sent it.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     pub(super) async fn dispatch_by_kind(
         &mut self,
@@ -78,13 +79,13 @@ impl EventWorker {
             Ok(AcceptedEventAction::Acknowledge(fields)) => {
                 self.send_ack(name, ack, Ok(server_events::ok_ack(&fields))).await
             }
-            // Boxed, because otherwise every event would reserve memory for this future.
+            // Boxed, or every event would reserve memory for this large future.
             Ok(AcceptedEventAction::Query(kind)) => Box::pin(self.ack_query(kind, payload, ack)).await,
             Err(refused) => self.send_ack(name, ack, Err(refused)).await,
         }
     }
 
-    /// The hashes by which a retry of this payload is recognised, if it is a valid message.
+    /// The hashes that identify a retry of this payload, if it is a valid message.
     pub(super) fn mid_hashes(&self, payload: &EventPayload) -> Option<Vec<u64>> {
         let action = match payload.kind()? {
             EventKind::Message => self.publish_message(payload),
@@ -109,8 +110,8 @@ impl EventWorker {
         Ok(AcceptedEventAction::Propose(command, echoed))
     }
 
-    /// True if a grant or a membership allows this join, and not the token alone. The log then has to decide, because a
-    /// `leave` or an operator's removal may end them first.
+    /// True if a grant or membership allows this join, but the token alone does not. The state machine must then
+    /// decide, because a `leave` or an operator may revoke either first.
     fn is_rejoin(&self, room: &Room) -> bool {
         let level = if self.rights.may_read(room.as_str()) { level::MEMBER_REJOIN } else { level::REJOIN };
         !self.token_allows(Action::Read, room) && self.chat.store.cluster_supports(level)
@@ -139,8 +140,8 @@ impl EventWorker {
         Ok(AcceptedEventAction::Propose(command, echoed))
     }
 
-    /// True if the request is for this session alone. Refused while the cluster has nodes of an older version, which
-    /// cannot take one session out of a room in which its user stays.
+    /// True if the request applies to this session alone. That is refused while the cluster has older nodes, which
+    /// cannot remove one session from a room that its user stays in.
     fn is_session_only(&self, payload: &EventPayload) -> Result<bool, ChatRefusal> {
         let is_session_only = payload.is_session_only()?;
         if is_session_only && !self.chat.store.cluster_supports(level::SESSION_ONLY) {
@@ -156,7 +157,7 @@ impl EventWorker {
     fn publish_message(&self, payload: &EventPayload) -> Result<AcceptedEventAction, ChatRefusal> {
         let (room, IncomingMessage { text, fields, mid }) = payload.room_message(self.message_rules())?;
         let by = self.seat.holder.clone();
-        // Other fields are dropped while the cluster has nodes of an older version, whose messages have none.
+        // Custom fields are dropped while the cluster has older nodes, which cannot store them.
         let command = if fields.is_empty() || !self.chat.store.cluster_supports(level::MESSAGE_FIELDS) {
             Command::Publish { by, room, text, mid }
         } else {
@@ -210,8 +211,7 @@ impl EventWorker {
         Ok(AcceptedEventAction::Propose(Command::Block { by: self.seat.holder.clone(), user, remove }, echoed))
     }
 
-    /// Records a read mark. An id beyond the room's newest message is clamped to that message, so it covers no later
-    /// one.
+    /// Records a read mark. An id beyond the room's newest message is clamped, so that it covers no future message.
     async fn mark_read(&self, payload: &EventPayload<'_>) -> Result<Value, ChatRefusal> {
         let (room, id) = payload.room_and_message_id()?;
         let room = self.require_access(room, Action::Read).await?;
@@ -233,7 +233,7 @@ impl EventWorker {
         self.chat.send_typing(&self.seat.ns, &room, &self.seat.user, &self.seat.holder.sid)
     }
 
-    /// Relays an event to its room as the client sent it, but with the user's name as the server knows it.
+    /// Relays an event to its room as the client sent it, but with the authenticated user name.
     async fn relay_event(&self, payload: &EventPayload<'_>) -> Result<(), ChatRefusal> {
         let room = self.require_access(payload.room()?, Action::Write).await?;
         let body = server_events::relayed_event_body(&room, &self.seat.user, &payload.relayed_fields());
@@ -248,7 +248,7 @@ impl EventWorker {
         self.budget.charge_read(receivers as u64 * (bytes + RECEIVER_OVERHEAD_BYTES) as u64, Instant::now());
     }
 
-    /// Reads the member `name` as a user who is not this client's own.
+    /// Reads the member `name` as a user, who must differ from this client's.
     pub(super) fn parse_other_user(&self, payload: &EventPayload, name: &str) -> Result<User, ChatRefusal> {
         let user = payload.user_field(name)?.ok_or_else(|| payload.bad_request(format_args!("{name} is missing")))?;
         let user = self.chat.canonical_user_in(&self.seat.ns, user);

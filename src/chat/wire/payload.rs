@@ -1,4 +1,4 @@
-//! Parses and validates the payloads of clients' events.
+//! Parses and validates the payloads of client events. A *member* is a key of the payload's JSON object.
 
 use std::fmt::Display;
 
@@ -13,26 +13,26 @@ use crate::{
     protocol::EventKind,
 };
 
-/// Number of entries or users in one page, if the client sets no limit.
+/// The number of entries or users in a page if the client sets no limit.
 const PAGE_SIZE_DEFAULT: usize = 100;
 pub const PAGE_SIZE_MAX: usize = 1000;
-/// Maximum number of users or rooms that one request names.
+/// The most users or rooms that one request may name.
 const NAMES_PER_QUERY_MAX: usize = 100;
 
-/// Members of a message that the server writes itself.
+/// The members of a message that the server writes itself.
 pub(super) const RESERVED_MESSAGE_FIELDS: [&str; 7] = ["room", "user", "text", "id", "at", "mid", "moim"];
-/// Prefix of all other names that are reserved for the server.
+/// Members with this prefix are reserved for the server too.
 const RESERVED_FIELD_PREFIX: &str = "moim";
 
 /// The first argument of an event.
 pub struct EventPayload<'a> {
     event: &'a str,
-    /// The setting `relay`.
+    /// The `relay` setting.
     relay: &'a [String],
     /// `None` when there is no argument, or `null`.
     json: Option<&'a str>,
     object: Option<RawJsonObject<'a>>,
-    /// Resolves a name to the room that it refers to.
+    /// Resolves a room name to its canonical form.
     canonical_room: &'a (dyn Fn(Room) -> Room + Sync),
 }
 
@@ -69,7 +69,7 @@ impl<'a> EventPayload<'a> {
         self.event
     }
 
-    /// The row of this event in the table. `None` if the event is neither the chat's nor relayed.
+    /// Returns `None` if the event is neither a chat event nor relayed.
     pub fn kind(&self) -> Option<EventKind> {
         EventKind::classify(self.event, self.is_direct(), self.relay)
     }
@@ -78,7 +78,7 @@ impl<'a> EventPayload<'a> {
         self.json.is_some_and(json::is_nested_too_deep)
     }
 
-    /// Name of the room, which is the whole payload or the member `room` of an object.
+    /// The room's name, which is either the whole payload or its `room` member.
     pub fn room(&self) -> Result<Room, ChatRefusal> {
         let json = match &self.object {
             Some(object) => object.get_non_null("room"),
@@ -89,7 +89,7 @@ impl<'a> EventPayload<'a> {
         Room::new(&name).map(self.canonical_room).ok_or_else(|| ChatRefusal::bad_room_name(&name))
     }
 
-    /// True if the request is for this session alone (`only: "session"`), and not for its user.
+    /// True if the request applies to this session alone (`only: "session"`) rather than to its user.
     pub fn is_session_only(&self) -> Result<bool, ChatRefusal> {
         match self.non_null_field("only").map(json::name_from_json) {
             None => Ok(false),
@@ -98,24 +98,23 @@ impl<'a> EventPayload<'a> {
         }
     }
 
-    /// False if a `leave` for this session alone has `mute: false`.
+    /// False if a session-only `leave` has `mute: false`.
     pub fn mutes_room(&self) -> Result<bool, ChatRefusal> {
         Ok(self.non_null_field("mute").is_none() || self.strict_bool_field("mute")?)
     }
 
-    /// Reads the member `name` as the name of a user.
     pub fn user_field(&self, name: &str) -> Result<Option<User>, ChatRefusal> {
         let Some(json) = self.non_null_field(name) else { return Ok(None) };
         let user = User::new(self.parse_text(name, json)?);
         user.map(Some).ok_or_else(|| self.bad_request(format_args!("{name} is no user's name")))
     }
 
-    /// The users in the member `names`.
+    /// The users in the `names` member, if present.
     pub fn user_names(&self) -> Result<Option<Vec<User>>, ChatRefusal> {
         self.names("users", |name| User::new(name))
     }
 
-    /// The rooms in the member `names`, if the request has it.
+    /// The rooms in the `names` member, if present.
     pub(crate) fn room_names(&self) -> Result<Option<Vec<Room>>, ChatRefusal> {
         self.names("rooms", |name| Room::new(name).map(self.canonical_room))
     }
@@ -136,32 +135,28 @@ impl<'a> EventPayload<'a> {
         self.non_null_field("to").is_some() && self.non_null_field("room").is_none()
     }
 
-    /// The members `room` and `id`.
     pub fn room_and_message_id(&self) -> Result<(Room, Position), ChatRefusal> {
         Ok((self.room()?, self.message_id("id")?.ok_or_else(|| self.bad_request("id is missing"))?))
     }
 
-    /// The member `emoji`.
     pub fn emoji(&self) -> Result<String, ChatRefusal> {
         let json = self.non_null_field("emoji").ok_or_else(|| self.bad_request("emoji is missing"))?;
         parse_emoji(&serde_json::from_str::<String>(json).unwrap_or_default()).map_err(|wrong| self.bad_request(wrong))
     }
 
-    /// Reads the member `name` as the id of a message.
     pub fn message_id(&self, name: &str) -> Result<Option<Position>, ChatRefusal> {
         let Some(json) = self.non_null_field(name) else { return Ok(None) };
         let id = self.parse_text(name, json)?.parse();
         id.map(Some).map_err(|()| self.bad_request(format_args!("{name} is no message's id, such as \"000000000mk\"")))
     }
 
-    /// Reads the member `name` as the cursor of a page.
+    /// Reads the member `name` as a pagination cursor.
     pub(crate) fn cursor<T: std::str::FromStr>(&self, name: &str) -> Result<Option<T>, ChatRefusal> {
         let Some(json) = self.non_null_field(name) else { return Ok(None) };
         let cursor = self.parse_text(name, json)?.parse();
         cursor.map(Some).map_err(|_| self.bad_request(format_args!("{name} is not the \"next\" of a page")))
     }
 
-    /// The member `token`, a string.
     pub fn token(&self) -> Result<String, ChatRefusal> {
         let json = self.non_null_field("token").ok_or_else(|| self.bad_request("token is missing"))?;
         serde_json::from_str(json).map_err(|_| self.bad_request("token is no string"))
@@ -172,7 +167,7 @@ impl<'a> EventPayload<'a> {
         self.page_size_or(PAGE_SIZE_DEFAULT)
     }
 
-    /// The same as [`Self::page_size`], with another default.
+    /// Like [`Self::page_size`], with a different default.
     pub fn page_size_or(&self, default: usize) -> Result<usize, ChatRefusal> {
         let Some(json) = self.non_null_field("limit") else { return Ok(default) };
         match json::name_from_json(json).ok().and_then(|digits| digits.parse().ok()) {
@@ -181,19 +176,18 @@ impl<'a> EventPayload<'a> {
         }
     }
 
-    /// True if the member `name` is `true`.
     pub fn is_field_true(&self, name: &str) -> bool {
         self.non_null_field(name) == Some("true")
     }
 
-    /// Reads the member `name` as `true` or `false`. Another value is refused, because a guess could do the opposite of what the
-    /// client wants.
+    /// Reads a boolean member. Any other value is refused, because a guess could do the opposite of what the client
+    /// wants.
     pub fn strict_bool_field(&self, name: &str) -> Result<bool, ChatRefusal> {
         let wrong = |_| self.bad_request(format_args!("{name} is neither true nor false"));
         self.non_null_field(name).map_or(Ok(false), |json| json.parse().map_err(wrong))
     }
 
-    /// True if there is a member `name`, even one that is `null`.
+    /// True if the member `name` exists, even if it is `null`.
     pub fn has_field(&self, name: &str) -> bool {
         self.object.as_ref().is_some_and(|object| object.get(name).is_some())
     }
@@ -227,14 +221,13 @@ impl<'a> EventPayload<'a> {
         Ok(message)
     }
 
-    /// All members except `room` and `user`, as JSON without braces. A relayed event carries them.
+    /// The members that a relayed event carries: all but `room` and `user`, as JSON without braces.
     pub fn relayed_fields(&self) -> String {
         let members =
             self.object.iter().flat_map(RawJsonObject::members).filter(|(name, _)| !["room", "user"].contains(name));
         join_json_members(members)
     }
 
-    /// JSON of a member that exists and is not `null`.
     fn non_null_field(&self, name: &str) -> Option<&'a str> {
         self.object.as_ref()?.get_non_null(name)
     }
@@ -249,8 +242,8 @@ impl<'a> EventPayload<'a> {
 }
 
 impl IncomingMessage {
-    /// Refuses a message above `bytes_max`. Its text and other members count together, as minified JSON. If the JSON is
-    /// too long as the sender's library wrote it, white space and unnecessary escapes are removed.
+    /// Refuses a message whose text and custom fields together exceed `bytes_max` as minified JSON. The message is
+    /// minified only if it is too large as sent.
     pub fn check_size(self, bytes_max: usize) -> Result<Self, ChatRefusal> {
         if self.byte_len() <= bytes_max {
             return Ok(self);
@@ -262,7 +255,7 @@ impl IncomingMessage {
         }
     }
 
-    /// The same as [`Self::check_size`], for a message of the application, whose depth is not checked yet either.
+    /// Like [`Self::check_size`], and also checks the nesting depth. It is for messages from the application.
     pub fn check_size_and_depth(self, bytes_max: usize) -> Result<Self, ChatRefusal> {
         let message = self.check_size(bytes_max)?;
         if [&message.text, &message.fields].into_iter().any(|json| json::is_nested_too_deep(json)) {
@@ -276,7 +269,7 @@ impl IncomingMessage {
     }
 }
 
-/// The emoji of a reaction, or the reason why this text cannot be one.
+/// Validates a reaction's emoji.
 pub fn parse_emoji(text: &str) -> Result<String, String> {
     if (1..=EMOJI_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control) {
         Ok(text.to_owned())
@@ -285,7 +278,7 @@ pub fn parse_emoji(text: &str) -> Result<String, String> {
     }
 }
 
-/// The `mid` of a message's object, or the reason why it is invalid.
+/// Reads and validates a message's `mid`.
 pub fn parse_mid(object: &RawJsonObject) -> Result<Option<String>, String> {
     let Some(json) = object.get_non_null("mid") else { return Ok(None) };
     let mid = serde_json::from_str::<String>(json).ok();
@@ -293,7 +286,7 @@ pub fn parse_mid(object: &RawJsonObject) -> Result<Option<String>, String> {
     mid.map(Some).ok_or_else(|| format!("mid is not a string of 1 to {MID_CHARS_MAX} characters"))
 }
 
-/// The custom members of a message's object, which the server only forwards, or the reason why one is invalid.
+/// Validates a message's custom members, which the server only forwards, and returns them as JSON without braces.
 pub fn custom_message_fields<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> Result<String, String> {
     let custom: Vec<_> = members.filter(|(name, _)| !RESERVED_MESSAGE_FIELDS.contains(name)).collect();
     match custom.iter().find(|(name, _)| name.starts_with(RESERVED_FIELD_PREFIX)) {
@@ -302,7 +295,7 @@ pub fn custom_message_fields<'a>(members: impl Iterator<Item = (&'a str, &'a str
     }
 }
 
-/// The members of the application's object `fields`, as JSON without its braces.
+/// Validates the `fields` object that the application sends, and returns it as JSON without braces.
 pub fn parse_custom_fields(json: &str) -> Result<String, ChatRefusal> {
     let object = RawJsonObject::read(json)
         .ok_or_else(|| ChatRefusal::invalid_request("fields is an object, such as { \"type\": \"note\" }"))?;
@@ -314,12 +307,11 @@ pub fn parse_custom_fields(json: &str) -> Result<String, ChatRefusal> {
     }
 }
 
-/// True for a member of a message that only the server writes.
 pub fn is_reserved_field(name: &str) -> bool {
     RESERVED_MESSAGE_FIELDS.contains(&name) || name.starts_with(RESERVED_FIELD_PREFIX)
 }
 
-/// Members of an object as JSON, without its braces.
+/// Encodes an object's members as JSON without braces.
 pub fn join_json_members<'a>(members: impl Iterator<Item = (&'a str, &'a str)>) -> String {
     members.map(|(name, json)| format!("\"{name}\":{json}")).collect::<Vec<_>>().join(",")
 }

@@ -1,5 +1,5 @@
-//! Owner of a data directory. `restore` and `node recover` are often run as root. The node runs as a user of its own, and must be able to
-//! use what they wrote. If the parent directory is root's too, systemd sets the owner at the node's first start.
+//! Hands a data directory over to the node's user. `restore` and `node recover` are often run as root, but the node
+//! runs as a service user and must be able to read what they wrote.
 
 use std::{fs, io, os::unix::fs::lchown, path::Path};
 
@@ -10,8 +10,8 @@ use moim_raft::{
 
 use crate::cli::CliError;
 
-/// Changes the owner of a node's directory, its contents and its marker to the owner of the directory, or of its parent if
-/// the directory is root's. Changes nothing if this process is not root, or there is no node in the directory.
+/// Gives the directory, its contents and its marker to their [`intended_owner`]. Does nothing unless this process is
+/// root and the directory contains a node. If root owns the parent too, systemd sets the owner at the first start.
 pub fn chown_data_directory(data: &Path) -> Result<(), CliError> {
     if !rustix::process::geteuid().is_root() || !data.join(identity::IDENTITY_FILE).exists() {
         return Ok(());

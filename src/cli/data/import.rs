@@ -1,14 +1,13 @@
-//! `moim import`: brings the history of another chat from a file of JSON or CSV. `own_export` takes the files of
-//! `moim export`.
+//! `moim import`: loads another chat's history from a JSON or CSV file. Files from `moim export` go to `own_export`.
 //!
 //! ```text
 //! file ─▶ decode ─▶ objects ─▶ record_parser ─▶ shared_ids ─┬▶ batches ─▶ sender ─▶ POST /v1/import
 //!           (lines, json_stream or csv)                     └▶ dry_run
 //! ```
 //!
-//! The whole file is checked and sorted before the first request, because a room keeps its messages in the order in which
-//! it gets them. One request is in flight at a time, so clients are served in between. The cluster recognises the
-//! messages that it has, so the command keeps no state between runs.
+//! The whole file is checked and sorted before the first request, because a room stores messages in the order they
+//! arrive. Only one request is in flight at a time, so clients are served in between. The cluster recognises the
+//! messages it already has, so the command keeps no state between runs.
 
 mod backslashes;
 mod bad_lines;
@@ -64,7 +63,7 @@ use crate::{
     },
 };
 
-/// Bytes of messages that are sorted in memory.
+/// How many bytes of messages are sorted in memory at once.
 const SORT_BUFFER_BYTES: usize = 8 << 20;
 
 #[derive(Args)]
@@ -107,7 +106,7 @@ impl ImportCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let input = open_input(&self.source.file).map_err(|error| self.source.read_error(error))?;
         let mut admin = self.admin.clone().open_client_for_change().await?;
-        // A wrong address or token is reported before a large file is read.
+        // Report a wrong address or token before reading a large file.
         admin.cluster_status().await?;
         let mut objects =
             Objects::open(input, &self.source.options.map).map_err(|error| self.source.read_error(error))?;

@@ -1,4 +1,4 @@
-//! Yields clients at the [`Pace`] at which they are to be closed, and polls the nodes for its signal.
+//! Yields a draining node's clients at the [`Pace`] of the drain, and polls the nodes for the backlog that sets it.
 
 use std::time::Duration;
 
@@ -15,18 +15,18 @@ use crate::{
     session::Sessions,
 };
 
-/// Interval at which each node is asked for its connects in progress.
+/// How often each node is asked for its connects in progress.
 const REPORT_INTERVAL: Duration = Duration::from_millis(50);
-/// Interval at which all waiting clients are scanned for those that have left.
+/// How often the waiting clients are scanned for those that have left.
 const SCAN_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A client that waits to be closed.
+/// A client that is waiting to be closed.
 pub trait Closable {
     fn is_closed(&self) -> bool;
 }
 
-/// Yields each client when its close is due, in the given order. A client that has left by itself is yielded early.
-/// `deadline` returns the time by which all must be yielded, if there is one by now.
+/// Yields each client, in order, when it is due to be closed. A client that has already left is yielded early.
+/// `deadline` returns the time to finish by, which may be set only after the drain has begun.
 pub fn paced<'a, C: Closable + 'a>(
     sessions: &'a Sessions,
     clients: Vec<C>,
@@ -45,12 +45,12 @@ pub fn paced<'a, C: Closable + 'a>(
 
 struct Pacer<'a, C> {
     pace: Pace,
-    /// The clients that are not yielded yet. The next one is last.
+    /// The clients still to be yielded, in reverse order.
     waiting: Vec<C>,
     began: Instant,
     next_scan: Instant,
     steps: Interval,
-    /// Each node is polled separately, so that a silent one delays no report of another.
+    /// Each node is polled separately, so that an unresponsive one does not delay the others' reports.
     reports: SelectAll<BoxStream<'a, (NodeId, usize)>>,
     has_logged_backlog: bool,
     has_logged_deadline: bool,
@@ -84,7 +84,7 @@ impl<'a, C: Closable> Pacer<'a, C> {
         }
     }
 
-    /// Takes the clients that have left, and those whose close is due.
+    /// Takes the clients that have left or are due.
     fn step(&mut self, deadline: Option<Instant>) -> Vec<C> {
         let now = Instant::now();
         let mut taken = Vec::new();
@@ -123,7 +123,7 @@ impl<'a, C: Closable> Pacer<'a, C> {
     }
 }
 
-/// The number of connects in progress on a node, each time that it responds. A node of an earlier version never does.
+/// Polls a node for its number of connects in progress. Older versions never respond.
 fn poll_connects(sessions: &Sessions, node: NodeId) -> BoxStream<'_, (NodeId, usize)> {
     let request = async move || {
         if node == sessions.store.node() {

@@ -1,7 +1,7 @@
-//! Presence across an upgrade in place.
+//! Sends clients the presence changes that they missed during an upgrade in place.
 //!
-//! Below level 8, `online` and `offline` are not replayed, and a client that reconnects requests the members of its rooms
-//! again. A client that was kept has no reason to do so, so those changes are emitted to it.
+//! Below level 8, `online` and `offline` events are not replayed, and a reconnecting client fetches its rooms' members
+//! again. A client that stayed connected has no reason to do that, so it is sent the changes.
 
 use std::collections::BTreeSet;
 
@@ -13,19 +13,19 @@ use moim_raft::{
 
 use crate::{chat::wire::server_events, node::Node};
 
-/// Users that were online when the predecessor's player stopped.
+/// The users that were online when the old process stopped its player.
 pub type OnlineUsers = BTreeSet<(Namespace, User)>;
 
-/// The level from which every version accepts an empty list of online users.
+/// From this level on, every version accepts an empty list of online users.
 const OPTIONAL_ONLINE_LIST: Level = 19;
 
-/// The users that are online, or none if the successor does not need them.
+/// The users that are online, or none if the new process does not need them.
 pub fn users_to_compare(state: &State) -> OnlineUsers {
     if state.cluster_supports(OPTIONAL_ONLINE_LIST) { OnlineUsers::new() } else { state.online_users() }
 }
 
-/// Notifies this node's clients of the users that have come online or gone offline since `before`, unless their
-/// replay from `played` had the change.
+/// Tells this node's clients which users have come online or gone offline since `before`, except for changes that the
+/// replay from `played` included.
 pub fn emit_presence_changes(node: &Node, before: &OnlineUsers, played: Position) {
     if before.is_empty() {
         return;
@@ -46,7 +46,8 @@ pub fn emit_presence_changes(node: &Node, before: &OnlineUsers, played: Position
                 }
             }
         }
-        // The player may have emitted a newer change before the older one was written here.
+        // The player may have emitted a newer change before this one was written, so repeat for users whose status
+        // differs now.
         changed.retain_mut(|((ns, user), emitted)| {
             let online = node.store.read(|state| state.is_online(ns, user));
             let is_outdated = *emitted != online;

@@ -62,11 +62,11 @@ impl NodeLauncher {
         let opening = StoreRuntime::open_store(config_of_store, options, ports.peer);
         let (store_runtime, store, Feeds { plays, bus, tunnels }) =
             systemd::extend_systemd_timeout_while(opening).await?;
-        // The store is open by now, so a node that was refused has logged only the reason.
+        // Log only now that the store is open, so that a refused start logs nothing but the reason.
         log_start(&config, &defaults);
         file_descriptors::raise_file_limit(config.limits.connections);
 
-        // New clients wait after an upgrade in place, until this node can serve them.
+        // After an upgrade in place, new clients wait until this node can serve them.
         let (upgrade, upgrade_requests) = InPlaceUpgradeState::new(inheritance.is_none(), program);
         let certificates = tls.expiries();
         let client_tls = tls.client.clone();
@@ -88,7 +88,7 @@ impl NodeLauncher {
         let limits = client_port_limits(&node, origins, proxies, tls.client.clone());
         tasks.watch_certificates(tls);
 
-        // A planned stop does not wait for requests to moim's own pages.
+        // A graceful shutdown waits for requests to the application's routes, but not to moim's pages.
         let routes = if app.is_some() { node.drain.routes.clone() } else { Default::default() };
         let (service, io) = client_port_service(&node, app);
         let sources = ConnectionSources {
@@ -107,9 +107,8 @@ impl NodeLauncher {
             client::serve_client_port(sources, service, node.admission_gate(), limits, stop)
         });
 
-        // The player runs as a task and not as part of this future, because the caller may run the node with `block_on`. The
-        // player would then run on a thread that is no worker, and each socket that it wakes would cost a thread's
-        // wake-up.
+        // The player needs a task of its own, because the caller may drive this future with `block_on`. The player
+        // would then run outside the worker threads, and waking each socket would also have to wake a thread.
         let player = node.clone().run_player_and_tasks(plays, bus, io, tasks.stop.clone());
         let serving = AbortOnDropHandle::new(tokio::spawn(player));
         notify_systemd(NotifyState::Ready);
@@ -117,7 +116,7 @@ impl NodeLauncher {
     }
 }
 
-/// The tasks that end before the store closes.
+/// The tasks that must end before the store closes.
 #[derive(Default)]
 pub(super) struct NodeTasks {
     tracker: TaskTracker,
@@ -136,7 +135,7 @@ impl NodeTasks {
         self.spawn_graceful(|stop| stop.run_until_cancelled_owned(task));
     }
 
-    /// Spawns a task that ends by itself when its token is cancelled.
+    /// Spawns a task that watches its token, and finishes cleanly when that is cancelled.
     fn spawn_graceful<F: Future<Output: Send> + Send + 'static>(&self, task: impl FnOnce(CancellationToken) -> F) {
         self.tracker.spawn(task(self.stop.child_token()));
     }
@@ -175,7 +174,7 @@ impl NodeTasks {
         }
     }
 
-    /// Returns the queue from which the client port takes the inherited connections.
+    /// Returns the queue that feeds the inherited connections to the client port.
     fn resume_inherited_clients(
         &self,
         node: &Arc<Node>,
@@ -209,7 +208,7 @@ fn log_start(config: &FullConfig, defaults: &ExplicitDefaults) {
     }
 }
 
-/// Builds socketioxide, with the application's routes or moim's own pages beside it.
+/// Builds the socketioxide service, with either the application's routes or moim's pages beside it.
 fn client_port_service(node: &Node, app: Option<Router>) -> (ClientPortService, SocketIo) {
     let settings = service::SocketIoSettings {
         ping_interval: node.config.ping.interval,

@@ -1,5 +1,5 @@
-//! The next step of a node that is in no cluster, decided from what it saw of the others. Pure, so that each case is
-//! one test.
+//! Decides whether a node without a cluster should join one, propose one or wait, based on its probes of the `--join`
+//! addresses. The decision is pure, so each case can be tested alone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,26 +9,26 @@ use crate::{
     raft::NodeId,
 };
 
-/// Result of probing all known addresses once. This node is not included.
+/// The result of probing all known addresses once, excluding this node.
 #[derive(Default)]
 pub(super) struct FormationProbeResults {
     pub(super) nodes: BTreeMap<NodeId, ProbeResponse>,
-    /// Reasons why the other addresses did not respond.
+    /// One error for each address that did not respond.
     pub(super) missing: Vec<String>,
 }
 
-/// The nodes to which this node's `join` leads, as of its last round.
+/// The nodes behind this node's `--join` addresses, as of the last round of probes.
 pub(super) struct ListedNodes {
     addresses: Vec<String>,
     ids: BTreeSet<NodeId>,
-    /// Clusters to which a listed node has agreed.
+    /// The proposed clusters that a listed node has agreed to.
     proposals: BTreeSet<ClusterId>,
-    /// Number of nodes, including this one and those that have not responded.
+    /// The number of nodes, including this one and those that did not respond.
     count: usize,
 }
 
 impl ListedNodes {
-    /// The state before the first round, in which each address may be another node.
+    /// Before the first round, each address is assumed to be a different node.
     pub(super) fn unprobed(join: &[String]) -> Self {
         Self { count: join.len() + 1, ..Self::probed(join, &FormationProbeResults::default()) }
     }
@@ -42,9 +42,9 @@ impl ListedNodes {
         }
     }
 
-    /// True if this node may agree to the first of `members` as its founder. If the listed nodes are enough for a cluster, they
-    /// are meant to be its voters, so another founder is refused. That ends when one of them has agreed to it, because they can no
-    /// longer form a cluster without it.
+    /// True if this node may accept the first of `members` as its founder. If the listed nodes are enough for a
+    /// cluster, they are the intended voters, so an unlisted founder is refused, unless one of them has already agreed
+    /// to it: they can then no longer form a cluster without it.
     pub(super) fn allows_founder(&self, cluster: &ClusterId, members: &FoundingMembers) -> bool {
         let is_listed =
             members.first().is_some_and(|(id, peer)| self.ids.contains(id) || self.addresses.contains(&peer.addr));
@@ -52,7 +52,6 @@ impl ListedNodes {
     }
 }
 
-/// The next step.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FormationStep {
     Join { cluster: ClusterId },
@@ -60,10 +59,9 @@ pub(super) enum FormationStep {
     Wait(String),
 }
 
-/// Value of `expect` for a node that was started without one: it only joins.
+/// The value of `expect` for a node that was started without `--expect`, and may therefore only join.
 const EXPECTED_NODES_JOIN_ONLY: u64 = usize::MAX as u64;
 
-/// Chooses the next step.
 pub(super) fn next_formation_step(me: &ProbeResponse, seen: &FormationProbeResults) -> FormationStep {
     let clusters: BTreeSet<&ClusterId> =
         seen.nodes.values().filter(|node| node.formed).filter_map(|node| node.cluster.as_ref()).collect();
@@ -131,8 +129,7 @@ fn propose_cluster_or_wait(me: &ProbeResponse, seen: &FormationProbeResults) -> 
     if found < expect {
         return FormationStep::Wait(formation_wait_message(&format!("{} of {expect} nodes", expect - found), seen));
     }
-    // If the missing nodes could form a cluster of their own, wait until all nodes are seen: then all of them choose
-    // the same members.
+    // If the missing nodes could form a cluster too, wait until all respond, so that all choose the same members.
     let known = found + seen.missing.len();
     if known >= 2 * expect && !seen.missing.is_empty() {
         return FormationStep::Wait(formation_wait_message(
@@ -206,7 +203,7 @@ mod tests {
         assert_eq!(proposed(step(unformed(1, 1), [], 0)), [1]);
     }
 
-    /// The nodes that are not seen could form a cluster at the same moment.
+    /// The missing nodes could be forming a cluster at the same time.
     #[test]
     fn nodes_that_are_no_majority_wait_for_all_known_nodes() {
         assert_eq!(proposed(step(unformed(1, 3), [unformed(2, 3), unformed(3, 3)], 2)), [1, 2, 3]);

@@ -1,4 +1,5 @@
-//! The directory of sled's directories: which one is current, how one is built from a snapshot, and how old ones are removed.
+//! Manages the `state` directory (`dir` below). Each checkpoint is a sled database in a numbered subdirectory, and the
+//! `CURRENT` file names the one in use. A damaged checkpoint is quarantined and rebuilt from a snapshot.
 
 use std::{
     ffi::OsStr,
@@ -26,14 +27,13 @@ use crate::{
 };
 
 const CURRENT_SLED_POINTER_FILE: &str = "CURRENT";
-/// Content of `CURRENT` between a quarantine and the end of the rebuild. All numbered directories are incomplete then.
+/// `CURRENT` contains this from a quarantine until the rebuild ends. It marks all numbered directories as incomplete.
 const REBUILDING_POINTER: &str = "rebuilding";
 const UNUSABLE_SLED_MARKER_FILE: &str = "unusable";
-/// Disk space for a rebuild, as a multiple of the state's size. sled pads its leaves, and the journal takes space too.
+/// The disk space that a rebuild needs, as a multiple of the state's size. It covers sled's padding and the journal.
 const REBUILD_SPACE_FACTOR: u64 = 2;
 
-/// Opens the current directory, or builds a new one if the newest usable snapshot is newer. If there is neither, an
-/// empty one is created.
+/// Opens the current checkpoint, rebuilds it if a snapshot is newer, or creates an empty one if neither exists.
 pub fn open_or_rebuild_sled(dir: &Path, snapshots: &Snapshots, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
     fs::create_dir_all(dir).map_err(|e| disk::fatal_io_error("create", dir, &e))?;
     let current_path = current_sled_dir_path(dir)?;
@@ -90,8 +90,7 @@ fn build_from_newer_snapshot(
             }
             Err(e @ Error::Refused(_)) => {
                 tracing::error!("the snapshot is not usable: {e}");
-                // Raft reads only the header, which is intact, and would use this file as a snapshot newer than the
-                // checkpoint.
+                // Raft reads only the header, which is intact, and would take the file for a valid, newer snapshot.
                 snapshots.quarantine(&file)?;
             }
             Err(e) => return Err(e),
@@ -100,8 +99,8 @@ fn build_from_newer_snapshot(
     Ok(None)
 }
 
-/// Deletes the quarantined directory if a rebuild may need its space. It stays if all snapshots are damaged too, because it can be the
-/// best copy of the data then.
+/// Deletes the quarantined checkpoint if a rebuild may need its space. If all snapshots are damaged too, it is kept,
+/// because it may be the best remaining copy.
 fn make_space_for_rebuild(dir: &Path, snapshots: &Snapshots) {
     if dir.join(SLED_QUARANTINE_DIR).exists()
         && disk::check_free_space(dir, REBUILD_SPACE_FACTOR * size_file::read_or_estimate(dir, snapshots)).is_err()
@@ -111,8 +110,8 @@ fn make_space_for_rebuild(dir: &Path, snapshots: &Snapshots) {
     }
 }
 
-/// Builds a new directory from a snapshot, verified and on disk. The directory is not used before [`set_current_sled_dir`].
-/// Progress is reported to `heartbeat`.
+/// Builds, verifies and syncs a new checkpoint, and reports progress to `heartbeat`. It takes effect only with
+/// [`set_current_sled_dir`].
 pub fn build_sled_from_snapshot(
     dir: &Path,
     previous: Option<&Path>,
@@ -124,13 +123,12 @@ pub fn build_sled_from_snapshot(
     load_snapshot_into_sled(&path, reader, heartbeat).or_else(|e| remove_dir_if_exists(&path).and(Err(e)))
 }
 
-/// Makes this directory the current one.
 pub fn set_current_sled_dir(dir: &Path, directory: &SledDirectory) -> Result<()> {
     let name = directory.path.file_name().expect("the path ends in a number").to_string_lossy();
     disk::write_atomically(&dir.join(CURRENT_SLED_POINTER_FILE), name.as_bytes())
 }
 
-/// Records that a directory must not be used again. The next start quarantines it.
+/// Marks a checkpoint as damaged, so that the next start quarantines it.
 pub fn mark_sled_dir_unusable(path: &Path) -> Result<()> {
     // Several threads can find the damage at once, and their writes use the same temporary file.
     static MARKER_LOCK: Mutex<()> = Mutex::new(());
@@ -139,10 +137,10 @@ pub fn mark_sled_dir_unusable(path: &Path) -> Result<()> {
     disk::write_atomically(&dir.join(UNUSABLE_SLED_MARKER_FILE), name.as_encoded_bytes())
 }
 
-/// Opens a directory. `None` if it does not open, or was found damaged before. sled was seen to panic on damaged files.
+/// Returns `None` if the checkpoint is marked as damaged or fails to open. sled can panic on damaged files.
 ///
 /// # Errors
-/// `Fatal` when the directory may be intact and merely cannot be opened now.
+/// `Fatal` if the checkpoint may be intact, and just cannot be opened right now.
 fn open_sled_dir_if_usable(dir: &Path, path: &Path, heartbeat: &SledCallHeartbeat) -> Result<Option<SledDirectory>> {
     let name = path.file_name().map(OsStr::as_encoded_bytes);
     if fs::read(dir.join(UNUSABLE_SLED_MARKER_FILE)).is_ok_and(|marked| Some(marked.as_slice()) == name) {
@@ -164,7 +162,7 @@ fn open_sled_dir_if_usable(dir: &Path, path: &Path, heartbeat: &SledCallHeartbea
     Ok(None)
 }
 
-/// The directory that `CURRENT` names. If the file is unreadable there is none, because the contents cannot be trusted.
+/// The directory that `CURRENT` names, or `None` if that file is missing or damaged.
 pub fn current_sled_dir_path(dir: &Path) -> Result<Option<PathBuf>> {
     let file = dir.join(CURRENT_SLED_POINTER_FILE);
     let number = |name: Vec<u8>| std::str::from_utf8(&name).ok()?.trim().parse::<u64>().ok();
@@ -194,7 +192,7 @@ fn quarantine_sled_dir(dir: &Path, current: Option<&Path>) -> Result<()> {
     disk::remove_file_if_exists(&dir.join(UNUSABLE_SLED_MARKER_FILE))
 }
 
-/// Removes all directories but one: those of an interrupted installation, and those from before the last one.
+/// Removes every checkpoint except `keep`. The others are obsolete, or left over from an interrupted installation.
 pub fn remove_other_sled_dirs(dir: &Path, keep: Option<&Path>) -> Result<()> {
     list_sled_dirs(dir)?.filter(|path| Some(path.as_path()) != keep).try_for_each(|path| remove_dir_if_exists(&path))
 }
@@ -226,7 +224,8 @@ mod tests {
     use super::*;
     use crate::disk::checkpoint::sled_directory::SLED_LOCK_TIMEOUT;
 
-    /// Starts with this `CURRENT` and these directories, and returns the former name of the quarantined one.
+    /// Opens a `state` directory with this `CURRENT` and these subdirectories, and returns the one that was
+    /// quarantined.
     fn quarantined_by_start(current: Option<&str>, names: &[&str]) -> String {
         let temp = tempfile::tempdir().unwrap();
         let dir = temp.path().join("state");

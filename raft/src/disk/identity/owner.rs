@@ -32,7 +32,7 @@ pub fn intended_owner(dir: &Path) -> Option<Owner> {
 }
 
 /// # Errors
-/// `Refused` if this user cannot read the node's files, or is root and would leave files that the node's user cannot read.
+/// `Refused` if this user cannot read the node's files, or is root and would create files that their owner cannot read.
 pub(crate) fn check_owner(dir: &Path) -> Result<()> {
     let marker = folder_marker::path(dir);
     let identity = dir.join(IDENTITY_FILE);
@@ -87,7 +87,7 @@ fn owner_of_new_files(dir: &Path) -> io::Result<u32> {
     Ok(metadata?.uid())
 }
 
-/// The name of a local user, or else the number.
+/// The name of a local user, or the uid if it has none.
 fn user_name(uid: u32) -> String {
     let uid = uid.to_string();
     let users = fs::read_to_string("/etc/passwd").unwrap_or_default();

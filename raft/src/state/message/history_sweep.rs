@@ -1,10 +1,9 @@
-//! The sweep: trims idle rooms by age and to a lowered size, and deletes a room with its last entry.
+//! The sweep, a command that trims idle rooms by age or to a lowered size limit. A room is deleted with its last entry.
 //!
 //! Invariants since level 6:
-//! - A room keeps its newest message as long as it has a member, so that state which is stored there survives an idle
-//!   period.
-//! - A direct conversation needs both members for that. Otherwise it ends when its last message is too old.
-//! - A room is stale only if a sweep changes it. The leader would otherwise propose the same sweep forever.
+//! - A room keeps its newest message while it has a member, so that state stored in that message survives idle periods.
+//! - A direct conversation keeps it only while both users are members, and is deleted when its last message expires.
+//! - A room counts as stale only if a sweep would change it, or the leader would propose the same sweep forever.
 
 use std::ops::Bound;
 
@@ -19,19 +18,18 @@ use crate::{
     },
 };
 
-/// Largest number of entries that one sweep removes.
 const ROOM_SWEEP_ENTRIES_MAX: usize = 1000;
 
 impl State {
-    /// Trims rooms, and deletes a room in which nothing is left. It stops at [`ROOM_SWEEP_ENTRIES_MAX`]; the next command
-    /// trims the remainder.
+    /// Trims rooms and deletes those left empty. After [`ROOM_SWEEP_ENTRIES_MAX`] entries, the rest is left to the next
+    /// sweep.
     pub(in crate::state) fn sweep_rooms(
         &mut self,
         rooms: &[(Namespace, Room)],
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let mut remaining = ROOM_SWEEP_ENTRIES_MAX;
-        // These effects are added last, because the position of a deletion depends on whether there are effects before it.
+        // These effects go last, because a deletion's position depends on whether other effects precede it.
         let mut expiries = Vec::new();
         for (ns, room) in rooms {
             let Some(mut record) = self.room(ns, room) else { continue };
@@ -133,7 +131,7 @@ impl State {
         (is_exceeded && self.cluster_supports(level::BOUNDED_TRIM)).then_some(limits)
     }
 
-    /// True if a room may need several sweeps: it is too large, or has more old entries than one sweep removes.
+    /// True if a room may need several sweeps, because it is too large or has more expired entries than one removes.
     pub(crate) fn has_sweep_backlog(&self, ns: &Namespace, room: &Room) -> bool {
         let Some(record) = self.room(ns, room) else { return false };
         let entries = self.room_rows_after::<RoomEntry>(Table::History, ns, room, record.floor);
@@ -146,13 +144,12 @@ impl State {
         self.history_trim_limits(Table::History).is_too_old(at)
     }
 
-    /// Scans the next `limit` rooms after a name. Returns those with entries to trim, and a cursor if there
-    /// may be more.
+    /// Scans `limit` rooms after a name. Returns those that need a sweep, and a cursor if there may be more.
     pub fn stale_rooms(&self, after: Option<&RoomName>, limit: usize) -> (Vec<RoomName>, Option<RoomName>) {
         self.stale_rooms_at(self.clock, after, limit)
     }
 
-    /// The same as [`State::stale_rooms`], for a sweep with this stamp. The state's own clock stands still in an idle cluster.
+    /// Like [`State::stale_rooms`], but at the time `stamp`, because the state's clock stands still in an idle cluster.
     pub(crate) fn stale_rooms_at(
         &self,
         stamp: Stamp,

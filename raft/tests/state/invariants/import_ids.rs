@@ -1,4 +1,4 @@
-//! Imported messages are identified by their ids, and by their content where an id is missing.
+//! An import recognises the messages that a room already has by their ids, or by their content if they have none.
 
 use moim_raft::command::{
     ImportId, ImportIdBackfill, ImportedMessage, RoomImport, RoomImportWithIds, SourceId, content_digest,
@@ -48,6 +48,7 @@ fn positions_to_backfill(driver: &StateTestDriver) -> Option<Vec<Position>> {
 
 #[test]
 fn files_with_and_without_ids_add_each_message_once() {
+    // `|` separates files that are imported one after another.
     for (files, expected) in [
         ("1:a 2:b | 1:x 2:b 3:c", "a b c"),
         ("1:a 1:a", "a"),
@@ -120,6 +121,6 @@ fn deleted_room_keeps_no_ids() {
     import(&mut driver, "1:a");
     while driver.apply_for_reply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") }) == Reply::Unfinished {}
     driver.apply(backfill(Vec::new(), true));
-    // A room'driver keys are a table byte, followed by its namespace and name.
+    // A room's keys are a table byte, followed by its namespace and name.
     assert!(!driver.state.pairs().any(|(key, _)| key[1..].starts_with(b"/\0r\0")));
 }

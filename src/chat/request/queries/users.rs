@@ -1,4 +1,4 @@
-//! Builds the acks of `users` and `blocks`.
+//! Builds the acks of the `users` and `blocks` events.
 
 use std::collections::BTreeSet;
 
@@ -20,7 +20,7 @@ use crate::{
 #[derive(Serialize)]
 struct UsersPage {
     users: Vec<Member>,
-    /// Number of online members in the whole room.
+    /// The number of online members in the whole room, not just on this page.
     online: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
     next: Option<User>,
@@ -33,11 +33,11 @@ struct Member {
     view: UserView,
 }
 
-/// The presence and the profile of a user, as a client gets them.
+/// A user's presence and profile, as sent to a client.
 #[derive(Default, Serialize)]
 pub struct UserView {
     online: bool,
-    /// Names of the nodes that the user is connected to, if the client requested them.
+    /// The nodes that the user is connected to, if the client asked for them.
     #[serde(skip_serializing_if = "Option::is_none")]
     nodes: Option<Vec<String>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -93,7 +93,7 @@ impl Query<'_> {
 }
 
 impl EventWorker {
-    /// The number of online members, without those who are hidden from this client. Only a conversation has any.
+    /// The number of online members that this client may see. Only conversations have hidden members.
     fn count_online(&self, state: &State, room: &Room) -> usize {
         let ns = &self.seat.ns;
         let Some(conversation) = state.conversation(ns, room) else {
@@ -103,7 +103,7 @@ impl EventWorker {
         members.iter().filter(|user| self.view_user(state, room, user, false).online).count()
     }
 
-    /// A user's presence and profile, as this client sees them in a room. A hidden user looks like one that has never connected.
+    /// A user's presence and profile as this client sees them in a room. A hidden user appears never to have connected.
     pub(super) fn view_user(&self, state: &State, room: &Room, user: &User, wants_nodes: bool) -> UserView {
         let ns = &self.seat.ns;
         if *user != self.seat.user && !state.is_visible_in(ns, room, user) {
@@ -121,7 +121,6 @@ impl EventWorker {
     }
 }
 
-/// Names of the nodes that a user is connected to.
 fn node_names_of_user(state: &State, ns: &Namespace, user: &User) -> Vec<String> {
     let sessions = state.sessions_of(ns, user);
     let ids: BTreeSet<NodeId> =

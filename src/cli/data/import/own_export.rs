@@ -1,11 +1,11 @@
-//! Imports a file that `moim export` has written.
+//! Imports a file written by `moim export`.
 //!
 //! ```text
 //! objects ─▶ checked_export (survey, room_index, spool) ─▶ check of the cluster ─▶ POST /v1/import/records
 //! ```
 //!
-//! The whole file is read before the first request. So a bad line, a missing end, a setting that is too low or a room that
-//! exists changes nothing.
+//! The whole file is read before anything is imported, so a bad line, a truncated file, a limit that is too low or a
+//! conflicting room leaves the cluster unchanged.
 
 mod checked_export;
 mod restrictions;
@@ -56,7 +56,7 @@ pub struct ExportOptions {
     replace: bool,
 }
 
-/// True if the export is an earlier state of this cluster. A bad header and outdated nodes are reported by later checks.
+/// True if the export is an earlier state of this cluster. Later checks report a bad header or outdated nodes.
 pub async fn is_superseded(admin: &mut AdminClient, header_json: &str) -> Result<bool, CliError> {
     let Ok(header) = read_header(header_json) else { return Ok(false) };
     if admin.cluster_status().await?.cluster == Some(header.cluster) {
@@ -106,7 +106,7 @@ impl ExportImporter<'_> {
         Ok(())
     }
 
-    /// Refuses a cluster that would not take or keep all records.
+    /// Fails if the cluster would not accept or keep all records.
     async fn check_cluster(&mut self) -> Result<(), CliError> {
         let ExportOptions { allow_expired, skip_existing, replace } = self.options;
         let is_single_user = self.export.header.selection.user.is_some();
@@ -157,7 +157,7 @@ impl ExportImporter<'_> {
         Ok(())
     }
 
-    /// Deletes the rooms that begin in a batch. This happens just before the batch, so that each room is missing only briefly.
+    /// Deletes the rooms that begin in this batch. Doing that just before the batch keeps each room's absence short.
     async fn delete_rooms_of(&mut self, batch: &Batch, deleted: &mut Vec<ExistingRoom>) -> Result<(), CliError> {
         // A batch that resumes a room repeats that room's line first.
         let new_lines = batch.records.iter().skip(if batch.resumes { 1 } else { 0 });
@@ -204,8 +204,8 @@ impl ExportImporter<'_> {
 
     /// `newest_sent` is the previous batch's [`Batch::newest_entry`].
     ///
-    /// The cluster refuses to resume a room that is gone, whether it was deleted or has expired. The import continues only if
-    /// all of the room's entries so far have expired, because nothing else is lost then.
+    /// The cluster refuses to resume a room that is gone, whether it was deleted or has expired. The import continues
+    /// only if all the entries sent so far have expired, because then nothing is lost.
     async fn import_batch(&mut self, batch: Batch, newest_sent: Option<Stamp>) -> Result<ExportCounts, CliError> {
         let error = match self.post(&batch, None).await {
             Ok(response) => return Ok(response.result.imported),

@@ -13,8 +13,8 @@ pub enum TimeZone {
 }
 
 impl TimeZone {
-    /// The instants at which the zone's clocks showed this time, in microseconds since 1970, earliest first. There are none if
-    /// the clocks skipped it, and two if they were set back.
+    /// Converts a local time to microseconds since 1970. There is no result if the clocks skipped that time, and there
+    /// are two, earliest first, if they were set back over it.
     pub fn instants(self, local: NaiveDateTime) -> Vec<i64> {
         let offsets = match self {
             Self::Named(zone) => utc_offsets(zone, local),
@@ -50,7 +50,7 @@ impl FromStr for TimeZone {
     }
 }
 
-/// Reads `09`, `0930` or `09:30` as seconds. Each field has two digits, so that `130` is not taken for 13 hours.
+/// Parses `09`, `0930` or `09:30` as seconds. Each field needs two digits, so that `130` is not mistaken for 13 hours.
 fn parse_offset(text: &str) -> Option<i64> {
     if text.split(':').any(|field| field.is_empty() || !field.len().is_multiple_of(2)) {
         return None;

@@ -1,4 +1,4 @@
-//! Reads an export to its end, and keeps what its import needs.
+//! Reads and validates a whole export, and spools its records to temporary files for the import.
 
 use std::io;
 
@@ -31,7 +31,7 @@ pub struct CheckedExport {
     pub survey: Survey,
     pub rooms: RoomIndex,
     pub lines: Spool,
-    /// The lines that the cluster checks beforehand: those of rooms, and those that begin a namespace.
+    /// The lines that the cluster checks in advance: each room's header_line line, and the header_line line of each namespace.
     pub outline: Spool,
 }
 

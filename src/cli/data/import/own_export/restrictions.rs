@@ -6,7 +6,7 @@ use moim_raft::command::{ExportRecord, UserItem};
 
 use crate::admin::export_format::ExportHeader;
 
-/// Number of skipped bans and blocks that are named.
+/// The most skipped bans and blocks that the notice lists.
 const EXAMPLES_MAX: usize = 20;
 
 pub struct RestrictionFilter {
