@@ -49,62 +49,15 @@
 
 #![cfg_attr(not(feature = "cli"), allow(dead_code, reason = "only the commands use some private items"))]
 
-// Applications rely on `config`, `handlers` and `server`, and on the manual. Hidden items are public only because a release
-// made them so. Keep new ones private: `scripts/api.sh` shows each addition.
-pub mod admin;
-mod aliases;
-pub mod auth;
-pub mod backend;
-pub mod chat;
-#[cfg(feature = "cli")]
-mod cli;
-#[doc(hidden)]
-pub mod client;
+// The API for applications.
 pub mod config;
-mod deploy;
-#[cfg(doc)]
-#[doc = include_str!("docs/develop/design.md")]
-pub mod design {}
 pub mod handlers;
-#[doc(hidden)]
-pub mod http_client;
-#[doc(hidden)]
-pub mod json;
-#[doc(hidden)]
-pub mod limits;
-#[doc(hidden)]
-pub mod node;
-#[doc(hidden)]
-pub mod observe;
-#[cfg(test)]
-#[path = "../raft/tests/common/open_file_limit.rs"]
-mod open_file_limit;
-#[doc(hidden)]
-pub mod packet;
-mod peer;
-mod protocol;
-#[cfg(test)]
-#[path = "../raft/tests/common/script_directory.rs"]
-mod script_directory;
 pub mod server;
-mod session;
-#[doc(hidden)]
-pub mod socketio;
-#[doc(hidden)]
-pub mod tls;
-#[doc(hidden)]
-pub mod web;
-#[doc(hidden)]
-pub mod workarounds;
-pub mod workers;
 
 pub use axum;
 pub use bytes::Bytes;
 pub use futures_util::StreamExt;
 pub use moim_raft::TRACE_FILTER;
-
-/// Version of this build. An optimised one also names its commit, as `0.4.0+1c2992b`.
-pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), env!("BUILD_METADATA"));
 pub use serde;
 pub use serde_json;
 pub use socketioxide::{
@@ -123,16 +76,71 @@ pub use self::{
     socketio::AckSender,
 };
 
+/// The version of this build. An optimised build also names its commit, as in `0.4.0+1c2992b`.
+pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), env!("BUILD_METADATA"));
+
+#[cfg(doc)]
+#[doc = include_str!("docs/develop/design.md")]
+pub mod design {}
+
+// Internals, from the lowest layer up. Some are public only because a release made them so. Keep new items private:
+// `scripts/api.sh` shows each addition.
 #[doc(hidden)]
-pub use crate::aliases::root::*;
+pub mod json;
+#[doc(hidden)]
+pub mod limits;
+#[doc(hidden)]
+pub mod tls;
+#[doc(hidden)]
+pub mod http_client;
+#[doc(hidden)]
+pub mod packet;
+#[doc(hidden)]
+pub mod workarounds;
+#[doc(hidden)]
+pub mod client;
+mod peer;
+#[doc(hidden)]
+pub mod socketio;
+mod protocol;
+pub mod backend;
+pub mod auth;
+#[doc(hidden)]
+pub mod observe;
+mod deploy;
+mod session;
+pub mod workers;
+pub mod chat;
+#[doc(hidden)]
+pub mod node;
+#[doc(hidden)]
+pub mod web;
+pub mod admin;
+#[cfg(feature = "cli")]
+mod cli;
+
 #[cfg(feature = "cli")]
 #[doc(hidden)]
 pub use crate::cli::run_cli;
 
-/// Types of handlers under the names of the first release. New applications take them from [`moim`](crate) itself.
+// Former names, kept for programs that were written against a release.
+mod aliases;
+
+#[doc(hidden)]
+pub use crate::aliases::root::*;
+
+/// The handler types under their names from the first release. New applications import them from [`moim`](crate).
 pub mod adapter {
     pub use crate::{
         handlers::{SocketRef, legacy_socket_io::SocketIo},
         socketio::{AckSender, Hub, PeerAdapter, public_sid},
     };
 }
+
+// Test helpers, shared with the store.
+#[cfg(test)]
+#[path = "../raft/tests/common/open_file_limit.rs"]
+mod open_file_limit;
+#[cfg(test)]
+#[path = "../raft/tests/common/script_directory.rs"]
+mod script_directory;

@@ -19,62 +19,6 @@
 //! [`design`] (`src/docs/develop/store.md` in the repository) explains how the store keeps these promises, and lists
 //! its invariants, modules and known limits.
 
-// The test cluster is used by tests inside the crate and outside of it, and names the crate as those outside do.
-#[cfg(test)]
-extern crate self as moim_raft;
-
-pub mod access;
-mod aliases;
-pub mod backup;
-pub mod cluster;
-pub mod codec;
-pub mod command;
-#[cfg(doc)]
-#[doc = include_str!("../../src/docs/develop/store.md")]
-pub mod design {}
-pub mod disk;
-pub mod error;
-pub mod events;
-#[cfg(debug_assertions)]
-pub mod fail;
-#[cfg(not(debug_assertions))]
-mod fail;
-#[cfg(test)]
-mod golden;
-#[doc(hidden)]
-pub mod internal;
-mod keys;
-pub mod level;
-pub mod machine;
-pub mod net;
-mod observe;
-#[cfg(test)]
-#[path = "../tests/common/open_file_limit.rs"]
-mod open_file_limit;
-pub mod propose;
-pub mod raft;
-#[doc(hidden)]
-pub mod resolver;
-#[cfg(test)]
-#[path = "../tests/common/script_directory.rs"]
-mod script_directory;
-#[cfg(test)]
-#[path = "../tests/process/seeded_rng.rs"]
-mod seeded_rng;
-mod shell;
-pub mod state;
-pub mod store;
-#[cfg(test)]
-#[path = "../tests/cluster/harness.rs"]
-mod test_cluster;
-#[cfg(test)]
-#[allow(dead_code, reason = "the unit tests need only a file system that can fill up")]
-#[path = "../tests/process/test_file_systems.rs"]
-mod test_file_systems;
-pub mod tick;
-pub mod user_file;
-pub mod wire;
-
 pub use error::{Error, Result};
 pub use machine::Play;
 pub use net::{Certificates, Liveness, Member, MembershipChange, Secret};
@@ -83,10 +27,70 @@ pub use propose::Ticket;
 pub use raft::NodeId;
 pub use store::{Feeds, Store, StoreConfig, StoreGauges, StoreStatus};
 
-#[doc(hidden)]
-pub use crate::aliases::root::*;
-
 /// Tracing filter directives to put before the operator's. openraft reports an absent peer ten times a second and a
 /// failed disk four times, while this crate reports each once. sled warns that it cannot run `sync`, which is intended,
 /// and logs its own closing as an error.
 pub const TRACE_FILTER: &str = "openraft=off,sled::heap=error,sled::metadata_store=off";
+
+#[cfg(doc)]
+#[doc = include_str!("../../src/docs/develop/store.md")]
+pub mod design {}
+
+// The modules, from the lowest layer up.
+mod shell;
+pub mod tick;
+#[doc(hidden)]
+pub mod resolver;
+pub mod user_file;
+pub mod error;
+pub mod codec;
+pub mod level;
+pub mod raft;
+pub mod command;
+pub mod access;
+#[cfg(debug_assertions)]
+pub mod fail;
+#[cfg(not(debug_assertions))]
+mod fail;
+pub mod wire;
+mod observe;
+pub mod disk;
+mod keys;
+pub mod net;
+pub mod state;
+pub mod events;
+pub mod propose;
+pub mod machine;
+pub mod cluster;
+pub mod store;
+pub mod backup;
+#[doc(hidden)]
+pub mod internal;
+
+// Former names, kept for programs that were written against a release.
+mod aliases;
+
+#[doc(hidden)]
+pub use crate::aliases::root::*;
+
+// Tests and their helpers. Those shared with `tests/` refer to this crate by its name.
+#[cfg(test)]
+extern crate self as moim_raft;
+#[cfg(test)]
+mod golden;
+#[cfg(test)]
+#[path = "../tests/common/open_file_limit.rs"]
+mod open_file_limit;
+#[cfg(test)]
+#[path = "../tests/common/script_directory.rs"]
+mod script_directory;
+#[cfg(test)]
+#[path = "../tests/process/seeded_rng.rs"]
+mod seeded_rng;
+#[cfg(test)]
+#[path = "../tests/cluster/harness.rs"]
+mod test_cluster;
+#[cfg(test)]
+#[allow(dead_code, reason = "the unit tests need only a file system that can fill up")]
+#[path = "../tests/process/test_file_systems.rs"]
+mod test_file_systems;

@@ -89,7 +89,7 @@ fn each_module_has_a_layer() {
 fn lib_rs_lists_the_internal_modules_by_layer() {
     let source = fs::read_to_string("src/lib.rs").unwrap();
     let section =
-        source.split("\n// ").find(|section| section.starts_with("Internals")).expect("the section's heading");
+        source.split("\n\n// ").find(|section| section.starts_with("Internals")).expect("the section's heading");
     let declared: Vec<_> = section.lines().filter_map(|line| line.split_once("mod ")?.1.strip_suffix(';')).collect();
     let (_, order) = MODULE_LAYER_ORDER[0];
     let elsewhere = ["config", "handlers", "server", "aliases"];
