@@ -226,17 +226,17 @@ impl Proposals {
     /// Removes batches in flight. The caller drops them outside the lock, because that fails their tickets.
     fn take_in_flight(&self, is_taken: impl Fn(&InFlightBatch) -> bool) -> VecDeque<InFlightBatch> {
         let mut in_flight = self.in_flight.lock();
-        let taken;
-        (taken, *in_flight) = in_flight.drain(..).partition(is_taken);
+        let (taken, kept) = in_flight.drain(..).partition(is_taken);
+        *in_flight = kept;
         taken
     }
 
     /// Fails all proposals that have timed out with `unavailable`. A batch in flight stays in flight without its
     /// tickets, because no later one is applied before it.
     pub fn time_out(&self, now: Instant) {
-        let late = |since: Instant| now.saturating_duration_since(since) >= PROPOSAL_TIMEOUT;
-        let mut dropped = self.queue.lock().pop_expired(late);
-        for flight in self.in_flight.lock().iter_mut().filter(|flight| late(flight.since)) {
+        let is_late = |since: Instant| now.saturating_duration_since(since) >= PROPOSAL_TIMEOUT;
+        let mut dropped = self.queue.lock().pop_expired(is_late);
+        for flight in self.in_flight.lock().iter_mut().filter(|flight| is_late(flight.since)) {
             dropped.append(&mut flight.tickets);
         }
         for ticket in dropped {
@@ -282,8 +282,10 @@ impl Proposals {
     }
 
     fn is_in_flight(&self, batch: &Batch) -> bool {
-        let is = |f: &InFlightBatch| f.incarnation == batch.incarnation && f.sequence == batch.sequence;
-        self.in_flight.lock().iter().any(is)
+        self.in_flight
+            .lock()
+            .iter()
+            .any(|flight| flight.incarnation == batch.incarnation && flight.sequence == batch.sequence)
     }
 
     /// True if this node's incarnation is live and `incarnation` is a later one. Then another process runs as this
@@ -302,16 +304,17 @@ impl Proposals {
     /// outcome of each command. So a node that was live starts a new incarnation: sessions may be attached to it that
     /// this process does not know.
     pub fn resume_from_snapshot(&self, incarnation: Incarnation, sequence: u64, live: bool) {
-        let lived = self.is_incarnation_live();
+        let was_live = self.is_incarnation_live();
         drop(self.record_progress(OwnBatchProgress { incarnation, sequence, over: false }));
-        if lived || !live {
+        if was_live || !live {
             self.end_incarnation(incarnation);
         }
     }
 
     fn record_progress(&self, progress: OwnBatchProgress) -> Vec<Ticket> {
-        let mine = |f: &InFlightBatch| f.incarnation == progress.incarnation && f.sequence <= progress.sequence;
-        let completed = self.take_in_flight(mine).pop_back();
+        let is_complete =
+            |flight: &InFlightBatch| flight.incarnation == progress.incarnation && flight.sequence <= progress.sequence;
+        let completed = self.take_in_flight(is_complete).pop_back();
         self.progress.send_replace(progress);
         let Some(InFlightBatch { tickets, since, .. }) = completed else { return Vec::new() };
         self.observer.notify(Observation::Commit(since.elapsed()));
@@ -322,11 +325,11 @@ impl Proposals {
     pub fn end_incarnation(&self, incarnation: Incarnation) {
         drop(self.take_in_flight(|flight| flight.incarnation <= incarnation));
         self.progress.send_if_modified(|progress| {
-            let news = progress.incarnation <= incarnation && !(progress.over && progress.incarnation == incarnation);
-            if news {
+            let is_new = progress.incarnation < incarnation || (progress.incarnation == incarnation && !progress.over);
+            if is_new {
                 *progress = OwnBatchProgress { incarnation, sequence: progress.sequence, over: true };
             }
-            news
+            is_new
         });
     }
 

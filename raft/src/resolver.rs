@@ -92,8 +92,8 @@ pub fn problems() -> Vec<LookupProblem> {
 
 /// The addresses of the names in use, for the next start of this node.
 pub fn known_addresses() -> KnownAddresses {
-    let all = hosts_in_use().into_iter().map(|host| (host.name().to_owned(), host.sorted_addresses()));
-    all.filter(|(_, addresses)| !addresses.is_empty()).collect()
+    let hosts = hosts_in_use().into_iter().map(|host| (host.name().to_owned(), host.sorted_addresses()));
+    hosts.filter(|(_, addresses)| !addresses.is_empty()).collect()
 }
 
 /// Gives these addresses to the names that have none yet.

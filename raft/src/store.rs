@@ -359,15 +359,17 @@ impl Store {
                 return Ok(());
             }
             let has_other_certificates = certificates.is_some();
-            let now = &self.0.local;
+            let current = &self.0.local;
             let next = &self.0.local.with_credentials(secret, certificates);
             let me = self.node();
             let others = self.status().peers.into_iter().filter(|(id, _)| *id != me);
             let refused = join_all(others.map(async |(id, peer)| {
                 let refused = dial(next, &peer.addr, Lane::Call, Some(id)).await.err();
-                // A node that refuses the present credentials too has another reason, unless the certificates have expired.
-                let counts = has_other_certificates || dial(now, &peer.addr, Lane::Call, Some(id)).await.is_ok();
-                refused.filter(|error| counts && matches!(error, Error::Refused(_)))
+                // If a node also refuses the current credentials, the cause lies elsewhere, unless the certificates
+                // have expired.
+                let blames_new_credentials =
+                    has_other_certificates || dial(current, &peer.addr, Lane::Call, Some(id)).await.is_ok();
+                refused.filter(|error| blames_new_credentials && matches!(error, Error::Refused(_)))
             }));
             refused.await.into_iter().flatten().next().map_or(Ok(()), Err)
         }
@@ -470,7 +472,7 @@ impl Store {
             started: *self.0.started.borrow() && !(leads && self.0.clock.is_shift_pending()),
             refused: self.0.local.last_refusal_by_peer(),
             silent_for: contact.map(|at| at.elapsed()),
-            stuck_for: self.0.proposals.stuck_for().filter(|_| disk_full.is_none()),
+            stuck_for: if disk_full.is_none() { self.0.proposals.stuck_for() } else { None },
             clock_off_ms: self.0.clock.skew_ms(),
             clock_leap: self.0.clock.leap_warning(),
             log_bytes: self.0.log.size_bytes(),
@@ -573,9 +575,9 @@ impl Store {
     pub fn wait_for_fatal_error(&self) -> BoxFuture<'_, Error> {
         async move {
             let mut raft_error = self.0.fatal.subscribe();
-let mut apply = self.0.replica.failed();
+            let mut apply = self.0.replica.failed();
             let mut expelled = self.0.local.expelled();
-let mut superseded = self.0.local.superseded();
+            let mut superseded = self.0.local.superseded();
             tokio::select! {
                 biased;
                 // This reason comes before openraft's own report of the same failure.

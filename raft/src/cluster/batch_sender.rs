@@ -154,7 +154,9 @@ impl BatchSender {
                 biased;
                 _ = progress.changed() => {}
                 () = leaders.wait_for(|now| *now != leader) => {
-                    (leader, attempted, attempts) = (leaders.current(), newest, FuturesOrdered::new());
+                    leader = leaders.current();
+                    attempted = newest;
+                    attempts = FuturesOrdered::new();
                 }
                 Some(sequence) = attempts.next() => attempted = sequence,
                 Some(batch) = self.next_batch(window, OwnBatchProgress { sequence: newest, ..applied }) => {
@@ -168,9 +170,11 @@ impl BatchSender {
     /// Waits for commands, and puts them in flight when the window allows it. `None` if the window is full.
     async fn next_batch(&self, window: &BatchWindow, after: OwnBatchProgress) -> Option<Arc<Batch>> {
         self.proposals.wait_for_commands().await;
-        let round_trip =
-            self.local.round_trips.most_distant().filter(|_| self.proposals.cluster_supports(level::PIPELINING));
-        let delay = window.delay_of_next(round_trip.unwrap_or_default(), Instant::now())?;
+        let round_trip = match self.local.round_trips.most_distant() {
+            Some(round_trip) if self.proposals.cluster_supports(level::PIPELINING) => round_trip,
+            _ => Duration::ZERO,
+        };
+        let delay = window.delay_of_next(round_trip, Instant::now())?;
         if !delay.is_zero() {
             tokio::time::sleep(delay).await;
         }
@@ -195,8 +199,8 @@ impl BatchSender {
     /// responds if its disk hangs.
     async fn next_incarnation(&self) -> Result<u64> {
         // The state has caught up by now, so it knows every earlier start of this node.
-        let known = self.replica.read(|state| state.node(self.local.node()).map_or(0, |node| node.incarnation));
-        let write = self.local.identity().incarnation_writer(known);
+        let last_in_state = self.replica.read(|state| state.node(self.local.node()).map_or(0, |node| node.incarnation));
+        let write = self.local.identity().incarnation_writer(last_in_state);
         let incarnation = self.tasks.spawn_blocking(write).await.map_err(Error::fatal)??;
         self.local.identity().set_stored_incarnation(incarnation);
         Ok(incarnation)
@@ -222,9 +226,9 @@ impl BatchSender {
         let progress = || self.wait_until_batch_applied(batch);
         loop {
             let mut leaders = self.leader.consensus.watch_leader();
-            // The leader's id, which is known even if the leader is no member any more and has no address. The batch
-            // waits for the end of its leadership.
-            let leads = leaders.current();
+            // Watch the leader's id, which is known even if the leader is no longer a member and has no address. In
+            // that case the batch waits for the next leader.
+            let leader = leaders.current();
             tokio::select! {
                 biased;
                 last = progress() => return last,
@@ -234,22 +238,23 @@ impl BatchSender {
                         return last;
                     }
                 }
-                // Stops a call to a leader that is gone as soon as another one is elected.
-                () = leaders.wait_for(|now| *now != leads) => {}
+                // Abandon the call to the old leader as soon as another is elected.
+                () = leaders.wait_for(|now| *now != leader) => {}
             }
         }
     }
 
     async fn wait_until_batch_applied(&self, batch: &Batch) -> Result<OwnBatchProgress> {
         let mut progress = self.proposals.watch_batch_progress();
-        let here =
-            |l: &OwnBatchProgress| l.incarnation == batch.incarnation && (l.over || l.sequence >= batch.sequence);
-        progress.wait_for(here).await.map(|last| *last).map_err(|_| Error::fatal("the state machine has stopped"))
+        let is_done = |last: &OwnBatchProgress| {
+            last.incarnation == batch.incarnation && (last.over || last.sequence >= batch.sequence)
+        };
+        progress.wait_for(is_done).await.map(|last| *last).map_err(|_| Error::fatal("the state machine has stopped"))
     }
 
     /// Sends a batch to the leader, which appends it. Returns the index at which it was committed.
     async fn send_to_leader(&self, batch: &Batch) -> Result<u64> {
-        let here = async {
+        let append_locally = async {
             stamp_and_append_batch(&self.leader.consensus, &self.clock, &self.replica, batch.clone())
                 .await
                 .map(FromLeader::Leader)
@@ -261,7 +266,7 @@ impl BatchSender {
             CallResponse::Forwarded(BatchForwardResult::NotLeader { .. }) => Some(FromLeader::not_leader()),
             _ => None,
         };
-        self.leader.request(BATCH_SEND_TIMEOUT, here, request, read).await
+        self.leader.request(BATCH_SEND_TIMEOUT, append_locally, request, read).await
     }
 }
 

@@ -57,7 +57,7 @@ pub(crate) struct Clock {
     peers: Arc<Peers>,
     replica: Arc<Replica>,
     verdict: Mutex<Option<ClockVerdict>>,
-    time_of_day: Mutex<Timekeeper>,
+    timekeeper: Mutex<Timekeeper>,
     /// The time of day as it was last computed, and when that was.
     cached_time: Mutex<Option<(Stamp, Instant)>>,
 }
@@ -73,14 +73,13 @@ struct ClockVerdict {
 
 impl Clock {
     pub fn new(node: NodeId, consensus: RaftHandle, peers: Arc<Peers>, replica: Arc<Replica>) -> Self {
-        let time = Mutex::new(Timekeeper::new(Instant::now()));
         Self {
             node,
             consensus,
             peers,
             replica,
             verdict: Mutex::default(),
-            time_of_day: time,
+            timekeeper: Mutex::new(Timekeeper::new(Instant::now())),
             cached_time: Mutex::default(),
         }
     }
@@ -133,7 +132,7 @@ impl Clock {
 
     /// Warning about a leap of all wall clocks that is not accepted yet.
     pub fn leap_warning(&self) -> Option<String> {
-        self.time_of_day.lock().pending_leap_ms().map(describe_clock_leap)
+        self.timekeeper.lock().pending_leap_ms().map(describe_clock_leap)
     }
 
     fn replicated_time(&self) -> ReplicatedTime {
@@ -142,7 +141,7 @@ impl Clock {
 
     fn with_timekeeper<T>(&self, f: impl FnOnce(&mut Timekeeper, ReplicatedTime, Instant) -> T) -> T {
         let log = self.replicated_time();
-        f(&mut self.time_of_day.lock(), log, Instant::now())
+        f(&mut self.timekeeper.lock(), log, Instant::now())
     }
 
     /// Compares the clocks periodically. Never returns.
@@ -173,9 +172,9 @@ impl Clock {
         };
         self.log_verdict(&verdict);
         *self.verdict.lock() = Some(verdict);
-        let right = if is_wrong(stamp_to_i64(local_clock)) { median.unsigned_abs() } else { local_clock };
+        let trusted_time = if is_wrong(stamp_to_i64(local_clock)) { median.unsigned_abs() } else { local_clock };
         let log = self.replicated_time();
-        if let Some(leap_ms) = self.time_of_day.lock().observe_wall_clock(log, right, at) {
+        if let Some(leap_ms) = self.timekeeper.lock().observe_wall_clock(log, trusted_time, at) {
             tracing::warn!("{}", describe_clock_leap(leap_ms));
         }
     }
@@ -192,11 +191,12 @@ impl Clock {
     }
 
     fn log_verdict(&self, new: &ClockVerdict) {
-        let before = self.skew_ms().is_some_and(|off| off.abs() > CLOCK_SKEW_MAX_MS);
-        match new.skew_ms.abs() > CLOCK_SKEW_MAX_MS {
-            true if !before => tracing::warn!(off_ms = new.skew_ms, "this node's wall clock is wrong"),
-            false if before => tracing::info!(off_ms = new.skew_ms, "this node's wall clock is correct again"),
-            _ => {}
+        let was_wrong = self.skew_ms().is_some_and(|off| off.abs() > CLOCK_SKEW_MAX_MS);
+        let is_wrong = new.skew_ms.abs() > CLOCK_SKEW_MAX_MS;
+        if is_wrong && !was_wrong {
+            tracing::warn!(off_ms = new.skew_ms, "this node's wall clock is wrong");
+        } else if was_wrong && !is_wrong {
+            tracing::info!(off_ms = new.skew_ms, "this node's wall clock is correct again");
         }
     }
 }

@@ -10,10 +10,12 @@ pub struct ConditionTimer<T>(HashMap<T, Instant>);
 
 impl<T: Eq + Hash> ConditionTimer<T> {
     /// Records the conditions that hold at this check, and forgets all others.
-    pub fn set_holding(&mut self, found: impl IntoIterator<Item = T>, now: Instant) {
-        let mut before = std::mem::take(&mut self.0);
-        let since = |condition: T| (before.remove(&condition).unwrap_or(now), condition);
-        self.0 = found.into_iter().map(since).map(|(since, condition)| (condition, since)).collect();
+    pub fn set_holding(&mut self, conditions: impl IntoIterator<Item = T>, now: Instant) {
+        let mut previous = std::mem::take(&mut self.0);
+        for condition in conditions {
+            let since = previous.remove(&condition).unwrap_or(now);
+            self.0.insert(condition, since);
+        }
     }
 
     /// Records one more condition that holds at this check.

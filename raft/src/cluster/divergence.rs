@@ -29,7 +29,7 @@ pub use crate::aliases::cluster_divergence::*;
 
 /// Interval between two comparisons. The second constant applies while no comparison is possible.
 const HASH_COMPARE_INTERVAL: Duration = Duration::from_secs(5);
-const FIRST_HASH_COMPARE_INTERVAL: Duration = Duration::from_secs(1);
+const HASH_COMPARE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of one request for hashes. A node that takes longer is left out of the comparison.
 const HASH_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -73,14 +73,14 @@ impl DivergenceChecker {
 
     /// True if the majority contradicts the state of that node.
     pub fn has_node_diverged(&self, node: NodeId) -> bool {
-        self.current.borrow().as_ref().is_some_and(|found| found.wrong.contains(&node))
+        self.current.borrow().as_ref().is_some_and(|divergence| divergence.wrong.contains(&node))
     }
 
     /// Compares the states periodically. Never returns.
     pub async fn run(self: Arc<Self>) {
         loop {
             let compared = self.compare_states().await;
-            sleep(if compared { HASH_COMPARE_INTERVAL } else { FIRST_HASH_COMPARE_INTERVAL }).await;
+            sleep(if compared { HASH_COMPARE_INTERVAL } else { HASH_COMPARE_RETRY_INTERVAL }).await;
         }
     }
 
@@ -93,37 +93,38 @@ impl DivergenceChecker {
                 _ => None,
             }
         });
-        let mut known: BTreeMap<NodeId, StateHashHistory> = join_all(requests).await.into_iter().flatten().collect();
-        // Read last, because this node may have applied meanwhile what the others have just applied.
-        known.insert(self.node, self.replica.hashes());
-        let Some((index, hashes)) = hashes_at_common_index(&known) else { return false };
+        let mut histories: BTreeMap<NodeId, StateHashHistory> =
+            join_all(requests).await.into_iter().flatten().collect();
+        // Read the local hashes last, so that this node has had time to apply what the others reported.
+        histories.insert(self.node, self.replica.hashes());
+        let Some((index, hashes)) = hashes_at_common_index(&histories) else { return false };
         let verdict = compare_hashes(index, hashes, self.last_finding().as_ref());
         self.set_divergence(verdict);
         true
     }
 
-    fn set_divergence(&self, now: Option<Divergence>) {
-        let before = self.current.send_replace(now.clone());
-        match (before, now) {
-            (before, Some(now)) if before.as_ref().is_none_or(|before| before.wrong != now.wrong) => {
-                tracing::error!(index = now.index, "{}", describe_divergence(&now, |id| self.consensus.name_of(id)));
+    fn set_divergence(&self, new: Option<Divergence>) {
+        let old = self.current.send_replace(new.clone());
+        if let Some(new) = new {
+            if old.is_none_or(|old| old.wrong != new.wrong) {
+                tracing::error!(index = new.index, "{}", describe_divergence(&new, |id| self.consensus.name_of(id)));
             }
-            (Some(_), None) => tracing::warn!("the nodes have the same state again"),
-            _ => {}
+        } else if old.is_some() {
+            tracing::warn!("the nodes have the same state again");
         }
     }
 }
 
-/// The index at which to compare, with the hashes there: known by as many nodes as possible, and the highest of those.
-/// `None` if no two nodes know the same index.
-fn hashes_at_common_index(known: &BTreeMap<NodeId, StateHashHistory>) -> Option<(u64, BTreeMap<NodeId, u128>)> {
-    let mut at: BTreeMap<u64, BTreeMap<NodeId, u128>> = BTreeMap::new();
-    for (node, hashes) in known {
+/// Picks the index that the most nodes have a hash for, preferring the highest, and returns it with those hashes.
+/// Returns `None` if no two nodes share an index.
+fn hashes_at_common_index(histories: &BTreeMap<NodeId, StateHashHistory>) -> Option<(u64, BTreeMap<NodeId, u128>)> {
+    let mut by_index: BTreeMap<u64, BTreeMap<NodeId, u128>> = BTreeMap::new();
+    for (node, hashes) in histories {
         for (index, hash) in hashes {
-            at.entry(*index).or_default().insert(*node, *hash);
+            by_index.entry(*index).or_default().insert(*node, *hash);
         }
     }
-    at.into_iter().filter(|(_, hashes)| hashes.len() > 1).max_by_key(|(index, hashes)| (hashes.len(), *index))
+    by_index.into_iter().filter(|(_, hashes)| hashes.len() > 1).max_by_key(|(index, hashes)| (hashes.len(), *index))
 }
 
 /// Compares the hashes of one index. If none has a majority, a node that was wrong before stays wrong.
@@ -133,27 +134,27 @@ fn compare_hashes(index: u64, hashes: BTreeMap<NodeId, u128>, before: Option<&Di
     if votes.len() == 1 {
         return None;
     }
-    let right = votes.into_iter().find(|(_, count)| *count >= majority(hashes.len())).map(|(hash, _)| hash);
-    let is_wrong = |(id, hash): (&NodeId, &u128)| match right {
-        Some(right) => *hash != right,
+    let majority_hash = votes.into_iter().find(|(_, count)| *count >= majority(hashes.len())).map(|(hash, _)| hash);
+    let is_wrong = |id: &NodeId, hash: &u128| match majority_hash {
+        Some(majority_hash) => *hash != majority_hash,
         None => before.is_some_and(|before| before.wrong.contains(id)),
     };
-    let wrong = hashes.iter().filter(|(id, hash)| is_wrong((id, hash))).map(|(id, _)| *id).collect();
+    let wrong = hashes.iter().filter(|(id, hash)| is_wrong(id, hash)).map(|(id, _)| *id).collect();
     Some(Divergence { index, hashes, wrong })
 }
 
-fn describe_divergence(found: &Divergence, name: impl Fn(NodeId) -> String) -> String {
+fn describe_divergence(divergence: &Divergence, name: impl Fn(NodeId) -> String) -> String {
     let names = |ids: Vec<NodeId>| ids.into_iter().map(&name).collect::<Vec<_>>().join(", ");
-    if found.wrong.is_empty() {
+    if divergence.wrong.is_empty() {
         format!(
             "the states of {} differ, and there is no majority to decide which is right: compare their rooms and \
              sessions, and replace the node that is wrong",
-            names(found.hashes.keys().copied().collect())
+            names(divergence.hashes.keys().copied().collect())
         )
     } else {
         format!(
             "the state of {} differs from that of the majority: {DIVERGENCE_ADVICE}",
-            names(found.wrong.iter().copied().collect())
+            names(divergence.wrong.iter().copied().collect())
         )
     }
 }
@@ -162,14 +163,18 @@ fn describe_divergence(found: &Divergence, name: impl Fn(NodeId) -> String) -> S
 mod tests {
     use super::*;
 
-    fn find_divergence(known: &[(NodeId, &[(u64, u128)])], before: Option<&Divergence>) -> Option<Option<Divergence>> {
-        let known = known.iter().map(|(id, hashes)| (*id, hashes.to_vec())).collect();
-        hashes_at_common_index(&known).map(|(index, hashes)| compare_hashes(index, hashes, before))
+    /// Returns `None` if the histories share no index, and `Some(None)` if the states are equal.
+    fn find_divergence(
+        histories: &[(NodeId, &[(u64, u128)])],
+        before: Option<&Divergence>,
+    ) -> Option<Option<Divergence>> {
+        let histories = histories.iter().map(|(id, hashes)| (*id, hashes.to_vec())).collect();
+        hashes_at_common_index(&histories).map(|(index, hashes)| compare_hashes(index, hashes, before))
     }
 
-    fn diverged_nodes(known: &[(NodeId, &[(u64, u128)])]) -> Vec<NodeId> {
-        let found = find_divergence(known, None).expect("comparable").expect("they differ");
-        found.wrong.into_iter().collect()
+    fn diverged_nodes(histories: &[(NodeId, &[(u64, u128)])]) -> Vec<NodeId> {
+        let divergence = find_divergence(histories, None).expect("comparable").expect("they differ");
+        divergence.wrong.into_iter().collect()
     }
 
     #[test]
@@ -184,8 +189,8 @@ mod tests {
 
     #[test]
     fn the_advice_for_a_wrong_node_begins_with_keeping_its_directory() {
-        let found = find_divergence(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])], None).unwrap().unwrap();
-        let text = describe_divergence(&found, |id| format!("n{id}"));
+        let divergence = find_divergence(&[(1, &[(7, 10)]), (2, &[(7, 10)]), (3, &[(7, 99)])], None).unwrap().unwrap();
+        let text = describe_divergence(&divergence, |id| format!("n{id}"));
         assert!(text.starts_with("the state of n3 differs from that of the majority: stop it and keep"), "{text}");
         assert!(text.find("do not delete").unwrap() < text.find("empty directory").unwrap(), "{text}");
     }
@@ -201,13 +206,13 @@ mod tests {
     }
 
     #[test]
-    fn equal_or_incomparable_states_are_no_divergence() {
+    fn equal_or_incomparable_states_do_not_count_as_divergence() {
         assert_eq!(find_divergence(&[(1, &[(7, 10)]), (2, &[(7, 10)])], None), Some(None));
         assert_eq!(find_divergence(&[(1, &[(7, 10)]), (2, &[(8, 11)])], None), None);
         assert_eq!(find_divergence(&[(1, &[(7, 10)])], None), None);
-        // The highest index that most nodes know is 6: all know it, and only two know 8.
-        let known: [(NodeId, &[(u64, u128)]); 3] =
+        // Index 6 is compared because all nodes have it, while only two have 8.
+        let histories: [(NodeId, &[(u64, u128)]); 3] =
             [(1, &[(6, 1), (7, 2), (8, 3)]), (2, &[(6, 1), (8, 3)]), (3, &[(5, 0), (6, 9)])];
-        assert_eq!(find_divergence(&known, None).unwrap().unwrap().index, 6);
+        assert_eq!(find_divergence(&histories, None).unwrap().unwrap().index, 6);
     }
 }

@@ -168,15 +168,15 @@ impl Formation {
     /// before Raft was initialised.
     async fn existing_cluster(&self) -> Result<Option<FormationOutcome>> {
         let initialized = self.consensus.initialized().await?;
-        let belongs = self.cluster_binding();
-        match belongs.clone() {
+        let binding = self.cluster_binding();
+        match binding.clone() {
             ClusterBinding::Nowhere if initialized => Err(Error::refused(format!(
                 "the data directory {} has a Raft log but belongs to no cluster: its identity file was replaced. Move \
                  the directory aside, and start with an empty one",
                 self.local.dir().display()
             ))),
             ClusterBinding::Proposed { cluster, .. } if initialized => {
-                let settled = self.compare_and_swap_binding(&belongs, settled_binding(cluster.clone()))?;
+                let settled = self.compare_and_swap_binding(&binding, settled_binding(cluster.clone()))?;
                 Ok(settled.then_some(FormationOutcome::Member { cluster }))
             }
             ClusterBinding::Settled { cluster, .. } if initialized => Ok(Some(FormationOutcome::Member { cluster })),
@@ -188,9 +188,9 @@ impl Formation {
     }
 
     /// Probes all given addresses, and the members of a proposal that this node is bound to.
-    async fn probe_addresses(&self, join: &[String], belongs: &ClusterBinding) -> FormationProbeResults {
+    async fn probe_addresses(&self, join: &[String], binding: &ClusterBinding) -> FormationProbeResults {
         let mut addrs: BTreeSet<String> = join.iter().cloned().collect();
-        if let ClusterBinding::Proposed { members, .. } = belongs {
+        if let ClusterBinding::Proposed { members, .. } = binding {
             let others = members.iter().filter(|(id, _)| *id != self.local.node());
             addrs.extend(others.map(|(_, peer)| peer.addr.clone()));
         }
@@ -237,9 +237,9 @@ impl Formation {
         if let Some(why) = self.local.identity().lost() {
             tracing::warn!("{why}. This node is joining cluster {cluster} as a new node");
         }
-        if !matches!(before, ClusterBinding::Settled { .. })
-            && !self.compare_and_swap_binding(before, settled_binding(cluster.clone()))?
-        {
+        let is_settled = matches!(before, ClusterBinding::Settled { .. })
+            || self.compare_and_swap_binding(before, settled_binding(cluster.clone()))?;
+        if !is_settled {
             return Ok(None);
         }
         let request = CallRequest::Join { id: self.local.node(), peer: self.local.peer.clone() };
@@ -398,13 +398,13 @@ impl Formation {
     }
 
     fn set_wait_reason(&self, why: String) {
-        self.waiting.send_if_modified(|now| {
-            let new = *now != why;
-            if new {
+        self.waiting.send_if_modified(|current| {
+            let has_changed = *current != why;
+            if has_changed {
                 tracing::info!("{why}");
-                *now = why;
+                *current = why;
             }
-            new
+            has_changed
         });
     }
 }

@@ -99,12 +99,14 @@ impl Leadership {
             return Some(UnfitToLead::WrongClock);
         }
         let has_withdrawn = self.progress.verdict().service != ServiceLevel::Serve;
-        // A stalled link to this node is no reason against a successor if this node is the cause.
-        let counts = |stall: Stall| !(has_withdrawn && stall.cause == StallCause::Link);
+        // If this node is the one that has stalled, a successor's stalled link to it is not the successor's fault.
+        let is_own_fault = |stall: Stall| !(has_withdrawn && stall.cause == StallCause::Link);
         let is_stalled = if node == self.local.node() {
             has_withdrawn
         } else {
-            self.progress.report_of(node).is_some_and(|it| it.is_degraded && it.stall.is_some_and(counts))
+            self.progress
+                .report_of(node)
+                .is_some_and(|report| report.is_degraded && report.stall.is_some_and(is_own_fault))
         };
         is_stalled.then_some(UnfitToLead::Stalled)
     }
@@ -165,9 +167,9 @@ impl Leadership {
     async fn wait_for_successor(&self, find: impl Fn() -> Option<NodeId>) -> Option<NodeId> {
         let deadline = Instant::now() + FIND_SUCCESSOR_TIMEOUT;
         loop {
-            let found = find();
-            if found.is_some() || self.consensus.leading_term().is_none() || Instant::now() >= deadline {
-                return found;
+            let successor = find();
+            if successor.is_some() || self.consensus.leading_term().is_none() || Instant::now() >= deadline {
+                return successor;
             }
             sleep(Duration::from_millis(20)).await;
         }
@@ -192,8 +194,10 @@ impl Leadership {
     /// # Errors
     /// `Refused` with the reason when that node must not lead.
     pub fn check_may_lead(&self, node: NodeId) -> Result<()> {
-        let name = || self.consensus.name_of(node);
-        self.unfit_reason(node).map_or(Ok(()), |why| Err(Error::refused(format!("{} must not lead: {why}", name()))))
+        match self.unfit_reason(node) {
+            Some(why) => Err(Error::refused(format!("{} must not lead: {why}", self.consensus.name_of(node)))),
+            None => Ok(()),
+        }
     }
 
     /// Message for an operator whose change needed another leader, while no other node could take over.
@@ -232,10 +236,10 @@ impl Leadership {
         let me = self.local.node();
         let lags = self.consensus.replication_lags();
         let voters = self.consensus.voters().into_iter().map(|(id, _)| id);
-        let able = voters.filter(|id| *id != me && self.is_up(*id) && self.unfit_reason(*id).is_none());
+        let candidates = voters.filter(|id| *id != me && self.is_up(*id) && self.unfit_reason(*id).is_none());
         let availabilities = self.replica.read(|state| state.availabilities());
         let (leaving, staying): (Vec<_>, Vec<_>) =
-            able.partition(|id| availabilities.get(id) == Some(&Availability::Leaving));
+            candidates.partition(|id| availabilities.get(id) == Some(&Availability::Leaving));
         let best = if staying.is_empty() { leaving } else { staying };
         first_in_succession_order(me, best.into_iter().map(|id| (id, lags.get(&id).copied())))
     }

@@ -107,11 +107,12 @@ impl LogRetention {
 
     /// Requests a snapshot, unless one is being written or free space is lacking.
     async fn request_snapshot(&self, stats: &LogStats, state: &mut LogRetentionHistory) {
-        let waiting = state
+        let is_pending = state
             .last_request
             .is_some_and(|(at, when)| stats.snapshot < Some(at) && when.elapsed() < SNAPSHOT_RETRY_DELAY);
-        // A compaction shortens the log instead, because it may use the reserve and keeps only one snapshot.
-        if waiting || self.consensus.space.would_snapshot_fill_disk() {
+        // If a snapshot would fill the disk, a compaction shortens the log: it may use the reserve, and keeps one
+        // snapshot.
+        if is_pending || self.consensus.space.would_snapshot_fill_disk() {
             return;
         }
         match check_free_space(self.snapshots.dir(), self.consensus.space.snapshot_bytes()) {
@@ -146,7 +147,7 @@ impl LogRetention {
         let checked = spawn_blocking(move || snapshot::verify_snapshot(&file, applied)).await.map_err(Error::fatal)?;
         let Err(why) = checked else { return Ok(()) };
         tracing::error!("the newest snapshot is damaged. Writing a new one: {}", why.why());
-        let bytes = path.metadata().map_or(0, |found| found.len()) + self.log.bytes_after(index);
+        let bytes = path.metadata().map_or(0, |metadata| metadata.len()) + self.log.bytes_after(index);
         check_free_space(self.snapshots.dir(), bytes)?;
         let (repaired, _) = self.consensus.run_machine_job(|machine| machine.snapshot()).await?;
         // Moved away only now, because openraft ends a node that has no snapshot to send.
@@ -155,8 +156,9 @@ impl LogRetention {
 
     fn log_stats(&self, files: &mut Option<SnapshotFilesSummary>) -> LogStats {
         let metrics = self.consensus.metrics();
-        let known = metrics.snapshot.map(|id| id.index);
-        if let Some(newest) = known.filter(|index| files.is_none_or(|files| files.newest != *index)) {
+        if let Some(newest) = metrics.snapshot.map(|id| id.index)
+            && files.is_none_or(|files| files.newest != newest)
+        {
             *files = self
                 .snapshot_files()
                 .filter(|files| files.newest >= newest)
@@ -165,9 +167,9 @@ impl LogRetention {
         let snapshot = files.map(|files| files.newest);
         let purged = metrics.purged.map(|id| id.index);
         let sending = self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX);
-        // A start without an older snapshot can only continue from the beginning of the log.
-        let spare = files.map(|files| files.older.map_or(0, |index| index + 1));
-        let held = self.first_entries_that_peers_need().into_iter().chain(spare);
+        // Without an older snapshot, the fallback is the beginning of the log.
+        let fallback_from = files.map(|files| files.older.map_or(0, |index| index + 1));
+        let held = self.first_entries_that_peers_need().into_iter().chain(fallback_from);
         let members = self.consensus.members();
         let rank = members.iter().filter(|(node, _)| *node < self.node).count();
         LogStats {

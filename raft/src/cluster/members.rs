@@ -123,7 +123,7 @@ struct LeaderTracker {
 
 impl MembershipManager {
     pub async fn run(self: Arc<Self>) {
-        let mut polled = None::<Instant>;
+        let mut last_poll = None::<Instant>;
         let mut failed_at = None::<Instant>;
         let mut logged = String::new();
         loop {
@@ -131,12 +131,12 @@ impl MembershipManager {
             let now = Instant::now();
             self.track_members(now);
             let leads = self.consensus.leading_term().is_some();
-            if polled.is_none_or(|at| now.duration_since(at) >= LEARNER_REASON_POLL_INTERVAL) {
+            if last_poll.is_none_or(|at| now.duration_since(at) >= LEARNER_REASON_POLL_INTERVAL) {
                 self.raise_expected_voters();
                 if !leads {
                     self.fetch_no_vote_reason().await;
                 }
-                polled = Some(Instant::now());
+                last_poll = Some(Instant::now());
             }
             if !leads {
                 continue;
@@ -154,7 +154,8 @@ impl MembershipManager {
                 }
                 failed_at = Some(Instant::now());
             } else {
-                (failed_at, logged) = (None, String::new());
+                failed_at = None;
+                logged.clear();
             }
         }
     }
@@ -184,8 +185,8 @@ impl MembershipManager {
         let Some(since) = self.leading_since() else { return Ok(FromLeader::not_leader()) };
         // A new leader has no responses of the other nodes yet, nor has it seen whether a learner keeps up.
         let gives_a_vote = !matches!(change, MembershipChange::Remove { .. });
-        let knows_after = if gives_a_vote { LEARNER_PROMOTION_DELAY + NODE_UP_TIMEOUT } else { NODE_UP_TIMEOUT };
-        tokio::time::sleep_until(since + knows_after).await;
+        let warm_up = if gives_a_vote { LEARNER_PROMOTION_DELAY + NODE_UP_TIMEOUT } else { NODE_UP_TIMEOUT };
+        tokio::time::sleep_until(since + warm_up).await;
         self.track_members(Instant::now());
         let Some((view, config_id)) = self.view_if_leader() else { return Ok(FromLeader::not_leader()) };
         if view.expected_voters.is_none() {
@@ -227,16 +228,16 @@ impl MembershipManager {
         let Some((view, config_id)) = self.view_if_leader() else {
             return FromLeader::not_leader();
         };
-        let known = self.consensus.member_by_id(id);
-        if known.as_ref() == Some(&peer) {
+        let existing = self.consensus.member_by_id(id);
+        if existing.as_ref() == Some(&peer) {
             return FromLeader::Leader(Ok(()));
         }
-        if known.as_ref().is_none_or(|known| known.name != peer.name)
+        if existing.as_ref().is_none_or(|existing| existing.name != peer.name)
             && let Err(why) = check_node_name_free(&view, id, &peer.name)
         {
             return FromLeader::Leader(Err(why));
         }
-        let admitted = match known {
+        let admitted = match existing {
             Some(_) => self.execute_step(&view, config_id, MembershipStep::UpdatePeer(id, peer.clone())).await,
             None => self.consensus.raft.add_learner(id, peer.clone(), false).await.map(|_| ()).map_err(map_write_error),
         };
@@ -248,7 +249,7 @@ impl MembershipManager {
 
     /// Checks that a member that has moved responds at its new address. A wrong one would replace the address that works.
     async fn check_new_address(&self, id: NodeId, addr: &str) -> std::result::Result<(), String> {
-        if id == self.node || self.consensus.member_by_id(id).is_none_or(|known| known.addr == addr) {
+        if id == self.node || self.consensus.member_by_id(id).is_none_or(|member| member.addr == addr) {
             return Ok(());
         }
         let probed = self.leader.peers.call(id, addr, &CallRequest::Probe, HANDSHAKE_TIMEOUT).await;
@@ -289,13 +290,13 @@ impl MembershipManager {
             return FromLeader::not_leader();
         };
         let member = |(node, peer): (NodeId, Peer)| {
-            let seen = view.members.get(&node)?;
+            let status = view.members.get(&node)?;
             Some(Member {
                 node,
                 peer,
                 voter: view.is_voter(node),
-                lag: seen.lag,
-                silent_ms: seen.silent_for.as_millis().try_into().unwrap_or(u64::MAX),
+                lag: status.lag,
+                silent_ms: status.silent_for.as_millis().try_into().unwrap_or(u64::MAX),
                 note: self
                     .acked
                     .lost_index(node)
@@ -314,7 +315,7 @@ impl MembershipManager {
             return;
         };
         let before = leading.take().filter(|leading| leading.term == term);
-        let now_leading = leading.insert(before.unwrap_or(LeaderTracker {
+        let tracker = leading.insert(before.unwrap_or(LeaderTracker {
             term,
             since: now,
             near_log_end: ConditionTimer::default(),
@@ -322,14 +323,14 @@ impl MembershipManager {
             unreachable: ConditionTimer::default(),
         }));
         let near = self.consensus.replication_lags().into_iter().filter(|(_, lag)| *lag < CAUGHT_UP_LAG_MAX);
-        now_leading.near_log_end.set_holding(near.map(|(id, _)| id), now);
+        tracker.near_log_end.set_holding(near.map(|(id, _)| id), now);
         let responses = self.consensus.last_responses(term).unwrap_or_default();
         let members = self.consensus.members();
         let others = members.iter().map(|(id, _)| *id).filter(|id| *id != self.node);
         let responds = |id: &NodeId| is_recent(responses.get(id).copied(), now);
         let fails_probes = |id: &NodeId| self.consensus.probes.of(*id).is_some_and(|probed| !probed.responds());
-        now_leading.down.set_holding(others.clone().filter(|id| !responds(id) || self.is_stalled(*id)), now);
-        now_leading.unreachable.set_holding(others.filter(|id| !responds(id) && fails_probes(id)), now);
+        tracker.down.set_holding(others.clone().filter(|id| !responds(id) || self.is_stalled(*id)), now);
+        tracker.unreachable.set_holding(others.filter(|id| !responds(id) && fails_probes(id)), now);
     }
 
     fn is_stalled(&self, id: NodeId) -> bool {
@@ -351,16 +352,16 @@ impl MembershipManager {
         let members = self.consensus.members();
         let view = self.replica.read(|state| {
             let availabilities = state.availabilities();
-            let seen = |(id, peer): (NodeId, Peer)| {
-                let me = id == self.node;
+            let status_of = |(id, peer): (NodeId, Peer)| {
+                let is_me = id == self.node;
                 let last_response = responses.get(&id).copied();
-                let seen = MemberStatus {
+                let status = MemberStatus {
                     name: peer.name,
-                    lag: if me { Some(0) } else { lags.get(&id).copied() },
-                    caught_up: me || leading.near_log_end.has_held_for(&id, LEARNER_PROMOTION_DELAY, now),
-                    // A node that has not responded to this leader yet may have been dead for long.
-                    up: me || (is_recent(last_response, now) && !self.is_stalled(id)),
-                    silent_for: if me {
+                    lag: if is_me { Some(0) } else { lags.get(&id).copied() },
+                    caught_up: is_me || leading.near_log_end.has_held_for(&id, LEARNER_PROMOTION_DELAY, now),
+                    // A node that has not yet responded to this leader may have been dead for a long time.
+                    up: is_me || (is_recent(last_response, now) && !self.is_stalled(id)),
+                    silent_for: if is_me {
                         Duration::ZERO
                     } else {
                         time_since_node_contact(last_response, leading.since, now)
@@ -370,9 +371,9 @@ impl MembershipManager {
                     started: state.node(id).is_some_and(|node| node.live),
                     availability: availabilities.get(&id).copied(),
                 };
-                (id, seen)
+                (id, status)
             };
-            let members: BTreeMap<_, _> = members.into_iter().map(seen).collect();
+            let members: BTreeMap<_, _> = members.into_iter().map(status_of).collect();
             MembershipView {
                 me: self.node,
                 may_forget: self.may_forget(state, configs.iter().flatten().copied()),
@@ -467,15 +468,15 @@ impl MembershipManager {
     }
 
     fn set_no_vote_reason(&self, text: &str) {
-        self.state.learner_note.send_if_modified(|now| {
-            let new = now != text;
-            if new {
-                *now = text.to_owned();
+        self.state.learner_note.send_if_modified(|note| {
+            let has_changed = note != text;
+            if has_changed {
+                *note = text.to_owned();
                 if !text.is_empty() {
                     tracing::info!("this node is a learner: {text}");
                 }
             }
-            new
+            has_changed
         });
     }
 }

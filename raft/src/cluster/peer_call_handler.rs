@@ -100,7 +100,7 @@ impl PeerCallHandler {
     /// the leader is. A request is forwarded at most once.
     async fn handle_join(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
         // A node that was given a list of all nodes may also send the request to itself.
-        if id != self.members.node && self.consensus.member_by_id(id).is_some_and(|known| known.addr != peer.addr) {
+        if id != self.members.node && self.consensus.member_by_id(id).is_some_and(|member| member.addr != peer.addr) {
             self.members.leader.peers.set_address_hint(id, &peer.addr);
         }
         let admitted = self.members.admit_learner(id, peer.clone()).await;
@@ -119,8 +119,10 @@ impl PeerCallHandler {
     }
 
     fn check_caller_is_member(&self, from: &RemoteNode) -> Result<()> {
-        let known = self.consensus.member_by_id(from.node).map(|_| ());
-        known.ok_or_else(|| Error::refused("only a node of this cluster may make this request"))
+        if self.consensus.member_by_id(from.node).is_none() {
+            return Err(Error::refused("only a node of this cluster may make this request"));
+        }
+        Ok(())
     }
 }
 

@@ -42,7 +42,7 @@ impl ProbedNode {
 
     /// The node's report, unless it has stopped responding since.
     pub fn report(&self) -> Option<&ProgressReport> {
-        self.last_report.as_ref().filter(|_| self.responds())
+        if self.responds() { self.last_report.as_ref() } else { None }
     }
 
     fn record(&mut self, outcome: ProbeOutcome, began: Instant) {
@@ -103,8 +103,12 @@ impl Probes {
         let mut running = FuturesUnordered::new();
         consensus.wait_until_members_are_known().await;
         loop {
-            let new = consensus.members().into_iter().filter(|(id, _)| probed.insert(*id));
-            running.extend(new.map(|(id, _)| self.probe_while_member(id, &consensus, &network)));
+            for (id, _) in consensus.members() {
+                let is_new = probed.insert(id);
+                if is_new {
+                    running.push(self.probe_while_member(id, &consensus, &network));
+                }
+            }
             tokio::select! {
                 Some(former) = running.next() => { probed.remove(&former); }
                 () = next_tick(PROBE_INTERVAL) => {}

@@ -80,7 +80,13 @@ pub(crate) struct ProgressMonitor {
     proposals: Arc<Proposals>,
     started: watch::Receiver<bool>,
     large_packets: LargePacketCheck,
-    latest: Mutex<(Progress, ProgressReport)>,
+    latest: Mutex<Latest>,
+}
+
+#[derive(Default)]
+struct Latest {
+    verdict: Progress,
+    report: ProgressReport,
 }
 
 impl ProgressMonitor {
@@ -101,13 +107,13 @@ impl ProgressMonitor {
     }
 
     pub fn verdict(&self) -> Progress {
-        self.latest.lock().0.clone()
+        self.latest.lock().verdict.clone()
     }
 
     /// The latest report of this node or of another that responds.
     pub fn report_of(&self, node: NodeId) -> Option<ProgressReport> {
         if node == self.consensus.own_node_id() {
-            Some(self.latest.lock().1.clone())
+            Some(self.latest.lock().report.clone())
         } else {
             self.consensus.probes.report_of(node)
         }
@@ -117,9 +123,11 @@ impl ProgressMonitor {
     pub fn report(&self, requester: NodeId) -> ProgressReport {
         let RaftHandle { log, probes, .. } = &self.consensus;
         self.record_follower_acks();
-        // An entry can be applied before this node's disk has it. The requester keeps the highest index that it has seen.
-        let index = Some(*self.replica.applied().borrow()).filter(|applied| log.is_stored(*applied)).unwrap_or(0);
-        let latest = self.latest.lock().1.clone();
+        // An entry can be applied before it is on this node's disk. Report 0 then: the requester keeps its highest
+        // index.
+        let applied = *self.replica.applied().borrow();
+        let index = if log.is_stored(applied) { applied } else { 0 };
+        let latest = self.latest.lock().report.clone();
         ProgressReport {
             has_started: self.has_started(),
             committed: log.committed().as_ref().map(Into::into),
@@ -147,12 +155,12 @@ impl ProgressMonitor {
             }
             let has_started = self.has_started();
             let sample = sampler.sample(self, has_started);
-            let progress;
-            (history, progress) = decision::decide(history, &sample, SAMPLE_INTERVAL);
+            let (next_history, progress) = decision::decide(history, &sample, SAMPLE_INTERVAL);
+            history = next_history;
             log_stall_change(&mut logged, &progress, history.has_recovered());
             let skipped = self.replica.try_read(|state| state.last_skipped_ranges(REPORTED_SKIPS_MAX));
             let report = ProgressReport {
-                skipped: skipped.unwrap_or_else(|| self.latest.lock().1.skipped.clone()),
+                skipped: skipped.unwrap_or_else(|| self.latest.lock().report.skipped.clone()),
                 term: sampler.term(),
                 ages: sample.ages,
                 stall: progress.stall.clone(),
@@ -161,14 +169,14 @@ impl ProgressMonitor {
                 has_started,
                 ..ProgressReport::default()
             };
-            *self.latest.lock() = (progress, report);
+            *self.latest.lock() = Latest { verdict: progress, report };
             self.record_follower_acks();
             self.sync_idle_log(&sample);
         }
     }
 
     fn has_started(&self) -> bool {
-        *self.started.borrow() || self.latest.lock().1.has_started
+        *self.started.borrow() || self.latest.lock().report.has_started
     }
 
     /// Records the acks that a leader has, which are newer than the followers' last reports.
@@ -193,11 +201,14 @@ impl ProgressMonitor {
 /// Logs a stall when it begins or its cause changes, and its end once the node has recovered.
 fn log_stall_change(logged: &mut Option<Stall>, progress: &Progress, has_recovered: bool) {
     match &progress.stall {
-        Some(now) if logged.as_ref().is_none_or(|old| old.cause != now.cause || old.peers != now.peers) => {
-            tracing::warn!("{now}");
-            *logged = Some(now.clone());
+        Some(stall) if logged.as_ref().is_none_or(|old| old.cause != stall.cause || old.peers != stall.peers) => {
+            tracing::warn!("{stall}");
+            *logged = Some(stall.clone());
         }
-        None if has_recovered && logged.take().is_some() => tracing::info!("this node is making progress again"),
+        None if has_recovered && logged.is_some() => {
+            tracing::info!("this node is making progress again");
+            *logged = None;
+        }
         _ => {}
     }
 }

@@ -53,7 +53,7 @@ pub(crate) struct RaftHandle {
     leader_request: Arc<Mutex<Option<(Vote, u64)>>>,
     node: NodeId,
     /// True while this leader pauses its heartbeats, because no quorum responds and others have to elect a new leader.
-    quiet: Arc<AtomicBool>,
+    is_paused: Arc<AtomicBool>,
 }
 
 type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
@@ -83,7 +83,7 @@ impl RaftHandle {
             leader_contact,
             leader_request: Arc::default(),
             node,
-            quiet: Arc::default(),
+            is_paused: Arc::default(),
         }
     }
 
@@ -142,7 +142,10 @@ impl RaftHandle {
                 return Some(Latency { round_trip: Duration::ZERO, sync: self.log.sync_timer().latency() });
             }
             let node = probed.get(id).filter(|node| node.responds())?;
-            Some(Latency { round_trip: node.round_trip, sync: node.report().map_or(Duration::ZERO, |it| it.ages.sync) })
+            Some(Latency {
+                round_trip: node.round_trip,
+                sync: node.report().map_or(Duration::ZERO, |report| report.ages.sync),
+            })
         };
         let quorum = Latency::of_quorum(voters.len(), &voters.iter().filter_map(of_voter).collect::<Vec<_>>());
         let to_leader = probed.get(&self.vote().leader_id().voted_for).map(|leader| leader.round_trip);
@@ -233,8 +236,8 @@ impl RaftHandle {
     pub fn replication_lags(&self) -> BTreeMap<NodeId, u64> {
         let metrics = self.metrics();
         let last = metrics.last_log_index.unwrap_or(0);
-        let known = metrics.replication.unwrap_or_default().into_iter();
-        known.filter_map(|(id, matched)| Some((id, last.saturating_sub(matched?.index)))).collect()
+        let replication = metrics.replication.unwrap_or_default().into_iter();
+        replication.filter_map(|(id, matched)| Some((id, last.saturating_sub(matched?.index)))).collect()
     }
 
     /// Sets of voters in force, and the log entry that set them. A joint configuration has two sets.
@@ -257,7 +260,7 @@ impl RaftHandle {
 
     /// Fails while this leader pauses its heartbeats, because a read or a write would act as one.
     pub fn check_not_paused(&self) -> Result<()> {
-        if self.quiet.load(Ordering::Relaxed) {
+        if self.is_paused.load(Ordering::Relaxed) {
             Err(Error::unavailable("no quorum responds to this node"))
         } else {
             Ok(())
@@ -276,9 +279,9 @@ impl RaftHandle {
                 Some(_) => self.last_cluster_contact().map_or(last_ack, |at| at.max(last_ack)),
                 None => Instant::now(),
             };
-            let quiet = should_pause_heartbeats(last_ack.elapsed());
-            self.quiet.store(quiet, Ordering::Relaxed);
-            if term.is_some() && !quiet && self.raft.trigger().heartbeat().await.is_err() {
+            let is_paused = should_pause_heartbeats(last_ack.elapsed());
+            self.is_paused.store(is_paused, Ordering::Relaxed);
+            if term.is_some() && !is_paused && self.raft.trigger().heartbeat().await.is_err() {
                 return;
             }
         }
@@ -319,7 +322,10 @@ pub(super) fn should_pause_heartbeats(since_ack: Duration) -> bool {
 }
 
 fn last_responses_in_term(metrics: RaftMetrics, term: u64) -> Option<BTreeMap<NodeId, Instant>> {
-    let responses = metrics.heartbeat.filter(|_| metrics.current_term == term)?;
+    if metrics.current_term != term {
+        return None;
+    }
+    let responses = metrics.heartbeat?;
     Some(responses.into_iter().filter_map(|(node, at)| Some((node, to_tokio_instant(*at?)))).collect())
 }
 
@@ -390,8 +396,9 @@ mod tests {
 
     #[test]
     fn a_leader_without_a_quorum_pauses_its_heartbeats_periodically() {
-        let quiet = [0, 2, 3, 4, 5, 6, 7, 8, 9].map(|seconds| should_pause_heartbeats(Duration::from_secs(seconds)));
-        assert_eq!(quiet, [false, false, true, true, false, false, true, true, false]);
+        let is_paused =
+            [0, 2, 3, 4, 5, 6, 7, 8, 9].map(|seconds| should_pause_heartbeats(Duration::from_secs(seconds)));
+        assert_eq!(is_paused, [false, false, true, true, false, false, true, true, false]);
     }
 
     #[test]

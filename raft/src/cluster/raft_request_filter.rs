@@ -38,7 +38,8 @@ impl RaftRequestFilter {
         let vote = rpc.vote;
         let prev = rpc.prev_log_id;
         let is_heartbeat = rpc.entries.is_empty();
-        if self.admit_leader(vote, prev.into_iter().chain(rpc.entries.iter().map(|entry| entry.log_id)))? {
+        let log_ids = prev.into_iter().chain(rpc.entries.iter().map(|entry| entry.log_id));
+        if self.admit_leader(vote, log_ids)? {
             self.consensus.record_leader_request(vote, rpc.leader_commit);
             self.election.record_leader_request(vote);
         }
@@ -61,7 +62,7 @@ impl RaftRequestFilter {
         // The commit point is read before the vote. A later leader may move it, but only after it has changed the vote.
         let committed = self.consensus.log.committed();
         let is_current = vote >= self.consensus.vote();
-        if let Some(committed) = committed.filter(|_| is_current) {
+        if is_current && let Some(committed) = committed {
             self.rollback.check_leader_log(vote.leader_id().voted_for, entries, committed)?;
         }
         Ok(is_current)

@@ -209,7 +209,8 @@ fn decide_start(voters: &[Option<&ProbedNode>], waited: Duration) -> Option<Star
     } else {
         (Start::Cold, COLD_START_PROBE_TIMEOUT)
     };
-    (waited >= timeout || voters.iter().all(|node| node.is_some_and(|node| !node.is_silent))).then_some(start)
+    let none_is_silent = voters.iter().all(|node| node.is_some_and(|node| !node.is_silent));
+    (waited >= timeout || none_is_silent).then_some(start)
 }
 
 /// True if two entries cannot be in one log, whose terms never decrease.

@@ -111,13 +111,16 @@ impl ClusterTimers {
             let silent = contact.is_none_or(|at| now.duration_since(at) >= NO_QUORUM_TIMEOUT);
             // A message adds to the log of every node, whichever node its client is on. So a node with a full disk
             // refuses new data only if it leads, or if the leader accepts none either.
-            let leads = self.consensus.leading_term();
-            let full =
-                self.consensus.space.full_reason().filter(|_| leads.is_some() || self.proposals.stuck_for().is_some());
-            if let Some(why) = &full {
-                self.proposals.refuse_growth(why);
+            let leading_term = self.consensus.leading_term();
+            let mut exhausted = None;
+            if let Some(why) = self.consensus.space.full_reason()
+                && (leading_term.is_some() || self.proposals.stuck_for().is_some())
+            {
+                self.proposals.refuse_growth(&why);
+                if self.consensus.space.is_exhausted() {
+                    exhausted = Some(why);
+                }
             }
-            let exhausted = full.filter(|_| self.consensus.space.is_exhausted());
             let refuse = silent || !*self.started.borrow_and_update() || exhausted.is_some();
             if let Some(why) = exhausted {
                 // Repeated at each tick, because the start of an incarnation accepts proposals again.
@@ -129,25 +132,20 @@ impl ClusterTimers {
                 self.proposals.accept();
             }
             refusing = refuse;
-            if !refuse {
-                self.replica.limits_at_start.get_or_init(|| self.replica.read(|state| state.limit_schedule()));
+            if refuse {
+                leading = None;
+                continue;
             }
-            if !refuse
-                && declarations.is_empty()
+            self.replica.limits_at_start.get_or_init(|| self.replica.read(|state| state.limit_schedule()));
+            if declarations.is_empty()
                 && let Some(declaration) = self.replica.read(|state| self.limits.due_declaration(state))
             {
                 self.proposals.push(declaration, declarations.new_ticket());
             }
-            match leads.filter(|_| !refuse) {
-                None => leading = None,
-                Some(term) => {
-                    if leading.as_ref().is_none_or(|leading| leading.term != term) {
-                        leading = Some(LeaderTimers::new(term, now));
-                    }
-                    if let Some(leading) = &mut leading {
-                        self.run_leader_timers(leading, now);
-                    }
-                }
+            leading.take_if(|timers| Some(timers.term) != leading_term);
+            if let Some(term) = leading_term {
+                let timers = leading.get_or_insert_with(|| LeaderTimers::new(term, now));
+                self.run_leader_timers(timers, now);
             }
         }
     }
@@ -215,7 +213,7 @@ impl ClusterTimers {
             }
             let last_response = responses.get(&node.id).copied();
             let is_gone = self.local.peer_liveness(node.id).is_gone_after(last_response.map(|at| at.elapsed()));
-            let timeout = self.node_timeout / if is_gone { GONE_NODE_TIMEOUT_DIVISOR } else { 1 };
+            let timeout = if is_gone { self.node_timeout / GONE_NODE_TIMEOUT_DIVISOR } else { self.node_timeout };
             // A stalled node responds to heartbeats, but cannot record that its clients have gone.
             let report = self.consensus.probes.report_of(node.id).filter(|report| report.has_released_clients);
             let is_stalled = report.and_then(|report| report.stall).is_some_and(|stall| stall.age >= self.node_timeout);

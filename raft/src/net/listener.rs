@@ -220,10 +220,11 @@ impl PeerServer {
                 };
                 let _ = out.send(&Frame { id: frame.id, what }).await; // Fails when the peer is gone: nobody waits.
             });
-            // The first poll passes an append or a batch to Raft. It runs here, because tasks start in any order, and a
-            // pipelined request that overtakes another one has to be sent again. A one-way request is a commit index, which
-            // needs no more than that: its sender repeats it.
-            if unconstrained(&mut respond).now_or_never().is_none() && frame.id != ONE_WAY_FRAME_ID {
+            // The first poll passes an append or a batch to Raft. Do it here, because tasks start in any order, and a
+            // pipelined request that overtakes another must be resent. A one-way request carries a commit index and
+            // needs only this poll, since its sender repeats it.
+            let is_done = unconstrained(&mut respond).now_or_never().is_some();
+            if !is_done && frame.id != ONE_WAY_FRAME_ID {
                 work.spawn(respond);
             }
         }

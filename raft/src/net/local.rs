@@ -238,11 +238,11 @@ impl LocalNode {
 
     /// The TLS configuration of this process. Its certificate is made on first use.
     pub(super) fn tls_config(&self) -> Result<&PeerTlsConfig> {
-        if let Some(made) = self.tls_config.get() {
-            return Ok(made);
+        if let Some(config) = self.tls_config.get() {
+            return Ok(config);
         }
-        let made = PeerTlsConfig::new(self.certificates.clone())?;
-        Ok(self.tls_config.get_or_init(|| made))
+        let config = PeerTlsConfig::new(self.certificates.clone())?;
+        Ok(self.tls_config.get_or_init(|| config))
     }
 
     /// Checks the certificate that the node `other` has presented. A plain connection passes: `refuse_plain_if_tls_expected` in the

@@ -67,12 +67,16 @@ impl ProposalQueue {
                 "the cluster is at level {level} until all of its nodes run a version that supports level {needs}"
             )));
         }
-        if let Some(why) = self.growth_refusal().filter(|_| !command.works_on_full_disk()) {
+        if let Some(why) = self.growth_refusal()
+            && !command.works_on_full_disk()
+        {
             return Some(Error::unavailable(why));
         }
-        let full = self.len() >= QUEUED_COMMANDS_MAX || self.bytes >= QUEUED_COMMAND_BYTES_MAX;
-        let why = self.closed.as_deref().or(self.refusing.as_deref()).or(full.then_some("overloaded"))?;
-        Some(Error::unavailable(why))
+        if let Some(why) = self.closed.as_deref().or(self.refusing.as_deref()) {
+            return Some(Error::unavailable(why));
+        }
+        let is_full = self.len() >= QUEUED_COMMANDS_MAX || self.bytes >= QUEUED_COMMAND_BYTES_MAX;
+        is_full.then(|| Error::unavailable("overloaded"))
     }
 
     /// Adds a command for which there is no [`ProposalQueue::refusal_reason`].
@@ -101,10 +105,10 @@ impl ProposalQueue {
     }
 
     /// Removes the commands that have timed out, and returns their tickets.
-    pub fn pop_expired(&mut self, late: impl Fn(Instant) -> bool) -> Vec<Ticket> {
+    pub fn pop_expired(&mut self, is_late: impl Fn(Instant) -> bool) -> Vec<Ticket> {
         let mut dropped = Vec::new();
         for lane in [&mut self.priority, &mut self.normal] {
-            while let Some(proposal) = lane.pop_front_if(|proposal| late(proposal.since)) {
+            while let Some(proposal) = lane.pop_front_if(|proposal| is_late(proposal.since)) {
                 self.bytes -= proposal.command.size();
                 dropped.push(proposal.ticket);
             }

@@ -11,6 +11,8 @@ use crate::{
     state::State,
 };
 
+const NODE: u64 = 9;
+
 type TicketOutcomes = Arc<StdMutex<Vec<String>>>;
 
 fn recording_ticket(outcomes: &TicketOutcomes, name: &str) -> Ticket {
@@ -22,20 +24,18 @@ fn recording_ticket(outcomes: &TicketOutcomes, name: &str) -> Ticket {
     })
 }
 
-fn sample_publish_command(text: String) -> Command {
+fn publish(text: String) -> Command {
     let by = SessionEpoch { sid: Sid::from_random([7; 16]), generation: 1 };
     Command::Publish { by, room: Room::new("r").unwrap(), text, mid: None }
 }
 
 /// A message whose other fields are as long as its text.
 fn publish_with_extra_fields(text: &str) -> Command {
-    let Command::Publish { by, room, text, mid } = sample_publish_command(text.to_owned()) else {
-        unreachable!("it is a message")
-    };
+    let Command::Publish { by, room, text, mid } = publish(text.to_owned()) else { unreachable!("it is a message") };
     Command::PublishObject { by, room, fields: text.clone(), text, mid }
 }
 
-fn started_test_proposals() -> (Proposals, OwnBatchProgress) {
+fn started_proposals() -> (Proposals, OwnBatchProgress) {
     let proposals = Proposals::default();
     proposals.begin_incarnation(1);
     proposals.accept();
@@ -44,103 +44,97 @@ fn started_test_proposals() -> (Proposals, OwnBatchProgress) {
 
 #[test]
 fn session_commands_have_priority_and_others_keep_their_order() {
-    let (proposals, after) = started_test_proposals();
+    let (proposals, after) = started_proposals();
     let lost = Command::Lost(Vec::new());
     let object = publish_with_extra_fields("2");
     proposals.set_level(object.level());
-    for command in
-        [sample_publish_command("1".into()), object.clone(), lost.clone(), sample_publish_command("3".into())]
-    {
+    for command in [publish("1".into()), object.clone(), lost.clone(), publish("3".into())] {
         proposals.push(command, Ticket::fire_and_forget());
     }
-    let batch = proposals.try_start_batch(9, after).unwrap();
-    assert_eq!(batch.commands, [lost, sample_publish_command("1".into()), object, sample_publish_command("3".into())]);
+    let batch = proposals.try_start_batch(NODE, after).unwrap();
+    assert_eq!(batch.commands, [lost, publish("1".into()), object, publish("3".into())]);
     assert_eq!((batch.incarnation, batch.sequence), (1, 2));
 }
 
 #[test]
 fn a_batch_is_bounded_by_commands_and_by_bytes() {
-    let (proposals, after) = started_test_proposals();
-    (0..BATCH_COMMANDS_MAX + 1)
-        .for_each(|_| proposals.push(sample_publish_command(String::new()), Ticket::fire_and_forget()));
-    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), BATCH_COMMANDS_MAX);
-    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 1);
-    (0..5).for_each(|_| {
-        proposals.push(sample_publish_command("x".repeat(BATCH_BYTES_MAX / 3)), Ticket::fire_and_forget())
-    });
-    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 3);
-    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 2);
-    proposals.push(sample_publish_command("x".repeat(TEXT_BYTES_MAX)), Ticket::fire_and_forget());
-    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 1, "the longest text there may be");
+    let (proposals, after) = started_proposals();
+    (0..BATCH_COMMANDS_MAX + 1).for_each(|_| proposals.push(publish(String::new()), Ticket::fire_and_forget()));
+    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), BATCH_COMMANDS_MAX);
+    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 1);
+    (0..5).for_each(|_| proposals.push(publish("x".repeat(BATCH_BYTES_MAX / 3)), Ticket::fire_and_forget()));
+    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 3);
+    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 2);
+    proposals.push(publish("x".repeat(TEXT_BYTES_MAX)), Ticket::fire_and_forget());
+    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 1, "the longest allowed text");
     proposals.set_level(level::MESSAGE_FIELDS);
     (0..5).for_each(|_| {
         proposals.push(publish_with_extra_fields(&"x".repeat(BATCH_BYTES_MAX / 6)), Ticket::fire_and_forget())
     });
-    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 3, "other fields count too");
-    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 2);
+    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 3, "other fields count too");
+    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 2);
     assert_eq!(proposals.queue.lock().bytes(), 0);
 }
 
 #[test]
 fn a_session_note_counts_towards_the_size_of_a_batch() {
-    let (proposals, after) = started_test_proposals();
+    let (proposals, after) = started_proposals();
     proposals.set_level(level::SESSION_NOTES);
-    let by = crate::command::SessionEpoch { sid: crate::command::Sid::from_random([1; _]), generation: 1 };
+    let by = SessionEpoch { sid: Sid::from_random([1; _]), generation: 1 };
     let note = Command::Note { by, note: vec![0; BATCH_BYTES_MAX / 3] };
     (0..5).for_each(|_| proposals.push(note.clone(), Ticket::fire_and_forget()));
-    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands.len(), 3);
+    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands.len(), 3);
 }
 
 #[test]
 fn a_proposal_over_a_limit_or_without_a_quorum_fails_at_once() {
     let outcomes = TicketOutcomes::default();
-    let (proposals, _) = started_test_proposals();
-    proposals.push(sample_publish_command("x".repeat(TEXT_BYTES_MAX + 1)), recording_ticket(&outcomes, "large"));
-    (0..QUEUED_COMMANDS_MAX)
-        .for_each(|_| proposals.push(sample_publish_command(String::new()), Ticket::fire_and_forget()));
-    proposals.push(sample_publish_command(String::new()), recording_ticket(&outcomes, "one more"));
+    let (proposals, _) = started_proposals();
+    proposals.push(publish("x".repeat(TEXT_BYTES_MAX + 1)), recording_ticket(&outcomes, "large"));
+    (0..QUEUED_COMMANDS_MAX).for_each(|_| proposals.push(publish(String::new()), Ticket::fire_and_forget()));
+    proposals.push(publish(String::new()), recording_ticket(&outcomes, "one more"));
     proposals.refuse("no quorum");
-    proposals.push(sample_publish_command(String::new()), recording_ticket(&outcomes, "late"));
+    proposals.push(publish(String::new()), recording_ticket(&outcomes, "late"));
     let outcomes = outcomes.lock().unwrap();
     let expected = ["large: refused", "one more: unavailable: overloaded", "late: unavailable: no quorum"];
-    assert!(outcomes.iter().zip(expected).all(|(outcomes, expected)| outcomes.starts_with(expected)), "{outcomes:?}");
+    assert!(outcomes.iter().zip(expected).all(|(outcome, expected)| outcome.starts_with(expected)), "{outcomes:?}");
     assert_eq!(outcomes.len(), 3);
 }
 
 #[test]
 fn a_command_above_the_clusters_level_is_refused_until_the_level_rises() {
     let outcomes = TicketOutcomes::default();
-    let (proposals, after) = started_test_proposals();
+    let (proposals, after) = started_proposals();
     proposals.set_level(0);
-    proposals.push(sample_publish_command("early".into()), recording_ticket(&outcomes, "early"));
+    proposals.push(publish("early".into()), recording_ticket(&outcomes, "early"));
     assert!(outcomes.lock().unwrap()[0].starts_with("early: unavailable: the cluster is at level 0 until all"));
     proposals.set_level(1);
-    proposals.push(sample_publish_command("in time".into()), recording_ticket(&outcomes, "in time"));
-    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands, [sample_publish_command("in time".into())]);
-    let second = [Command::ForgetMids(Vec::new()), Command::Undrain { node: 9, incarnation: 1 }];
-    for command in second.clone() {
+    proposals.push(publish("in time".into()), recording_ticket(&outcomes, "in time"));
+    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands, [publish("in time".into())]);
+    let level_2_commands = [Command::ForgetMids(Vec::new()), Command::Undrain { node: NODE, incarnation: 1 }];
+    for command in level_2_commands.clone() {
         proposals.push(command, recording_ticket(&outcomes, "second"));
         assert!(
             outcomes.lock().unwrap().pop().unwrap().starts_with("second: unavailable: the cluster is at level 1 until")
         );
     }
     proposals.set_level(2);
-    second.iter().for_each(|command| proposals.push(command.clone(), Ticket::fire_and_forget()));
-    assert_eq!(proposals.try_start_batch(9, after).unwrap().commands, second);
+    level_2_commands.iter().for_each(|command| proposals.push(command.clone(), Ticket::fire_and_forget()));
+    assert_eq!(proposals.try_start_batch(NODE, after).unwrap().commands, level_2_commands);
 }
 
 #[test]
 fn every_ticket_is_resolved_whatever_ends_the_wait() {
     let outcomes = TicketOutcomes::default();
-    let (proposals, after) = started_test_proposals();
+    let (proposals, after) = started_proposals();
     let names = |outcomes: &TicketOutcomes| {
         let mut outcomes = outcomes.lock().unwrap();
         outcomes.drain(..).map(|what| what.split(':').next().unwrap().to_owned()).collect::<Vec<_>>()
     };
     let send_and_queue = |proposals: &Proposals| {
-        proposals.push(sample_publish_command("1".into()), recording_ticket(&outcomes, "flying"));
-        proposals.try_start_batch(9, after).unwrap();
-        proposals.push(sample_publish_command("2".into()), recording_ticket(&outcomes, "waiting"));
+        proposals.push(publish("1".into()), recording_ticket(&outcomes, "flying"));
+        proposals.try_start_batch(NODE, after).unwrap();
+        proposals.push(publish("2".into()), recording_ticket(&outcomes, "waiting"));
     };
     send_and_queue(&proposals);
     proposals.time_out(Instant::now() + PROPOSAL_TIMEOUT);
@@ -153,7 +147,7 @@ fn every_ticket_is_resolved_whatever_ends_the_wait() {
     send_and_queue(&proposals);
     proposals.close("stopping");
     assert_eq!(names(&outcomes), ["waiting", "flying"]);
-    let (proposals, _) = started_test_proposals();
+    let (proposals, _) = started_proposals();
     send_and_queue(&proposals);
     drop(proposals);
     assert_eq!(names(&outcomes).len(), 2);
@@ -162,9 +156,9 @@ fn every_ticket_is_resolved_whatever_ends_the_wait() {
 #[test]
 fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them() {
     let outcomes = TicketOutcomes::default();
-    let (proposals, after) = started_test_proposals();
-    proposals.push(sample_publish_command("1".into()), recording_ticket(&outcomes, "one"));
-    let batch = proposals.try_start_batch(9, after).unwrap();
+    let (proposals, after) = started_proposals();
+    proposals.push(publish("1".into()), recording_ticket(&outcomes, "one"));
+    let batch = proposals.try_start_batch(NODE, after).unwrap();
     assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(BatchSkipReason::TooEarly)).is_empty());
     assert!(outcomes.lock().unwrap().is_empty());
     let tickets = proposals.complete_batch(&batch, &BatchOutcome::Applied(Vec::new()));
@@ -185,9 +179,9 @@ fn an_applied_batch_gives_its_tickets_to_the_player_and_a_skipped_one_keeps_them
 #[test]
 fn each_batch_in_flight_keeps_its_tickets_until_it_is_applied_or_its_incarnation_ends() {
     let outcomes = TicketOutcomes::default();
-    let (proposals, _) = started_test_proposals();
+    let (proposals, _) = started_proposals();
     let [second, third, _] = [2, 3, 4]
-        .map(|n| proposals.start_batch(9, 1, n, Vec::new(), vec![recording_ticket(&outcomes, &n.to_string())]));
+        .map(|n| proposals.start_batch(NODE, 1, n, Vec::new(), vec![recording_ticket(&outcomes, &n.to_string())]));
     let resolved = || outcomes.lock().unwrap().iter().map(|outcome| &outcome[..1]).collect::<String>();
     proposals.complete_batch(&third, &BatchOutcome::Skipped(BatchSkipReason::TooEarly));
     proposals.complete_batch(&second, &BatchOutcome::Applied(Vec::new()));
@@ -200,16 +194,16 @@ fn each_batch_in_flight_keeps_its_tickets_until_it_is_applied_or_its_incarnation
 #[test]
 fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_supersedes_it() {
     let outcomes = TicketOutcomes::default();
-    let (proposals, _) = started_test_proposals();
+    let (proposals, _) = started_proposals();
     let started = vec![Command::Started(Default::default())];
-    let batch = proposals.start_batch(9, 1, 1, started, vec![recording_ticket(&outcomes, "one")]);
+    let batch = proposals.start_batch(NODE, 1, 1, started, vec![recording_ticket(&outcomes, "one")]);
     assert!(proposals.complete_batch(&batch, &BatchOutcome::Skipped(BatchSkipReason::Repeated)).is_empty());
     assert!(proposals.watch_batch_progress().borrow().over, "it would be retried forever");
     assert_eq!(outcomes.lock().unwrap().len(), 1);
 
     proposals.begin_incarnation(2);
     assert!(!proposals.is_superseded_by(3), "not before it is live");
-    let batch = proposals.start_batch(9, 2, 1, Vec::new(), Vec::new());
+    let batch = proposals.start_batch(NODE, 2, 1, Vec::new(), Vec::new());
     proposals.complete_batch(&batch, &BatchOutcome::Applied(Vec::new()));
     assert!(proposals.is_superseded_by(3) && !proposals.is_superseded_by(2));
     proposals.end_incarnation(2);
@@ -219,9 +213,9 @@ fn a_reused_sequence_number_ends_the_incarnation_and_a_later_incarnation_superse
 #[test]
 fn the_end_of_an_earlier_incarnation_does_not_end_this_one() {
     let outcomes = TicketOutcomes::default();
-    let (proposals, _) = started_test_proposals();
+    let (proposals, _) = started_proposals();
     proposals.begin_incarnation(5);
-    proposals.start_batch(9, 5, 1, vec![sample_publish_command("1".into())], vec![recording_ticket(&outcomes, "one")]);
+    proposals.start_batch(NODE, 5, 1, vec![publish("1".into())], vec![recording_ticket(&outcomes, "one")]);
     proposals.end_incarnation(4);
     assert!(outcomes.lock().unwrap().is_empty());
     let progress = *proposals.watch_batch_progress().borrow();
@@ -237,7 +231,7 @@ fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
     let proposals = Proposals::default();
     proposals.begin_incarnation(5);
     proposals.start_batch(
-        9,
+        NODE,
         5,
         1,
         vec![Command::Started(Default::default())],
@@ -246,7 +240,7 @@ fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
     proposals.resume_from_snapshot(4, 30, true);
     assert!(
         !proposals.watch_batch_progress().borrow().over && outcomes.lock().unwrap().is_empty(),
-        "an earlier one, before its start"
+        "the snapshot is from an earlier incarnation"
     );
     proposals.resume_from_snapshot(5, 1, true);
     assert_eq!(
@@ -254,19 +248,19 @@ fn an_installed_snapshot_ends_only_an_incarnation_that_was_live() {
         OwnBatchProgress { incarnation: 5, sequence: 1, over: false },
         "it has started"
     );
-    proposals.start_batch(9, 5, 2, vec![sample_publish_command("1".into())], vec![recording_ticket(&outcomes, "one")]);
+    proposals.start_batch(NODE, 5, 2, vec![publish("1".into())], vec![recording_ticket(&outcomes, "one")]);
     proposals.resume_from_snapshot(5, 2, true);
-    assert!(proposals.watch_batch_progress().borrow().over, "sessions that skipped entries attached are lost");
+    assert!(proposals.watch_batch_progress().borrow().over, "the skipped entries may have attached sessions");
     assert_eq!(outcomes.lock().unwrap().len(), 2);
 }
 
 #[test]
 fn closed_proposals_never_accept_again() {
     let outcomes = TicketOutcomes::default();
-    let (proposals, _) = started_test_proposals();
+    let (proposals, _) = started_proposals();
     proposals.close("closed");
     proposals.refuse("no quorum");
     proposals.accept();
-    proposals.push(sample_publish_command("1".into()), recording_ticket(&outcomes, "one"));
+    proposals.push(publish("1".into()), recording_ticket(&outcomes, "one"));
     assert_eq!(*outcomes.lock().unwrap(), ["one: unavailable: closed"]);
 }

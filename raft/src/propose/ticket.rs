@@ -61,10 +61,10 @@ pub struct PendingTicketCounter {
 impl PendingTicketCounter {
     /// A ticket for one more command.
     pub fn new_ticket(&self) -> Ticket {
-        let one = self.count.clone();
+        let count = self.count.clone();
         let resolved = self.resolved.clone();
         Ticket::new(move |_| {
-            drop(one);
+            drop(count);
             resolved.notify_one();
         })
     }

@@ -89,7 +89,8 @@ impl Host {
                 let state = changes.borrow_and_update();
                 let usable = if is_unverified && state.is_unknown_name() { &[][..] } else { &state.addresses };
                 let next = usable.iter().find(|address| !dialed.contains(*address)).copied();
-                (next, state.error.clone().filter(|_| state.pending_since != lookup))
+                let has_lookup_ended = state.pending_since != lookup;
+                (next, if has_lookup_ended { state.error.clone() } else { None })
             };
             if let Some(mut address) = next {
                 dialed.push(address);

@@ -61,7 +61,7 @@ impl LookupState {
         // SAFETY: For a valid code, `gai_strerror` returns a string that lives as long as the program.
         let text = |code| unsafe { CStr::from_ptr(libc::gai_strerror(code)) }.to_string_lossy();
         let is_unknown =
-            |why: &String| [libc::EAI_NONAME, libc::EAI_NODATA].iter().any(|it| why.ends_with(&*text(*it)));
+            |why: &String| [libc::EAI_NONAME, libc::EAI_NODATA].iter().any(|code| why.ends_with(&*text(*code)));
         self.error.as_ref().is_some_and(is_unknown)
     }
 

@@ -88,18 +88,18 @@ fn lookups_are_a_problem_from_two_seconds_until_one_is_quick() {
     let began = Instant::now();
     let mut state = LookupState::default();
     let at = |seconds| began + Duration::from_secs(seconds);
-    let found = |last: u8| Ok(vec![([10, 0, 0, last], 0).into()]);
-    let warning = |state: &LookupState, seconds| state.problem("b", at(seconds)).map(|it| it.to_string());
+    let resolved_to = |last: u8| Ok(vec![([10, 0, 0, last], 0).into()]);
+    let warning = |state: &LookupState, seconds| state.problem("b", at(seconds)).map(|problem| problem.to_string());
 
     state.begin_lookup(at(0));
     assert_eq!(warning(&state, 1), None);
     assert!(warning(&state, 2).unwrap().contains("takes more than 2 s, so this node cannot connect to it"));
-    state.end_lookup(found(1), at(5));
+    state.end_lookup(resolved_to(1), at(5));
     assert_eq!([9, 10].map(|seconds| state.is_due_for_refresh(at(seconds))), [false, true]);
     state.begin_lookup(at(10));
     state.end_lookup(Err("no server".to_owned()), at(10));
     assert!(warning(&state, 10).unwrap().contains("fails (no server), so this node uses its last address, 10.0.0.1"));
     state.begin_lookup(at(15));
-    state.end_lookup(found(2), at(15));
-    assert_eq!((warning(&state, 60), Ok(state.addresses)), (None, found(2)));
+    state.end_lookup(resolved_to(2), at(15));
+    assert_eq!((warning(&state, 60), Ok(state.addresses)), (None, resolved_to(2)));
 }

@@ -134,8 +134,9 @@ impl Store {
                 (None, None) => self.describe_missing_voters().await.unwrap_or_else(|| e.why().to_owned()),
             };
             // A reason that differs only in its numbers is not logged again.
-            let words = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
-            if words(&self.0.startup_note.send_replace(why.clone())) != words(&why) {
+            let without_digits = |text: &str| text.replace(|c: char| c.is_ascii_digit(), "");
+            let previous = self.0.startup_note.send_replace(why.clone());
+            if without_digits(&previous) != without_digits(&why) {
                 tracing::warn!("this node is still catching up with the log: {why}");
             }
             // The cluster may know an address from an earlier start, whose entry never reached this node's log.
@@ -223,9 +224,11 @@ impl Store {
         });
         refused.or_else(|| {
             let missing: Vec<String> = missing.iter().map(|(peer, _)| peer.to_string()).collect();
-            let all = voters.len();
+            let total = voters.len();
             let missing = missing.join(", ");
-            Some(format!("{need} of {all} voters must be running, and these do not answer: {missing}; start them too"))
+            Some(format!(
+                "{need} of {total} voters must be running, and these do not answer: {missing}; start them too"
+            ))
         })
     }
 }

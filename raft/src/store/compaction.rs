@@ -118,7 +118,8 @@ impl Store {
                 () = next_tick(COMPACTION_CHECK_INTERVAL) => {}
                 _ = requested_here.changed() => {}
             }
-            let Some((requested, position)) = self.0.replica.try_read(|it| (it.requested_compaction(), it.position()))
+            let Some((requested, position)) =
+                self.0.replica.try_read(|state| (state.requested_compaction(), state.position()))
             else {
                 continue;
             };

@@ -24,8 +24,11 @@ pub(super) fn set_leader_lookup(replica: &Replica, consensus: &RaftHandle) {
     replica.leader_lookup.get_or_init(|| {
         Box::new(move |term| {
             let metrics = metrics.borrow_watched().clone();
+            if metrics.vote.leader_id().term != term {
+                return None;
+            }
             #[expect(clippy::disallowed_methods, reason = "dates an event")]
-            Some((metrics.current_leader.filter(|_| metrics.vote.leader_id().term == term)?, wall_clock()))
+            Some((metrics.current_leader?, wall_clock()))
         })
     });
 }
@@ -41,7 +44,9 @@ impl Store {
         let events = self.events().events_up_to(position);
         let mut erasures = Vec::new();
         for batch in events.chunks(ERASURE_BATCH_EVENTS) {
-            self.read(|state| erasures.extend(batch.iter().filter_map(|it| Some((it, it.kind.erasure(state)?)))));
+            self.read(|state| {
+                erasures.extend(batch.iter().filter_map(|event| Some((event, event.kind.erasure(state)?))))
+            });
             yield_now().await;
         }
         self.events().erase(position, erasures);

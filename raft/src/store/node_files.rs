@@ -57,11 +57,11 @@ impl NodeFiles {
         let events = reading_events.await.unwrap_or_default();
         let log = log?;
         log.sync_timer().report_to(observer.clone());
-        let (checkpoints, found) = opened.map_err(Error::fatal)??;
-        let applied = found.point.as_ref().and_then(|point| point.applied).map(LogId::from);
+        let (checkpoints, initial_state) = opened.map_err(Error::fatal)??;
+        let applied = initial_state.point.as_ref().and_then(|point| point.applied).map(LogId::from);
         let checkpoint = applied.map(|id| id.index);
-        let reaches = log.last_index().max(checkpoint).unwrap_or_default();
-        identity.marker().check_applied(data, identity.node(), reaches)?;
+        let last_index = log.last_index().max(checkpoint).unwrap_or_default();
+        identity.marker().check_applied(data, identity.node(), last_index)?;
         let purged = last_purged_index(&log, applied).await?;
         check_no_log_gap(purged, checkpoint)?;
         ensure_covering_snapshot(purged, &snapshots, &checkpoints).await?;
@@ -70,7 +70,7 @@ impl NodeFiles {
         remove_stale_snapshots(data, checkpoint.unwrap_or_default())
             .map_err(|e| Error::fatal(format!("cannot tidy {}: {e}", data.display())))?;
         let space = SpaceMonitor::new(data, disk, checkpoints.state_size().clone());
-        Ok(Self { identity, space, log, snapshots, checkpoints, initial_state: found, events })
+        Ok(Self { identity, space, log, snapshots, checkpoints, initial_state, events })
     }
 }
 

@@ -53,8 +53,8 @@ impl Store {
                 return Err(failure);
             }
             raft.trigger().snapshot().await.map_err(Error::unavailable)?;
-            let known = raft.wait(Some(SNAPSHOT_TRIGGER_RETRY_DELAY));
-            _ = known.metrics(|now| now.snapshot.is_some_and(|id| id.index >= index), "a newer snapshot").await;
+            let wait = raft.wait(Some(SNAPSHOT_TRIGGER_RETRY_DELAY));
+            _ = wait.metrics(|metrics| metrics.snapshot.is_some_and(|id| id.index >= index), "a newer snapshot").await;
         }
         Ok(())
     }

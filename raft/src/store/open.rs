@@ -144,7 +144,7 @@ impl StartedRaftParts {
         feed: mpsc::Sender<Play>,
         stop: CancellationToken,
     ) -> Result<Self> {
-        let NodeFiles { identity, space, log, snapshots, checkpoints, initial_state: found, events } = files;
+        let NodeFiles { identity, space, log, snapshots, checkpoints, initial_state, events } = files;
         let node = identity.node();
         let levels = config.info.levels;
         let peer = Peer { name: config.info.name.clone(), addr: config.info.peer.clone() };
@@ -153,8 +153,16 @@ impl StartedRaftParts {
         local.certificates = config.certificates.clone();
         local.runtimes = caller_runtime.map(StoreAndAppRuntimes::new).unwrap_or_default();
         let local = Arc::new(local);
-        let machine =
-            StateMachine::open(node, levels, checkpoints, found, snapshots.clone(), proposals.clone(), feed, stop);
+        let machine = StateMachine::open(
+            node,
+            levels,
+            checkpoints,
+            initial_state,
+            snapshots.clone(),
+            proposals.clone(),
+            feed,
+            stop,
+        );
         let (mut machine, machine_dropped) = machine?;
         machine.set_payload_loader(log.defer_payloads());
         let replica = machine.replica();

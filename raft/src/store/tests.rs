@@ -8,9 +8,9 @@ use crate::{
 };
 
 #[tokio::test]
-async fn a_store_reports_that_raft_has_stopped_by_itself() {
-    let c = InProcessCluster::with_voters(1, 1).await;
-    let store = c.store(0);
+async fn a_store_reports_that_raft_has_stopped_unexpectedly() {
+    let cluster = InProcessCluster::with_voters(1, 1).await;
+    let store = cluster.store(0);
     let running = tokio::time::timeout(Duration::from_millis(100), store.wait_for_fatal_error()).await;
     assert!(running.is_err(), "nothing has stopped yet: {running:?}");
     store.0.consensus.raft.shutdown().await.unwrap();
@@ -23,8 +23,8 @@ async fn a_store_reports_that_raft_has_stopped_by_itself() {
 async fn a_store_closes_after_a_cancelled_wait_for_the_end_of_raft() {
     use futures_util::FutureExt;
 
-    let c = InProcessCluster::with_voters(1, 1).await;
-    let store = c.store(0);
+    let cluster = InProcessCluster::with_voters(1, 1).await;
+    let store = cluster.store(0);
     let raft = store.0.consensus.raft.clone();
     // The first wait is cancelled, as when a peer closes its connection.
     assert!(raft.shutdown().now_or_never().is_none());
@@ -36,7 +36,7 @@ async fn a_store_closes_after_a_cancelled_wait_for_the_end_of_raft() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 #[tokio::test]
 async fn only_the_checkpoint_thread_has_a_lower_priority() {
-    let _c = InProcessCluster::with_voters(1, 1).await;
+    let _cluster = InProcessCluster::with_voters(1, 1).await;
     // The tests may run under `nice` themselves.
     let own = rustix::process::getpriority_process(None).expect("a process has one");
     // One thread of this process; other tests may be starting theirs.
@@ -50,8 +50,8 @@ fn thread_niceness(name: &str) -> Vec<String> {
     // A thread that has ended meanwhile has no file.
     let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
     let of_name = stats.filter_map(|stat| {
-        let fields = stat.split_once(&format!("({name}) "))?.1;
-        // Field 19 in the count of proc(5); the id and the name come before the part that is split here.
+        let (_, fields) = stat.split_once(&format!("({name}) "))?;
+        // The nice value is field 19 in proc(5), and `fields` starts at field 3.
         fields.split(' ').nth(16).map(str::to_owned)
     });
     of_name.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
@@ -60,8 +60,8 @@ fn thread_niceness(name: &str) -> Vec<String> {
 /// Raft may have ended because of the failure, and the batch sender may have reported that first.
 #[tokio::test]
 async fn a_checkpoint_failure_is_reported_before_the_raft_error_that_it_causes() {
-    let c = InProcessCluster::with_voters(1, 1).await;
-    let store = c.store(0);
+    let cluster = InProcessCluster::with_voters(1, 1).await;
+    let store = cluster.store(0);
     store.0.checkpoints.report_failure("no space");
     store.0.fatal.send_replace(Some(Error::fatal("somebody is gone")));
     assert_eq!(store.wait_for_fatal_error().await.why(), "no space");
@@ -71,8 +71,8 @@ async fn a_checkpoint_failure_is_reported_before_the_raft_error_that_it_causes()
 async fn a_running_store_truncates_nothing_that_is_committed() {
     use openraft::storage::RaftLogStorage;
 
-    let c = InProcessCluster::with_voters(1, 1).await;
-    let mut log = c.store(0).0.log.clone();
+    let cluster = InProcessCluster::with_voters(1, 1).await;
+    let mut log = cluster.store(0).0.log.clone();
     let last = log.last_index();
     assert!(log.truncate_after(None).await.unwrap_err().to_string().contains("is committed"));
     assert!(log.last_index() >= last);
@@ -81,9 +81,9 @@ async fn a_running_store_truncates_nothing_that_is_committed() {
 /// The main thread of a node waits for this. A wake-up for each entry would cost a switch of threads.
 #[tokio::test]
 async fn log_entries_do_not_wake_the_wait_for_the_end_of_raft() {
-    let c = InProcessCluster::with_long_lease(2, 2).await;
-    let follower = c.node(1 - c.leader_index().await);
-    let by = follower.open_lobby_session("ann").await;
+    let cluster = InProcessCluster::with_long_lease(2, 2).await;
+    let follower = cluster.node(1 - cluster.leader_index().await);
+    let session = follower.open_lobby_session("ann").await;
     let consensus = follower.store.0.consensus.clone();
     let waiter = tokio::spawn(async move {
         let mut stopped = std::pin::pin!(consensus.wait_until_stopped());
@@ -95,7 +95,7 @@ async fn log_entries_do_not_wake_the_wait_for_the_end_of_raft() {
         counting.await;
         polls
     });
-    follower.write_filler_entries(&by, 50).await;
+    follower.write_filler_entries(&session, 50).await;
     follower.store.0.consensus.raft.shutdown().await.unwrap();
     assert!(waiter.await.unwrap() < 25);
 }

@@ -37,7 +37,11 @@ impl Store {
     /// Notifies the other nodes that this process is about to be replaced. Returns true if all that are live have
     /// responded within the timeout, and can wait for the successor. Earlier versions cannot.
     pub fn can_park_tunnels(&self, timeout: Duration) -> BoxFuture<'_, bool> {
-        async move { self.0.peers.park_tunnels(&self.live_peers(), &HashSet::new(), timeout).await.1 }.boxed()
+        async move {
+            let (_, have_all_responded) = self.0.peers.park_tunnels(&self.live_peers(), &HashSet::new(), timeout).await;
+            have_all_responded
+        }
+        .boxed()
     }
 
     /// True if `node` has announced an upgrade in place a moment ago.
@@ -88,7 +92,8 @@ impl Store {
     }
 
     async fn park(&self, keys: HashSet<TunnelKey>, timeout: Duration) -> Vec<ParkedStream> {
-        self.0.peers.park_tunnels(&self.live_peers(), &keys, timeout).await.0
+        let (parked, _) = self.0.peers.park_tunnels(&self.live_peers(), &keys, timeout).await;
+        parked
     }
 
     fn tunnel_address(&self, node: NodeId) -> Result<String> {

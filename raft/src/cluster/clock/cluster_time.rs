@@ -85,15 +85,20 @@ impl Timekeeper {
             // The reference point is kept. A new one for each call would lose a fraction of a millisecond each time.
             return estimate;
         }
-        (self.state_clock, self.shift_since, self.read_at) = (log.clock, log.shift.since, now);
+        self.set_reference_point(log.clock, log, now);
         log.clock
     }
 
-    /// The time of day: the state's clock with its shift, or the wall clocks as long as there is neither.
+    fn set_reference_point(&mut self, state_clock: Stamp, log: ReplicatedTime, now: Instant) {
+        self.state_clock = state_clock;
+        self.shift_since = log.shift.since;
+        self.read_at = now;
+    }
+
+    /// The state's clock plus its shift, or `None` if the cluster has no time yet.
     pub fn time_of_day(&mut self, log: ReplicatedTime, now: Instant) -> Option<Stamp> {
-        Some(self.state_clock(log, now))
-            .filter(|clock| *clock > 0)
-            .map(|clock| clock.saturating_add_signed(log.shift.ms))
+        let clock = self.state_clock(log, now);
+        (clock > 0).then(|| clock.saturating_add_signed(log.shift.ms))
     }
 
     /// Records that the wall clocks show `wall`. Returns a leap that is new and not accepted yet.
@@ -108,11 +113,11 @@ impl Timekeeper {
             self.leap = Some(ClockLeap { off_ms, first_seen: now });
         }
         if off_ms.abs() <= CLOCK_SKEW_MAX_MS || (!log.can_shift && self.accepts_leap(off_ms, now)) {
-            (self.state_clock, self.shift_since, self.read_at) =
-                (wall.saturating_add_signed(-log.shift.ms), log.shift.since, now);
-            (self.has_agreed, self.leap) = (true, None);
+            self.set_reference_point(wall.saturating_add_signed(-log.shift.ms), log, now);
+            self.has_agreed = true;
+            self.leap = None;
         }
-        self.pending_leap_ms().filter(|_| is_new)
+        if is_new { self.pending_leap_ms() } else { None }
     }
 
     /// The shift that the log should have, if the wall clocks have leapt and the leap is accepted.
@@ -141,8 +146,9 @@ impl Timekeeper {
     }
 
     fn accepts_leap(&self, off_ms: i64, now: Instant) -> bool {
-        let lasts = self.leap.is_some_and(|leap| now.saturating_duration_since(leap.first_seen) >= CLOCK_LEAP_DEBOUNCE);
-        lasts || (!self.has_agreed && off_ms.abs() < YEAR_MS)
+        let has_persisted =
+            self.leap.is_some_and(|leap| now.saturating_duration_since(leap.first_seen) >= CLOCK_LEAP_DEBOUNCE);
+        has_persisted || (!self.has_agreed && off_ms.abs() < YEAR_MS)
     }
 }
 

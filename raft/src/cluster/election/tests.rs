@@ -116,17 +116,23 @@ impl Cluster {
 
     fn roles(&self) -> String {
         let describe = |(id, node): (&NodeId, &Node)| {
+            if node.is_dead {
+                return format!("{} is dead", name(*id));
+            }
             let voted_for = node.vote.leader_id().voted_for;
-            let term = node.term();
-            let role = match (voted_for == *id, node.vote.is_committed()) {
-                _ if node.is_dead => return format!("{} is dead", name(*id)),
-                _ if node.leads() => "leads".to_owned(),
-                (true, true) => "led".to_owned(),
-                (true, false) => "stands".to_owned(),
-                (false, true) => format!("follows {}", name(voted_for)),
-                (false, false) => format!("supports {}", name(voted_for)),
+            let has_won = node.vote.is_committed();
+            let role = if node.leads() {
+                "leads".to_owned()
+            } else if voted_for == *id && has_won {
+                "led".to_owned()
+            } else if voted_for == *id {
+                "stands".to_owned()
+            } else if has_won {
+                format!("follows {}", name(voted_for))
+            } else {
+                format!("supports {}", name(voted_for))
             };
-            format!("{}@{term} {role}", name(*id))
+            format!("{}@{} {role}", name(*id), node.term())
         };
         self.nodes.iter().map(describe).collect::<Vec<_>>().join(", ")
     }
@@ -141,21 +147,27 @@ fn elections_match_the_golden_scripts() {
 fn after_any_faults_all_nodes_follow_one_leader_and_keep_it() {
     for seed in 0..100 {
         let mut rng = FaultRng::new(seed);
-        let all = rng.pick(&["abc", "abcde"]);
+        let nodes = rng.pick(&["abc", "abcde"]);
         let mut script = Vec::new();
         for _ in 0..8 {
-            let [one, other] = [(); 2].map(|()| char::from(rng.pick(all.as_bytes())));
+            let one = char::from(rng.pick(nodes.as_bytes()));
+            let other = char::from(rng.pick(nodes.as_bytes()));
             script.push(match rng.below(4) {
                 0 => format!("{} {one}", rng.pick(&["kill", "kill", "start", "pause", "resume"])),
-                1 => format!("{} {one} {all}", rng.pick(&["cut", "drop", "firewall", "disconnect"])),
+                1 => format!("{} {one} {nodes}", rng.pick(&["cut", "drop", "firewall", "disconnect"])),
                 2 => format!("delay {one} {other} {}", rng.between(1, 900)),
                 _ => format!("sync {one} {}", rng.between(1, 900)),
             });
             script.push(format!("run {}", rng.pick(&[2, 50, 1200])));
         }
-        script.extend(["heal".to_owned(), format!("start {all}"), format!("resume {all}"), format!("sync {all} 1")]);
+        script.extend([
+            "heal".to_owned(),
+            format!("start {nodes}"),
+            format!("resume {nodes}"),
+            format!("sync {nodes} 1"),
+        ]);
 
-        let mut cluster = Cluster::new(all.len() as u64, seed);
+        let mut cluster = Cluster::new(nodes.len() as u64, seed);
         for line in &script {
             let words: Vec<_> = line.split(' ').collect();
             cluster.execute(words[0], &words[1..]).unwrap();

@@ -44,17 +44,18 @@ impl RetentionPolicy {
         let staggered = |bound: u64| bound + bound / 2 * rank / nodes.max(1);
         let entries = stats.snapshot.map_or(stats.applied, |snapshot| stats.applied.saturating_sub(snapshot));
         let bytes = SNAPSHOT_AFTER_LOG_BYTES.max(stats.state_bytes / 2);
-        let long = stats.bytes_since_snapshot >= staggered(bytes) || entries >= staggered(self.snapshot_every);
-        let may = !stats.is_sending || stats.bytes_since_snapshot >= LOG_HELD_FOR_PEERS_BYTES_MAX;
-        entries > 0 && long && may
+        let is_log_long = stats.bytes_since_snapshot >= staggered(bytes) || entries >= staggered(self.snapshot_every);
+        let is_deferred = stats.is_sending && stats.bytes_since_snapshot < LOG_HELD_FOR_PEERS_BYTES_MAX;
+        entries > 0 && is_log_long && !is_deferred
     }
 
     /// Last entry to purge; `None` if there is nothing to purge.
     pub fn last_index_to_purge(self, stats: &LogStats) -> Option<u64> {
         let snapshot = stats.snapshot?;
-        let entries = TRAILING_LOG_ENTRIES.min(self.snapshot_every);
-        let first = stats.keep_from.max((snapshot + 1).saturating_sub(entries)).min(snapshot + 1);
-        let upto = first.min(stats.held_from.unwrap_or(first)).checked_sub(1)?;
+        let trailing_entries = TRAILING_LOG_ENTRIES.min(self.snapshot_every);
+        let first_trailing = stats.keep_from.max((snapshot + 1).saturating_sub(trailing_entries)).min(snapshot + 1);
+        let first_kept = stats.held_from.map_or(first_trailing, |held| held.min(first_trailing));
+        let upto = first_kept.checked_sub(1)?;
         stats.purged.is_none_or(|purged| upto > purged).then_some(upto)
     }
 }
@@ -63,7 +64,7 @@ impl RetentionPolicy {
 mod tests {
     use super::*;
 
-    const SNAPSHOT_BY_BYTES_POLICY: RetentionPolicy = RetentionPolicy { snapshot_every: 1 << 30 };
+    const BYTES_ONLY: RetentionPolicy = RetentionPolicy { snapshot_every: 1 << 30 };
 
     #[test]
     fn a_snapshot_is_due_by_bytes_of_log_and_large_ones_are_rarer() {
@@ -75,20 +76,20 @@ mod tests {
             node_rank: (0, 3),
             ..LogStats::default()
         };
-        assert!(!SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES - 1, 0)));
-        assert!(SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES, 0)));
-        assert!(!SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES, 1 << 30)));
-        assert!(SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(1 << 29, 1 << 30)));
+        assert!(!BYTES_ONLY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES - 1, 0)));
+        assert!(BYTES_ONLY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES, 0)));
+        assert!(!BYTES_ONLY.is_snapshot_due(&stats(SNAPSHOT_AFTER_LOG_BYTES, 1 << 30)));
+        assert!(BYTES_ONLY.is_snapshot_due(&stats(1 << 29, 1 << 30)));
         assert!(RetentionPolicy { snapshot_every: 800 }.is_snapshot_due(&stats(1, 0)));
         assert!(!RetentionPolicy { snapshot_every: 801 }.is_snapshot_due(&stats(1, 0)));
         let nothing_new = LogStats { applied: 100, ..stats(SNAPSHOT_AFTER_LOG_BYTES, 0) };
-        assert!(!SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&nothing_new));
+        assert!(!BYTES_ONLY.is_snapshot_due(&nothing_new));
     }
 
     #[test]
     fn snapshots_of_nodes_are_staggered() {
         let due = |rank, bytes| {
-            SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&LogStats {
+            BYTES_ONLY.is_snapshot_due(&LogStats {
                 applied: 9,
                 bytes_since_snapshot: bytes,
                 node_rank: (rank, 3),
@@ -107,34 +108,27 @@ mod tests {
     fn a_transfer_defers_the_next_snapshot_up_to_a_limit() {
         let stats =
             |since| LogStats { applied: 9, bytes_since_snapshot: since, is_sending: true, ..LogStats::default() };
-        assert!(!SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(LOG_HELD_FOR_PEERS_BYTES_MAX - 1)));
-        assert!(SNAPSHOT_BY_BYTES_POLICY.is_snapshot_due(&stats(LOG_HELD_FOR_PEERS_BYTES_MAX)));
+        assert!(!BYTES_ONLY.is_snapshot_due(&stats(LOG_HELD_FOR_PEERS_BYTES_MAX - 1)));
+        assert!(BYTES_ONLY.is_snapshot_due(&stats(LOG_HELD_FOR_PEERS_BYTES_MAX)));
     }
 
     #[test]
     fn a_purge_keeps_trailing_and_held_entries() {
         let stats =
             LogStats { applied: 5000, snapshot: Some(4000), keep_from: 3000, purged: Some(10), ..LogStats::default() };
-        assert_eq!(SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&stats), Some(2999));
+        assert_eq!(BYTES_ONLY.last_index_to_purge(&stats), Some(2999));
         assert_eq!(RetentionPolicy { snapshot_every: 300 }.last_index_to_purge(&stats), Some(3700));
-        assert_eq!(SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { held_from: Some(51), ..stats }), Some(50));
-        assert_eq!(SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { held_from: Some(11), ..stats }), None);
+        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { held_from: Some(51), ..stats }), Some(50));
+        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { held_from: Some(11), ..stats }), None);
         assert_eq!(
-            SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { held_from: Some(0), purged: None, ..stats }),
+            BYTES_ONLY.last_index_to_purge(&LogStats { held_from: Some(0), purged: None, ..stats }),
             None,
-            "nor its first entry"
+            "the whole log is held"
         );
-        assert_eq!(
-            SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { held_from: Some(4500), ..stats }),
-            Some(2999)
-        );
-        assert_eq!(SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { purged: Some(2999), ..stats }), None);
-        assert_eq!(SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { snapshot: None, ..stats }), None);
-        assert_eq!(
-            SNAPSHOT_BY_BYTES_POLICY.last_index_to_purge(&LogStats { keep_from: 0, ..stats }),
-            None,
-            "the whole log is small"
-        );
+        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { held_from: Some(4500), ..stats }), Some(2999));
+        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { purged: Some(2999), ..stats }), None);
+        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { snapshot: None, ..stats }), None);
+        assert_eq!(BYTES_ONLY.last_index_to_purge(&LogStats { keep_from: 0, ..stats }), None, "the whole log is small");
         // Even if nothing had to be kept, the log is purged no further than the snapshot reaches.
         assert_eq!(
             RetentionPolicy { snapshot_every: 0 }.last_index_to_purge(&LogStats { keep_from: 9999, ..stats }),

@@ -89,7 +89,8 @@ impl LocalMember {
 impl LocalView {
     /// The reason why this node must not exit yet; `None` if it may.
     pub fn hold(&self) -> Option<Hold> {
-        if !self.can_move_votes || !self.voters.contains(&self.me) && !self.committed_voters.contains(&self.me) {
+        let may_be_voter = self.voters.contains(&self.me) || self.committed_voters.contains(&self.me);
+        if !self.can_move_votes || !may_be_voter {
             return None;
         }
         let mut learners = self.members.iter().filter(|(id, _)| !self.voters.contains(id)).map(|(_, learner)| learner);
@@ -146,7 +147,8 @@ impl LocalView {
             return None;
         }
         if !self.can_move_votes {
-            let older = self.members.values().filter(|it| !it.can_move_votes).map(|it| it.name.as_str());
+            let older =
+                self.members.values().filter(|member| !member.can_move_votes).map(|member| member.name.as_str());
             return Some(format!(
                 "this node cannot take a vote until all nodes run a version that has node.take-votes: upgrade or \
                  remove {}",

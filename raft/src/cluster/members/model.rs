@@ -89,6 +89,11 @@ fn newest_config(log: &[Entry]) -> (usize, &VoterSets) {
     configs.next().unwrap()
 }
 
+fn newest_voter_sets(log: &[Entry]) -> &VoterSets {
+    let (_, sets) = newest_config(log);
+    sets
+}
+
 fn all_voters(sets: &VoterSets) -> BTreeSet<NodeId> {
     sets.iter().flatten().copied().collect()
 }
@@ -114,7 +119,7 @@ impl Node {
         let last = self
             .applied()
             .rev()
-            .find(|it| matches!(it, Payload::Declare(node, _) | Payload::Down(node) if *node == id));
+            .find(|payload| matches!(payload, Payload::Declare(node, _) | Payload::Down(node) if *node == id));
         last != Some(&Payload::Down(id))
     }
 
@@ -211,8 +216,9 @@ impl Model {
     /// Elects a node if there is no leader. As in openraft, it may stand until its demotion is committed.
     fn campaign(&mut self, id: NodeId) {
         let node = &self.nodes[&id];
-        let sets = newest_config(&node.log).1;
-        let may_stand = [sets, newest_config(&node.log[..node.commit]).1].iter().any(|it| all_voters(it).contains(&id));
+        let sets = newest_voter_sets(&node.log);
+        let committed_sets = newest_voter_sets(&node.log[..node.commit]);
+        let may_stand = all_voters(sets).contains(&id) || all_voters(committed_sets).contains(&id);
         let grants = |voter| self.is_connected(voter) && self.nodes[&voter].log_end() <= node.log_end();
         if self.leader.is_some() || !self.is_connected(id) || !may_stand || !is_quorum(sets, grants) {
             return;
@@ -255,7 +261,9 @@ impl Model {
         }
         let is_overdue =
             |other: &NodeId| self.silent_steps(*other) >= TIMEOUT_STEPS && self.nodes[&id].counts_as_started(*other);
-        if let Some(down) = self.nodes.keys().copied().find(is_overdue).filter(|_| commit == log.len()) {
+        if commit == log.len()
+            && let Some(down) = self.nodes.keys().copied().find(is_overdue)
+        {
             return self.append(Payload::Down(down));
         }
         // openraft refuses a change until the previous one and an entry of this term are committed.
@@ -263,7 +271,8 @@ impl Model {
             return;
         }
         if !all_voters(sets).contains(&id) {
-            return self.leader = None;
+            self.leader = None;
+            return;
         }
         match next_membership_step(&self.membership_view(id)) {
             None => {}
@@ -297,7 +306,7 @@ impl Model {
         };
         MembershipView {
             me,
-            voter_sets: newest_config(&leader.log).1.clone(),
+            voter_sets: newest_voter_sets(&leader.log).clone(),
             members: self.nodes.keys().copied().map(member).collect(),
             removed: BTreeSet::new(),
             forgotten: BTreeSet::new(),
@@ -318,7 +327,8 @@ impl Model {
         if !self.is_connected(id) {
             return;
         }
-        if node.is_stopping && applied > usize::from(takes_votes) {
+        let declarations_needed = if takes_votes { 2 } else { 1 };
+        if node.is_stopping && applied >= declarations_needed {
             if self.may_exit(id) {
                 self.exit(id);
             }
@@ -352,8 +362,8 @@ impl Model {
         };
         let view = LocalView {
             me,
-            voters: all_voters(newest_config(&node.log).1),
-            committed_voters: all_voters(newest_config(&node.log[..node.commit]).1),
+            voters: all_voters(newest_voter_sets(&node.log)),
+            committed_voters: all_voters(newest_voter_sets(&node.log[..node.commit])),
             is_changing: node.is_changing(),
             can_move_votes: true,
             members: self.nodes.keys().copied().map(member).collect(),
@@ -370,7 +380,7 @@ impl Model {
     /// The voters, if a leader has committed its whole log in a uniform configuration and still has a quorum.
     fn settled_voters(&self) -> Option<BTreeSet<NodeId>> {
         let leader = &self.nodes[&self.leader?];
-        let sets = newest_config(&leader.log).1;
+        let sets = newest_voter_sets(&leader.log);
         let is_settled = leader.commit == leader.log.len() && sets.len() == 1;
         (is_settled && is_quorum(sets, |id| self.is_connected(id))).then(|| all_voters(sets))
     }
@@ -458,7 +468,7 @@ fn committed_entries_survive_any_faults() {
         };
         (0..8).map(event).collect()
     };
-    let has_three_voters = |model: &Model| newest_config(&model.committed).1.iter().all(|set| set.len() == 3);
+    let has_three_voters = |model: &Model| newest_voter_sets(&model.committed).iter().all(|set| set.len() == 3);
     assert_eq!(failing_seed(3, ExitRule::Real, events, has_three_voters), None);
 }
 

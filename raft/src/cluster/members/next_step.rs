@@ -128,7 +128,7 @@ pub(super) fn plan_membership_change(
 
 /// Reason why a learner has no vote yet; `None` for a voter.
 pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Option<String> {
-    let seen = view.members.get(&id)?;
+    let member = view.members.get(&id)?;
     if view.removed.contains(&id) {
         return Some("it is being removed".to_owned());
     }
@@ -138,9 +138,9 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
     if view.is_spare(id) {
         return Some("it is a spare, and takes the vote of the next voter that stops or fails".to_owned());
     }
-    let name = &seen.name;
+    let name = &member.name;
     if let Some(voter) = view.voter_with_same_name(id)
-        && seen.availability.is_none()
+        && member.availability.is_none()
         && view.members[&voter].silent_for < view.replace_after
     {
         return Some(if view.is_up(voter) {
@@ -181,10 +181,10 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
 /// Names the other node, and says what to do.
 pub(super) fn check_node_name_free(view: &MembershipView, id: NodeId, name: &str) -> Result<(), String> {
     // A node that has not had time to respond to a new leader counts as up.
-    let has_it = |(other, seen): &(&NodeId, &MemberStatus)| {
-        **other != id && seen.name == name && seen.silent_for < NODE_UP_TIMEOUT
+    let has_same_name = |(other, member): &(&NodeId, &MemberStatus)| {
+        **other != id && member.name == name && member.silent_for < NODE_UP_TIMEOUT
     };
-    match view.members.iter().find(has_it) {
+    match view.members.iter().find(has_same_name) {
         Some((other, _)) => Err(format!(
             "a running node is already named {name} (id {other}): stop one of the two, or give this one another --name"
         )),
@@ -215,7 +215,7 @@ impl MembershipView {
     }
 
     fn is_up(&self, id: NodeId) -> bool {
-        self.members.get(&id).is_some_and(|seen| seen.up)
+        self.members.get(&id).is_some_and(|member| member.up)
     }
 
     fn is_running(&self, id: NodeId) -> bool {
@@ -223,7 +223,7 @@ impl MembershipView {
     }
 
     pub(super) fn member_name(&self, id: NodeId) -> &str {
-        self.members.get(&id).map_or("it", |seen| &seen.name)
+        self.members.get(&id).map_or("it", |member| &member.name)
     }
 
     /// Another voter with the same name. Usually it is what the node was before it lost its disk.
@@ -234,20 +234,20 @@ impl MembershipView {
 
     /// Checks whether a learner can become a voter.
     fn check_promotable(&self, id: NodeId) -> Result<(), String> {
-        let seen = self.members.get(&id).ok_or("it is not a node of this cluster")?;
-        let name = &seen.name;
+        let member = self.members.get(&id).ok_or("it is not a node of this cluster")?;
+        let name = &member.name;
         if self.removed.contains(&id) {
             return Err(format!("{name} was removed"));
         }
         if !self.is_up(id) {
-            return Err(format!("{name} has not been heard from for {} s", seen.silent_for.as_secs()));
+            return Err(format!("{name} has not been heard from for {} s", member.silent_for.as_secs()));
         }
-        if !seen.started {
+        if !member.started {
             return Err(format!(
                 "{name} has not started in the cluster yet; it can become a voter once it has caught up"
             ));
         }
-        match seen.availability {
+        match member.availability {
             Some(Availability::Leaving) => return Err(format!("{name} is stopping")),
             Some(Availability::Unfit) => {
                 return Err(format!(
@@ -257,8 +257,8 @@ impl MembershipView {
             }
             Some(Availability::Spare) | None => {}
         }
-        match seen.lag {
-            _ if seen.caught_up || self.is_spare(id) => Ok(()),
+        match member.lag {
+            _ if member.caught_up || self.is_spare(id) => Ok(()),
             Some(lag) if lag < CAUGHT_UP_LAG_MAX => Err(format!(
                 "{name} has caught up; it can become a voter once it has kept up for {} s",
                 LEARNER_PROMOTION_DELAY.as_secs()
@@ -305,9 +305,8 @@ impl MembershipView {
 
     /// Completes a removal that was decided, perhaps by an earlier leader.
     fn plan_unfinished_removal(&self) -> Option<MembershipStep> {
-        let gone = |id: &&NodeId| self.removed.contains(id);
-        self.members.keys().filter(gone).find_map(|old| {
-            let replacement = self.replacement_for(*old).filter(|_| self.is_voter(*old));
+        self.members.keys().filter(|id| self.removed.contains(id)).find_map(|old| {
+            let replacement = if self.is_voter(*old) { self.replacement_for(*old) } else { None };
             let step = replacement.and_then(|new| self.plan_replace(*old, new).ok().flatten());
             step.or_else(|| self.plan_remove(*old).ok().flatten())
         })
@@ -316,17 +315,19 @@ impl MembershipView {
     /// The learner that replaces a voter which leaves: one with the same name, or the one that would be promoted next
     /// anyway. Making both changes in one never leaves the cluster with one voter fewer.
     fn replacement_for(&self, old: NodeId) -> Option<NodeId> {
-        let fit = |id: &NodeId| self.check_promotable(*id).is_ok();
-        let named = self.learners().filter(fit).find(|id| self.voter_with_same_name(*id) == Some(old));
+        let is_fit = |id: &NodeId| self.check_promotable(*id).is_ok();
+        let namesake = self.learners().filter(is_fit).find(|id| self.voter_with_same_name(*id) == Some(old));
         let has_vacancy = (self.voters().len() as u64) <= self.expected_voters.unwrap_or(0);
-        named.or_else(|| self.learners().filter(fit).find(|id| has_vacancy && self.voter_with_same_name(*id).is_none()))
+        namesake.or_else(|| {
+            self.learners().filter(is_fit).find(|id| has_vacancy && self.voter_with_same_name(*id).is_none())
+        })
     }
 
     /// Replaces a dead node by an empty one with the same name, once it has been silent for `replace_after`.
     fn plan_dead_node_replacement(&self) -> Option<MembershipStep> {
-        let dead = |id: &NodeId| self.members[id].silent_for >= self.replace_after;
-        let voters = self.learners().filter(|new| self.check_promotable(*new).is_ok()).find_map(|new| {
-            let old = self.voter_with_same_name(new).filter(dead)?;
+        let is_dead = |id: &NodeId| self.members[id].silent_for >= self.replace_after;
+        let voter_replacement = self.learners().filter(|new| self.check_promotable(*new).is_ok()).find_map(|new| {
+            let old = self.voter_with_same_name(new).filter(is_dead)?;
             self.plan_replace(old, new).ok().flatten()
         });
         // A learner that lost its disk has no vote to transfer, so it is only removed.
@@ -335,8 +336,8 @@ impl MembershipView {
                 .keys()
                 .any(|id| id != old && self.member_name(*id) == self.member_name(*old) && self.is_up(*id))
         };
-        let is_over = |old: &NodeId| dead(old) && has_replacement(old) || self.is_orphaned_learner(*old);
-        voters.or_else(|| self.learners().find(is_over).map(MembershipStep::Remove))
+        let is_obsolete = |old: &NodeId| (is_dead(old) && has_replacement(old)) || self.is_orphaned_learner(*old);
+        voter_replacement.or_else(|| self.learners().find(is_obsolete).map(MembershipStep::Remove))
     }
 
     /// True for the leftover of a voter that was once started before its disk was mounted. It joined as a learner then, in
@@ -351,9 +352,11 @@ impl MembershipView {
     }
 
     fn next_promotion(&self) -> Option<MembershipStep> {
-        let has_vacancy = (self.voters().len() as u64) < self.expected_voters.unwrap_or(0);
-        let fit = |id: &NodeId| self.check_promotable(*id).is_ok() && self.voter_with_same_name(*id).is_none();
-        self.learners().filter(|_| has_vacancy).find(fit).map(MembershipStep::Promote)
+        if self.voters().len() as u64 >= self.expected_voters.unwrap_or(0) {
+            return None;
+        }
+        let is_fit = |id: &NodeId| self.check_promotable(*id).is_ok() && self.voter_with_same_name(*id).is_none();
+        self.learners().find(is_fit).map(MembershipStep::Promote)
     }
 
     fn plan_promote(&self, id: NodeId) -> Result<Option<MembershipStep>, String> {

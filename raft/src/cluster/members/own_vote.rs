@@ -48,7 +48,7 @@ impl OwnVote {
     /// node for one that never takes a vote.
     pub fn first_declaration(&self) -> Option<Command> {
         let is_supported = self.leadership.replica.read(|state| state.cluster_supports(level::VOTE_TRANSFER));
-        self.availability(false).filter(|_| is_supported).map(Command::DeclareAvailability)
+        if is_supported { self.availability(false).map(Command::DeclareAvailability) } else { None }
     }
 
     fn availability(&self, is_fit: bool) -> Option<Availability> {
@@ -188,7 +188,7 @@ impl OwnVote {
 
     fn member(&self, id: NodeId, peer: &Peer, availability: Option<Availability>) -> LocalMember {
         let Leadership { local, consensus, progress, replica, .. } = &*self.leadership;
-        let known = replica.read(|state| state.node(id));
+        let node_record = replica.read(|state| state.node(id));
         let is_reachable = consensus.probes.of(id).is_none_or(|node| node.responds());
         // A node that has just returned sends frames before the next probe reaches it.
         let liveness = local.peer_liveness(id);
@@ -198,9 +198,9 @@ impl OwnVote {
             name: peer.name.clone(),
             is_reachable,
             is_up: !liveness.is_gone() && (is_heard || is_reachable) && !is_stalled,
-            started: known.as_ref().is_some_and(|node| node.live),
+            started: node_record.as_ref().is_some_and(|node| node.live),
             availability,
-            can_move_votes: known.is_some_and(|node| node.info.levels.supports(level::VOTE_TRANSFER)),
+            can_move_votes: node_record.is_some_and(|node| node.info.levels.supports(level::VOTE_TRANSFER)),
         }
     }
 }

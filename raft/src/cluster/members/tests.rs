@@ -20,13 +20,13 @@ use crate::{
 /// Four nodes with three voters. Returns the indexes of the leader, the learner, and the voter that the learner is to
 /// replace.
 async fn cluster_with_learner() -> (InProcessCluster, usize, usize, usize) {
-    let c = InProcessCluster::with_long_lease(4, 3).await;
-    let leader = c.leader_index().await;
-    let votes = |i: usize| c.store(leader).status().voters.contains(&c.store(i).node());
+    let cluster = InProcessCluster::with_long_lease(4, 3).await;
+    let leader = cluster.leader_index().await;
+    let votes = |i: usize| cluster.store(leader).status().voters.contains(&cluster.store(i).node());
     let learner = (0..4).find(|i| !votes(*i)).unwrap();
     let old = (0..4).find(|i| votes(*i) && *i != leader).unwrap();
-    wait_until(|| c.store(leader).read(|state| state.expected_voters()) == Some(3)).await;
-    (c, leader, learner, old)
+    wait_until(|| cluster.store(leader).read(|state| state.expected_voters()) == Some(3)).await;
+    (cluster, leader, learner, old)
 }
 
 /// The configuration stays joint, and the next leader has to finish the change.
@@ -69,115 +69,115 @@ async fn append_membership_config(store: &Store, membership: Membership<NodeId, 
     store.membership_manager().consensus.raft.append_membership(membership, EntryPayload::Blank, []).await.unwrap();
 }
 
+fn voter_sets(store: &Store) -> Vec<BTreeSet<NodeId>> {
+    let (sets, _) = store.membership_manager().consensus.voter_sets();
+    sets
+}
+
 async fn stop_leader_in_joint_config() {
-    let (mut c, leader, learner, old) = cluster_with_learner().await;
-    let new_id = c.store(learner).node();
-    let old_id = c.store(old).node();
-    let leader_id = c.store(leader).node();
+    let (mut cluster, leader, learner, old) = cluster_with_learner().await;
+    let new_id = cluster.store(learner).node();
+    let old_id = cluster.store(old).node();
+    let leader_id = cluster.store(leader).node();
     {
-        let store = c.store(leader);
+        let store = cluster.store(leader);
         // Keeps the leader's own task from finishing the change first.
         let _held = store.membership_manager().state.lock.lock().await;
         let [joint, _] = joint_and_final_configs(&store, new_id, old_id);
         append_membership_config(&store, joint).await;
-        assert_eq!(store.membership_manager().consensus.voter_sets().0.len(), 2);
-        wait_until(|| {
-            c.running_nodes().all(|node| node.store.membership_manager().consensus.voter_sets().0.len() == 2)
-        })
-        .await;
+        assert_eq!(voter_sets(&store).len(), 2);
+        wait_until(|| cluster.running_nodes().all(|node| voter_sets(&node.store).len() == 2)).await;
         tokio::time::sleep(Duration::from_millis(600)).await;
-        assert_eq!(
-            store.membership_manager().consensus.voter_sets().0.len(),
-            2,
-            "nobody finishes it while the lock is held"
-        );
-        c.stop_node(leader).await;
+        assert_eq!(voter_sets(&store).len(), 2, "nobody finishes it while the lock is held");
+        cluster.stop_node(leader).await;
     }
     let wanted = BTreeSet::from([
         new_id,
         leader_id,
-        c.store((0..4).find(|i| ![leader, learner, old].contains(i)).unwrap()).node(),
+        cluster.store((0..4).find(|i| ![leader, learner, old].contains(i)).unwrap()).node(),
     ]);
-    for node in c.running_nodes() {
+    for node in cluster.running_nodes() {
         let store = &node.store;
         if store.node() != old_id {
-            wait_until(|| store.membership_manager().consensus.voter_sets().0 == [wanted.clone()]).await;
+            wait_until(|| voter_sets(store) == [wanted.clone()]).await;
         }
     }
-    c.node(learner).execute_with_retry(Command::EndDrain { node: 0 }).await;
-    assert!(c.store(learner).status().peers.iter().any(|(id, _)| *id == old_id), "the outgoing voter stays a member");
+    cluster.node(learner).execute_with_retry(Command::EndDrain { node: 0 }).await;
+    assert!(
+        cluster.store(learner).status().peers.iter().any(|(id, _)| *id == old_id),
+        "the outgoing voter stays a member"
+    );
     for i in (0..4).filter(|i| *i != leader) {
-        c.stop_node(i).await;
+        cluster.stop_node(i).await;
     }
 }
 
 /// A node may win an election while its own demotion is in the log, and then commits it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_has_lost_its_vote_transfers_leadership() {
-    let (c, leader, learner, _) = cluster_with_learner().await;
-    let store = c.store(leader);
-    let [joint, _] = joint_and_final_configs(&store, c.store(learner).node(), store.node());
+    let (cluster, leader, learner, _) = cluster_with_learner().await;
+    let store = cluster.store(leader);
+    let [joint, _] = joint_and_final_configs(&store, cluster.store(learner).node(), store.node());
     append_membership_config(&store, joint).await;
     wait_until(|| {
         let status = store.status();
         !status.voters.contains(&status.node) && status.leader.is_some_and(|leader| leader != status.node)
     })
     .await;
-    c.node(leader).execute_with_retry(Command::EndDrain { node: 0 }).await;
+    cluster.node(leader).execute_with_retry(Command::EndDrain { node: 0 }).await;
 }
 
 /// The removal was decided, and the leader stopped before it changed the configuration.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_next() {
-    let (mut c, leader, learner, old) = cluster_with_learner().await;
-    let old_id = c.store(old).node();
-    let new_id = c.store(learner).node();
+    let (mut cluster, leader, learner, old) = cluster_with_learner().await;
+    let old_id = cluster.store(old).node();
+    let new_id = cluster.store(learner).node();
     {
-        let store = c.store(leader);
+        let store = cluster.store(leader);
         let _held = store.membership_manager().state.lock.lock().await;
-        c.node(leader).execute_with_retry(Command::Removed { node: old_id }).await;
-        wait_until(|| c.running_nodes().all(|node| node.store.read(|state| state.is_removed(old_id)))).await;
+        cluster.node(leader).execute_with_retry(Command::Removed { node: old_id }).await;
+        wait_until(|| cluster.running_nodes().all(|node| node.store.read(|state| state.is_removed(old_id)))).await;
         tokio::time::sleep(Duration::from_millis(600)).await;
         assert!(store.status().voters.contains(&old_id));
-        c.stop_node(leader).await;
+        cluster.stop_node(leader).await;
     }
-    // The removed voter kept voting until it was out. Without it, the one running voter of three could not have made
-    // the change.
-    wait_until(|| c.store(learner).status().voters.contains(&new_id)).await;
-    wait_until(|| !c.store(learner).status().voters.contains(&old_id)).await;
-    wait_until(|| c.store(old).is_removed()).await;
-    c.node(learner).execute_with_retry(Command::EndDrain { node: 0 }).await;
+    // The removed voter keeps voting until it is out. Otherwise only one voter of three would be left to make the
+    // change.
+    wait_until(|| cluster.store(learner).status().voters.contains(&new_id)).await;
+    wait_until(|| !cluster.store(learner).status().voters.contains(&old_id)).await;
+    wait_until(|| cluster.store(old).is_removed()).await;
+    cluster.node(learner).execute_with_retry(Command::EndDrain { node: 0 }).await;
 }
 
 /// A leader uses a new configuration before it is committed, and the next leader may still need the vote that it takes
 /// away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_voter_is_not_expelled_before_its_removal_is_committed() {
-    let (c, leader, learner, old) = cluster_with_learner().await;
-    let old_id = c.store(old).node();
-    let new_id = c.store(learner).node();
+    let (cluster, leader, learner, old) = cluster_with_learner().await;
+    let old_id = cluster.store(old).node();
+    let new_id = cluster.store(learner).node();
     let other = (0..4).find(|i| ![leader, learner, old].contains(i)).unwrap();
-    let store = c.store(leader);
+    let store = cluster.store(leader);
     let held = store.membership_manager().state.lock.lock().await;
-    c.node(leader).execute_with_retry(Command::Removed { node: old_id }).await;
-    let [joint, alone] = joint_and_final_configs(&store, new_id, old_id);
+    cluster.node(leader).execute_with_retry(Command::Removed { node: old_id }).await;
+    let [joint, final_config] = joint_and_final_configs(&store, new_id, old_id);
     append_membership_config(&store, joint).await;
-    wait_until(|| c.running_nodes().all(|node| node.store.membership_manager().consensus.voter_sets().0.len() == 2))
-        .await;
-    wait_until(|| c.store(old).read(|state| state.is_removed(old_id))).await;
-    let other = halt_raft(&c.store(other)).await;
+    wait_until(|| cluster.running_nodes().all(|node| voter_sets(&node.store).len() == 2)).await;
+    wait_until(|| cluster.store(old).read(|state| state.is_removed(old_id))).await;
+    let other_halted = halt_raft(&cluster.store(other)).await;
     store.linearizable().await.unwrap();
-    let learner = halt_raft(&c.store(learner)).await;
+    let learner_halted = halt_raft(&cluster.store(learner)).await;
     let raft = store.membership_manager().consensus.raft.clone();
-    let second = tokio::spawn(async move { raft.append_membership(alone, EntryPayload::Blank, []).await });
-    wait_until(|| store.membership_manager().consensus.voter_sets().0.len() == 1).await;
-    // The node probes five times in this time whether it was removed.
-    let sent_away = tokio::time::timeout(Duration::from_secs(1), c.store(old).wait_for_fatal_error()).await;
-    assert!(sent_away.is_err(), "no other node has the entry yet: {sent_away:?}");
-    drop((held, learner));
-    second.await.unwrap().unwrap();
-    drop(other);
-    assert!(matches!(c.store(old).wait_for_fatal_error().await, Error::Refused(_)));
+    let final_append = tokio::spawn(async move { raft.append_membership(final_config, EntryPayload::Blank, []).await });
+    wait_until(|| voter_sets(&store).len() == 1).await;
+    // The removed node probes the others five times during this second.
+    let expelled = tokio::time::timeout(Duration::from_secs(1), cluster.store(old).wait_for_fatal_error()).await;
+    assert!(expelled.is_err(), "no other node has the entry yet: {expelled:?}");
+    drop((held, learner_halted));
+    final_append.await.unwrap().unwrap();
+    drop(other_halted);
+    assert!(matches!(cluster.store(old).wait_for_fatal_error().await, Error::Refused(_)));
 }
 
 /// Halts the Raft of a node, which then responds to nobody, until the returned sender is dropped.

@@ -103,24 +103,32 @@ pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History
     history.since_stall = if is_recovering { history.since_stall + step } else { Duration::ZERO };
     history.since_others_well = if are_others_well { Duration::ZERO } else { history.since_others_well + step };
     let episode = &mut history.episode;
-    episode.outlier_for += step * u32::from(is_outlier);
-    episode.cuts += u32::from(is_cut_off && !episode.is_cut_off);
+    if is_outlier {
+        episode.outlier_for += step;
+    }
+    if is_cut_off && !episode.is_cut_off {
+        episode.cuts += 1;
+    }
     episode.is_cut_off = is_cut_off || (episode.is_cut_off && !is_recovering);
     if episode.cuts > 0 {
         episode.age = (episode.age + step).max(sample.ages.link);
     }
     if history.has_recovered() {
-        history.relapses += u32::from(history.is_degraded());
+        if history.is_degraded() {
+            history.relapses += 1;
+        }
         history.episode = Episode::default();
     }
     if history.since_stall >= RELAPSE_WINDOW {
         history.relapses = 0;
     }
 
-    let service = match history.is_degraded() && history.since_others_well < OTHERS_UNWELL_TIMEOUT {
-        false => ServiceLevel::Serve,
-        true if history.episode.outlier_for < RELEASE_AFTER => ServiceLevel::Withdraw,
-        true => ServiceLevel::Release,
+    let service = if !history.is_degraded() || history.since_others_well >= OTHERS_UNWELL_TIMEOUT {
+        ServiceLevel::Serve
+    } else if history.episode.outlier_for < RELEASE_AFTER {
+        ServiceLevel::Withdraw
+    } else {
+        ServiceLevel::Release
     };
     let cut_off_for = if is_cut_off { history.episode.age } else { Duration::ZERO };
     (history, Progress { stall, service, is_cluster_slow, cut_off_for })
@@ -167,9 +175,12 @@ impl Sample {
 
     /// True if commits are slow on every node.
     fn are_commits_slow(&self) -> bool {
-        let of_leader = self.others.iter().find(|other| other.leads).map(|leader| leader.ages);
-        let of_leader = if self.leads { Some(self.ages) } else { of_leader };
-        let delay = of_leader.map_or(Duration::ZERO, |ages| ages.link.max(ages.apply)).max(self.latency.sync);
+        let leader_ages = if self.leads {
+            Some(self.ages)
+        } else {
+            self.others.iter().find(|other| other.leads).map(|leader| leader.ages)
+        };
+        let delay = leader_ages.map_or(Duration::ZERO, |ages| ages.link.max(ages.apply)).max(self.latency.sync);
         self.has_contact && delay >= DISK_STALL_AGE
     }
 }

@@ -32,12 +32,15 @@ impl LargePacketCheck {
 
     /// Checks whenever there is a reason. Never returns.
     pub async fn run(&self, LeaderClient { consensus, peers }: &LeaderClient) {
-        let waits = |node: &ProbedNode| node.report().is_some_and(|report| report.ages.link >= LINK_STALL_AGE / 4);
+        let reports_slow_link =
+            |node: &ProbedNode| node.report().is_some_and(|report| report.ages.link >= LINK_STALL_AGE / 4);
         let request = CallRequest::Padding(Bytes::from_static(&PADDING));
         loop {
             next_tick(CHECK_INTERVAL).await;
             let leader = consensus.leader().filter(|(id, _)| *id != consensus.own_node_id());
-            if let Some((id, peer)) = leader.filter(|_| consensus.probes.all().values().any(waits)) {
+            if let Some((id, peer)) = leader
+                && consensus.probes.all().values().any(reports_slow_link)
+            {
                 let since = self.failing_since(id).unwrap_or_else(Instant::now);
                 *self.0.lock() = Some((id, since));
                 // The refusal of an earlier version also shows that the request has arrived.

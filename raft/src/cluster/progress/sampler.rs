@@ -49,8 +49,11 @@ impl Sampler {
         let consensus = &monitor.consensus;
         let now = Instant::now();
         if let Some((leader, term)) = consensus.newest_leader().filter(|(_, term)| *term != self.term) {
-            (self.leader, self.term, self.leader_since) = (Some(leader), term, now);
-            (self.last_contact, self.in_transit) = (now, EntryAges::default());
+            self.leader = Some(leader);
+            self.term = term;
+            self.leader_since = now;
+            self.last_contact = now;
+            self.in_transit = EntryAges::default();
         }
         self.last_contact = consensus.last_cluster_contact().map_or(self.last_contact, |at| at.max(self.last_contact));
         let silence = now.saturating_duration_since(self.last_contact);
@@ -91,8 +94,9 @@ impl Sampler {
     fn follower_age(&mut self, monitor: &ProgressMonitor, committed: u64, apply: Duration, now: Instant) -> Duration {
         let consensus = &monitor.consensus;
         let inbound = self.in_transit.sample(committed, consensus.leader_commit_index(), now);
-        // A batch also waits for apply. And a leader refuses it if all disks are full, which is reported elsewhere.
-        let batch = monitor.proposals.uncommitted_for().filter(|_| consensus.space.full_reason().is_none());
+        // A batch's age includes apply. It is ignored on a full disk, where the leader may refuse it; that is reported
+        // elsewhere.
+        let batch = if consensus.space.full_reason().is_none() { monitor.proposals.uncommitted_for() } else { None };
         let probe = self.leader.and_then(|leader| consensus.probes.of(leader)?.failing_since).map(|since| now - since);
         let large = self.leader.and_then(|leader| monitor.large_packets.failing_since(leader)).map(|since| now - since);
         let outbound = batch.map(|age| age.saturating_sub(apply)).max(probe).max(large).unwrap_or_default();

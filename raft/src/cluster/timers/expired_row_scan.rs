@@ -79,12 +79,13 @@ mod tests {
     fn a_scan_that_finds_nothing_continues_at_the_next_step() {
         let mut scan = ExpiredRowScan::default();
         let cursors = RefCell::new(Vec::new());
-        let nothing = |after: Option<&usize>| {
+        let find_nothing = |after: Option<&usize>| {
             cursors.borrow_mut().push(after.copied());
-            (Vec::new(), fake_expired_row_page(after).1)
+            let (_, next) = fake_expired_row_page(after);
+            (Vec::new(), next)
         };
         for _ in 0..4 {
-            scan.advance(nothing, |_, _| panic!("nothing was found"));
+            scan.advance(find_nothing, |_, _| panic!("nothing was found"));
         }
         assert_eq!(cursors.into_inner(), [None, Some(99), Some(199), Some(299), Some(399), Some(499), None, Some(99)]);
     }

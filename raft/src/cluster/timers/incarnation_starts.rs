@@ -21,11 +21,12 @@ impl IncarnationStarts {
 
     /// Returns the time at which the node changed to this incarnation, or the start of the leadership if it has not changed.
     pub fn observe(&mut self, node: NodeId, incarnation: Incarnation, now: Instant) -> Instant {
-        let seen = self.seen.entry(node).or_insert((incarnation, self.leads_since));
-        if seen.0 != incarnation {
-            *seen = (incarnation, now);
+        let (last_incarnation, since) = self.seen.entry(node).or_insert((incarnation, self.leads_since));
+        if *last_incarnation != incarnation {
+            *last_incarnation = incarnation;
+            *since = now;
         }
-        seen.1
+        *since
     }
 }
 

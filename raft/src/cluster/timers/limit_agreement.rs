@@ -41,7 +41,10 @@ impl LimitAgreement {
 
     /// The command that declares this node's settings, if the state lacks them. None is needed where all is at its default.
     pub fn due_declaration(&self, state: &State) -> Option<Command> {
-        let own = self.own_settings(state).filter(|_| state.cluster_supports(level::DECLARED_LIMITS))?;
+        if !state.cluster_supports(level::DECLARED_LIMITS) {
+            return None;
+        }
+        let own = self.own_settings(state)?;
         if state.declared_grace().remove(&self.node) != own.grace_ms {
             return Some(Command::DeclareGrace(own.grace_ms));
         }
@@ -79,11 +82,13 @@ impl LimitAgreement {
             let declared = |id| if id == self.node { self.own_settings(state) } else { state.declared_settings(id) };
             let mut voters: Vec<_> = voters.map(declared).collect();
             // The first node of a restored or recovered cluster does not decide for those that have yet to join.
-            if !state.predecessors().is_empty() && Some(voters.len()) < self.expect {
+            if !state.predecessors().is_empty() && self.expect.is_some_and(|expect| voters.len() < expect) {
                 voters.push(None);
             }
             let next = next_schedule(&current, &voters, self.is_new_cluster, now);
-            self.is_new_cluster &= next.limits != current.limits || voters.contains(&None);
+            if next.limits == current.limits && !voters.contains(&None) {
+                self.is_new_cluster = false;
+            }
             next
         };
         let is_clock_stale = current.deadline().is_some_and(|deadline| now < deadline)
@@ -129,7 +134,10 @@ fn next_schedule(
         .collect();
     // Each new value gets a whole grace period.
     let is_announced = values.iter().all(|(key, value)| current.pending_value(*key) == Some(*value));
-    let since = current.pending.as_ref().filter(|_| is_announced).map_or(now, |pending| pending.since);
+    let since = match &current.pending {
+        Some(pending) if is_announced => pending.since,
+        _ => now,
+    };
     next.pending = (!values.is_empty()).then_some(PendingFall { values, since });
     if is_complete && next.deadline().is_some_and(|deadline| deadline <= now) { next.after_fall() } else { next }
 }

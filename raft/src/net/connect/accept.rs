@@ -49,12 +49,12 @@ async fn accept_tls_if_offered(local: &LocalNode, stream: TcpStream) -> Result<P
 }
 
 async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Result<RemoteNode> {
-    let theirs = PeerPreamble::read(stream).await?;
-    if theirs != PeerPreamble::Foreign {
+    let preamble = PeerPreamble::read(stream).await?;
+    if preamble != PeerPreamble::Foreign {
         // Sent even when no version is shared, so that the other side can report the mismatch.
         PeerPreamble::send(stream).await?;
     }
-    theirs.check_version_overlap()?;
+    preamble.check_version_overlap()?;
     let theirs = receive_hello(stream).await?;
     let mine = make_hello(local, theirs.lane, None)?;
     send_handshake_step(stream, &HandshakeStep::Hello(mine.clone())).await?;
@@ -67,7 +67,8 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
         return Err(unexpected_handshake_error());
     };
     let proofs = HandshakeProofInputs::new(local, stream, &theirs)?;
-    let proved = proofs.verify(b"dialer", Some(&mine).filter(|_| !stream.is_encrypted()), &proof);
+    let listener_hello = if stream.is_encrypted() { None } else { Some(&mine) };
+    let proved = proofs.verify(b"dialer", listener_hello, &proof);
     if proved.is_ok()
         && let Some(successor) = recovered_cluster_notice::successor_of(local, &theirs)
     {
@@ -123,7 +124,10 @@ fn record_address_claim(local: &LocalNode, stream: &PeerStream, theirs: &Hello) 
     } else {
         !local.certificates.are_required()
     };
-    if let Some(cluster) = theirs.cluster.clone().filter(|_| wants_other && is_trusted) {
+    if wants_other
+        && is_trusted
+        && let Some(cluster) = theirs.cluster.clone()
+    {
         local.address_claims.newest.send_replace(Some(AddressClaim { cluster, caller: theirs.name.clone() }));
     }
 }

@@ -140,7 +140,10 @@ pub(crate) enum ListenerAtAddress {
 /// Exchanges hellos to find out who listens at an address, and disconnects. Nothing is proved, and the cluster's secret
 /// is not needed.
 pub(crate) async fn identify_listener_at_address(addr: &str) -> ListenerAtAddress {
-    greet_listener(addr).await.map_or_else(|other| other, |(node, _)| ListenerAtAddress::Node(node))
+    match greet_listener(addr).await {
+        Ok((node, _)) => ListenerAtAddress::Node(node),
+        Err(other) => other,
+    }
 }
 
 /// True if the node `id` listens at this address, and says that its cluster has a majority. Versions before level 20 do not say.
@@ -166,12 +169,17 @@ async fn greet_listener(addr: &str) -> std::result::Result<(RemoteNode, PeerStre
         let mut nonce = [0; 32];
         getrandom::fill(&mut nonce).map_err(Error::fatal)?;
         let lane = Lane::Call;
-        let name = "a command".to_owned();
-        let levels = level::KNOWN;
-        let cluster = None;
-        let wanted = None;
-        let level = None;
-        let mine = Hello { lane, cluster, settled: false, node: COMMAND_NODE_ID, name, wanted, levels, level, nonce };
+        let mine = Hello {
+            lane,
+            cluster: None,
+            settled: false,
+            node: COMMAND_NODE_ID,
+            name: "a command".to_owned(),
+            wanted: None,
+            levels: level::KNOWN,
+            level: None,
+            nonce,
+        };
         PeerPreamble::send(&mut stream).await?;
         send_handshake_step(&mut stream, &HandshakeStep::Hello(mine)).await?;
         PeerPreamble::read(&mut stream).await?.check_version_overlap()?;
@@ -192,8 +200,8 @@ pub(super) fn refuse_plain_if_tls_expected(
     mine: &Hello,
     theirs: &Hello,
 ) -> Result<()> {
-    let both = tls::levels_support_tls(mine.levels) && tls::levels_support_tls(theirs.levels);
-    if stream.is_encrypted() || !local.uses_tls() || !(both || local.requires_tls()) {
+    let both_support_tls = tls::levels_support_tls(mine.levels) && tls::levels_support_tls(theirs.levels);
+    if stream.is_encrypted() || !local.uses_tls() || !(both_support_tls || local.requires_tls()) {
         return Ok(());
     }
     Err(Error::refused(format!(
@@ -279,8 +287,7 @@ pub(super) fn make_hello(local: &LocalNode, lane: Lane, wanted: Option<NodeId>) 
 }
 
 pub(super) fn remote_from_hello(theirs: Hello, lane: Lane) -> RemoteNode {
-    let named = theirs.levels.supports(level::PROCESS_IDS).then_some(theirs.nonce);
-    let process = named.and_then(|nonce| nonce.first_chunk().copied());
+    let process = if theirs.levels.supports(level::PROCESS_IDS) { theirs.nonce.first_chunk().copied() } else { None };
     RemoteNode { node: theirs.node, name: theirs.name, cluster: theirs.cluster, lane, process }
 }
 
@@ -315,8 +322,8 @@ impl<'a> HandshakeProofInputs<'a> {
 
     /// Checks a proof of the other side, in constant time.
     pub fn verify(&self, role: &[u8], listener: Option<&Hello>, proof: &[u8; 32]) -> Result<()> {
-        for known in self.secrets.iter().flat_map(|secret| secret::secret_encodings(secret)) {
-            if self.mac(&known, role, listener)?.verify_slice(proof).is_ok() {
+        for key in self.secrets.iter().flat_map(|secret| secret::secret_encodings(secret)) {
+            if self.mac(&key, role, listener)?.verify_slice(proof).is_ok() {
                 return Ok(());
             }
         }

@@ -28,8 +28,10 @@ pub(super) struct SuccessorCluster {
 
 /// This node's cluster, if it is the successor of a dialer's.
 pub(super) fn successor_of(local: &LocalNode, theirs: &Hello) -> Option<SuccessorCluster> {
-    let cluster =
-        theirs.cluster.as_ref().filter(|_| theirs.settled && theirs.levels.supports(level::SUCCESSOR_CLUSTERS))?;
+    if !theirs.settled || !theirs.levels.supports(level::SUCCESSOR_CLUSTERS) {
+        return None;
+    }
+    let cluster = theirs.cluster.as_ref()?;
     let view = local.cluster_view()?;
     (view.succeeds(cluster) == Some(true)).then(|| SuccessorCluster { is_alone: view.members() == 1 })
 }
@@ -41,7 +43,10 @@ pub(crate) const REFUSAL_HAS_MAJORITY_SUFFIX: &str = "; that one has its majorit
 pub(super) fn explain_cluster_mismatch(local: &LocalNode, theirs: &Hello, why: &str) -> String {
     let here = local.cluster().unwrap_or_default();
     let there = theirs.cluster.clone().unwrap_or_default();
-    let Some(view) = local.cluster_view().filter(|_| here != there) else { return why.to_owned() };
+    if here == there {
+        return why.to_owned();
+    }
+    let Some(view) = local.cluster_view() else { return why.to_owned() };
     if view.succeeds(&there).is_some() {
         return format!(
             "cluster {there} was restored from a backup as cluster {here}, to which {} belongs: move this node's data \

@@ -56,22 +56,22 @@ impl LivenessTracker {
 
     pub fn record_disconnect(&self, node: NodeId) {
         let now = Instant::now();
-        let mut all = self.last.lock();
-        let seen = all.entry(node).or_default();
-        // The first of several disconnects is nearest to the end of the process.
-        let same = |gone: Instant| {
-            now - gone < DISCONNECT_MERGE_WINDOW && seen.last_frame.is_none_or(|last_frame| last_frame < gone)
+        let mut peers = self.last.lock();
+        let activity = peers.entry(node).or_default();
+        // Keep the first of several disconnects, which is closest to the process's exit.
+        let is_same_disconnect = |gone: Instant| {
+            now - gone < DISCONNECT_MERGE_WINDOW && activity.last_frame.is_none_or(|last_frame| last_frame < gone)
         };
-        if !seen.last_disconnect.is_some_and(same) {
-            seen.last_disconnect = Some(now);
+        if !activity.last_disconnect.is_some_and(is_same_disconnect) {
+            activity.last_disconnect = Some(now);
         }
         self.disconnected.notify_one();
     }
 
     pub fn get(&self, node: NodeId) -> Liveness {
-        let seen = self.last.lock().get(&node).copied().unwrap_or_default();
+        let activity = self.last.lock().get(&node).copied().unwrap_or_default();
         let ago = |at: Option<Instant>| at.map(|at| at.elapsed());
-        Liveness { heard: ago(seen.last_frame), gone: ago(seen.last_disconnect) }
+        Liveness { heard: ago(activity.last_frame), gone: ago(activity.last_disconnect) }
     }
 }
 

@@ -44,18 +44,19 @@ struct DialRefusal {
 impl DialRefusals {
     /// Reason of the last refusal, while its backoff lasts.
     pub fn backoff_reason(&self, target: &DialTarget) -> Option<String> {
-        let by = self.by_target.lock();
-        let refusal = by.get(target)?;
+        let by_target = self.by_target.lock();
+        let refusal = by_target.get(target)?;
         (refusal.at.elapsed() < refusal.backoff).then(|| refusal.why.clone())
     }
 
     pub fn record(&self, target: DialTarget, why: &str) {
-        let mut by = self.by_target.lock();
-        if by.len() >= REMEMBERED_REFUSALS_MAX {
-            by.clear();
+        let mut by_target = self.by_target.lock();
+        if by_target.len() >= REMEMBERED_REFUSALS_MAX {
+            by_target.clear();
         }
-        let backoff = by.get(&target).map_or(DIAL_BACKOFF_MIN, |before| (before.backoff * 2).min(DIAL_BACKOFF_MAX));
-        by.insert(target, DialRefusal { why: why.to_owned(), at: Instant::now(), backoff });
+        let backoff =
+            by_target.get(&target).map_or(DIAL_BACKOFF_MIN, |before| (before.backoff * 2).min(DIAL_BACKOFF_MAX));
+        by_target.insert(target, DialRefusal { why: why.to_owned(), at: Instant::now(), backoff });
     }
 
     pub fn reset_backoff(&self, target: &DialTarget) {
@@ -64,8 +65,8 @@ impl DialRefusals {
 
     /// Reason of the newest refusal, if it is recent enough to report.
     pub fn newest_reason(&self) -> Option<String> {
-        let by = self.by_target.lock();
-        let newest = by.values().max_by_key(|refusal| refusal.at)?;
+        let by_target = self.by_target.lock();
+        let newest = by_target.values().max_by_key(|refusal| refusal.at)?;
         (newest.at.elapsed() < REFUSAL_REPORT_AGE_MAX).then(|| newest.why.clone())
     }
 
@@ -87,26 +88,26 @@ impl DialRefusals {
 mod tests {
     use super::*;
 
-    fn sample_dial_target(addr: &str) -> DialTarget {
+    fn target_at(addr: &str) -> DialTarget {
         (addr.to_owned(), Some(7), Lane::Beat)
     }
 
     #[test]
     fn backoff_doubles_up_to_a_limit_and_success_resets_it() {
         let refusals = DialRefusals::default();
-        assert_eq!(refusals.backoff_reason(&sample_dial_target("a")), None);
+        assert_eq!(refusals.backoff_reason(&target_at("a")), None);
         let backoffs: Vec<Duration> = (0..10)
             .map(|_| {
-                refusals.record(sample_dial_target("a"), "foreign");
-                assert_eq!(refusals.backoff_reason(&sample_dial_target("a")).as_deref(), Some("foreign"));
-                refusals.by_target.lock()[&sample_dial_target("a")].backoff
+                refusals.record(target_at("a"), "foreign");
+                assert_eq!(refusals.backoff_reason(&target_at("a")).as_deref(), Some("foreign"));
+                refusals.by_target.lock()[&target_at("a")].backoff
             })
             .collect();
         assert_eq!((backoffs[0], backoffs[1], backoffs[9]), (DIAL_BACKOFF_MIN, DIAL_BACKOFF_MIN * 2, DIAL_BACKOFF_MAX));
-        assert_eq!(refusals.backoff_reason(&sample_dial_target("b")), None);
+        assert_eq!(refusals.backoff_reason(&target_at("b")), None);
         assert_eq!(refusals.newest_reason().as_deref(), Some("foreign"));
-        refusals.reset_backoff(&sample_dial_target("a"));
-        assert_eq!((refusals.backoff_reason(&sample_dial_target("a")), refusals.newest_reason()), (None, None));
+        refusals.reset_backoff(&target_at("a"));
+        assert_eq!((refusals.backoff_reason(&target_at("a")), refusals.newest_reason()), (None, None));
     }
 
     #[test]
@@ -119,7 +120,7 @@ mod tests {
     fn remembered_refusals_are_bounded() {
         let refusals = DialRefusals::default();
         for n in 0..3 * REMEMBERED_REFUSALS_MAX {
-            refusals.record(sample_dial_target(&n.to_string()), "foreign");
+            refusals.record(target_at(&n.to_string()), "foreign");
             refusals.should_log(&n.to_string());
         }
         assert!(

@@ -19,7 +19,7 @@ pub enum MembershipChange {
 impl MembershipChange {
     /// True if this change removes that node.
     pub fn removes(&self, node: NodeId) -> bool {
-        matches!(self, Self::Remove { node: goes } | Self::Replace { old: goes, .. } if *goes == node)
+        matches!(self, Self::Remove { node: removed } | Self::Replace { old: removed, .. } if *removed == node)
     }
 }
 

@@ -47,23 +47,22 @@ impl PeerPreamble {
     /// Sends this program's preamble.
     pub async fn send(stream: &mut PeerStream) -> Result<()> {
         let mut bytes = PREAMBLE_MAGIC.to_vec();
-        bytes.extend(PEER_PROTOCOL_VERSIONS.0.to_be_bytes());
-        bytes.extend(PEER_PROTOCOL_VERSIONS.1.to_be_bytes());
+        let (min, max) = PEER_PROTOCOL_VERSIONS;
+        bytes.extend(min.to_be_bytes());
+        bytes.extend(max.to_be_bytes());
         stream.write_all(&bytes).await.map_err(Error::unavailable)?;
         stream.flush().await.map_err(Error::unavailable)
     }
 
     /// Refuses a peer that shares no version with this node. Otherwise both speak the highest shared one.
     pub fn check_version_overlap(self) -> Result<()> {
-        match self {
-            Self::Foreign => Err(Error::refused("this is not a moim peer")),
-            Self::Moim { min, max } if max < PEER_PROTOCOL_VERSIONS.0 || min > PEER_PROTOCOL_VERSIONS.1 => {
-                Err(Error::refused(format!(
-                    "no common protocol version: {min} to {max} there, {} to {} here",
-                    PEER_PROTOCOL_VERSIONS.0, PEER_PROTOCOL_VERSIONS.1
-                )))
-            }
-            Self::Moim { .. } => Ok(()),
+        let Self::Moim { min, max } = self else { return Err(Error::refused("this is not a moim peer")) };
+        let (own_min, own_max) = PEER_PROTOCOL_VERSIONS;
+        if max < own_min || min > own_max {
+            return Err(Error::refused(format!(
+                "no common protocol version: {min} to {max} there, {own_min} to {own_max} here"
+            )));
         }
+        Ok(())
     }
 }

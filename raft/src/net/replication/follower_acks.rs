@@ -29,18 +29,18 @@ impl FollowerAcks {
     /// other leaders do not count, because they may have been replaced.
     pub fn acked_index(&self, node: NodeId, vote: &Vote) -> Option<u64> {
         let mut followers = self.0.lock();
-        let known = followers.get(&node)?;
-        if known.vote != *vote {
+        let ack = followers.get(&node)?;
+        if ack.vote != *vote {
             followers.remove(&node);
             return None;
         }
-        Some(known.index)
+        Some(ack.index)
     }
 
     pub fn record_ack(&self, node: NodeId, vote: &Vote, index: u64) {
         let mut followers = self.0.lock();
-        let known = followers.get(&node).filter(|follower| follower.vote == *vote).map_or(0, |known| known.index);
-        followers.insert(node, FollowerAck { vote: *vote, index: index.max(known), lost_index: None });
+        let previous = followers.get(&node).filter(|ack| ack.vote == *vote).map_or(0, |ack| ack.index);
+        followers.insert(node, FollowerAck { vote: *vote, index: index.max(previous), lost_index: None });
     }
 
     pub fn record_lost_entry(&self, node: NodeId, index: u64) {

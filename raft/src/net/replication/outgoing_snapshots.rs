@@ -135,9 +135,9 @@ impl RunningTransfer {
 
     /// Records that the file of the snapshot may be damaged.
     pub fn mark_file_maybe_damaged(self) {
-        let mut all = self.transfers.0.lock();
-        if let Some(index) = all.attempt_mut(self.number).map(|transfer| transfer.index) {
-            all.suspect_index = Some(index);
+        let mut state = self.transfers.0.lock();
+        if let Some(index) = state.attempt_mut(self.number).map(|transfer| transfer.index) {
+            state.suspect_index = Some(index);
         }
     }
 }
@@ -170,36 +170,36 @@ mod tests {
 
     #[test]
     fn consecutive_retries_are_one_transfer_until_one_arrives() {
-        let mut inner = OutgoingSnapshotsState::default();
+        let mut state = OutgoingSnapshotsState::default();
         let began = Instant::now();
         let mut now = began;
         let timeout = SNAPSHOT_TRANSFER_LINGER * 10;
         while now.duration_since(began) < timeout {
-            let number = inner.begin_attempt(1, 7, now);
-            assert_eq!(inner.oldest_index(timeout, now), Some(7));
+            let number = state.begin_attempt(1, 7, now);
+            assert_eq!(state.oldest_index(timeout, now), Some(7));
             now += SNAPSHOT_TRANSFER_LINGER / 3;
-            inner.end_attempt(number, now);
+            state.end_attempt(number, now);
             now += SNAPSHOT_TRANSFER_LINGER / 3;
         }
-        let number = inner.begin_attempt(1, 7, now);
-        assert_eq!(inner.oldest_index(timeout, now), None, "it was tried for long enough");
-        let other = inner.begin_attempt(2, 8, now);
-        assert_eq!(inner.oldest_index(timeout, now), Some(8), "a transfer to another node counts by itself");
-        inner.end_attempt(other, now);
+        let number = state.begin_attempt(1, 7, now);
+        assert_eq!(state.oldest_index(timeout, now), None, "it was tried for long enough");
+        let other = state.begin_attempt(2, 8, now);
+        assert_eq!(state.oldest_index(timeout, now), Some(8), "a transfer to another node is timed separately");
+        state.end_attempt(other, now);
 
-        inner.attempt_mut(number).unwrap().arrived = true;
-        inner.end_attempt(number, now);
-        let number = inner.begin_attempt(1, 9, now + SNAPSHOT_TRANSFER_LINGER / 2);
+        state.attempt_mut(number).unwrap().arrived = true;
+        state.end_attempt(number, now);
+        let number = state.begin_attempt(1, 9, now + SNAPSHOT_TRANSFER_LINGER / 2);
         assert_eq!(
-            inner.oldest_index(timeout, now + SNAPSHOT_TRANSFER_LINGER * 2),
+            state.oldest_index(timeout, now + SNAPSHOT_TRANSFER_LINGER * 2),
             Some(9),
             "the one before has arrived"
         );
-        inner.end_attempt(number, now + SNAPSHOT_TRANSFER_LINGER * 2);
+        state.end_attempt(number, now + SNAPSHOT_TRANSFER_LINGER * 2);
         let later = now + SNAPSHOT_TRANSFER_LINGER * 4;
-        inner.begin_attempt(1, 10, later);
+        state.begin_attempt(1, 10, later);
         assert_eq!(
-            inner.oldest_index(timeout, later + timeout - SNAPSHOT_TRANSFER_LINGER),
+            state.oldest_index(timeout, later + timeout - SNAPSHOT_TRANSFER_LINGER),
             Some(10),
             "the one before is long over"
         );
@@ -217,12 +217,12 @@ mod tests {
 
     #[test]
     fn all_transfers_share_one_rate_limit() {
-        let mut inner = OutgoingSnapshotsState::default();
+        let mut state = OutgoingSnapshotsState::default();
         let began = Instant::now();
-        let last = (0..200).map(|_| inner.reserve_bandwidth(1 << 20, began)).last().unwrap();
+        let last = (0..200).map(|_| state.reserve_bandwidth(1 << 20, began)).last().unwrap();
         let seconds = (last - began).as_secs_f64();
         assert!((3.9..4.0).contains(&seconds), "200 MiB took {seconds} s");
         let later = last + HOUR;
-        assert_eq!(inner.reserve_bandwidth(1, later), later, "unused bandwidth is not saved up");
+        assert_eq!(state.reserve_bandwidth(1, later), later, "unused bandwidth is not saved up");
     }
 }

@@ -263,7 +263,7 @@ impl PeerClient {
     }
 
     fn prepare_append(&self, mut rpc: AppendEntriesRequest<TypeConfig>) -> (SentAppend, RaftRequest) {
-        let all = rpc.entries.len();
+        let offered = rpc.entries.len();
         let (count, payload_bytes) = self.append_size.fit(rpc.entries.iter().map(payload_size));
         rpc.entries.truncate(count);
         let sent = SentAppend {
@@ -271,7 +271,7 @@ impl PeerClient {
             prev: rpc.prev_log_id,
             last: last_log_id_of(&rpc),
             payload_bytes,
-            is_partial: count < all,
+            is_partial: count < offered,
             acked_before: self.follower_acks.acked_index(self.target, &rpc.vote),
             at: Instant::now(),
         };

@@ -86,10 +86,10 @@ fn partial_snapshot_last_index(name: &str) -> Option<u64> {
     name.strip_prefix(PARTIAL_SNAPSHOT_PREFIX)?.split('-').next()?.parse().ok()
 }
 
-fn remove_matching_files(dir: &Path, which: impl Fn(&str) -> bool) -> io::Result<()> {
+fn remove_matching_files(dir: &Path, matches: impl Fn(&str) -> bool) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let entry = entry?;
-        if entry.file_name().to_str().is_some_and(&which) {
+        if entry.file_name().to_str().is_some_and(&matches) {
             fs::remove_file(entry.path())?;
         }
     }
@@ -119,7 +119,7 @@ mod tests {
         assert_eq!(open(8, 10).file.metadata().unwrap().len(), 0);
         assert_eq!(open(7, 10).file.metadata().unwrap().len(), 0);
         open(7, 10).file.write_all_at(b"more than it has", 0).unwrap();
-        assert_eq!(open(7, 10).file.metadata().unwrap().len(), 0, "it cannot be of this one");
+        assert_eq!(open(7, 10).file.metadata().unwrap().len(), 0, "a longer file cannot belong to this snapshot");
         open(7, 10).file.write_all_at(b"state", 0).unwrap();
         open(7, 10).discard("");
         assert_eq!(open(7, 10).file.metadata().unwrap().len(), 0);

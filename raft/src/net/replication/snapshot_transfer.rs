@@ -112,13 +112,13 @@ pub(crate) async fn send_snapshot_file(
     write_snapshot_message(stream, &SnapshotTransferMessage::From { offset }, step_timeout).await?;
     while offset < len {
         let want = (len - offset).min(SNAPSHOT_CHUNK_BYTES as u64) as usize;
-        let chunk;
-        (from, chunk) = run_blocking(move || {
+        let (returned, chunk) = run_blocking(move || {
             let mut chunk = vec![0; want];
             from.read_exact_at(&mut chunk, offset).map(|()| (from, chunk))
         })
         .await
         .map_err(|e| snapshot_file_error("read", &file.path, &e))?;
+        from = returned;
         crc.update(&chunk);
         offset += chunk.len() as u64;
         transfers.throttle(chunk.len() as u64).await;
@@ -196,27 +196,28 @@ impl SnapshotReceiver {
         else {
             return Err(snapshot_protocol_error());
         };
-        let mut mine = None;
+        let mut offer_number = None;
         self.newest_offer.send_if_modified(|(term, number)| {
             if vote.term >= *term {
-                (*term, *number) = (vote.term, *number + 1);
-                mine = Some(*number);
+                *term = vote.term;
+                *number += 1;
+                offer_number = Some(*number);
             }
-            mine.is_some()
+            offer_number.is_some()
         });
-        let outcome = match mine {
+        let outcome = match offer_number {
             None => Err(Error::refused("a newer leader is sending a snapshot")),
-            Some(mine) => {
-                self.receive_and_install(stream, dir, consensus, mine, SnapshotOffer { vote, meta, len }).await
+            Some(offer_number) => {
+                self.receive_and_install(stream, dir, consensus, offer_number, SnapshotOffer { vote, meta, len }).await
             }
         };
-        let (part, result) = match outcome {
+        let (message, result) = match outcome {
             Ok(vote) => (SnapshotTransferMessage::Installed { vote: (&vote).into() }, Ok(())),
             // The connection is gone, so the sender cannot be notified.
             Err(gone @ Error::Unavailable(_)) => return Err(gone),
             Err(e) => (SnapshotTransferMessage::Failed(e.to_string()), Err(e)),
         };
-        write_snapshot_message(stream, &part, SNAPSHOT_IDLE_TIMEOUT).await?;
+        write_snapshot_message(stream, &message, SNAPSHOT_IDLE_TIMEOUT).await?;
         result
     }
 
@@ -225,7 +226,7 @@ impl SnapshotReceiver {
         stream: &mut PeerStream,
         dir: &Path,
         consensus: &dyn Consensus,
-        mine: u64,
+        offer_number: u64,
         SnapshotOffer { vote, meta, len }: SnapshotOffer,
     ) -> Result<Vote> {
         let mut newest = self.newest_offer.subscribe();
@@ -240,7 +241,7 @@ impl SnapshotReceiver {
         let meta = meta.try_into()?;
         tokio::select! {
             received = receive_snapshot_file(stream, &incoming, len, &progress) => received?,
-            _ = newest.wait_for(|(_, number)| *number != mine) => return Err(Error::unavailable("a newer transfer has begun")),
+            _ = newest.wait_for(|(_, number)| *number != offer_number) => return Err(Error::unavailable("a newer transfer has begun")),
         }
         let install = consensus.install(vote.into(), meta, incoming.finish()?);
         let mut install = std::pin::pin!(install);
@@ -264,17 +265,17 @@ async fn receive_snapshot_file(
     progress: &SnapshotProgressGuard<'_>,
 ) -> Result<()> {
     let io = |e: io::Error| Error::fatal(format!("cannot write {}: {e}", incoming.path.display()));
-    let mut to = incoming.file.try_clone().map_err(io)?;
+    let to = incoming.file.try_clone().map_err(io)?;
     let have = to.metadata().map_err(io)?.len();
-    let mut crc;
-    (to, crc) = run_blocking(move || file_prefix_checksum(&to, have).map(|crc| (to, crc))).await.map_err(io)?;
+    let (mut to, mut crc) =
+        run_blocking(move || file_prefix_checksum(&to, have).map(|crc| (to, crc))).await.map_err(io)?;
     write_snapshot_message(
         stream,
         &SnapshotTransferMessage::Have { bytes: have, crc: crc.clone().finalize() },
         SNAPSHOT_IDLE_TIMEOUT,
     )
     .await?;
-    let mut got = match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
+    let mut written = match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
         SnapshotTransferMessage::From { offset } if offset == have => have,
         SnapshotTransferMessage::From { offset: 0 } => {
             crc = crc32fast::Hasher::new();
@@ -282,20 +283,20 @@ async fn receive_snapshot_file(
         }
         _ => return Err(snapshot_protocol_error()),
     };
-    to.set_len(got).map_err(io)?;
+    to.set_len(written).map_err(io)?;
     loop {
-        progress.set_progress(got, len);
+        progress.set_progress(written, len);
         match read_snapshot_message(stream, SNAPSHOT_IDLE_TIMEOUT).await? {
             SnapshotTransferMessage::Chunk(chunk) => {
-                let at = got;
-                got += chunk.len() as u64;
-                if got > len {
+                let at = written;
+                written += chunk.len() as u64;
+                if written > len {
                     return Err(incoming.discard(format!("a snapshot longer than its {len} bytes")));
                 }
                 crc.update(&chunk);
                 to = run_blocking(move || to.write_all_at(&chunk, at).map(|()| to)).await.map_err(io)?;
             }
-            SnapshotTransferMessage::End { crc: right } if got == len && crc.clone().finalize() == right => {
+            SnapshotTransferMessage::End { crc: expected } if written == len && crc.clone().finalize() == expected => {
                 return run_blocking(move || to.sync_all()).await.map_err(io);
             }
             SnapshotTransferMessage::End { .. } => {
@@ -308,10 +309,10 @@ async fn receive_snapshot_file(
 
 async fn write_snapshot_message(
     stream: &mut PeerStream,
-    part: &SnapshotTransferMessage,
+    message: &SnapshotTransferMessage,
     within: Duration,
 ) -> Result<()> {
-    let bytes = frame::encode(part)?;
+    let bytes = frame::encode(message)?;
     let write = async {
         stream.write_all(&bytes).await?;
         stream.flush().await
@@ -320,10 +321,10 @@ async fn write_snapshot_message(
 }
 
 async fn read_snapshot_message(stream: &mut PeerStream, within: Duration) -> Result<SnapshotTransferMessage> {
-    let part = timeout(within, frame::read_peer_frame(stream, SNAPSHOT_FRAME_BYTES_MAX))
+    let message = timeout(within, frame::read_peer_frame(stream, SNAPSHOT_FRAME_BYTES_MAX))
         .await
         .map_err(|_| snapshot_stalled_error(within))??;
-    part.ok_or_else(|| Error::unavailable("the other side ended the transfer"))
+    message.ok_or_else(|| Error::unavailable("the other side ended the transfer"))
 }
 
 async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
@@ -350,7 +351,7 @@ mod tests {
 
     use super::*;
 
-    async fn receive_scripted_snapshot(len: u64, parts: Vec<SnapshotTransferMessage>) -> Result<Vec<u8>> {
+    async fn receive_scripted_snapshot(len: u64, messages: Vec<SnapshotTransferMessage>) -> Result<Vec<u8>> {
         let temp = tempfile::tempdir().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut sender = PeerStream::Plain(TcpStream::connect(listener.local_addr().unwrap()).await.unwrap());
@@ -358,17 +359,17 @@ mod tests {
         write_snapshot_message(&mut sender, &SnapshotTransferMessage::From { offset: 0 }, SNAPSHOT_IDLE_TIMEOUT)
             .await
             .unwrap();
-        for part in &parts {
-            write_snapshot_message(&mut sender, part, SNAPSHOT_IDLE_TIMEOUT).await.unwrap();
+        for message in &messages {
+            write_snapshot_message(&mut sender, message, SNAPSHOT_IDLE_TIMEOUT).await.unwrap();
         }
         sender.shutdown().await.unwrap();
         let incoming = IncomingSnapshot::open(temp.path(), &snapshot_meta_at(9), len).unwrap();
-        let got =
+        let result =
             receive_snapshot_file(&mut receiver, &incoming, len, &SnapshotReceiveProgress::default().begin()).await;
-        let stays = matches!(got, Ok(()) | Err(Error::Unavailable(_)));
+        let must_keep_file = matches!(result, Ok(()) | Err(Error::Unavailable(_)));
         let bytes = fs::read(&incoming.path);
-        assert!(bytes.is_ok() || !stays);
-        got.map(|()| bytes.unwrap())
+        assert!(bytes.is_ok() || !must_keep_file);
+        result.map(|()| bytes.unwrap())
     }
 
     fn snapshot_meta_at(index: u64) -> WireSnapshotMeta {
@@ -401,8 +402,8 @@ mod tests {
             (9, vec![chunk(), chunk(), end()]),
             (10, vec![chunk(), SnapshotTransferMessage::Failed(String::new())]),
         ];
-        for (len, parts) in refused {
-            assert!(matches!(receive_scripted_snapshot(len, parts).await, Err(Error::Refused(_))));
+        for (len, messages) in refused {
+            assert!(matches!(receive_scripted_snapshot(len, messages).await, Err(Error::Refused(_))));
         }
         assert!(
             matches!(receive_scripted_snapshot(10, vec![chunk(), chunk()]).await, Err(Error::Unavailable(_))),

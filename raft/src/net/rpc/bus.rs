@@ -73,11 +73,11 @@ struct BusBacklog {
 impl Bus {
     /// Sets the peers; this node is left out. Peers that stay keep their queue and connection.
     pub fn set_peers(&self, local: &Arc<LocalNode>, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
-        let mut now = self.peers.lock();
-        let mut before = std::mem::take(&mut *now);
+        let mut queues = self.peers.lock();
+        let mut before = std::mem::take(&mut *queues);
         for (node, peer) in peers.into_iter().filter(|(node, _)| *node != local.node()) {
             let kept = before.remove(&node).filter(|old| old.peer == peer);
-            now.insert(node, kept.unwrap_or_else(|| self.spawn_sender(local.clone(), node, peer)));
+            queues.insert(node, kept.unwrap_or_else(|| self.spawn_sender(local.clone(), node, peer)));
         }
     }
 
@@ -91,8 +91,8 @@ impl Bus {
     pub fn broadcast(&self, to: Option<NodeId>, frame: &Bytes) -> Result<()> {
         check_frame_size(frame, BROADCAST_BYTES_MAX)?;
         let peers = self.peers.lock();
-        let is_behind = |BusBacklog { bytes, is_unreachable: is_away }: &BusBacklog| {
-            bytes.load(Relaxed) > BUS_BACKLOG_BYTES_MAX && !is_away.load(Relaxed)
+        let is_behind = |BusBacklog { bytes, is_unreachable }: &BusBacklog| {
+            bytes.load(Relaxed) > BUS_BACKLOG_BYTES_MAX && !is_unreachable.load(Relaxed)
         };
         if let Some(BusPeerQueue { peer, .. }) = recipient_peers(&peers, to).find(|peer| is_behind(&peer.backlog)) {
             let why = format!(
@@ -141,10 +141,11 @@ fn recipient_peers(peers: &BTreeMap<NodeId, BusPeerQueue>, to: Option<NodeId>) -
 }
 
 fn check_frame_size(frame: &Bytes, max: usize) -> Result<()> {
-    match frame.len() {
-        bytes if bytes > max => Err(Error::refused(format!("it is {bytes} bytes, and nodes forward at most {max}"))),
-        _ => Ok(()),
+    let bytes = frame.len();
+    if bytes > max {
+        return Err(Error::refused(format!("it is {bytes} bytes, and nodes forward at most {max}")));
     }
+    Ok(())
 }
 
 /// Sends the frames of one peer's queue. If an attempt fails, the frames that were queued when it began are dropped,
@@ -157,10 +158,11 @@ async fn run_bus_sender(
     backlog: Arc<BusBacklog>,
     dropped: Arc<AtomicU64>,
 ) {
-    let taken = |frame: &Bytes| _ = backlog.bytes.fetch_sub(QUEUED_FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
+    let release_from_backlog =
+        |frame: &Bytes| _ = backlog.bytes.fetch_sub(QUEUED_FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
     let mut link: Option<Link> = None;
     while let Some(frame) = frames.recv().await {
-        taken(&frame);
+        release_from_backlog(&frame);
         let waiting = frames.len();
         if link.as_ref().is_none_or(Link::is_closed) {
             let dialed = dial(&local, &addr, Lane::Bus, Some(node)).await;
@@ -176,7 +178,7 @@ async fn run_bus_sender(
             let mut lost = 1;
             for _ in 0..waiting {
                 let Ok(frame) = frames.try_recv() else { break };
-                taken(&frame);
+                release_from_backlog(&frame);
                 lost += 1;
             }
             dropped.fetch_add(lost, Relaxed);

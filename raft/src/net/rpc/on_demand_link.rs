@@ -68,7 +68,10 @@ impl OnDemandLinkState {
             }
             // Raft's connections are always in use, so their end is noticed at once. A call connection may have ended
             // long ago, which says nothing about the node's liveness now.
-            if let Some(node) = target.filter(|_| lane != Lane::Call && link.was_ended()) {
+            if let Some(node) = target
+                && lane != Lane::Call
+                && link.was_ended()
+            {
                 local.record_peer_disconnect(node);
             }
             self.link = None;
@@ -77,7 +80,7 @@ impl OnDemandLinkState {
             let runtime = local.runtimes.store_runtime();
             let local = Arc::clone(local);
             let addr = addr.to_owned();
-            let task = async move { Ok(Link::new(dial(&local, &addr, lane, target).await?.0)) };
+            let task = async move { dial(&local, &addr, lane, target).await.map(|(stream, _)| Link::new(stream)) };
             self.dialing.spawn_on(task, &runtime);
         }
         match self.dialing.join_next().await {

@@ -51,7 +51,8 @@ impl Certificates {
             let chain = own.as_ref().map_or(&[][..], |own| &own.cert);
             verify_chain(authorities, &state.names, chain).map_err(Error::refused)?;
         }
-        (state.node_certificate, state.authorities) = (own, authorities.map(Arc::new));
+        state.node_certificate = own;
+        state.authorities = authorities.map(Arc::new);
         Ok(())
     }
 
@@ -76,13 +77,13 @@ impl Certificates {
             let Some(authorities) = state.authorities.clone() else { return Ok(()) };
             (authorities, state.names.clone())
         };
-        let shown = match chain.map(|chain| verify_chain(&authorities, &names, chain)) {
+        let problem = match chain.map(|chain| verify_chain(&authorities, &names, chain)) {
             Some(Ok(())) => return Ok(()),
             Some(Err(why)) => format!("the certificate of {other} {why}"),
             None => format!("{other} presents none"),
         };
         Err(Error::refused(format!(
-            "{own} requires a certificate signed by a CA in its peer-tls.ca, but {shown}: start {other} with such a \
+            "{own} requires a certificate signed by a CA in its peer-tls.ca, but {problem}: start {other} with such a \
              certificate (--peer-tls-cert and --peer-tls-key)"
         )))
     }
@@ -95,10 +96,10 @@ fn verify_chain(
     names: &[ServerName<'_>],
     chain: &[CertificateDer<'_>],
 ) -> std::result::Result<(), String> {
-    let [own, others @ ..] = chain else { return Err("is missing".to_owned()) };
-    let signed = ParsedCertificate::try_from(own).and_then(|parsed| {
+    let [leaf, intermediates @ ..] = chain else { return Err("is missing".to_owned()) };
+    let signed = ParsedCertificate::try_from(leaf).and_then(|parsed| {
         let algorithms = crypto_provider().signature_verification_algorithms.all;
-        verify_server_cert_signed_by_trust_anchor(&parsed, authorities, others, UnixTime::now(), algorithms)?;
+        verify_server_cert_signed_by_trust_anchor(&parsed, authorities, intermediates, UnixTime::now(), algorithms)?;
         Ok(names.is_empty() || names.iter().any(|name| verify_server_name(&parsed, name).is_ok()))
     });
     let is_named = signed.map_err(|error| match error {

@@ -45,17 +45,18 @@ impl Secret {
     /// `Refused` when there is no file, or one of them cannot be read or is empty.
     pub fn open(files: Vec<PathBuf>) -> Result<Self> {
         let watcher = FileWatcher::open(files, SECRET_POLL_INTERVAL).with_sighup("the cluster's secret");
-        let all = parse_secret_files(watcher.files(), watcher.contents())?;
-        warn_of_extra_secret_text(watcher.files(), &all);
-        Ok(Self { accepted: Arc::new(RwLock::new(all)), watcher: Arc::new(watcher) })
+        let secrets = parse_secret_files(watcher.files(), watcher.contents())?;
+        warn_of_extra_secret_text(watcher.files(), &secrets);
+        Ok(Self { accepted: Arc::new(RwLock::new(secrets)), watcher: Arc::new(watcher) })
     }
 
     /// True if a peer address needs a secret: it does when other machines can reach it.
     pub fn required_for(addr: SocketAddr) -> bool {
-        !match addr.ip() {
+        let is_loopback = match addr.ip() {
             IpAddr::V4(ip) => ip.is_loopback(),
             IpAddr::V6(ip) => ip.is_loopback() || ip.to_ipv4_mapped().is_some_and(|ip| ip.is_loopback()),
-        }
+        };
+        !is_loopback
     }
 
     /// Refuses a peer address that needs a secret if there is none.
@@ -113,14 +114,14 @@ impl Secret {
     }
 
     fn reload(&self, contents: &[FileReadResult]) -> Result<()> {
-        let found = parse_secret_files(self.watcher.files(), contents)?;
-        if *self.accepted.read() != found {
+        let secrets = parse_secret_files(self.watcher.files(), contents)?;
+        if *self.accepted.read() != secrets {
             tracing::info!(
                 "the cluster's secret has changed. This node uses the first of {} secrets, and accepts all of them",
-                found.len()
+                secrets.len()
             );
-            warn_of_extra_secret_text(self.watcher.files(), &found);
-            *self.accepted.write() = found;
+            warn_of_extra_secret_text(self.watcher.files(), &secrets);
+            *self.accepted.write() = secrets;
         }
         Ok(())
     }

@@ -66,20 +66,21 @@ impl PeerTlsConfig {
         let certificate = params.self_signed(&key_pair).map_err(Error::fatal)?;
         let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(key_pair.serialize_der()));
         let provider = crypto_provider();
-        let made = CertifiedKey::from_der(vec![certificate.into()], key, &provider).map_err(Error::fatal)?;
+        let self_signed = CertifiedKey::from_der(vec![certificate.into()], key, &provider).map_err(Error::fatal)?;
         let resolver =
-            Arc::new(CertificateResolver { self_signed: Arc::new(made), certificates: certificates.clone() });
-        let any = Arc::new(AnyCertificateVerifier { provider: provider.clone(), certificates: certificates.clone() });
+            Arc::new(CertificateResolver { self_signed: Arc::new(self_signed), certificates: certificates.clone() });
+        let verifier =
+            Arc::new(AnyCertificateVerifier { provider: provider.clone(), certificates: certificates.clone() });
 
         let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
-        let server = server.map_err(Error::fatal)?.with_client_cert_verifier(any.clone());
+        let server = server.map_err(Error::fatal)?.with_client_cert_verifier(verifier.clone());
         let mut server = server.with_cert_resolver(resolver.clone());
         // Each handshake replaces the ticket that it has used.
         server.send_tls13_tickets = 1;
         // The server would choose P-384 whenever it is offered, which takes several times as long as the rest of a handshake.
         let provider = Arc::new(CryptoProvider { kx_groups: vec![X25519], ..Arc::unwrap_or_clone(provider) });
         let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
-        let client = client.map_err(Error::fatal)?.dangerous().with_custom_certificate_verifier(any);
+        let client = client.map_err(Error::fatal)?.dangerous().with_custom_certificate_verifier(verifier);
         let mut client = client.with_client_cert_resolver(resolver);
         client.enable_sni = false;
         let resuming_connector = Arc::new(client.clone()).into();
@@ -278,10 +279,10 @@ mod tests {
         let certificates = Certificates::default();
         let client = PeerTlsConfig::new(certificates.clone()).unwrap();
         let server = PeerTlsConfig::new(Certificates::default()).unwrap();
-        let first = handshake(&client, &server).await;
-        let second = handshake(&client, &server).await;
-        assert_eq!((first.0, second.0), (HandshakeKind::Full, HandshakeKind::Resumed));
-        assert_ne!(first.1, second.1);
+        let (first_kind, first_binding) = handshake(&client, &server).await;
+        let (second_kind, second_binding) = handshake(&client, &server).await;
+        assert_eq!((first_kind, second_kind), (HandshakeKind::Full, HandshakeKind::Resumed));
+        assert_ne!(first_binding, second_binding);
 
         let own = rcgen::generate_simple_self_signed(["node".to_owned()]).unwrap();
         let key = PrivatePkcs8KeyDer::from(own.signing_key.serialize_der()).into();

@@ -116,7 +116,10 @@ pub(in crate::net) async fn run_tunnel(
     loop {
         match copy_both_ways(there, &here, &mut commands).await {
             Some(TunnelCommand::AwaitSuccessor) => {}
-            Some(TunnelCommand::Detach(successor)) => return drop(successor.send(here)),
+            Some(TunnelCommand::Detach(successor)) => {
+                _ = successor.send(here);
+                return;
+            }
             Some(TunnelCommand::Resume(_)) | None => return,
         }
         let command = tokio::select! {

@@ -53,8 +53,7 @@ struct ClusterParts {
     election: Arc<Election>,
     members: Arc<MembershipManager>,
     own_vote: Arc<OwnVote>,
-    /// Handles the Raft requests of other nodes.
-    receiving: Arc<RaftRequestFilter>,
+    raft_filter: Arc<RaftRequestFilter>,
     formation: Arc<Formation>,
     /// True once this node has started its incarnation.
     started: watch::Receiver<bool>,
@@ -71,7 +70,7 @@ impl StartedRaftParts {
         tasks: StoreTasks,
         plays: mpsc::Receiver<Play>,
     ) -> (Store, Feeds) {
-        let (started_now, started) = watch::channel(false);
+        let (started_sender, started) = watch::channel(false);
         let cluster = self.build_cluster_parts(&config, &options, started);
         let address_claims = self.address_claim_monitor(stored_claim, &tasks);
         self.spawn_consensus_tasks(&cluster, &config, &tasks);
@@ -83,7 +82,7 @@ impl StartedRaftParts {
         tasks.spawn_graceful(serve(
             listener,
             self.local.clone(),
-            cluster.receiving.clone(),
+            cluster.raft_filter.clone(),
             responder,
             tasks.stop_token(),
         ));
@@ -94,7 +93,7 @@ impl StartedRaftParts {
             let join = config.join.clone();
             tasks.spawn(watch_join_addresses(formation, join, self.consensus.clone(), self.replica.clone()));
         }
-        let sender = self.batch_sender(&cluster, config.info, started_now, &tasks);
+        let sender = self.batch_sender(&cluster, config.info, started_sender, &tasks);
         let store = Store(Arc::new(StoreInner {
             wait_reason: cluster.formation.waiting(),
             foreign_cluster: cluster.formation.foreign_cluster_status(),
@@ -168,14 +167,14 @@ impl StartedRaftParts {
             state: MembershipChangeState::default(),
         });
         let own_vote = Arc::new(OwnVote::new(leadership.clone(), proposals.clone(), options.takes_votes));
-        let receiving = Arc::new(RaftRequestFilter {
+        let raft_filter = Arc::new(RaftRequestFilter {
             inner: RaftConsensus::new(consensus.raft.clone(), leader_contact.clone(), snapshot::verify_snapshot),
             consensus: consensus.clone(),
             election: election.clone(),
             rollback: rollback.clone(),
             progress: progress.clone(),
         });
-        let formation = Arc::new(Formation::new(local.clone(), peers.clone(), receiving.clone(), config.expect));
+        let formation = Arc::new(Formation::new(local.clone(), peers.clone(), raft_filter.clone(), config.expect));
         ClusterParts {
             peers,
             leader,
@@ -187,7 +186,7 @@ impl StartedRaftParts {
             election,
             members,
             own_vote,
-            receiving,
+            raft_filter,
             formation,
             started,
         }
@@ -254,7 +253,7 @@ impl StartedRaftParts {
         options: StoreOptions,
         tasks: &StoreTasks,
     ) -> watch::Receiver<Option<Instant>> {
-        let (contact_now, contact) = watch::channel(None);
+        let (contact_sender, contact) = watch::channel(None);
         let expected = options.expected_voters(config);
         let timers = ClusterTimers {
             local: self.local.clone(),
@@ -265,7 +264,7 @@ impl StartedRaftParts {
             peers: cluster.peers.clone(),
             network: self.network.clone(),
             started: cluster.started.clone(),
-            last_contact: contact_now,
+            last_contact: contact_sender,
             node_timeout: config.node_timeout,
             session_ttl: config.session_ttl,
             presence_grace: config.presence_grace,

@@ -204,12 +204,12 @@ impl Cluster {
     /// Lets each node learn the present latency of its quorum, as probes do after a while.
     pub fn measure_latency(&mut self) {
         for id in self.ids() {
-            let of = |(other, node): (&NodeId, &Node)| {
-                let round_trip = if *other == id { Duration::ZERO } else { self.dial(id, *other).1 };
-                Latency { round_trip, sync: node.sync }
+            let latency_to = |(other, node): (&NodeId, &Node)| {
+                let (_, dial_time) = self.dial(id, *other);
+                Latency { round_trip: if *other == id { Duration::ZERO } else { dial_time }, sync: node.sync }
             };
-            let all: Vec<_> = self.nodes.iter().map(of).collect();
-            self.node(id).latency = Latency::of_quorum(all.len(), &all);
+            let latencies: Vec<_> = self.nodes.iter().map(latency_to).collect();
+            self.node(id).latency = Latency::of_quorum(latencies.len(), &latencies);
         }
     }
 
@@ -217,7 +217,7 @@ impl Cluster {
         let end = self.now + time;
         while self.now < end {
             self.now += STEP;
-            while let Some(due) = self.in_flight.iter().position(|it| self.is_deliverable(it)) {
+            while let Some(due) = self.in_flight.iter().position(|message| self.is_deliverable(message)) {
                 let InFlight { from, to, message, .. } = self.in_flight.remove(due);
                 if !self.nodes[&to].is_dead {
                     self.receive(to, from, message);
@@ -299,7 +299,10 @@ impl Cluster {
         let leader = sample.vote.leader_id();
         self.record(id, format!("asks who has lost {}", name(leader.voted_for)));
         let mut awaited = sample.voters();
-        awaited.retain(|other| ![id, leader.voted_for].contains(other) && self.dial(id, *other).0 != DialOutcome::Lost);
+        awaited.retain(|other| {
+            let (outcome, _) = self.dial(id, *other);
+            *other != id && *other != leader.voted_for && outcome != DialOutcome::Lost
+        });
         for to in &awaited {
             self.send(id, *to, Duration::ZERO, Message::HasLost { term: leader.term });
         }

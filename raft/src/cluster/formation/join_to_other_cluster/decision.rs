@@ -142,18 +142,16 @@ fn resolve_cluster_conflict(
     served: bool,
     predecessors: &[ClusterId],
 ) -> ForeignClusterStatus {
-    let lives_on = |why: &&String| {
+    let is_from_live_predecessor = |why: &&String| {
         why.contains(REFUSAL_HAS_MAJORITY_SUFFIX) && predecessors.iter().any(|before| why.contains(before))
     };
-    let counts = if served { refusals.iter().find(lives_on) } else { refusals.first() };
-    match (counts, refusals.first()) {
-        (Some(why), _) => {
-            ForeignClusterStatus { gives_way: split_brain_message(cluster, why), ..ForeignClusterStatus::default() }
-        }
-        (None, Some(why)) => {
-            ForeignClusterStatus { warning: foreign_newcomer_warning(cluster, why), ..ForeignClusterStatus::default() }
-        }
-        (None, None) => ForeignClusterStatus::default(),
+    let decisive_refusal = if served { refusals.iter().find(is_from_live_predecessor) } else { refusals.first() };
+    if let Some(why) = decisive_refusal {
+        ForeignClusterStatus { gives_way: split_brain_message(cluster, why), ..ForeignClusterStatus::default() }
+    } else if let Some(why) = refusals.first() {
+        ForeignClusterStatus { warning: foreign_newcomer_warning(cluster, why), ..ForeignClusterStatus::default() }
+    } else {
+        ForeignClusterStatus::default()
     }
 }
 

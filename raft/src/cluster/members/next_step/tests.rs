@@ -51,8 +51,10 @@ impl MembershipView {
     }
 
     fn set_down(&mut self, id: NodeId, silent: Duration) {
-        let seen = self.members.get_mut(&id).unwrap();
-        (seen.up, seen.silent_for, seen.down_for) = (false, silent, silent);
+        let member = self.members.get_mut(&id).unwrap();
+        member.up = false;
+        member.silent_for = silent;
+        member.down_for = silent;
     }
 
     fn remove_voter(&mut self, id: NodeId) {
@@ -77,7 +79,7 @@ fn a_healthy_cluster_needs_no_membership_step() {
     view.set_down(3, DEAD_NODE_REPLACE_DELAY * 2);
     assert_eq!(next_membership_step(&view), None, "only an operator may remove a dead voter");
     view.add_member(4, "n4");
-    assert_eq!(next_membership_step(&view), None, "as many as expected vote");
+    assert_eq!(next_membership_step(&view), None, "the cluster has the expected number of voters");
     view.set_down(3, Duration::ZERO);
     assert!(
         learner_no_vote_reason(&view, 4).unwrap().contains("moim node promote n4"),
@@ -109,16 +111,20 @@ fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
     view.add_member(4, "n4");
     view.add_member(5, "n5");
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(4)));
-    type NotPromotableCase = (fn(&mut MemberStatus), &'static str);
+    type NotPromotableCase = (fn(MemberStatus) -> MemberStatus, &'static str);
     let cases: [NotPromotableCase; 4] = [
-        (|seen| (seen.lag, seen.caught_up) = (Some(5000), false), "5000 entries are missing"),
-        (|seen| (seen.lag, seen.caught_up) = (Some(0), false), "kept up for 3 s"),
-        (|seen| (seen.up, seen.silent_for) = (false, Duration::from_secs(3)), "not been heard from for 3 s"),
-        (|seen| seen.started = false, "not started"),
+        (|member| MemberStatus { lag: Some(5000), caught_up: false, ..member }, "5000 entries are missing"),
+        (|member| MemberStatus { lag: Some(0), caught_up: false, ..member }, "kept up for 3 s"),
+        (
+            |member| MemberStatus { up: false, silent_for: Duration::from_secs(3), ..member },
+            "not been heard from for 3 s",
+        ),
+        (|member| MemberStatus { started: false, ..member }, "not started"),
     ];
     for (change, why) in cases {
         let mut view = view.clone();
-        change(view.members.get_mut(&4).unwrap());
+        let changed = change(view.members[&4].clone());
+        view.members.insert(4, changed);
         assert_eq!(next_membership_step(&view), Some(MembershipStep::Promote(5)));
         assert!(learner_no_vote_reason(&view, 4).unwrap().contains(why), "{:?}", learner_no_vote_reason(&view, 4));
         assert!(plan_membership_change(&view, &MembershipChange::Promote { node: 4 }).unwrap_err().contains(why));
@@ -133,9 +139,9 @@ fn a_learner_is_promoted_when_caught_up_and_only_up_to_the_expected_number() {
     assert_eq!(
         plan_membership_change(&view, &MembershipChange::Promote { node: 5 }),
         Ok(Some(MembershipStep::Promote(5))),
-        "an operator may go beyond"
+        "an operator may exceed the expected number"
     );
-    assert_eq!(plan_membership_change(&view, &MembershipChange::Promote { node: 4 }), Ok(None), "it is so already");
+    assert_eq!(plan_membership_change(&view, &MembershipChange::Promote { node: 4 }), Ok(None), "already a voter");
     assert!(plan_membership_change(&view, &MembershipChange::Promote { node: 9 }).is_err());
 }
 
@@ -166,7 +172,7 @@ fn a_learner_replaces_a_dead_voter_of_its_name_after_the_timeout_or_on_request()
 
 /// If a voter is missing, a learner with another name is promoted. One with the dead voter's name waits to replace it.
 #[test]
-fn a_learner_of_a_voters_name_is_never_a_second_voter() {
+fn a_learner_with_a_voters_name_is_not_promoted_alongside_it() {
     let mut view = MembershipView { expected_voters: Some(4), ..view_with_three_voters() };
     view.set_down(3, DEAD_NODE_REPLACE_DELAY / 2);
     view.add_member(9, "n3");
@@ -232,7 +238,7 @@ fn an_orphaned_learner_is_removed_when_its_voter_is_back() {
     view.set_down(9, Duration::from_secs(3));
     assert_eq!(next_membership_step(&view), Some(MembershipStep::Remove(9)));
     view.set_down(3, Duration::from_secs(3));
-    assert_eq!(next_membership_step(&view), None, "neither is there");
+    assert_eq!(next_membership_step(&view), None, "the voter is down too");
 }
 
 #[test]

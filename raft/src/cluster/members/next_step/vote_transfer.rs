@@ -40,10 +40,10 @@ impl MembershipView {
 
     /// True if a learner can take a vote now. It has already kept up for long enough, so a new leader need not wait.
     pub(super) fn is_spare(&self, id: NodeId) -> bool {
-        let seen = &self.members[&id];
-        seen.availability == Some(Availability::Spare)
+        let member = &self.members[&id];
+        member.availability == Some(Availability::Spare)
             && self.is_running(id)
-            && seen.lag.is_some_and(|lag| lag < CAUGHT_UP_LAG_MAX)
+            && member.lag.is_some_and(|lag| lag < CAUGHT_UP_LAG_MAX)
             && !self.removed.contains(&id)
     }
 

@@ -88,7 +88,7 @@ where
             let deadline = self.pipelining_deadline();
             let may_send = self.in_flight.is_empty() || deadline.is_some();
             let oldest = self.in_flight.front_mut();
-            let requests = self.requests.as_mut().filter(|_| may_send);
+            let requests = if may_send { self.requests.as_mut() } else { None };
             tokio::select! {
                 biased;
                 Some(response) = async { Some(oldest?.response.as_mut().await) } => {

@@ -27,7 +27,8 @@ impl AppendSizeLimit {
             if count > 0 && bytes + size > self.0 {
                 break;
             }
-            (count, bytes) = (count + 1, bytes + size);
+            count += 1;
+            bytes += size;
         }
         (count, bytes)
     }

@@ -13,27 +13,27 @@ use crate::{
 /// A running cluster, its newest snapshot as openraft describes it, and a copy of the file as a follower would receive
 /// it.
 async fn cluster_with_snapshot() -> (InProcessCluster, usize, Vote, SnapshotMeta, PathBuf) {
-    let c = InProcessCluster::with_voters(2, 2).await;
-    let leader = c.leader_index().await;
-    let follower = 1 - c.leader_index().await;
-    let by = c.node(leader).open_lobby_session("ann").await;
-    c.node(leader).execute_with_retry(publish_command(&by, "hello")).await;
-    c.assert_converged().await;
-    let store = c.store(leader);
+    let cluster = InProcessCluster::with_voters(2, 2).await;
+    let leader = cluster.leader_index().await;
+    let follower = 1 - cluster.leader_index().await;
+    let session = cluster.node(leader).open_lobby_session("ann").await;
+    cluster.node(leader).execute_with_retry(publish_command(&session, "hello")).await;
+    cluster.assert_converged().await;
+    let store = cluster.store(leader);
     let consensus = &store.membership_manager().consensus;
     consensus.raft.trigger().snapshot().await.unwrap();
     wait_until(|| consensus.metrics().snapshot.is_some()).await;
     let current = consensus.raft.with_state_machine(|machine| Box::pin(machine.get_current_snapshot())).await;
     let snapshot = current.unwrap().unwrap().expect("it was just made");
-    let file = c.data_dir(follower).join("arrived.tmp");
+    let file = cluster.data_dir(follower).join("arrived.tmp");
     fs::copy(&snapshot.snapshot.path, &file).unwrap();
     let vote = consensus.metrics().vote;
-    (c, follower, vote, snapshot.meta, file)
+    (cluster, follower, vote, snapshot.meta, file)
 }
 
-fn snapshot_receiver(c: &InProcessCluster, node: usize) -> impl Consensus {
+fn snapshot_receiver(cluster: &InProcessCluster, node: usize) -> impl Consensus {
     RaftConsensus::new(
-        c.store(node).membership_manager().consensus.raft.clone(),
+        cluster.store(node).membership_manager().consensus.raft.clone(),
         LeaderContact::default(),
         snapshot::verify_snapshot,
     )
@@ -41,22 +41,22 @@ fn snapshot_receiver(c: &InProcessCluster, node: usize) -> impl Consensus {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_unneeded_snapshot_is_deleted() {
-    let (c, follower, vote, meta, path) = cluster_with_snapshot().await;
+    let (cluster, follower, vote, meta, path) = cluster_with_snapshot().await;
     let result =
-        snapshot_receiver(&c, follower).install(vote, meta, SnapshotFile { path: path.clone() }).await.unwrap();
+        snapshot_receiver(&cluster, follower).install(vote, meta, SnapshotFile { path: path.clone() }).await.unwrap();
     assert_eq!(result, vote);
     assert!(!path.exists());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_snapshot_is_refused_and_the_node_keeps_running() {
-    let (c, follower, vote, meta, path) = cluster_with_snapshot().await;
+    let (cluster, follower, vote, meta, path) = cluster_with_snapshot().await;
     let mut bytes = fs::read(&path).unwrap();
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(&path, bytes).unwrap();
-    let result = snapshot_receiver(&c, follower).install(vote, meta, SnapshotFile { path: path.clone() }).await;
+    let result = snapshot_receiver(&cluster, follower).install(vote, meta, SnapshotFile { path: path.clone() }).await;
     assert!(matches!(result, Err(Error::Refused(_))), "{result:?}");
     assert!(!path.exists());
-    c.assert_converged().await;
+    cluster.assert_converged().await;
 }

@@ -79,7 +79,8 @@ impl Peers {
         addresses: &HashMap<NodeId, String>,
     ) -> Vec<Error> {
         let queues = ResumeQueues::new();
-        let remote_traffic: HashMap<_, _> = tunnels.iter().map(|it| (it.id, CancellationToken::new())).collect();
+        let remote_traffic: HashMap<_, _> =
+            tunnels.iter().map(|tunnel| (tunnel.id, CancellationToken::new())).collect();
         let waiting_nodes = addresses.iter().filter(|(node, _)| tunnels.iter().any(|tunnel| tunnel.node == **node));
         let reports =
             join_all(waiting_nodes.map(|(node, addr)| self.read_traffic_report(*node, addr, &remote_traffic)));

@@ -63,7 +63,7 @@ impl Peers {
                 Err(Error::Unavailable(_)) if self.local.tunnels.is_upgrading(node) => {
                     sleep(UPGRADING_PEER_REDIAL_DELAY).await
                 }
-                dialed => return Ok(dialed?.0),
+                dialed => return dialed.map(|(stream, _)| stream),
             }
         }
     }

@@ -140,11 +140,14 @@ pub(in crate::net) struct ParkingTunnel {
 }
 
 /// Keeps a tunnel in the table until it is dropped.
-pub(super) struct TunnelRegistration<'a>(&'a TunnelRegistry, TunnelId);
+pub(super) struct TunnelRegistration<'a> {
+    registry: &'a TunnelRegistry,
+    id: TunnelId,
+}
 
 impl Drop for TunnelRegistration<'_> {
     fn drop(&mut self) {
-        self.0.open.lock().remove(&self.1);
+        self.registry.open.lock().remove(&self.id);
     }
 }
 
@@ -166,18 +169,18 @@ impl TunnelRegistry {
         let (commands, received) = mpsc::channel(2);
         let key = TunnelKey::of(here)?.opposite();
         self.open.lock().insert(id, OpenTlsTunnelEntry { node, key, commands });
-        Ok((TunnelRegistration(self, id), received))
+        Ok((TunnelRegistration { registry: self, id }, received))
     }
 
     /// Commands these tunnels to park as soon as their other nodes do.
     pub(in crate::net) fn begin_parking(&self, keys: &HashSet<TunnelKey>) -> Vec<ParkingTunnel> {
         let open = self.open.lock();
-        let leave = |(id, tunnel): (&TunnelId, &OpenTlsTunnelEntry)| {
+        let detach = |(id, tunnel): (&TunnelId, &OpenTlsTunnelEntry)| {
             let (successor, end) = oneshot::channel();
             tunnel.commands.try_send(TunnelCommand::Detach(successor)).ok()?;
             Some(ParkingTunnel { id: *id, node: tunnel.node, end })
         };
-        open.iter().filter(|(_, tunnel)| keys.contains(&tunnel.key)).filter_map(leave).collect()
+        open.iter().filter(|(_, tunnel)| keys.contains(&tunnel.key)).filter_map(detach).collect()
     }
 
     /// Records that `node` is upgrading in place, and parks these of its tunnels.
