@@ -5,43 +5,58 @@
 //! | [`formation`] | empty nodes find each other and become one cluster, or join one |
 //! | `members` | voters, learners, the transfer of votes, and nodes that were forgotten or removed |
 //! | `leadership` | which nodes may lead, and leadership transfer |
-//! | [`progress`] | whether a node has stalled, and gives up its leadership and its clients |
+//! | [`progress`] | whether a node has stalled and must give up its leadership and its clients |
 //! | `probes` | each node polls the others for their progress |
-//! | `latency` | timeouts that follow from the measured round trip and sync time |
-//! | `election` | the election timer, the leader's lease, and failover when the leader's process has ended |
+//! | `latency` | timeouts derived from the measured round trip and sync time |
+//! | `election` | the election timer, the leader lease, and failover when the leader's process dies |
 //! | `rollback` | detection of a node that went back in time |
-//! | `raft_request_filter` | checks of Raft's requests before openraft gets them |
+//! | `raft_request_filter` | checks on Raft requests before they reach openraft |
 //! | `leader_client` | requests that only the leader can serve, from any node |
 //! | `raft_handle` | the handle on openraft: the leader, the last contact with each node, reads |
-//! | `timers` | the leader's timers: nodes that are down, sessions that expire, users that are offline |
+//! | `timers` | the leader's timers for down nodes, expiring sessions and offline users |
 //! | `condition_timer` | how long a node has been silent, or another condition has held |
 //! | [`clock`] | whether a node's wall clock can be trusted |
 //! | [`divergence`] | whether all nodes have the same state |
-//! | [`limits`] | the timeouts by which a node counts as up, cut off, dead or behind |
+//! | [`limits`] | the timeouts that decide whether a node is up, cut off, dead or behind |
 //! | `batch_sender` | the task that sends this node's batches of commands to the leader |
-//! | `peer_call_handler` | the handler for requests of other nodes |
+//! | `peer_call_handler` | the handler for requests from other nodes |
 //! | `log_retention` | when a snapshot is written, and how much of the log is kept behind it |
 //!
 //! # Workarounds for openraft
 //!
-//! openraft is pinned to one version. After an update, check this table against its source. A workaround can be removed
-//! once openraft has the change in the last column.
+//! openraft is pinned. After an update, check this list against its source. Each item ends with the upstream change
+//! that would make the workaround unnecessary.
 //!
-//! | module | openraft | moim | upstream change that would end this |
-//! | --- | --- | --- | --- |
-//! | `election` | fixes its election timeout and its lease at the start. A leader refuses writes once that lease has ended, so it must outlast the longest round trip | sets openraft's lease to 3 s, and runs its own timer and a shorter lease, which follow the measured latency | timeouts that can change at run time |
-//! | `election` | begins no pre-vote during its lease | **fakes the notice of a transfer to another node**, which ends the lease | a call that ends the lease |
-//! | `election` | grants no pre-vote during its lease, and responds to none while it syncs a vote | responds to pre-votes itself | the two changes above, and a vote that is synced in the background |
-//! | `raft_request_filter` | grants a vote during its lease only for a transfer from its own leader | **marks each vote request as such a transfer**, because the lease was checked before the candidate stood | a call that ends the lease |
-//! | `election::failover` | knows nothing of connections, so it waits for the timeout after a leader's crash | polls the voters, and triggers the election | a way for the network to report a dead leader |
-//! | `leadership` | ends a failed transfer only through its own election timer | switches that timer on while the node leads | `trigger().elect` ends an expired transfer |
-//! | `raft_handle` | has one value for the interval and the timeout of heartbeats. Its pause after the loss of the quorum lasts two leases, in which no returning follower can catch up | triggers each heartbeat, and pauses them for 2 s at a time | separate settings for these times |
-//! | `raft_request_filter` | responds to no heartbeat while it syncs a vote, installs a snapshot, or waits for a full queue | **acknowledges the heartbeat itself** after 50 ms, if its log and its vote prove the ack | responses that do not queue behind storage commands |
-//! | `disk::log::deferred_payloads` | collects the entries of an apply in memory, and up to 1,024 more | **gives it entries with empty batches**, and loads each batch during apply | a limit in bytes for apply |
-//! | `net::replication::raft_client` | limits an append by its number of entries | sends fewer entries, and reports a partial success | a limit in bytes for each follower |
-//! | `log_retention` | takes snapshots and purges by the number of entries | triggers both by bytes too, and keeps the entries that a follower needs | a policy that the application supplies |
-//! | `rollback`, `net::replication::follower_acks` | assumes that no log goes back in time | detects such a node, and stops it | an error for a follower that has lost entries |
-//! | `store::node_files` | takes stale entries below the applied index for corruption | truncates and purges them before openraft starts | the same repair at its start |
+//! - `election`: openraft fixes its election timeout and lease at startup. A leader refuses writes once the lease
+//!   expires, so it must outlast the longest round trip. moim sets it to 3 s, and runs its own timer and a shorter
+//!   lease, which follow the measured latency. *Needs* timeouts that can change at run time.
+//! - `election`: openraft starts no pre-vote during its lease. moim **fakes the notice of a transfer to another node**,
+//!   which ends the lease. *Needs* a call that ends the lease.
+//! - `election`: openraft grants no pre-vote during its lease, and responds to none while it syncs a vote. moim
+//!   responds to pre-votes itself. *Needs* both changes above, and votes that sync in the background.
+//! - `raft_request_filter`: during its lease, openraft grants a vote only for a transfer from its own leader. moim
+//!   **marks each vote request as such a transfer**, because the lease was checked before the candidate stood. *Needs*
+//!   a call that ends the lease.
+//! - `election::failover`: openraft knows nothing of connections, so it waits for the timeout after a leader crashes.
+//!   moim polls the voters and triggers the election. *Needs* a way for the network to report a dead leader.
+//! - `leadership`: only openraft's own election timer ends a failed transfer, so moim enables that timer while the node
+//!   leads. *Needs* `trigger().elect` to end an expired transfer.
+//! - `raft_handle`: openraft uses one value as both heartbeat interval and timeout. After losing the quorum it pauses
+//!   for two leases, during which no returning follower can catch up. moim triggers each heartbeat, and pauses them for
+//!   2 s at a time. *Needs* separate settings for these times.
+//! - `raft_request_filter`: openraft responds to no heartbeat while it syncs a vote, installs a snapshot or waits on a
+//!   full queue. moim **acknowledges the heartbeat itself** after 50 ms, if its log and vote justify the ack. *Needs*
+//!   responses that do not queue behind storage commands.
+//! - `disk::log::deferred_payloads`: openraft holds the entries of an apply in memory, plus up to 1,024 more. moim
+//!   **gives it entries with empty batches**, and loads each batch during apply. *Needs* a byte limit for apply.
+//! - `net::replication::raft_client`: openraft limits an append by entry count. moim sends fewer entries and reports a
+//!   partial success. *Needs* a byte limit per follower.
+//! - `log_retention`: openraft snapshots and purges by entry count. moim also triggers both by bytes, and keeps the
+//!   entries that a follower needs. *Needs* a policy supplied by the application.
+//! - `rollback`, `net::replication::follower_acks`: openraft assumes that no log goes back in time. moim detects such a
+//!   node and stops it. *Needs* an error for a follower that has lost entries.
+//! - `store::node_files`: openraft mistakes stale entries below the applied index for corruption. moim truncates and
+//!   purges them before openraft starts. *Needs* the same repair in openraft's startup.
 
 pub(crate) mod batch_sender;
 pub mod clock;

@@ -1,27 +1,27 @@
 //! The network between nodes.
 //!
 //! Every node listens on one peer port. A connection begins with a [handshake](connect::handshake) and then carries one
-//! [`Lane`] of traffic as [frames](protocol::frame). So entries do not wait behind snapshots, heartbeats do not wait
-//! behind entries, and Raft does not wait for the layers above.
+//! [`Lane`] of traffic as [frames](protocol::frame). Separate lanes keep entries from waiting behind snapshots,
+//! heartbeats behind entries, and Raft behind the layers above.
 //!
 //! Invariants:
 //! * Nothing is accepted from a peer before it has proved the cluster's secret and named the node that it wants to
 //!   reach.
-//! * No memory is allocated for a length that was only declared.
-//! * Every queue has a limit.
+//! * No memory is allocated for a length that a peer has merely declared.
+//! * Every queue is bounded.
 //!
-//! # Protection of a connection
+//! # Connection security
 //!
-//! * Nodes with a secret use TLS 1.3. Each process makes a self-signed certificate, so nobody has to manage any. The
-//!   proof of the secret also covers keying material of the TLS connection, which defeats a man in the middle.
-//! * Nodes without a secret use plain connections. Only loopback addresses are allowed then, and every process of the
-//!   machine can connect.
-//! * Nodes of a version without TLS use plain connections with a proof of the secret, until the cluster's
-//!   [level](crate::level) says that all nodes support TLS.
+//! * Nodes with a secret use TLS 1.3. Each process generates a self-signed certificate, so nobody has to manage any.
+//!   The proof of the secret also covers the TLS connection's keying material, which defeats a man in the middle.
+//! * Nodes without a secret use plain connections. They may listen only on loopback, where any local process can
+//!   connect.
+//! * Versions without TLS use plain connections with a proof of the secret, until the cluster's [level](crate::level)
+//!   says that all nodes support TLS.
 //!
-//! Anybody who has the secret can join the cluster, and read and change everything. Operators who have a certificate
-//! authority can require a certificate as well ([`transport::certificates`]). An open connection stays open when the
-//! secret or a certificate is rotated; a restart of the node ends it.
+//! Anybody who has the secret can join the cluster, and read and change everything. Operators with a certificate
+//! authority can require a certificate as well ([`transport::certificates`]). Rotating the secret or a certificate
+//! leaves existing connections open until the node restarts.
 //!
 //! # Modules
 //!

@@ -1,16 +1,16 @@
-//! Proposals: the path of a command from any node into the log, in order and once.
+//! Proposals: how a command gets from any node into the log, in order and exactly once.
 //!
 //! ```text
 //! propose(command, ticket) ─▶ queue ─▶ batches in flight ─▶ leader ─▶ log ─▶ own apply ─▶ feed ─▶ ticket
 //! ```
 //!
 //! Invariants:
-//! - The batches of a node have consecutive sequence numbers, and `apply` executes only the one that follows the last.
-//!   So a retry is idempotent, and a batch that overtakes another one has no effect until it is sent again.
+//! - A node's batches have consecutive sequence numbers, and `apply` executes only the next one. A retry is therefore
+//!   idempotent, and a batch that overtakes another has no effect until it is resent.
 //! - A ticket is resolved exactly once: by the player when it reaches the command, or with `unavailable`. The command
 //!   may still take effect after an `unavailable`, unless it had not left the queue.
 //! - A reply is computed by this node's own `apply`, so a proposer reads its own writes.
-//! - When the node's incarnation ends, its queue is dropped, and it continues under the next incarnation.
+//! - When the node's incarnation ends, its queue is dropped, and the node continues under the next incarnation.
 
 mod queue;
 mod ticket;
@@ -41,10 +41,10 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::propose::*;
 
-/// Timeout after which a proposer gets `unavailable`.
+/// How long a proposer waits before it gets `unavailable`.
 pub const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Time for which one report of a full disk refuses commands.
+/// How long commands are refused after each report of a full disk.
 const FULL_DISK_REFUSAL_DURATION: Duration = Duration::from_millis(200);
 
 struct InFlightBatch {
@@ -65,8 +65,8 @@ pub struct OwnBatchProgress {
     pub over: bool,
 }
 
-/// The queue, the batches in flight, and the progress of earlier ones. Shared by the proposers, the task that sends, and
-/// apply. Everything behind its locks is consistent between any two statements.
+/// The queue, the batches in flight, and the progress of earlier ones. Shared by the proposers, the sending task and
+/// apply. The data behind its locks is consistent between any two statements.
 pub struct Proposals {
     queue: Mutex<ProposalQueue>,
     arrived: Notify,
@@ -94,22 +94,20 @@ impl Default for Proposals {
 }
 
 impl Proposals {
-    /// Sets the incarnation under which this node proposes.
     pub fn begin_incarnation(&self, incarnation: Incarnation) {
         self.incarnation.store(incarnation, Ordering::Release);
     }
 
-    /// The incarnation under which this node proposes; 0 before the first.
+    /// This node's current incarnation; 0 before the first.
     pub fn incarnation(&self) -> Incarnation {
         self.incarnation.load(Ordering::Acquire)
     }
 
-    /// Sets the highest level of commands that are accepted.
     pub fn set_level(&self, level: Level) {
         self.level.store(level, Ordering::Relaxed);
     }
 
-    /// Highest level of commands that are accepted.
+    /// The highest level of commands that are accepted.
     pub fn level(&self) -> Level {
         self.level.load(Ordering::Relaxed)
     }
@@ -141,7 +139,7 @@ impl Proposals {
         receiver.await.unwrap_or_else(|_| Err(Error::unavailable("the store is closing")))
     }
 
-    /// Number of commands that wait for the next batch.
+    /// Number of commands waiting for the next batch.
     pub fn queued(&self) -> usize {
         self.queue.lock().len()
     }
@@ -154,16 +152,16 @@ impl Proposals {
         }
     }
 
-    /// Refuses commands that [add data](Command::works_on_full_disk) for a moment, because a disk is full.
+    /// Briefly refuses commands that [add data](Command::works_on_full_disk), because a disk is full.
     pub(crate) fn refuse_growth(&self, why: &str) {
         self.queue.lock().refuse_growth(why, Instant::now() + FULL_DISK_REFUSAL_DURATION);
     }
 
-    /// Fails a command that the leader has replaced by [`Command::DiskFull`]. The next ones are refused here, because even
-    /// their replacements take space.
+    /// Fails a command that the leader replaced with [`Command::DiskFull`]. Subsequent ones are refused locally,
+    /// because even their replacements take space.
     pub(crate) fn fail_for_full_leader(&self, ticket: Ticket) {
         let general = "the leader's disk is full (disk.stop): delete rooms, lower the retention, or free up space";
-        // The leader itself knows the details.
+        // If this node is the leader, it has a more detailed reason.
         let why = self.queue.lock().growth_refusal().unwrap_or(general).to_owned();
         self.refuse_growth(&why);
         ticket.resolve(Err(Error::unavailable(why)));
@@ -173,7 +171,7 @@ impl Proposals {
         self.queue.lock().start_accepting();
     }
 
-    /// Ends proposing permanently: all waiting and later proposers get `unavailable`, also after [`Proposals::accept`].
+    /// Permanently fails all waiting and future proposals with `unavailable`, even after [`Proposals::accept`].
     pub fn close(&self, why: &str) {
         self.queue.lock().close(why);
         self.refuse(why);
@@ -223,7 +221,7 @@ impl Proposals {
         Batch { node, incarnation, sequence, stamp: 0, commands }
     }
 
-    /// Removes batches in flight. The caller drops them outside the lock, because that fails their tickets.
+    /// Removes batches in flight. The caller drops them outside the lock, because dropping fails their tickets.
     fn take_in_flight(&self, is_taken: impl Fn(&InFlightBatch) -> bool) -> VecDeque<InFlightBatch> {
         let mut in_flight = self.in_flight.lock();
         let (taken, kept) = in_flight.drain(..).partition(is_taken);
@@ -231,8 +229,8 @@ impl Proposals {
         taken
     }
 
-    /// Fails all proposals that have timed out with `unavailable`. A batch in flight stays in flight without its
-    /// tickets, because no later one is applied before it.
+    /// Fails all timed-out proposals with `unavailable`. A batch stays in flight without its tickets, because no later
+    /// batch can be applied before it.
     pub fn time_out(&self, now: Instant) {
         let is_late = |since: Instant| now.saturating_duration_since(since) >= PROPOSAL_TIMEOUT;
         let mut dropped = self.queue.lock().pop_expired(is_late);
@@ -249,7 +247,7 @@ impl Proposals {
         self.in_flight.lock().iter_mut().for_each(|flight| flight.is_committed = flight.sequence <= sequence);
     }
 
-    /// Age of the oldest batch that is not in the log yet, if nobody waits for it any more.
+    /// Age of the oldest uncommitted batch, if its proposals have already timed out.
     pub fn stuck_for(&self) -> Option<Duration> {
         self.uncommitted_for().filter(|time| *time >= PROPOSAL_TIMEOUT)
     }
@@ -271,8 +269,8 @@ impl Proposals {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
             }
-            // The batch in flight was not applied yet, so another process has used its sequence number: the data directory
-            // was restored from an older state.
+            // The batch in flight has not been applied yet, so another process must have used its sequence number: the
+            // data directory was restored from an older state.
             BatchOutcome::Skipped(BatchSkipReason::Repeated) if self.is_in_flight(batch) => {
                 self.end_incarnation(batch.incarnation);
                 Vec::new()
@@ -288,7 +286,7 @@ impl Proposals {
             .any(|flight| flight.incarnation == batch.incarnation && flight.sequence == batch.sequence)
     }
 
-    /// True if this node's incarnation is live and `incarnation` is a later one. Then another process runs as this
+    /// True if this node's incarnation is live and `incarnation` is later, so that another process is running as this
     /// node.
     pub fn is_superseded_by(&self, incarnation: Incarnation) -> bool {
         self.is_incarnation_live() && incarnation > self.incarnation()
@@ -300,9 +298,9 @@ impl Proposals {
         progress.incarnation > 0 && progress.incarnation == self.incarnation() && !progress.over
     }
 
-    /// Continues after a snapshot was installed. The snapshot holds the progress of this node's batches, but not the
-    /// outcome of each command. So a node that was live starts a new incarnation: sessions may be attached to it that
-    /// this process does not know.
+    /// Continues after a snapshot was installed. The snapshot contains the progress of this node's batches, but not
+    /// each command's outcome. A node that was live therefore starts a new incarnation, because sessions that this
+    /// process does not know may be attached to it.
     pub fn resume_from_snapshot(&self, incarnation: Incarnation, sequence: u64, live: bool) {
         let was_live = self.is_incarnation_live();
         drop(self.record_progress(OwnBatchProgress { incarnation, sequence, over: false }));

@@ -1,11 +1,11 @@
 //! Name resolution for all outgoing connections of the process: to other nodes, to the application, and for keys.
 //!
-//! A name server may be slow or dead, often together with a node. So a connection does not depend on a lookup once its host
-//! has had an address. Invariants:
+//! A name server may be slow or dead, often at the same time as a node. Once a host has had an address, connections
+//! therefore no longer depend on a lookup. Invariants:
 //!
-//! - A host keeps its last good addresses until a lookup returns others. A name server that fails changes nothing.
+//! - A host keeps its last good addresses until a lookup returns others. A failing name server changes nothing.
 //! - A host has at most one pending lookup, because the C library cannot cancel one.
-//! - Each connection begins a lookup, and also dials what that one finds. So it follows a host to a new address.
+//! - Each connection starts a lookup, and also dials its result, so that it follows a host to a new address.
 
 pub(crate) mod all_addresses;
 mod host;
@@ -28,13 +28,13 @@ pub use self::{
     lookup_state::LookupProblem,
 };
 
-/// Addresses by the name of their host.
+/// Addresses by host name.
 pub type KnownAddresses = BTreeMap<String, Vec<IpAddr>>;
 
-/// All names of this process. They come from its settings and from the members of its cluster, which bounds their number.
+/// Every name that this process has used. Names come from its settings and its cluster's members, so they are bounded.
 static HOSTS: Mutex<BTreeMap<String, Host>> = Mutex::new(BTreeMap::new());
 
-/// The host with this name or IP address. It counts as in use while the result is held, and for a while after this call.
+/// The host with this name or IP address. It counts as in use while it is held, and for a while after this call.
 pub fn host(name: &str) -> Host {
     if let Ok(address) = name.trim_matches(['[', ']']).parse() {
         return Host::at_address(address);
@@ -44,7 +44,7 @@ pub fn host(name: &str) -> Host {
     host
 }
 
-/// The host and the port of `HOST:PORT`.
+/// Parses `HOST:PORT`.
 ///
 /// # Errors
 /// If it has no port.
@@ -60,7 +60,7 @@ pub fn host_and_port(address: &str) -> io::Result<(Host, u16)> {
 /// # Errors
 /// If the name has no address, or no address accepts the connection.
 pub async fn connect(address: &str) -> io::Result<TcpStream> {
-    // The IP address of an interface, such as `[fe80::1%2]:3200`, is valid only together with its port.
+    // A scoped address such as `[fe80::1%2]:3200` parses only together with its port.
     if let Ok(address) = address.parse::<SocketAddr>() {
         return TcpStream::connect(address).await;
     }
@@ -75,7 +75,8 @@ pub async fn wait_for_first_lookup(address: &str) {
     }
 }
 
-/// True if the name of `HOST:PORT` [is unresolved](Host::is_unresolved), so that a failed connection says nothing of its host.
+/// True if the name in `HOST:PORT` [is unresolved](Host::is_unresolved), so that a failed connection says nothing about
+/// the host.
 pub fn is_unresolved(address: &str) -> bool {
     host_and_port(address).is_ok_and(|(host, _)| host.is_unresolved())
 }
@@ -96,7 +97,7 @@ pub fn known_addresses() -> KnownAddresses {
     hosts.filter(|(_, addresses)| !addresses.is_empty()).collect()
 }
 
-/// Gives these addresses to the names that have none yet.
+/// Assigns these addresses to the names that have none yet.
 pub fn add_known_addresses(known: &KnownAddresses) {
     known.iter().for_each(|(name, addresses)| registered_host(name).set_initial_addresses(addresses));
 }

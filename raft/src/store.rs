@@ -1,4 +1,4 @@
-//! The interface of the store: open it, propose, read, follow the feed, close it.
+//! The store's public interface: open it, propose commands, read the state, follow the feed of effects, and close it.
 
 mod cluster_join;
 mod compaction;
@@ -66,51 +66,47 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::store::*;
 
-/// Timeout of a linearizable read.
 const LINEARIZABLE_READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Delay before the read index is requested again, unless the leader changes.
 const READ_INDEX_RETRY_DELAY: Duration = Duration::from_millis(20);
-/// Timeout for the last checkpoint when the store closes.
 const FINAL_CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of a change of the cluster's nodes, including a leadership transfer before it; and the delay before the
-/// change is retried because the leader changed.
+/// Timeout for a membership change, including any leadership transfer before it, and the delay before a retry after a
+/// leader change.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(8);
 const MEMBERSHIP_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Timeout for the leader's list of the nodes.
 const LIST_MEMBERS_TIMEOUT: Duration = Duration::from_millis(500);
-/// Age from which the last contact is read from Raft, and not from the timers' record.
+/// If the timers' record of the last contact is older than this, it is read from Raft instead.
 const RECORDED_CONTACT_AGE_MAX: Duration = Duration::from_millis(250);
 
 /// Settings of a node's store.
 pub struct StoreConfig {
     pub data: PathBuf,
     pub info: NodeInfo,
-    /// Peer addresses at which to probe for other nodes. This node's own address may be among them.
+    /// Peer addresses to probe for other nodes. They may include this node's own.
     pub join: Vec<String>,
-    /// Number of voters with which a cluster is formed.
+    /// How many voters form a new cluster.
     pub expect: usize,
     pub secret: Secret,
-    /// Certificates that nodes show each other beside the secret; empty if the operator has none.
+    /// Certificates that nodes present in addition to the secret; empty if the operator has none.
     pub certificates: Certificates,
     /// Limits that this node stores when it leads. See also [`Store::open_with_explicit_limits`].
     pub limits: Limits,
     /// A node that is silent for this long is declared down.
     pub node_timeout: Duration,
-    /// An empty node may replace a dead one automatically once that one has been silent for this long. A silent learner is
-    /// forgotten after the same time.
+    /// An empty node automatically replaces one that has been silent for this long. A silent learner is forgotten after
+    /// the same time.
     pub replace_after: Duration,
     /// Lifetime of a session without a transport.
     pub session_ttl: Duration,
-    /// Time for which a user without a transport still counts as online.
+    /// How long a user without a transport still counts as online.
     pub presence_grace: Duration,
     pub heartbeat: Duration,
     /// Base timeout of elections: see [`ELECTION_TIMEOUT`](crate::cluster::limits::ELECTION_TIMEOUT).
     pub election: Duration,
-    /// Number of entries after which a snapshot is due even if they have few bytes; normally bytes decide (see
-    /// `retention`). The log reaches back to the last snapshot but one, so this bounds the memory that many tiny
-    /// entries take.
+    /// A snapshot is due after this many entries, however small; normally bytes decide (see `log_retention`). The log
+    /// reaches back to the second newest snapshot, so this bounds the memory that many tiny entries take.
     pub snapshot_every: u64,
-    /// Bounds for the use of the data directory's disk.
+    /// Usage thresholds for the data directory's disk.
     pub disk: space::DiskThresholds,
 }
 
@@ -126,26 +122,26 @@ pub struct StoreStatus {
     pub applied: u64,
     pub voters: BTreeSet<NodeId>,
     pub peers: Vec<(NodeId, Peer)>,
-    /// Reason why the node is not in a cluster yet; empty when it is in one.
+    /// Why the node is not in a cluster yet; empty when it is in one.
     pub waiting: String,
-    /// Set while the node is alone in its cluster and `join` leads to a node of another one, or once it has yielded its
-    /// address to another one; empty otherwise.
+    /// Why the node gives way to another cluster: it is alone and `join` leads to that cluster, or it has yielded its
+    /// address to it. Empty otherwise.
     pub elsewhere: String,
     /// Warning that `join` leads to a node of another cluster, or that another cluster claims this node's address. That
     /// cluster is kept out while this one serves clients.
     pub newcomer: Option<String>,
-    /// Reason why the node has not started in its cluster yet; empty once it has, or while nothing is known.
+    /// Why the node has not started in its cluster yet; empty once it has, or while the reason is unknown.
     pub entering: String,
-    /// Reason why the node is still a learner; empty for a voter, and until a leader has given one.
+    /// Why the node is still a learner; empty for a voter, and until a leader has given a reason.
     pub learner: String,
     /// True once this incarnation has started, so that its proposals count.
     pub started: bool,
     /// Time since the last contact with a leader that has a quorum; `None` when there never was one.
     pub silent_for: Option<Duration>,
-    /// Age of a batch of this node that does not get into the log, once its proposals have timed out. `None` while the
-    /// disk is full, because that is the reason then.
+    /// Age of this node's oldest uncommitted batch, once its proposals have timed out. `None` while the disk is full,
+    /// which already explains it.
     pub stuck_for: Option<Duration>,
-    /// Reason why another node refused this one a moment ago, or was not the node that was expected at its address.
+    /// Why another node recently refused this one, or was not the node expected at its address.
     pub refused: Option<String>,
     /// Difference between this node's wall clock and the median of the voters, positive if this clock is ahead. A node
     /// that is off by more than [`CLOCK_SKEW_MAX_MS`] does not lead. `None` until a majority has responded.
@@ -157,20 +153,20 @@ pub struct StoreStatus {
     pub log_bytes: u64,
     /// Last index of the newest snapshot; 0 if there is none.
     pub snapshot: u64,
-    /// Reason why new data is refused because the disk is full.
+    /// Set to the reason while a full disk makes the node refuse new data.
     pub disk_full: Option<String>,
     /// Warning that the disk will soon be full.
     pub disk_low: Option<String>,
-    /// The level of the cluster, as far as this node has applied it: what every node understands.
+    /// The cluster's format level, which every node understands, as far as this node has applied it.
     pub level: Option<Level>,
-    /// Set while not all nodes have the same state.
+    /// Set while the nodes' states differ.
     pub diverged: Option<Divergence>,
 }
 
 /// Channels from the store to the layers above. One task should read each channel.
 pub struct Feeds {
     pub plays: mpsc::Receiver<Play>,
-    /// Ephemeral frames of other nodes.
+    /// Ephemeral frames from other nodes.
     pub bus: mpsc::Receiver<Bytes>,
     /// Connections that other nodes opened with [`Store::tunnel`].
     pub tunnels: mpsc::Receiver<TcpStream>,
@@ -178,8 +174,8 @@ pub struct Feeds {
 
 /// A node's replicated store. Cheap to clone.
 ///
-/// Most functions that wait return a boxed future. The body of an `async fn` is compiled in each crate that awaits it, and
-/// with it all of Raft.
+/// Most async methods return a boxed future, because the body of an `async fn`, and with it all of Raft, would be
+/// compiled in each crate that awaits it.
 #[derive(Clone)]
 pub struct Store(Arc<StoreInner>);
 
@@ -214,17 +210,17 @@ struct StoreInner {
 
 impl Store {
     /// Queues a command for the log. The ticket receives the result that this node's apply computed, or `unavailable`.
-    /// The task that reads the feed calls it, so it must not block.
+    /// Its callback runs on the task that reads the feed, so it must not block.
     pub fn propose(&self, command: Command, ticket: Ticket) {
         self.0.proposals.push(command, ticket);
     }
 
-    /// Highest level of commands that this node proposes now. It follows the level of the state within a moment.
+    /// The highest level of commands that this node currently proposes. It briefly lags behind the state's level.
     pub fn proposal_level(&self) -> Level {
         self.0.proposals.level()
     }
 
-    /// True if all nodes know this [feature](level), so that this node may use it and propose its commands.
+    /// True if all nodes support this [feature](level), so that this node may use it and propose its commands.
     pub fn cluster_supports(&self, feature: Level) -> bool {
         self.0.proposals.cluster_supports(feature)
     }
@@ -234,14 +230,14 @@ impl Store {
         self.0.proposals.push_and_wait(command).await
     }
 
-    /// Waits while this node's checkpoints are behind. A bulk writer calls it before each command, or apply would have to
-    /// wait for them, and all clients with it.
+    /// Waits while this node's checkpoints are behind. A bulk writer calls this before each command, or apply would
+    /// have to wait for them and hold up all clients.
     pub fn wait_for_bulk_write_capacity(&self) -> BoxFuture<'_, Result<()>> {
         self.0.consensus.run_machine_job(|machine| machine.bulk_write_capacity()).boxed()
     }
 
-    /// The command that ends this node's drain token if it was taken in `incarnation` or an earlier one. Below level 2
-    /// the command has no such fencing, so one that arrives late also ends a newer token.
+    /// The command that releases this node's drain token if it was taken in `incarnation` or earlier. Below level 2 the
+    /// command is not fenced, so a late one also releases a newer token.
     pub fn end_drain_command(&self, incarnation: Incarnation) -> Command {
         let node = self.node();
         if self.cluster_supports(level::FENCED_UNDRAIN) {
@@ -257,7 +253,7 @@ impl Store {
         self.0.replica.read(read)
     }
 
-    /// The same as [`Store::read`], with the index up to which the state is current.
+    /// Like [`Store::read`], and also passes the state's applied index.
     pub fn read_at<T>(&self, read: impl FnOnce(&State, u64) -> T) -> T {
         self.0.replica.read_at(read)
     }
@@ -280,7 +276,7 @@ impl Store {
         .boxed()
     }
 
-    /// Retries until a leader responds with the index up to which it has committed.
+    /// Retries until a leader responds with its commit index.
     async fn read_index(&self) -> u64 {
         let read = |response| match response {
             CallResponse::ReadIndex(index) => Some(index),
@@ -297,15 +293,15 @@ impl Store {
         }
     }
 
-    /// Makes [`State::count_online_members`] quick for a large room, without holding the state for long.
+    /// Prepares [`State::count_online_members`] for a large room, in steps that each lock the state only briefly.
     pub(crate) async fn prepare_online_count(&self, ns: &Namespace, room: &Room) {
         while !self.read(|state| state.advance_online_count(ns, room)) {
             tokio::task::yield_now().await;
         }
     }
 
-    /// State hash at an applied index (`None`: the newest). If that one is not remembered, the error holds the oldest
-    /// and the newest index that are.
+    /// Returns the index and state hash at an applied index, or the newest for `None`. If that hash is not remembered,
+    /// the error holds the oldest and newest index that are.
     pub fn hash_at(&self, index: Option<u64>) -> std::result::Result<(u64, u128), (u64, u64)> {
         self.0.replica.hash_at(index)
     }
@@ -313,17 +309,18 @@ impl Store {
     /// Sends bytes to all other nodes. They may get lost. Never waits.
     ///
     /// # Errors
-    /// `Refused` when there are more bytes than the bus takes.
+    /// `Refused` when the frame is too large for the bus.
     pub fn bus_send(&self, bytes: &Bytes) -> Result<()> {
         self.0.peers.bus_send(None, bytes)
     }
 
-    /// The same as [`Store::bus_send`], to one node.
+    /// Like [`Store::bus_send`], but to one node.
     pub fn bus_send_to(&self, node: NodeId, bytes: &Bytes) -> Result<()> {
         self.0.peers.bus_send(Some(node), bytes)
     }
 
-    /// Sends a frame of up to [`BROADCAST_BYTES_MAX`](crate::net::rpc::bus::BROADCAST_BYTES_MAX) to one node, or to all others.
+    /// Sends a frame of up to [`BROADCAST_BYTES_MAX`](crate::net::rpc::bus::BROADCAST_BYTES_MAX) to one node, or to all
+    /// others.
     ///
     /// # Errors
     /// If it is too large, or a node is too far behind. No node gets it then.
@@ -343,7 +340,7 @@ impl Store {
         .boxed()
     }
 
-    /// Tries another secret of the cluster with every node that responds.
+    /// Tests a new cluster secret against every node that responds.
     ///
     /// # Errors
     /// `Refused` if one of them does not accept it.
@@ -351,7 +348,7 @@ impl Store {
         self.try_credentials(secret, None)
     }
 
-    /// The same as [`Store::try_secret`], also with other certificates if there are any.
+    /// Like [`Store::try_secret`], optionally with new certificates too.
     #[doc(hidden)]
     pub fn try_credentials(&self, secret: Secret, certificates: Option<Certificates>) -> BoxFuture<'_, Result<()>> {
         async move {
@@ -376,7 +373,7 @@ impl Store {
         .boxed()
     }
 
-    /// Sets the handler for requests of other nodes. May be called once.
+    /// Sets the handler for requests from other nodes. May be called once.
     pub fn set_request_handler(&self, handler: CallHandler) {
         if self.0.request_handler.set(handler).is_err() {
             tracing::error!("a second request handler was ignored");
@@ -388,8 +385,8 @@ impl Store {
         self.0.proposals.observer.set(observer);
     }
 
-    /// Sets the observer that receives the cost of each command of a client, on whichever node that is. It runs inside apply,
-    /// before the command's ticket is resolved, so it must not read the state. May be called once.
+    /// Sets the observer that receives the cost of every client command, whichever node the client is on. It runs
+    /// inside apply, before the command's ticket is resolved, so it must not read the state. May be called once.
     pub fn set_cost_observer(&self, observer: impl Fn(&User, Cost) + Send + Sync + 'static) {
         _ = self.0.replica.cost_observer.set(Box::new(observer));
     }
@@ -399,7 +396,7 @@ impl Store {
         self.0.local.peer_liveness(of)
     }
 
-    /// Number of bus frames that were dropped since the start. A frame to several nodes counts once for each.
+    /// Bus frames dropped since startup. A frame for several nodes counts once for each.
     pub fn bus_dropped(&self) -> u64 {
         self.0.peers.bus_dropped()
     }
@@ -412,8 +409,7 @@ impl Store {
         self.0.proposals.incarnation()
     }
 
-    /// True while the incarnation counts. It becomes false when the node is declared down, and true when it has started
-    /// again.
+    /// True while this node's incarnation is live: false once the node is declared down, until it has started again.
     pub fn started(&self) -> watch::Receiver<bool> {
         self.0.started.clone()
     }
@@ -423,13 +419,13 @@ impl Store {
         self.0.local.cluster()
     }
 
-    /// The time of day in milliseconds since 1970, on which all nodes agree. It does not follow a leap of the wall clocks before
-    /// that has lasted for a while.
+    /// The time of day that all nodes agree on, in milliseconds since 1970. It follows a leap of the wall clocks only
+    /// once the leap has persisted for a while.
     pub fn time(&self) -> Stamp {
         self.0.clock.time_of_day()
     }
 
-    /// The cluster's limits before the settings of this process could change them. `None` until the node has started.
+    /// The cluster's limits before this process's settings could change them. `None` until the node has started.
     pub(crate) fn limits_at_start(&self) -> Option<&LimitSchedule> {
         self.0.replica.limits_at_start.get()
     }
@@ -441,8 +437,8 @@ impl Store {
         let disk_full = self.0.consensus.space.full_reason();
         let leads = self.0.consensus.leading_term().is_some();
         let foreign = self.0.foreign_cluster.borrow().clone();
-        // A contact does not wait for the next tick of the timers: clients wait for the first one after an upgrade, and a
-        // long scan of the timers must not make the node seem cut off.
+        // If the timers' record is stale, ask Raft directly. After an upgrade, clients are waiting for the first
+        // contact, and a long scan by the timers must not make the node seem cut off.
         let recorded = *self.0.last_contact.borrow();
         let recent = recorded.filter(|at| at.elapsed() < RECORDED_CONTACT_AGE_MAX);
         let contact = recent.or_else(|| self.0.consensus.last_cluster_contact().max(recorded));
@@ -463,7 +459,7 @@ impl Store {
                 .filter(|warning| !warning.is_empty())
                 .or_else(|| self.0.address_claims.warning()),
             entering: self.0.startup_note.borrow().clone(),
-            // The note is polled from the leader every other second. A node that got a vote meanwhile has none.
+            // The note is polled only every two seconds, so it may be stale on a node that has just become a voter.
             learner: if membership.voter_ids().any(|id| id == self.node()) {
                 String::new()
             } else {
@@ -513,7 +509,7 @@ impl Store {
         self.0.leadership.check_may_lead(node)
     }
 
-    /// Changes the cluster's nodes through the leader. Idempotent: a change that is done already succeeds.
+    /// Changes the cluster's membership through the leader. Idempotent: a change that is already done succeeds.
     ///
     /// # Errors
     /// `Refused` with the reason when the change would not be safe, or something else has to be done first.
@@ -571,7 +567,7 @@ impl Store {
         self.0.leadership.is_removed(self.node())
     }
 
-    /// Waits until the node cannot keep its promises any more, and returns the reason. The process has to exit then.
+    /// Waits until the node can no longer keep its guarantees, and returns the reason. The process must then exit.
     pub fn wait_for_fatal_error(&self) -> BoxFuture<'_, Error> {
         async move {
             let mut raft_error = self.0.fatal.subscribe();
@@ -584,8 +580,8 @@ impl Store {
                 Ok(why) = apply.wait_for(Option::is_some) => why.clone().unwrap_or_else(|| Error::fatal("stopped")),
                 e = self.0.log.wait_for_failure() => e,
                 why = self.0.checkpoints.failure() => Error::fatal(why),
-                // The error with which Raft ended. It has a low priority, because after a failure in another part it
-                // only reports that this part is gone. `Refused` is kept, since an operator can act on it.
+                // Raft's own error has a low priority, because after a failure elsewhere it only says that the failed
+                // part is gone. `Refused` is passed on as it is, since an operator can act on it.
                 Ok(why) = raft_error.wait_for(Option::is_some) => why.clone().unwrap_or_else(|| Error::fatal("stopped")),
                 Ok(_) = expelled.wait_for(|expelled| *expelled) => Error::refused(NODE_REMOVED_MESSAGE),
                 Ok(why) = superseded.wait_for(Option::is_some) => Error::refused(why.as_deref().unwrap_or_default()),
@@ -605,7 +601,7 @@ impl Store {
         async move {
             self.0.proposals.refuse("this node is stopping");
             self.0.tasks.shutdown().await;
-            // Proposals are refused once more, because the node's tasks could still have queued some until now.
+            // Refuse again, because the node's tasks could have queued more proposals until they stopped.
             self.0.proposals.close("this node is stopping");
             if let Err(e) = self.0.consensus.raft.shutdown().await {
                 tracing::error!("Raft did not stop cleanly: {e}");

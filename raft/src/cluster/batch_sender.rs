@@ -1,7 +1,7 @@
 //! The task that sends this node's batches to the leader.
 //!
-//! Batches are pipelined within a [`BatchWindow`]. After a failure or a change of the leader, the oldest batch is
-//! retried alone until this node has applied it. Then the later ones are sent again (go-back-N).
+//! Batches are pipelined within a [`BatchWindow`]. After a failure or a leader change, the oldest batch is retried
+//! alone until this node has applied it, and then the later ones are resent (go-back-N).
 
 mod window;
 
@@ -32,16 +32,15 @@ use crate::{
     raft::EncodedBatch,
 };
 
-/// Timeout for the leader to append, commit and respond. The batch is retried after it.
+/// How long the leader may take to append, commit and respond before the batch is retried.
 const BATCH_SEND_TIMEOUT: Duration = Duration::from_secs(2);
-/// Delay before a failed batch is retried.
 const BATCH_RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Delay between the end of an incarnation and the start of the next one.
 const NEXT_INCARNATION_DELAY: Duration = Duration::from_millis(200);
-/// Time for which a leader with a full disk lets batches be retried, because a node with free space may take over.
+/// How long a leader with a full disk lets batches be retried, in case a node with free space takes over.
 const FULL_LEADER_RETRY_WINDOW: Duration = Duration::from_secs(1);
 
-/// Interval between two rounds of probes of a removed node, and the timeout of each probe.
+/// How often a removed node probes the others, and the timeout of each probe.
 const EXPULSION_PROBE_INTERVAL: Duration = Duration::from_millis(200);
 
 pub(crate) struct BatchSender {
@@ -78,8 +77,8 @@ impl BatchSender {
         }
     }
 
-    /// Waits until the others expel this removed node, which it learns by probing them. A removed voter keeps voting
-    /// until Raft does not need it any more, because the change that removes it may need its vote.
+    /// Probes the other nodes until they expel this removed node. A removed voter keeps voting until then, because the
+    /// membership change that removes it may need its vote.
     pub async fn wait_for_expulsion(&self) -> Error {
         tracing::info!("this node was removed from its cluster. It stops as soon as Raft does not need its vote");
         let mut expelled = self.local.expelled();
@@ -121,16 +120,16 @@ impl BatchSender {
         Ok(())
     }
 
-    /// Sends the batches of the window, then new ones. Returns the oldest batch when it needs a retry, and `None` when the
+    /// Sends the window's batches, then new ones. Returns the oldest batch when it needs a retry, or `None` when the
     /// incarnation has ended.
     async fn send_pipelined(&self, incarnation: Incarnation, window: &mut BatchWindow) -> Option<Arc<Batch>> {
         let mut progress = self.proposals.watch_batch_progress();
         let mut leaders = self.leader.consensus.watch_leader();
         let mut leader = leaders.current();
-        // tokio must not make an attempt yield before it has sent its batch, or a later one would overtake it.
+        // `unconstrained` keeps an attempt from yielding before it sends its batch, or a later one would overtake it.
         let attempt = |batch: Arc<Batch>| {
             unconstrained(async move {
-                // The retry reports a fatal error.
+                // If the error is fatal, the retry reports it.
                 _ = self.send_once(&batch).await;
                 batch.sequence
             })
@@ -167,7 +166,7 @@ impl BatchSender {
         }
     }
 
-    /// Waits for commands, and puts them in flight when the window allows it. `None` if the window is full.
+    /// Waits for commands, and batches them once the window allows it. Returns `None` if the window is full.
     async fn next_batch(&self, window: &BatchWindow, after: OwnBatchProgress) -> Option<Arc<Batch>> {
         self.proposals.wait_for_commands().await;
         let round_trip = match self.local.round_trips.most_distant() {
@@ -182,7 +181,7 @@ impl BatchSender {
     }
 
     /// Sends a batch, and waits until this node has applied its entry or the attempt has failed. Returns only fatal
-    /// errors. Apply has no timeout: while the player's backpressure delays it, a retry would only make the log longer.
+    /// errors. The wait has no timeout: if the feed's backpressure delays apply, a retry would only lengthen the log.
     async fn send_once(&self, batch: &Batch) -> Result<()> {
         match self.send_to_leader(batch).await {
             Ok(index) => {
@@ -195,8 +194,8 @@ impl BatchSender {
         Ok(())
     }
 
-    /// Stores the next incarnation. The write holds neither a lock nor a thread of the runtime, so that the node still
-    /// responds if its disk hangs.
+    /// Persists the next incarnation number. The write holds neither a lock nor a runtime thread, so that the node
+    /// still responds if its disk hangs.
     async fn next_incarnation(&self) -> Result<u64> {
         // The state has caught up by now, so it knows every earlier start of this node.
         let last_in_state = self.replica.read(|state| state.node(self.local.node()).map_or(0, |node| node.incarnation));
@@ -252,7 +251,7 @@ impl BatchSender {
         progress.wait_for(is_done).await.map(|last| *last).map_err(|_| Error::fatal("the state machine has stopped"))
     }
 
-    /// Sends a batch to the leader, which appends it. Returns the index at which it was committed.
+    /// Sends a batch to the leader, which appends it. Returns its index once committed.
     async fn send_to_leader(&self, batch: &Batch) -> Result<u64> {
         let append_locally = async {
             stamp_and_append_batch(&self.leader.consensus, &self.clock, &self.replica, batch.clone())
@@ -270,7 +269,7 @@ impl BatchSender {
     }
 }
 
-/// Stamps a batch with this node's time and appends it. Returns the index at which it was committed.
+/// Stamps a batch with this node's time and appends it. Returns its index once committed.
 ///
 /// # Errors
 /// `Unavailable` when this node does not lead, stops leading meanwhile, or has a full disk. `Fatal` when Raft has
@@ -291,8 +290,8 @@ pub(crate) async fn stamp_and_append_batch(
     }
 }
 
-/// Replaces the commands that add data by [`Command::DiskFull`] while the disk is full. A batch that was refused as a whole
-/// would be retried, and no deletion of its node could pass it.
+/// While the disk is full, replaces commands that add data with [`Command::DiskFull`]. Refusing the whole batch would
+/// make its node retry it, which would block that node's later deletions.
 fn refuse_growth_on_full_disk(space: &SpaceMonitor, replica: &Replica, batch: &mut Batch) -> Result<()> {
     let Some(full_for) = space.full_for() else { return Ok(()) };
     let may_replace =

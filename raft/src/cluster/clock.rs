@@ -1,13 +1,12 @@
-//! The time that a node puts into the log, and whether the wall clocks of the nodes are right.
+//! Provides the timestamps for the log, and checks the nodes' wall clocks.
 //!
-//! The leader stamps each batch with the time, and these stamps decide on all nodes which history is trimmed and which
-//! message ids are forgotten. But operators, hypervisors and time servers change wall clocks. So each node compares its own
-//! clock with those of the voters periodically. A node with a wrong clock is not ready, and `leadership` keeps it from
-//! leading. If all clocks leap together, `timekeeper` decides whether to accept the leap.
+//! The leader stamps each batch, and the stamps determine on all nodes which history is trimmed and which message ids
+//! are forgotten. Because operators, hypervisors and time servers change wall clocks, each node periodically compares
+//! its clock with the voters'. A node with a wrong clock is not ready, and `leadership` keeps it from leading. If all
+//! clocks leap together, `cluster_time` decides whether to accept the leap.
 //!
-//! Invariants: the median decides, so one wrong clock never makes the right ones look wrong, and if two halves
-//! disagree, no clock counts as wrong. A stamp follows the monotonic clock, so the stamps do not leap with the wall
-//! clocks.
+//! Invariants: the median decides, so one wrong clock never makes the right ones look wrong. If two halves disagree, no
+//! clock counts as wrong. Stamps follow the monotonic clock, so they do not leap with the wall clocks.
 
 mod cluster_time;
 
@@ -33,15 +32,15 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::cluster_clock::*;
 
-/// Largest skew of a right clock from the median of the voters, in milliseconds.
+/// A clock that differs from the voters' median by more than this many milliseconds is wrong.
 pub const CLOCK_SKEW_MAX_MS: i64 = 5000;
-/// Interval between two comparisons until one has a result; later it is [`CLOCK_CHECK_INTERVAL`].
+/// Interval between comparisons until the first result. After that, [`CLOCK_CHECK_INTERVAL`] applies.
 const FIRST_CLOCK_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Timeout of one probe. A comparison can be wrong by half of it, so it must be small compared with [`CLOCK_SKEW_MAX_MS`].
+/// A comparison can be off by half of this timeout, so it must be small compared with [`CLOCK_SKEW_MAX_MS`].
 const CLOCK_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Time for which the time of day is extrapolated from a cached value. Each event of a client may need it, and the
-/// state that it is computed from is locked while commands are applied.
+/// How long the time of day is extrapolated from a cached value. Every client event may need it, and the state behind
+/// it is locked while commands are applied.
 const TIME_OF_DAY_CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// Milliseconds since the Unix epoch.
@@ -50,7 +49,7 @@ pub fn wall_clock() -> Stamp {
     SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis().try_into().unwrap_or(Stamp::MAX))
 }
 
-/// Compares this node's clock with those of the voters, and keeps the cluster's time.
+/// Compares this node's clock with the voters', and keeps the cluster's time.
 pub(crate) struct Clock {
     node: NodeId,
     consensus: RaftHandle,
@@ -62,12 +61,11 @@ pub(crate) struct Clock {
     cached_time: Mutex<Option<(Stamp, Instant)>>,
 }
 
-/// Result of the last comparison that had one.
+/// Result of the last conclusive comparison.
 #[derive(Clone, Debug)]
 struct ClockVerdict {
     /// This node's clock minus the median.
     skew_ms: i64,
-    /// Voters whose clocks are wrong.
     wrong_voters: BTreeSet<NodeId>,
 }
 
@@ -90,12 +88,10 @@ impl Clock {
         self.verdict.lock().as_ref().map(|verdict| verdict.skew_ms)
     }
 
-    /// True if the clock of that voter is wrong.
     pub fn is_voter_skewed(&self, voter: NodeId) -> bool {
         self.verdict.lock().as_ref().is_some_and(|verdict| verdict.wrong_voters.contains(&voter))
     }
 
-    /// Time stamp for a batch.
     pub fn batch_stamp(&self) -> Stamp {
         match self.with_timekeeper(Timekeeper::state_clock) {
             #[expect(clippy::disallowed_methods, reason = "the cluster has no time yet")]
@@ -104,7 +100,7 @@ impl Clock {
         }
     }
 
-    /// The time of day, on which all nodes agree. It follows a leap of the wall clocks only once that is accepted.
+    /// The time of day that all nodes agree on. It follows a leap of the wall clocks only once the leap is accepted.
     pub fn time_of_day(&self) -> Stamp {
         let now = Instant::now();
         let elapsed = |at: Instant| now.saturating_duration_since(at);
@@ -125,7 +121,7 @@ impl Clock {
         })
     }
 
-    /// True until the time of day is right after a stop of the whole cluster.
+    /// True after a restart of the whole cluster, until the time of day has been corrected.
     pub fn is_shift_pending(&self) -> bool {
         self.with_timekeeper(Timekeeper::is_shift_pending)
     }
@@ -152,7 +148,7 @@ impl Clock {
         }
     }
 
-    /// Compares the clocks once. The last result stays if no majority responds.
+    /// Compares the clocks once. Keeps the previous result if no majority responds.
     pub async fn compare_clocks(&self) {
         let voters = self.consensus.voters();
         let at = Instant::now();
@@ -179,7 +175,7 @@ impl Clock {
         }
     }
 
-    /// Clock of a voter as it was at `since`; `None` if it does not respond.
+    /// Estimates what a voter's clock showed at `since`. Returns `None` if the voter does not respond.
     async fn fetch_voter_time(&self, voter: NodeId, peer: &Peer, since: Instant) -> Option<(NodeId, i64)> {
         match self.peers.call(voter, &peer.addr, &CallRequest::Probe, CLOCK_PROBE_TIMEOUT).await {
             // The voter read its clock about half-way between request and response.
@@ -201,7 +197,6 @@ impl Clock {
     }
 }
 
-/// Describes a leap of all wall clocks.
 fn describe_clock_leap(ms: i64) -> String {
     let seconds = ms.unsigned_abs() / 1000;
     let side = if ms > 0 { "ahead" } else { "back" };
@@ -212,8 +207,8 @@ fn describe_clock_leap(ms: i64) -> String {
     )
 }
 
-/// Median of the clocks that were received. `None` if they are no majority of the voters, or if two halves disagree so
-/// much that neither can be trusted.
+/// Median of the received clocks. `None` if they are not a majority of the voters, or if two halves disagree so much
+/// that neither can be trusted.
 fn median_clock(voters: usize, mut clocks: Vec<i64>) -> Option<i64> {
     if clocks.len() < majority(voters) {
         return None;

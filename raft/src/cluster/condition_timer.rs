@@ -1,11 +1,11 @@
-//! Durations that a leader decides by: how long a node has been silent, and how long a condition has held. Callers pass
-//! the current time, so tests need not wait.
+//! Measures how long a node has been silent or a condition has held, for the leader's decisions. Callers pass the
+//! current time, so tests need not wait.
 
 use std::{collections::HashMap, hash::Hash, time::Duration};
 
 use tokio::time::Instant;
 
-/// Conditions that held at the last check, each with the time since which it has held at every check.
+/// Maps each condition that held at the last check to the time it began to hold without interruption.
 pub struct ConditionTimer<T>(HashMap<T, Instant>);
 
 impl<T: Eq + Hash> ConditionTimer<T> {
@@ -32,7 +32,7 @@ impl<T: Eq + Hash> ConditionTimer<T> {
         self.0.get(condition).is_some_and(|since| now.saturating_duration_since(*since) >= time)
     }
 
-    /// Time since which the condition has held at every check; zero if it did not hold at the last one.
+    /// How long the condition has held without interruption; zero if it did not hold at the last check.
     pub fn held_for(&self, condition: &T, now: Instant) -> Duration {
         self.0.get(condition).map_or(Duration::ZERO, |since| now.saturating_duration_since(*since))
     }
@@ -52,8 +52,8 @@ impl<T> Default for ConditionTimer<T> {
     }
 }
 
-/// Time since the last contact with a node. It counts from this leader's election at the earliest, because only a
-/// leader tracks the other nodes.
+/// Time since the last contact with a node, or since this leader's election if that is later, because only a leader
+/// tracks the other nodes.
 pub fn time_since_node_contact(last_response: Option<Instant>, leads_since: Instant, now: Instant) -> Duration {
     now.saturating_duration_since(last_response.map_or(leads_since, |at| at.max(leads_since)))
 }

@@ -1,12 +1,13 @@
 //! Checks whether all nodes have the same state.
 //!
-//! The states must be equal, because each node applies the same log. A flipped bit in memory, a changed checkpoint, or
-//! a bug that makes `apply` nondeterministic would otherwise only show when two clients get different results. So every
-//! node polls the others for their newest state hashes, and compares them at the highest index that most of them know.
+//! The states must be equal, because each node applies the same log. A flipped bit in memory, an altered checkpoint or
+//! a nondeterministic `apply` would otherwise go unnoticed until two clients get different results. Every node
+//! therefore polls the others for their recent state hashes, and compares them at the highest index that most of them
+//! share.
 //!
-//! Invariants: the majority decides. A node whose state differs from that of the majority is *wrong*: it serves no clients,
-//! and `leadership` keeps it from leading. If there is no majority, no node counts as wrong, because a cluster must
-//! never be left without a node; but all of them report the difference.
+//! Invariants: the majority decides. A node whose state differs from the majority's is *wrong*: it serves no clients,
+//! and `leadership` keeps it from leading. If there is no majority, all nodes report the difference but none counts as
+//! wrong, because a cluster must never be left without a serving node.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -27,13 +28,13 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::cluster_divergence::*;
 
-/// Interval between two comparisons. The second constant applies while no comparison is possible.
+/// Interval between comparisons. The shorter one applies while there is nothing to compare.
 const HASH_COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 const HASH_COMPARE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout of one request for hashes. A node that takes longer is left out of the comparison.
 const HASH_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Advice for a node that the majority contradicts. The majority may be the wrong side, if it was restored from an old
+/// Advice for a node that the majority contradicts. The majority itself may be wrong, if it was restored from an old
 /// copy.
 pub const DIVERGENCE_ADVICE: &str = "stop it and keep its data directory: move it aside, do not delete it, because it \
     may hold acknowledged writes that the others lack. Once you are sure that they lack nothing, start the node with \
@@ -42,17 +43,17 @@ pub const DIVERGENCE_ADVICE: &str = "stop it and keep its data directory: move i
 /// State hashes by applied index, oldest first.
 pub(crate) type StateHashHistory = Vec<(u64, u128)>;
 
-/// Nodes that should have the same state and do not.
+/// A mismatch between the nodes' states.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Divergence {
-    /// Applied index at which the states were compared.
+    /// The applied index that was compared.
     pub index: u64,
     pub hashes: BTreeMap<NodeId, u128>,
     /// Nodes that the majority contradicts; empty if there is no majority.
     pub wrong: BTreeSet<NodeId>,
 }
 
-/// Compares this node's state with those of the others.
+/// Compares this node's state with the other nodes'.
 pub(crate) struct DivergenceChecker {
     node: NodeId,
     consensus: RaftHandle,
@@ -71,7 +72,7 @@ impl DivergenceChecker {
         self.current.borrow().clone()
     }
 
-    /// True if the majority contradicts the state of that node.
+    /// True if the majority contradicts that node's state.
     pub fn has_node_diverged(&self, node: NodeId) -> bool {
         self.current.borrow().as_ref().is_some_and(|divergence| divergence.wrong.contains(&node))
     }
@@ -84,7 +85,7 @@ impl DivergenceChecker {
         }
     }
 
-    /// Compares once. False if there was nothing to compare with; the last result stays then.
+    /// Compares once. Returns false, and keeps the previous result, if there was nothing to compare with.
     async fn compare_states(&self) -> bool {
         let members = self.consensus.members();
         let requests = members.iter().filter(|(id, _)| *id != self.node).map(|(id, peer)| async move {
@@ -199,7 +200,7 @@ mod tests {
     fn divergence_without_a_majority_marks_no_further_node_as_wrong() {
         assert!(diverged_nodes(&[(1, &[(7, 10)]), (2, &[(7, 99)])]).is_empty());
         assert!(diverged_nodes(&[(1, &[(7, 1)]), (2, &[(7, 2)]), (3, &[(7, 3)])]).is_empty());
-        // A node that was wrong stays so while one of the majority is away.
+        // A wrong node stays wrong while a member of the majority is away.
         let before = find_divergence(&[(1, &[(7, 1)]), (2, &[(7, 1)]), (3, &[(7, 2)])], None).unwrap();
         let later = find_divergence(&[(1, &[(8, 1)]), (3, &[(8, 2)])], before.as_ref()).unwrap().unwrap();
         assert_eq!(later.wrong, BTreeSet::from([3]));

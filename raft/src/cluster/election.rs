@@ -1,14 +1,15 @@
-//! Elections: when this node stands, and when it supports another. openraft decides each real vote, so a mistake here
-//! costs an election, but no data.
+//! Elections: when this node stands as a candidate, and when it supports another. openraft decides each real vote, so a
+//! mistake here costs an election but no data.
 //!
 //! | module | |
 //! | --- | --- |
 //! | `sample` | the inputs and the actions of the decisions |
 //! | `decision` | the lease, the election timer and the response to a pre-vote. Pure |
-//! | `failover` | an early election when the leader's process has ended. Pure |
+//! | `failover` | an early election when the leader's process has died. Pure |
 //! | `loss_poll` | the connections and requests that a failover needs |
 //!
-//! This module takes the samples, and carries out the decisions. The scripts in `raft/tests/scripts/election` specify them.
+//! This module takes the samples and executes the decisions, which the scripts in `raft/tests/scripts/election`
+//! specify.
 
 mod decision;
 mod failover;
@@ -84,7 +85,7 @@ impl Election {
         }
     }
 
-    /// Responds to a pre-vote without openraft, which has a longer lease, and responds to nothing while it syncs a vote.
+    /// Responds to a pre-vote without asking openraft, whose lease is longer and which is silent while it syncs a vote.
     pub fn pre_vote(&self, request: &VoteRequest<TypeConfig>) -> VoteResponse<TypeConfig> {
         let sample = self.sample();
         let is_granted = self.rollback.may_lead(request.last_log_id)
@@ -92,7 +93,7 @@ impl Election {
         VoteResponse::new(sample.vote, sample.last_entry, is_granted)
     }
 
-    /// Records a request of the current leader as it arrives.
+    /// Records the arrival of a request from the current leader.
     pub fn record_leader_request(&self, leader: Vote) {
         self.state.lock().record_leader_request(leader);
     }
@@ -128,8 +129,8 @@ impl Election {
 
     async fn request_pre_votes(&self, vote: Vote) {
         let raft = &self.consensus.raft;
-        // Workaround: fake a leadership transfer to end openraft's lease, which would prevent the pre-vote. The target is
-        // just an id that is not this node's. openraft ignores the notice if this node has voted since.
+        // Workaround: fake a leadership transfer to end openraft's lease, which would prevent the pre-vote. Any target
+        // but this node will do, hence the inverted id. openraft ignores the notice if this node has voted since.
         let notice = TransferLeaderRequest::new(vote, !self.local.node(), None);
         // An error means that Raft has stopped, which is reported elsewhere.
         _ = raft.handle_transfer_leader(notice).await;

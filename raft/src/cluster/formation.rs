@@ -1,8 +1,8 @@
-//! Forming a cluster: how empty nodes find each other and become one cluster, once.
+//! Cluster formation: how empty nodes find each other and form exactly one cluster.
 //!
-//! Each node that is in no cluster polls the addresses that it was given. If it finds a formed cluster, it adopts that
-//! cluster's id and requests to join. If enough empty nodes see each other, the one with the lowest id becomes the
-//! *founder*. A node refuses a founder that its own list leaves out, so that surplus nodes join as learners.
+//! A node without a cluster polls the addresses that it was given. If it finds a formed cluster, it adopts that
+//! cluster's id and asks to join. If enough empty nodes see each other, the one with the lowest id becomes the
+//! *founder*. A node refuses a founder that is not on its own list, so that surplus nodes join as learners.
 //!
 //! # Why there are never two clusters
 //!
@@ -10,24 +10,29 @@
 //!
 //! 1. The founder stores its *proposal* (a new cluster id and the members) and sends it to the members.
 //! 2. A member that has accepted nothing else stores the proposal and accepts. It is now bound to this founder, and
-//!    accepts from nobody else.
+//!    refuses all others.
 //! 3. When all have accepted in one round, the founder stores that the cluster is *settled*, provided that its own
 //!    identity still holds that proposal (checked under one lock). The cluster exists from this moment on.
 //!
-//! Take two founders whose proposals share a node, which is bound to the first. It is released only when a later probe
-//! shows that the first founder no longer holds its proposal; and a founder that gave a proposal up never settles it,
-//! because its next one has a new id. If the shared node is one of the founders, it can only settle the proposal that
-//! it holds, and it holds one. So at most one of two proposals that share a node is settled. Two proposals that share
-//! no node need N ≥ 2 × `expect` of N known nodes. A founder then continues only when it sees all N, so both would have
-//! chosen the same lowest ids. None of this protects nodes that were given different lists, each without the others.
-//! A refusal in step 2 stores nothing, so it can only keep a proposal from being settled.
+//! Take two founders whose proposals share a node, which is bound to the first. The node is released only when a later
+//! probe shows that the first founder has given up its proposal. That proposal can then never settle, because the
+//! founder's next one has a new id. If the shared node is itself a founder, it holds one proposal at a time and can
+//! settle only that. Hence at most one of two overlapping proposals settles. A refusal in step 2 stores nothing, so it
+//! can only keep a proposal from settling.
 //!
-//! Crashes: every step is on disk before another node learns of it. A founder that stopped before step 3 sends the same
-//! cluster id again; after step 3 it returns [`FormationOutcome::Found`] again until Raft has been initialised. A
-//! member that stopped is still bound. If a founder loses its disk between steps 1 and 3, its members stay bound. They
-//! report that, and an operator empties their directories, which hold nothing yet. A directory that belonged to a cluster and
-//! is found empty takes no part ([`Identity::check_may_form`]). A node that has lost its whole disk and has no `--join`
-//! cannot know that, and founds a cluster. It yields when its former cluster calls (`claimed_address`).
+//! Two disjoint proposals require N ≥ 2 × `expect` known nodes. In that case a founder continues only once it sees all
+//! N, so both would choose the same lowest ids. None of this protects nodes that were given disjoint lists.
+//!
+//! # Crashes
+//!
+//! Every step is on disk before another node learns of it. A founder that stopped before step 3 resends the same
+//! cluster id; after step 3 it returns [`FormationOutcome::Found`] again until Raft is initialised. A member that
+//! stopped is still bound.
+//!
+//! If a founder loses its disk between steps 1 and 3, its members stay bound and report it, and an operator clears
+//! their directories, which hold no data yet. An emptied directory that once belonged to a cluster takes no part in
+//! forming ([`Identity::check_may_form`]). A node that lost its whole disk cannot tell, and without `--join` it founds
+//! a new cluster. It yields when its former cluster calls (`claimed_address`).
 //!
 //! [`Identity::check_may_form`]: crate::disk::identity::Identity::may_form
 
@@ -56,7 +61,6 @@ use crate::{
 
 /// Timeout of each request. A node that takes longer counts as absent in this round.
 const FORMATION_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
-/// Interval between two rounds.
 const FORMATION_ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Result of forming, for this node.
@@ -69,7 +73,7 @@ pub enum FormationOutcome {
     Member { cluster: ClusterId },
 }
 
-/// This node's part in forming a cluster. It sends requests to other nodes (`run`) and handles theirs (`respond`).
+/// This node's part in forming a cluster. It sends requests to the other nodes and handles theirs.
 pub struct Formation {
     local: Arc<LocalNode>,
     peers: Arc<Peers>,
@@ -84,7 +88,7 @@ pub struct Formation {
 }
 
 impl Formation {
-    /// `expect` is the number of voters with which a cluster is formed.
+    /// `expect` is the number of voters that form a cluster.
     pub fn new(local: Arc<LocalNode>, peers: Arc<Peers>, consensus: Arc<dyn Consensus>, expect: usize) -> Self {
         let waiting = watch::Sender::default();
         let foreign_cluster = watch::Sender::default();
@@ -100,7 +104,7 @@ impl Formation {
         }
     }
 
-    /// Reason why the node waits; empty once it is in a cluster.
+    /// Why the node is waiting; empty once it is in a cluster.
     pub fn waiting(&self) -> watch::Receiver<String> {
         self.waiting.subscribe()
     }
@@ -113,8 +117,8 @@ impl Formation {
     /// Runs until this node is in a cluster. May be dropped at any point and run again.
     ///
     /// # Errors
-    /// `Refused` when waiting cannot help, because the directory is empty beside a marker and there is nowhere to join.
-    /// `Fatal` when the disk fails.
+    /// `Refused` when waiting cannot help: the directory is empty, a marker shows that it once belonged to a cluster,
+    /// and there is nowhere to join. `Fatal` when the disk fails.
     pub async fn run(&self, join: &[String]) -> Result<FormationOutcome> {
         if join.is_empty() && !self.local.identity().is_settled() {
             self.check_may_form(&self.local.identity())?;
@@ -145,8 +149,8 @@ impl Formation {
             && !seen.nodes.values().any(|node| node.formed && node.cluster.as_ref() == Some(cluster))
         {
             if seen.nodes.get(founder).is_some_and(|founder| founder.cluster.as_ref() != Some(cluster)) {
-                // The founder held this proposal before this node accepted it, and this node probed it later. So the
-                // founder gave it up.
+                // The founder held this proposal before this node accepted it, and the probe came later, so the founder
+                // must have given it up.
                 self.compare_and_swap_binding(&before, ClusterBinding::Nowhere)?;
             } else {
                 self.set_wait_reason(waiting_for_founder_message(cluster, *founder, &seen));
@@ -164,8 +168,8 @@ impl Formation {
         }
     }
 
-    /// The result if this node is in a cluster already: Raft knows the cluster, or this node settled it and stopped
-    /// before Raft was initialised.
+    /// Returns the outcome if this node is already in a cluster: either Raft knows the cluster, or this node settled it
+    /// and stopped before initialising Raft.
     async fn existing_cluster(&self) -> Result<Option<FormationOutcome>> {
         let initialized = self.consensus.initialized().await?;
         let binding = self.cluster_binding();
@@ -227,7 +231,7 @@ impl Formation {
         }
     }
 
-    /// Adopts the cluster's id, then sends a join request to each of its nodes until the leader has added this one.
+    /// Adopts the cluster's id, then asks each of its nodes in turn until the leader adds this node.
     async fn join_existing_cluster(
         &self,
         before: &ClusterBinding,
@@ -290,7 +294,7 @@ impl Formation {
         Ok(exists.then_some(FormationOutcome::Found { cluster, members }))
     }
 
-    /// Stores the proposal. If this node made one before, its cluster id is kept. `None` if the node is bound to
+    /// Stores this node's proposal, keeping the cluster id of an earlier one. Returns `None` if the node is bound to
     /// another founder.
     fn store_proposal(&self, members: &FoundingMembers) -> Result<Option<ClusterId>> {
         let mut identity = self.local.identity();
@@ -308,8 +312,8 @@ impl Formation {
         Ok(Some(cluster))
     }
 
-    /// Responds to requests about forming a cluster, and returns `None` for all others. `Join` is one of the others,
-    /// because only Raft's leader can serve it.
+    /// Responds to formation requests. Returns `None` for all others, including `Join`, which only the leader can
+    /// serve.
     pub async fn handle_peer_request(&self, from: &RemoteNode, request: &CallRequest) -> Option<CallResponse> {
         match request {
             CallRequest::Probe => Some(CallResponse::Probe(self.probe_response())),
@@ -346,8 +350,8 @@ impl Formation {
                 return Err(Error::refused(format!("has agreed to cluster {cluster} of node {founder:016x}")));
             }
             ClusterBinding::Settled { cluster, .. } => return Err(Error::refused(format!("is in cluster {cluster}"))),
-            // A founder may give up its own proposal, because nobody else could settle it. This one's id is not the
-            // lowest any more.
+            // A founder may give up its own proposal, because nobody else can settle it. It has just learned that its
+            // id is not the lowest.
             ClusterBinding::Nowhere | ClusterBinding::Proposed { .. } if is_allowed => {}
             ClusterBinding::Nowhere | ClusterBinding::Proposed { .. } => {
                 return Err(Error::refused(
@@ -362,7 +366,6 @@ impl Formation {
         })
     }
 
-    /// Refuses if this node may take no part in forming a cluster.
     fn check_may_form(&self, identity: &Identity) -> Result<()> {
         identity.check_may_form_cluster()?;
         self.local.secret.check_strength()
@@ -386,8 +389,8 @@ impl Formation {
         self.local.identity().cluster_binding().clone()
     }
 
-    /// Changes `before` to `after`; false if the identity has changed since `before` was read, because a proposal was
-    /// accepted meanwhile. Every decision that is based on earlier observations is stored this way.
+    /// Changes `before` to `after`. Returns false if a proposal was accepted since `before` was read. Every decision
+    /// based on earlier observations must be stored this way.
     fn compare_and_swap_binding(&self, before: &ClusterBinding, after: ClusterBinding) -> Result<bool> {
         let mut identity = self.local.identity();
         if identity.cluster_binding() != before {

@@ -1,4 +1,4 @@
-//! The measured latency of a quorum, and the timeouts that follow from it.
+//! The measured latency of a quorum, and the timeouts derived from it.
 
 use std::time::Duration;
 
@@ -7,7 +7,6 @@ use super::{
     majority,
 };
 
-/// Round trip and sync time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Latency {
     pub round_trip: Duration,
@@ -15,8 +14,8 @@ pub(crate) struct Latency {
 }
 
 impl Latency {
-    /// Latency of the fastest majority of `voters`, from the latencies of those that respond. A slow minority does not
-    /// count, because nothing waits for it.
+    /// Latency of the fastest majority of `voters`, given the latencies of the responding ones. A slow minority does
+    /// not count, because nothing waits for it.
     pub fn of_quorum(voters: usize, responding: &[Self]) -> Self {
         let of_quorum = |part: fn(&Self) -> Duration| {
             let mut times: Vec<Duration> = responding.iter().map(part).collect();
@@ -26,22 +25,22 @@ impl Latency {
         Self { round_trip: of_quorum(|latency| latency.round_trip), sync: of_quorum(|latency| latency.sync) }
     }
 
-    /// Base timeout of elections. A leader sends the next heartbeat only after the response to the last one.
+    /// Includes a round trip, because a leader sends a heartbeat only after the response to the previous one.
     pub fn election_timeout(self, base: Duration) -> Duration {
         base + self.round_trip
     }
 
-    /// Time after a leader's last message in which a voter supports no other candidate.
+    /// How long after a leader's last message a voter refuses to support another candidate.
     pub fn lease(self, base: Duration) -> Duration {
         self.election_timeout(base) * 2
     }
 
-    /// Time that a candidate gets to win and to announce it. A voter's sync may wait behind another one.
+    /// How long a candidate has to win and announce it. A voter's sync may wait behind another one.
     pub fn election_round(self) -> Duration {
         FAILOVER_CANDIDATE_DELAY + (self.round_trip + self.sync) * 2
     }
 
-    /// Age of an entry that round trips and syncs do not explain.
+    /// An entry older than this is delayed by more than round trips and syncs can explain.
     pub fn link_stall_age(self) -> Duration {
         LINK_STALL_AGE + (self.round_trip + self.sync) * 4
     }

@@ -1,4 +1,4 @@
-//! Requests that only a leader can serve. They are served locally if this node leads, else sent to the leader.
+//! Routes requests that only the leader can serve: locally if this node leads, and otherwise over the network.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,8 +20,8 @@ impl LeaderClient {
     /// `request` is sent to the leader, and `read` extracts the result from its response.
     ///
     /// # Errors
-    /// `Unavailable` when no leader is known, or the node does not lead any more or does not respond in time; then the
-    /// outcome is unknown. Otherwise the leader's error.
+    /// `Unavailable` when no leader is known, or it no longer leads or does not respond in time; the outcome is then
+    /// unknown. Otherwise the leader's error.
     pub async fn request<T>(
         &self,
         timeout: Duration,

@@ -1,23 +1,22 @@
 //! Leadership: which nodes may lead, and leadership transfer.
 //!
-//! A leader stamps the time into the log, and sends its own state to nodes that are far behind. So a node can be
-//! *unfit* to lead:
+//! A leader timestamps the log, and sends its own state to nodes that are far behind, so a node can be *unfit* to lead:
 //!
-//! | unfit, because | found by | stands for election |
+//! | unfit because | detected by | stands for election |
 //! | --- | --- | --- |
-//! | it was removed from the cluster | the state, or a report of another node | never |
-//! | its state differs from that of the majority | [`divergence`](crate::cluster::divergence) | never |
+//! | it was removed from the cluster | the state, or another node's report | never |
+//! | its state differs from the majority's | [`divergence`](crate::cluster::divergence) | never |
 //! | its wall clock is wrong | [`clock`](crate::cluster::clock) | only after the cluster had no leader for a while |
-//! | it has stalled, and the others are well | [`progress`](crate::cluster::progress) | yes: it may have the longest log |
+//! | only it has stalled | [`progress`](crate::cluster::progress) | yes: it may have the longest log |
 //!
 //! Invariants:
-//! - Leadership is transferred to fit nodes only, whoever requests it: a drain, an operator, a membership change. The
-//!   old leader checks that, because openraft lets a node take over even when its elections are switched off.
-//! - A leader that becomes unfit transfers leadership. So does one whose disk is full (`space`), but that one is not
-//!   unfit: all others may be as full. So does one that has lost its vote, because openraft lets it lead on. That one may
-//!   have had to campaign, to commit its own demotion.
-//! - A cluster is never left without a node that may lead. A node with a wrong clock leads if the logs of all others
-//!   are shorter, until another has caught up.
+//! - Leadership is transferred only to fit nodes, whether a drain, an operator or a membership change requests it. The
+//!   old leader checks this, because openraft lets a node take over even when its elections are disabled.
+//! - A leader transfers leadership when it becomes unfit. It also does when its disk is full (`space`), which does not
+//!   count as unfit because all others may be as full. Finally, it does when it is no longer a voter, since openraft
+//!   would let it keep leading. Such a node may have had to campaign in order to commit its own demotion.
+//! - A cluster is never left without a node that may lead. If a node with a wrong clock has the longest log, it leads
+//!   until another has caught up.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -37,18 +36,16 @@ use crate::{
     tick::next_tick,
 };
 
-/// Interval between two checks of whether this node may lead.
 const LEADER_FITNESS_INTERVAL: Duration = Duration::from_millis(250);
 /// Delay before an unfit leader that found no successor, or was elected again, retries the transfer.
 const UNFIT_LEADER_RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The same delay for a leader whose disk is full. It is long, because all others may be as full.
 const FULL_DISK_LEADER_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// Timeout for a new leader to find a voter that can take over.
+/// How long a leader waits for a voter that can take over.
 const FIND_SUCCESSOR_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout for another node to take over in a leadership transfer.
+/// How long the successor has to take over in a leadership transfer.
 const LEADERSHIP_TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Reason why a node must not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum UnfitToLead {
     Removed,
@@ -58,8 +55,7 @@ pub(crate) enum UnfitToLead {
 }
 
 impl UnfitToLead {
-    /// True if the node may stand for election all the same. `leaderless` is true if the cluster had no leader for a
-    /// while.
+    /// True if the node may nevertheless stand for election. `leaderless` means there has been no leader for a while.
     pub fn may_campaign(self, leaderless: bool) -> bool {
         self == Self::Stalled || (self == Self::WrongClock && leaderless)
     }
@@ -87,7 +83,7 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    /// Reason why that node must not lead, as far as this node knows; `None` when it may.
+    /// Why `node` must not lead, as far as this node knows; `None` if it may.
     pub fn unfit_reason(&self, node: NodeId) -> Option<UnfitToLead> {
         if self.is_removed(node) {
             return Some(UnfitToLead::Removed);
@@ -143,8 +139,8 @@ impl Leadership {
         }
     }
 
-    /// Sets whether this leader stands for election again after a transfer that has failed. It takes no writes until then,
-    /// and no other node may be able to win. Only openraft's own election timer can make a leader stand.
+    /// Sets whether this leader stands for election again after a failed transfer. It accepts no writes until then, and
+    /// no other node may be able to win. Only openraft's own election timer can make a leader stand.
     fn set_transfer_expiry(&self, expires: bool) {
         let settings = self.consensus.raft.runtime_config();
         if settings.is_elect_enabled() != expires {
@@ -152,8 +148,7 @@ impl Leadership {
         }
     }
 
-    /// Transfers leadership to the fit voter that has most of the log, if this node leads. If there is no such voter,
-    /// this node stays the leader.
+    /// If this node leads, transfers leadership to the fit voter with the longest log. Keeps leading if there is none.
     pub async fn transfer_leadership(&self) {
         if self.consensus.is_only_voter() {
             return;
@@ -163,7 +158,7 @@ impl Leadership {
         }
     }
 
-    /// Waits a moment for `find` to name a node, because the next heartbeat may show that one is up.
+    /// Briefly polls `find` for a node, because the next heartbeat may show that one is up.
     async fn wait_for_successor(&self, find: impl Fn() -> Option<NodeId>) -> Option<NodeId> {
         let deadline = Instant::now() + FIND_SUCCESSOR_TIMEOUT;
         loop {
@@ -175,8 +170,7 @@ impl Leadership {
         }
     }
 
-    /// Transfers leadership to that voter, if this node leads, and waits until another node leads, for at most three
-    /// seconds.
+    /// If this node leads, transfers leadership to that voter and waits up to three seconds for another node to lead.
     ///
     /// # Errors
     /// `Refused` with the reason when that node must not lead.
@@ -200,7 +194,7 @@ impl Leadership {
         }
     }
 
-    /// Message for an operator whose change needed another leader, while no other node could take over.
+    /// Explains to an operator, whose change needs another leader, why no other node could take over.
     pub fn why_no_successor(&self) -> String {
         let others = self.consensus.voters().into_iter().filter(|(id, _)| *id != self.local.node());
         let unfit = others.filter_map(|(id, _)| self.check_may_lead(id).err());
@@ -208,8 +202,8 @@ impl Leadership {
         format!("it is the leader, and no other voter could take over{why}")
     }
 
-    /// Stops writes and heartbeats, and notifies the successor. If that one cannot get the end of the log, the followers
-    /// time out and elect a leader, so this also makes a stalled leader step down.
+    /// Stops writes and heartbeats, and notifies the successor. If the successor cannot get the end of the log, the
+    /// followers time out and elect a leader, so this also makes a stalled leader step down.
     async fn transfer_unchecked(&self, to: NodeId) {
         if let Err(e) = self.consensus.raft.trigger().transfer_leader(to).await {
             return tracing::warn!("leadership was not transferred: {e}");
@@ -231,7 +225,7 @@ impl Leadership {
         self.local.peer_liveness(node).is_gone_after(self.consensus.last_response_of(node).map(|at| at.elapsed()))
     }
 
-    /// The fit voter that can best take over, if possible one that is not shutting down. If several are equally good, it is the one with the next higher id.
+    /// The fit voter best placed to take over, preferably one that is not shutting down. Ties go to the next higher id.
     fn best_successor(&self) -> Option<NodeId> {
         let me = self.local.node();
         let lags = self.consensus.replication_lags();
@@ -245,13 +239,13 @@ impl Leadership {
     }
 }
 
-/// The first voter in the [`leader_succession_sort_key`].
+/// The voter with the lowest [`leader_succession_sort_key`].
 fn first_in_succession_order(leader: NodeId, voters: impl Iterator<Item = (NodeId, Option<u64>)>) -> Option<NodeId> {
     voters.min_by_key(|(id, lag)| leader_succession_sort_key(leader, *id, lag.unwrap_or(u64::MAX))).map(|(id, _)| id)
 }
 
-/// Sort key of a voter that lacks `lag` entries among the successors of `leader`: the least lag first. Among equals,
-/// leadership rotates by id, so that each is tried if those before it fail.
+/// Orders the successors of `leader`, least lag first. Among equals, leadership rotates by id, so that each is tried if
+/// those before it fail.
 pub(super) fn leader_succession_sort_key(leader: NodeId, voter: NodeId, lag: u64) -> (u64, NodeId) {
     (lag, voter.wrapping_sub(leader))
 }

@@ -1,12 +1,12 @@
-//! Timeouts and the limit of lag by which a node counts as up, cut off, dead or behind. They are all in this module,
-//! because they have to fit together.
+//! The timeouts and lag limit that decide whether a node is up, cut off, dead or behind. They share one module because
+//! they must fit together.
 //!
 //! ```text
 //! time without contact
 //!  0.1 s  HEARTBEAT_INTERVAL            a leader sends a heartbeat this often
-//!  0.6 s  2 ELECTION_TIMEOUT            the leader's lease ends: a follower may vote for another node
-//!  0.9 s  3 ELECTION_TIMEOUT            a follower stands for election; after 1.2 s at the latest
-//!  1 s    NODE_UP_TIMEOUT               a node is not up any more: it can neither take over nor become a voter
+//!  0.6 s  2 × ELECTION_TIMEOUT          the leader's lease expires: a follower may vote for another node
+//!  0.9 s  3 × ELECTION_TIMEOUT          a follower stands for election; after 1.2 s at the latest
+//!  1 s    NODE_UP_TIMEOUT               a node is no longer up: it can neither take over nor become a voter
 //!  1.5 s  READY_WITHOUT_LEADER_TIMEOUT  a node without a leader that has a quorum is not ready: it gets no clients
 //!  2 s    LINK_STALL_AGE                the node reports its link as stalled
 //!  3 s    NO_QUORUM_TIMEOUT             such a node refuses proposals at once, instead of letting them wait
@@ -14,15 +14,16 @@
 //!         DEAD_NODE_TIMEOUT             a silent learner is removed or forgotten if a running node has its name
 //!  4 s    WRONG_CLOCK_CAMPAIGN_DELAY    a node with a wrong clock may stand for election
 //!  5 s    FOLLOWER_LOG_HOLD_TIMEOUT     the log is not kept for the node any more
-//! 10 s    LOST_CLUSTER_TIMEOUT          a cluster without a quorum yields to the one that was recovered from it; a stopping
-//!                                      voter waits no longer for a spare; a node assumes that it may have been forgotten
+//! 10 s    LOST_CLUSTER_TIMEOUT          a cluster without a quorum yields to the one recovered from it;
+//!                                       a stopping voter gives up waiting for a spare;
+//!                                       a node assumes that it may have been forgotten
 //! ```
 //!
-//! The timeouts of elections and of links grow with the measured round trip and sync time: see `latency`.
+//! Election and link timeouts grow with the measured round trip and sync time: see `latency`.
 //!
-//! A leader whose process has ended is replaced sooner: see `election::failover`.
+//! A leader whose process has died is replaced sooner: see `election::failover`.
 //!
-//! The time after which a node is declared down, and its sessions count as lost, is a setting:
+//! How long it takes until a node is declared down and its sessions count as lost is a setting:
 //! [`StoreConfig::node_timeout`].
 //!
 //! [`StoreConfig::node_timeout`]: crate::StoreConfig::node_timeout
@@ -32,7 +33,7 @@ use std::time::Duration;
 #[doc(hidden)]
 pub use crate::aliases::cluster_limits::*;
 
-/// Interval between two heartbeats of a leader.
+/// How often a leader sends heartbeats.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(100);
 /// Base timeout of elections. A leader's lease lasts twice this time. A node then waits between once and twice this
 /// time before it stands.
@@ -43,46 +44,44 @@ pub const FAILOVER_CANDIDATE_DELAY: Duration = Duration::from_millis(100);
 pub const NODE_UP_TIMEOUT: Duration = Duration::from_secs(1);
 /// A node may be ready for this long after its last contact with a leader that has a quorum.
 pub const READY_WITHOUT_LEADER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Time without a leader that has a quorum, after which proposals are refused at once.
+/// After this long without a leader that has a quorum, proposals are refused at once.
 pub const NO_QUORUM_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time without contact after which a node that still counts as live is considered dead.
+/// A nominally live node is considered dead after this long without contact.
 pub const DEAD_NODE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time without a response from a quorum after which a leader pauses its heartbeats for one [`HEARTBEAT_PAUSE_DURATION`],
-/// resumes them for the next, and so on. A disk that stalls for a moment also delays responses, and is no reason for an
-/// election.
+/// After this long without a response from a quorum, a leader alternately pauses and resumes its heartbeats, for one
+/// [`HEARTBEAT_PAUSE_DURATION`] each. It is long enough that a brief disk stall does not cause an election.
 pub const HEARTBEAT_PAUSE_THRESHOLD: Duration = Duration::from_secs(3);
-/// Length of one such period: long enough for the others to time out and to elect another leader.
+/// Length of one pause: long enough for the others to time out and elect another leader.
 pub const HEARTBEAT_PAUSE_DURATION: Duration = Duration::from_secs(2);
-/// Time without a leader after which a node with a wrong clock stands for election too. The others had several tries by
-/// then.
+/// After this long without a leader, a node with a wrong clock also stands. The others have had several tries by then.
 pub const WRONG_CLOCK_CAMPAIGN_DELAY: Duration = Duration::from_secs(4);
 /// The log is kept for a node that lacks entries and has responded within this time.
 pub const FOLLOWER_LOG_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 /// A cluster that an operator has recovered as another one counts as lost after this time without a quorum.
 pub const LOST_CLUSTER_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval between two comparisons of the clocks.
+/// How often the nodes compare their clocks.
 pub const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Interval between two progress probes of each other node.
+/// How often a node probes each of the others for its progress.
 pub(crate) const PROBE_INTERVAL: Duration = Duration::from_millis(500);
-/// Time for which a node that starts waits for silent voters: if another voter is running, and if none is.
+/// How long a starting node waits for silent voters. The second timeout applies if no other voter is running.
 pub(crate) const START_PROBE_TIMEOUT: Duration = Duration::from_millis(300);
 pub(crate) const COLD_START_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Ages at which the stages of an entry count as stalled. That of apply is long, because a crowd of reconnects causes a
-/// backlog of seconds, and disconnects would make it worse.
+/// How long an entry may wait in each stage before the stage counts as stalled. The limit for apply is long, because a
+/// reconnect storm causes a backlog of seconds, which disconnecting clients would make worse.
 pub(crate) const DISK_STALL_AGE: Duration = Duration::from_secs(1);
 pub(crate) const LINK_STALL_AGE: Duration = Duration::from_secs(2);
 pub(crate) const APPLY_STALL_AGE: Duration = Duration::from_secs(10);
-/// A node that has stalled for this long, while the others are well, transfers leadership and is not ready.
+/// A node that has stalled for this long while the others are healthy transfers leadership and turns unready.
 pub(crate) const DEGRADED_AFTER: Duration = Duration::from_millis(1500);
 /// Such a node disconnects its clients after this time. Balancers have stopped sending clients to it by then.
 pub(crate) const RELEASE_AFTER: Duration = Duration::from_millis(3500);
-/// Time without a stall after which such a node is ready again.
+/// Such a node is ready again after this long without a stall.
 pub(crate) const RECOVERY_TIME: Duration = Duration::from_secs(4);
 
-/// A node that lacks fewer entries than this is near the end of the log: a heartbeat or two of a busy cluster. Commits
-/// would have to wait for the vote of one that lacks more.
+/// A node that lacks fewer entries than this (a heartbeat or two in a busy cluster) is near the end of the log. A voter
+/// that is further behind would delay commits.
 pub const CAUGHT_UP_LAG_MAX: u64 = 1000;
 /// A learner has to stay near the end of the log for this long before it is promoted: catching up briefly between two
 /// bursts is not enough.
@@ -90,7 +89,7 @@ pub const LEARNER_PROMOTION_DELAY: Duration = Duration::from_secs(3);
 /// Votes move only in a cluster with this many voters. A smaller one has no quorum once a voter has failed.
 pub(crate) const TRANSFER_VOTERS_MIN: usize = 3;
 
-/// Longest time from the last message of a leader to the first vote for another.
+/// Longest time from a leader's last message to the first vote for another node.
 const ELECTION_DELAY_MAX: Duration = ELECTION_TIMEOUT.saturating_mul(4);
 
 const _: () = {

@@ -1,24 +1,23 @@
 //! Retention: when a snapshot is written, and how much of the log is kept behind it.
 //!
-//! A snapshot is due when a start would have too much log to apply: after `max(64 MiB, half of the state)`. A
-//! number of entries counts too. So snapshots cost at most twice what the log costs, and a small cluster rarely writes
-//! one. The snapshots of the nodes are staggered by their ids.
+//! A snapshot is due when a restart would have too much log to apply: `max(64 MiB, half of the state)`, or too many
+//! entries. Snapshots thus cost at most twice as much as the log, and a small cluster rarely writes one. The nodes
+//! stagger their snapshots by id.
 //!
 //! Invariants:
 //!
 //! * Purged entries are in a snapshot file that is synced and has its final name. (openraft only checks the snapshot
 //!   that it knows; this module also checks the directory.)
-//! * The log reaches back to the older of the two snapshots that are kept, or to its beginning while there is only one,
-//!   unless that is very far. If the newest snapshot and the checkpoint are both damaged, a start continues from there.
+//! * Two snapshots are kept, and unless that is very far, the log reaches back to the older one (or to the beginning,
+//!   while there is only one). Startup falls back to it if both the newest snapshot and the checkpoint are damaged.
 //! * Trailing entries stay behind each snapshot, so that a restarted node catches up from the log and needs no
 //!   snapshot.
-//! * While a snapshot is being sent to a node, no other one is written, and the log after it is kept; so is the log
-//!   that a reachable node still needs. Otherwise a slow node would never catch up, because each snapshot would be too
-//!   old when it arrives. There is a limit to this in time and in bytes.
-//! * A damaged snapshot is not sent forever. When a node does not accept one, its file is checked, and written again if
-//!   it is damaged.
-//! * A snapshot is not begun without enough free space: it would fail, and use the space that the log needs. The log
-//!   grows until there is space again, or the disk is low on space and the node compacts.
+//! * While a snapshot is being sent, no other is written and the log after it is kept, as is any log that a reachable
+//!   node still needs. Otherwise a slow node would never catch up, because each snapshot would be too old on arrival.
+//!   This is limited in both time and bytes.
+//! * A damaged snapshot is not sent forever. When a node rejects one, the file is verified, and rewritten if damaged.
+//! * No snapshot starts without enough free space, because it would fail and take the space that the log needs. The log
+//!   grows until there is space again, or until the disk runs low and the node compacts.
 //! * A compaction (`store::compaction`) also deletes the older snapshot and the trailing entries.
 
 mod policy;
@@ -45,11 +44,10 @@ use crate::{
 /// The log is not held for a snapshot transfer that takes longer than this.
 const SNAPSHOT_SEND_LOG_HOLD_MAX: Duration = Duration::from_secs(15 * 60);
 const RETENTION_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Time after which a snapshot is requested again if the first request had no result.
+/// Delay before a snapshot is requested again if the last request had no result.
 const SNAPSHOT_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// Interval before the same snapshot file is verified again. The node that did not accept it may be at fault.
+/// Delay before the same snapshot file is verified again. The node that rejected it may be at fault.
 const SNAPSHOT_VERIFY_INTERVAL: Duration = Duration::from_secs(60);
-/// Interval between two warnings about a lack of free space.
 const SPACE_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) struct LogRetention {
@@ -58,8 +56,8 @@ pub(crate) struct LogRetention {
     pub log: Log,
     pub snapshots: Snapshots,
     pub transfers: Arc<OutgoingSnapshots>,
-    /// Number of entries after which a snapshot is due, however few bytes they have. The log keeps no more entries than
-    /// that behind the newest snapshot, except for those that another node needs.
+    /// A snapshot is due after this many entries, however small. It also caps the entries kept behind the newest
+    /// snapshot, except for any that another node needs.
     pub snapshot_every: u64,
 }
 
@@ -72,13 +70,13 @@ struct SnapshotFilesSummary {
     older: Option<u64>,
 }
 
-/// Earlier actions and findings, each with its time.
+/// What the retention task remembers between checks.
 #[derive(Default)]
 struct LogRetentionHistory {
     files: Option<SnapshotFilesSummary>,
-    /// Applied index at which a snapshot was last requested.
+    /// The applied index and time of the last snapshot request.
     last_request: Option<(u64, Instant)>,
-    /// Last index of the snapshot whose file was last checked.
+    /// The index of the last snapshot that was verified, and when.
     last_verified: Option<(u64, Instant)>,
     /// Time of the last warning about a lack of free space.
     last_warning: Option<Instant>,
@@ -105,7 +103,7 @@ impl LogRetention {
         }
     }
 
-    /// Requests a snapshot, unless one is being written or free space is lacking.
+    /// Requests a snapshot, unless one is being written or the disk is short of space.
     async fn request_snapshot(&self, stats: &LogStats, state: &mut LogRetentionHistory) {
         let is_pending = state
             .last_request
@@ -128,7 +126,7 @@ impl LogRetention {
         }
     }
 
-    /// Checks the snapshot with this last index, because another node did not accept it.
+    /// Verifies the snapshot that ends at `index`, which another node has rejected.
     async fn verify_snapshot(&self, index: u64, state: &mut LogRetentionHistory) {
         if state.last_verified.is_some_and(|(at, when)| at == index && when.elapsed() < SNAPSHOT_VERIFY_INTERVAL) {
             return;
@@ -139,7 +137,7 @@ impl LogRetention {
         }
     }
 
-    /// Writes another snapshot if the newest one, which has this last index, is damaged.
+    /// Writes a new snapshot if the newest one ends at `index` and is damaged.
     async fn repair_snapshot(&self, index: u64) -> Result<()> {
         let newest = self.snapshots.newest_header().filter(|(_, point)| point.index() == Some(index));
         let Some((path, AppliedPoint { applied, .. })) = newest else { return Ok(()) };
@@ -150,7 +148,7 @@ impl LogRetention {
         let bytes = path.metadata().map_or(0, |metadata| metadata.len()) + self.log.bytes_after(index);
         check_free_space(self.snapshots.dir(), bytes)?;
         let (repaired, _) = self.consensus.run_machine_job(|machine| machine.snapshot()).await?;
-        // Moved away only now, because openraft ends a node that has no snapshot to send.
+        // Quarantine the damaged file only now, because openraft stops a node that has no snapshot to send.
         if repaired != path { self.snapshots.quarantine(&path) } else { Ok(()) }
     }
 
@@ -195,7 +193,7 @@ impl LogRetention {
             **node != self.node
                 && self.consensus.last_response_of(**node).is_some_and(|at| at.elapsed() < FOLLOWER_LOG_HOLD_TIMEOUT)
         });
-        // Nodes that need purged entries are waiting for a snapshot, which the transfers cover.
+        // Nodes that need purged entries are waiting for a snapshot, so `transfers` accounts for them.
         let matched = reachable.filter_map(|(_, matched)| matched.map(|id| id.index)).filter(|at| Some(*at) >= purged);
         matched.chain(self.transfers.oldest_index(SNAPSHOT_SEND_LOG_HOLD_MAX)).map(|index| index + 1).collect()
     }

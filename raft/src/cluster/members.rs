@@ -1,20 +1,20 @@
-//! The cluster's nodes: voters, learners, and those that were removed permanently.
+//! Manages the cluster's membership: voters, learners, and permanently removed nodes.
 //!
 //! [`next_step`](mod@next_step) chooses each step, and this module executes it on the leader. Invariants:
 //!
-//! - Changes are made one at a time. A lock on the leader ensures that, and Raft makes each change only if the
+//! - Changes are made one at a time. A lock on the leader ensures this, and Raft accepts a change only if the
 //!   configuration is still the one that the decision was based on.
-//! - A removal is written as a command first ([`Command::Removed`]), and Raft's configuration changes after it. So the
-//!   id is never used again even if the leader stops in between, and the next leader completes the removal. It also
-//!   completes a change that has stopped in a joint configuration.
-//! - A removed voter keeps voting until Raft does not need it any more. Only then do the others expel it (see
+//! - A removal is logged as a command ([`Command::Removed`]) before Raft's configuration changes. If the leader stops
+//!   in between, the id is still never reused, and the next leader completes the removal. It likewise completes a
+//!   change that was interrupted in a joint configuration.
+//! - A removed voter keeps voting until Raft no longer needs it. Only then do the others expel it (see
 //!   [`crate::net::LocalNode`]).
 //!
 //! # Moving votes
 //!
-//! A node that takes votes declares itself a *spare* while it is healthy, and every node declares when it shuts down
-//! (`own_vote`). The leader then swaps a voter that is leaving or down with a spare, in one joint change
-//! (`next_step::vote_transfer`). The former voter stays a member, as a learner. A stopping voter waits for its swap, and a new
+//! A node with `node.take-votes` declares itself a *spare* while it is healthy, and every node announces its shutdown
+//! (`own_vote`). The leader then swaps a leaving or down voter with a spare, in one joint change
+//! (`next_step::vote_transfer`). The former voter stays on as a learner. A stopping voter waits for its swap, and a new
 //! spare is ready only once it could take a vote (`local_view`). `model` checks these rules together.
 //!
 //! A learner that stays unreachable is *forgotten*: it leaves Raft's configuration, but keeps its id and may join again.
@@ -69,19 +69,17 @@ use crate::{
     tick::next_tick,
 };
 
-/// Interval at which a leader checks the nodes.
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Interval at which a learner polls the leader for the reason why it has no vote yet.
+/// How often a learner asks the leader why it has no vote yet.
 const LEARNER_REASON_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const MEMBER_LIST_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout of one step: two log entries, each committed by a quorum.
 const MEMBERSHIP_STEP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for an operator's change to wait for another one that is being made.
+/// How long an operator's change waits for one that is already in progress.
 const MEMBERSHIP_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Delay before a failed step is retried.
 const MEMBERSHIP_STEP_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Changes the cluster's nodes if this node leads; otherwise sends the request to the leader.
+/// Changes the membership if this node leads, and otherwise forwards the request to the leader.
 pub(crate) struct MembershipManager {
     pub node: NodeId,
     pub consensus: RaftHandle,
@@ -105,19 +103,19 @@ pub(crate) struct MembershipChangeState {
     /// Held while a change is made.
     pub lock: tokio::sync::Mutex<()>,
     leading: Mutex<Option<LeaderTracker>>,
-    /// Reason why this node is still a learner; empty for a voter.
+    /// Why this node is still a learner; empty for a voter.
     pub learner_note: watch::Sender<String>,
 }
 
-/// State of a leader. It is dropped when the node stops leading.
+/// What the leader has observed about the members during its term.
 struct LeaderTracker {
     term: u64,
     since: Instant,
     /// Nodes that are near the end of the log.
     near_log_end: ConditionTimer<NodeId>,
-    /// Members that are not up. Unlike their silence, this never counts from before they were admitted.
+    /// Members that are silent or stalled. Unlike `silent_for`, this never includes time before they were admitted.
     down: ConditionTimer<NodeId>,
-    /// Members that respond neither to heartbeats nor to probes.
+    /// Members that fail both heartbeats and probes.
     unreachable: ConditionTimer<NodeId>,
 }
 
@@ -183,7 +181,7 @@ impl MembershipManager {
         };
         self.track_members(Instant::now());
         let Some(since) = self.leading_since() else { return Ok(FromLeader::not_leader()) };
-        // A new leader has no responses of the other nodes yet, nor has it seen whether a learner keeps up.
+        // A new leader needs time to hear from the other nodes, and to see whether a learner keeps up.
         let gives_a_vote = !matches!(change, MembershipChange::Remove { .. });
         let warm_up = if gives_a_vote { LEARNER_PROMOTION_DELAY + NODE_UP_TIMEOUT } else { NODE_UP_TIMEOUT };
         tokio::time::sleep_until(since + warm_up).await;
@@ -209,8 +207,8 @@ impl MembershipManager {
         }
     }
 
-    /// Adds an empty node as a learner if this node leads. A node that is a member already keeps its role, and gets the
-    /// name and address that it now has.
+    /// Adds an empty node as a learner if this node leads. An existing member keeps its role, and its name and address
+    /// are updated.
     pub async fn admit_learner(&self, id: NodeId, peer: Peer) -> FromLeader<std::result::Result<(), String>> {
         if self.consensus.leading_term().is_none() {
             return FromLeader::not_leader();
@@ -247,7 +245,7 @@ impl MembershipManager {
         FromLeader::Leader(admitted.map_err(|e| e.why().to_owned()))
     }
 
-    /// Checks that a member that has moved responds at its new address. A wrong one would replace the address that works.
+    /// Checks that a member that has moved responds at its new address, so that a typo cannot replace a working one.
     async fn check_new_address(&self, id: NodeId, addr: &str) -> std::result::Result<(), String> {
         if id == self.node || self.consensus.member_by_id(id).is_none_or(|member| member.addr == addr) {
             return Ok(());
@@ -341,7 +339,7 @@ impl MembershipManager {
         self.state.leading.lock().as_ref().map(|leading| leading.since)
     }
 
-    /// Input for a decision, and the id of the configuration that it describes. `None` if this node does not lead.
+    /// The input for a decision, and the id of the configuration that it describes. `None` if this node does not lead.
     fn view_if_leader(&self) -> Option<(MembershipView, Option<LogId>)> {
         let leading = self.state.leading.lock();
         let leading = leading.as_ref()?;
@@ -390,8 +388,8 @@ impl MembershipManager {
         Some((view, config_id))
     }
 
-    /// True if learners may be forgotten. One of an older version holds the cluster's level, and with it the way back to that
-    /// version. Only a cluster in which votes move gives that up without an operator.
+    /// True if learners may be forgotten. A learner on an older version holds back the cluster's level, which keeps a
+    /// rollback possible. Only a cluster that has opted in to moving votes gives that up without an operator.
     fn may_forget(&self, state: &State, voters: impl Iterator<Item = NodeId>) -> bool {
         let level_of_voters = level::common(voters.map(|id| state.node(id).map(|node| node.info.levels)));
         let has_opted_in = self.takes_votes || state.has_node_that_takes_votes();
@@ -407,7 +405,7 @@ impl MembershipManager {
                 self.leadership.transfer_leadership().await;
                 return Ok(());
             }
-            // Adding no voter makes openraft leave the joint configuration.
+            // An empty change makes openraft leave the joint configuration.
             MembershipStep::LeaveJoint => ChangeMembers::AddVoterIds(BTreeSet::new()),
             // A wrong address does no harm: every connection proves which node it has reached.
             MembershipStep::UpdatePeer(id, ref peer) => ChangeMembers::SetNodes([(id, peer.clone())].into()),
@@ -425,8 +423,8 @@ impl MembershipManager {
         }
         log_step(view, &step);
         let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: config_id };
-        // A joint configuration does not tell a swap from a removal. Its outgoing voter stays, and leaves in a later step if it
-        // was removed.
+        // A joint configuration does not show whether it is a swap or a removal, so its outgoing voter stays as a
+        // learner. If it was removed, a later step takes it out.
         let keeps_outgoing_voter = matches!(step, MembershipStep::Swap { .. } | MembershipStep::LeaveJoint);
         let changed = self.consensus.raft.change_membership_if(change, keeps_outgoing_voter, [unchanged]);
         match timeout(MEMBERSHIP_STEP_TIMEOUT, changed).await {
@@ -441,8 +439,8 @@ impl MembershipManager {
     }
 
     /// Raises the cluster's expected number of voters if this node expects more, so that an operator can grow the
-    /// cluster. The number is never lowered, because that would take away votes. It is proposed again until the state
-    /// has it.
+    /// cluster. It is never lowered, because that would take away votes. Each call repeats the proposal until it has
+    /// been applied.
     fn raise_expected_voters(&self) {
         let known = self.replica.read(|state| state.expected_voters());
         if let (Some(known), Some(voters)) = (known, self.expect)
@@ -453,9 +451,9 @@ impl MembershipManager {
         }
     }
 
-    /// Fetches from the leader the reason why this node has no vote yet.
+    /// Asks the leader why this node is still a learner, and publishes the reason in `learner_note`.
     async fn fetch_no_vote_reason(&self) {
-        // Until a node has declared that it takes votes, the leader's advice does not apply to it.
+        // Until this node has declared that it takes votes, the leader would advise it like an ordinary learner.
         let is_undeclared =
             self.takes_votes && !self.replica.read(|state| state.availabilities().contains_key(&self.node));
         if self.consensus.is_voter(self.node) || is_undeclared {

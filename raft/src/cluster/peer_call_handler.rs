@@ -1,4 +1,4 @@
-//! The handler for requests of other nodes.
+//! Dispatches each [`CallRequest`] from another node to the component that serves it.
 
 use std::{
     future,
@@ -23,10 +23,9 @@ use crate::{
     raft::Peer,
 };
 
-/// Timeout for forwarding a join to the leader. It is shorter than the timeout of the joining node.
+/// Timeout for forwarding a join to the leader. It is shorter than the joining node's own timeout.
 const FORWARD_JOIN_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Responds to the requests of other nodes.
 pub(crate) struct PeerCallHandler {
     pub local: Arc<LocalNode>,
     pub consensus: RaftHandle,
@@ -58,7 +57,8 @@ impl PeerCallHandler {
                 })
             }
             CallRequest::ReadIndex => {
-                // The caller is about to wait for entries. If it has just restarted, replication to it still backs off.
+                // The caller is about to wait for entries. If it has just restarted, replication to it is still backing
+                // off.
                 _ = self.consensus.raft.trigger().reset_backoff([from.node]).await;
                 CallResponse::ReadIndex(match self.consensus.read_index().await {
                     Ok(index) => FromLeader::Leader(index),

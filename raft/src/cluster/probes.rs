@@ -1,7 +1,7 @@
 //! Progress probes: each node polls every other one for its [`ProgressReport`], and measures the round trip.
 //!
-//! Probes use the connection of heartbeats and votes. So they are small enough to pass where entries do not, and an
-//! election finds its connections open.
+//! Probes share the connection used for heartbeats and votes, which keeps it open for elections. They are small enough
+//! to get through where entries do not.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -18,20 +18,20 @@ use crate::{
     tick::next_tick,
 };
 
-/// The round trip is a moving average, in which each new sample has the weight 1 / this.
+/// The round trip is a moving average that gives each new sample a weight of 1/4.
 const ROUND_TRIP_SMOOTHING: u32 = 4;
 
 /// Results of the probes of one node.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ProbedNode {
-    /// Time since which all probes have failed; `None` if the last one got a response.
+    /// When the current run of failed probes began; `None` if the last probe got a response.
     pub failing_since: Option<Instant>,
-    /// True if the last probe timed out. The node may be running then, unlike one that refuses the connection.
+    /// True if the last probe timed out. Unlike a node that refuses the connection, this one may be running.
     pub is_silent: bool,
     pub round_trip: Duration,
-    /// Report in the last response. Versions before level 9 send none.
+    /// The report in the last response. Versions before level 9 send none.
     pub last_report: Option<ProgressReport>,
-    /// The most that the node is known to have synced.
+    /// The highest term and index that the node is known to have synced.
     pub durable: DurablePoint,
 }
 
@@ -64,7 +64,7 @@ impl ProbedNode {
     }
 }
 
-/// The other members. One is missing until its first probe has ended.
+/// The other members. Each appears once its first probe has finished.
 pub(crate) type ProbedNodes = BTreeMap<NodeId, ProbedNode>;
 
 /// Results of this node's probes. Cheap to clone.
@@ -80,7 +80,6 @@ impl Probes {
         self.0.borrow().get(&node).cloned()
     }
 
-    /// Report of a node that responds.
     pub fn report_of(&self, node: NodeId) -> Option<ProgressReport> {
         self.0.borrow().get(&node)?.report().cloned()
     }

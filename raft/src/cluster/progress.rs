@@ -1,12 +1,12 @@
-//! Progress: the age of the oldest entry that is not yet synced, replicated, committed or applied.
+//! Detects a stalled node from the age of its oldest entry that is not yet synced, replicated, committed or applied.
 //!
-//! Heartbeats do not show that a node works. They pass a link that drops large packets, and they need no disk. So each
-//! node samples the ages of its entries, compares them with those that the other voters report, and decides for itself
+//! Heartbeats do not prove that a node works: they need no disk, and get through a link that drops large packets. Each
+//! node therefore samples the ages of its entries, compares them with the other voters' reports, and decides for itself
 //! whether it has *stalled*.
 //!
 //! Invariants:
-//! - A node gives up leadership and clients only while a majority of the other voters is well. If all are slow alike,
-//!   moving would only add load.
+//! - A node gives up leadership and clients only while a majority of the other voters is healthy. If all are equally
+//!   slow, moving would only add load.
 //! - Sampling waits neither for the disk nor for openraft.
 
 mod decision;
@@ -42,12 +42,12 @@ use crate::{
 };
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// A sample that is this late shows that the process was paused. The ages then include the pause.
+/// A sample this late means that the process was paused, so the ages would include the pause.
 const PROCESS_PAUSE_MIN: Duration = Duration::from_secs(1);
-/// An idle log is synced at this interval, so that a stall of its disk shows without a write, and so does its end.
+/// An idle log is synced this often, so that the start and end of a disk stall show even without writes.
 const IDLE_SYNC_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Number of skipped ranges in a report, which must fit into a small packet.
+/// Most skipped ranges in a report, which must fit in a small packet.
 const REPORTED_SKIPS_MAX: usize = 16;
 
 /// A node's verdict on its own progress.
@@ -62,12 +62,12 @@ pub struct Progress {
     pub cut_off_for: Duration,
 }
 
-/// The work that a node should do, given its progress.
+/// How much a node should serve, given its progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ServiceLevel {
     #[default]
     Serve,
-    /// The node transfers leadership and is not ready. Its clients stay while balancers notice that.
+    /// The node transfers leadership and turns unready. It keeps its clients while balancers catch on.
     Withdraw,
     /// The node also disconnects its clients, which recover on other nodes.
     Release,
@@ -110,7 +110,7 @@ impl ProgressMonitor {
         self.latest.lock().verdict.clone()
     }
 
-    /// The latest report of this node or of another that responds.
+    /// The latest report of this node, or of another node that still responds.
     pub fn report_of(&self, node: NodeId) -> Option<ProgressReport> {
         if node == self.consensus.own_node_id() {
             Some(self.latest.lock().report.clone())
@@ -179,7 +179,7 @@ impl ProgressMonitor {
         *self.started.borrow() || self.latest.lock().report.has_started
     }
 
-    /// Records the acks that a leader has, which are newer than the followers' last reports.
+    /// On a leader, records the followers' acks, which are newer than their last reports.
     fn record_follower_acks(&self) {
         let metrics = self.consensus.metrics();
         for (node, matched) in metrics.replication.unwrap_or_default() {
@@ -187,8 +187,8 @@ impl ProgressMonitor {
         }
     }
 
-    /// Syncs the log if it is idle. That is urgent if another disk has become slow, because the two may share their
-    /// storage, and this node must not be taken for a better one.
+    /// Syncs the log if it is idle. This is urgent if another node's disk has become slow, because the two may share
+    /// storage, and this node must not look healthier than it is.
     fn sync_idle_log(&self, sample: &Sample) {
         let is_slow = |sync: Duration| sync >= DISK_STALL_AGE / 4;
         let is_urgent = !is_slow(sample.ages.sync) && sample.others.iter().any(|other| is_slow(other.ages.sync));

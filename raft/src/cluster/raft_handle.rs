@@ -1,7 +1,8 @@
-//! The handle on openraft: the leader, the last contact with each node, and the index up to which a read must wait.
+//! Wraps openraft for the rest of the crate: who leads, when each node was last heard from, and what a read must wait
+//! for.
 //!
-//! Metrics are always copied. A borrowed value would block Raft. They are not updated while openraft syncs a vote,
-//! which may take for ever, so the vote is read from the log.
+//! Metrics are always copied, because holding a borrow would block Raft. They are not updated while openraft syncs a
+//! vote, which may take forever, so the vote is read from the log instead.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,7 +50,7 @@ pub(crate) struct RaftHandle {
     pub log: Log,
     pub probes: Probes,
     leader_contact: LeaderContact,
-    /// Vote and commit index in the last request of a leader.
+    /// The vote and commit index in the last request from a leader.
     leader_request: Arc<Mutex<Option<(Vote, u64)>>>,
     node: NodeId,
     /// True while this leader pauses its heartbeats, because no quorum responds and others have to elect a new leader.
@@ -59,7 +60,7 @@ pub(crate) struct RaftHandle {
 type RaftMetrics = openraft::RaftMetrics<TypeConfig>;
 
 impl RaftHandle {
-    /// Begins a job on the state machine, and waits for its result. Apply continues during the wait.
+    /// Starts a job on the state machine, and waits for its result. Apply continues meanwhile.
     pub async fn run_machine_job<T, Job>(&self, begin: fn(&mut StateMachine) -> Job) -> Result<T>
     where
         Job: Future<Output = Result<T>> + Send + 'static,
@@ -87,7 +88,6 @@ impl RaftHandle {
         }
     }
 
-    /// The id of this node.
     pub fn own_node_id(&self) -> NodeId {
         self.node
     }
@@ -113,19 +113,20 @@ impl RaftHandle {
         self.log.vote().unwrap_or_else(|| Vote::new(0, self.node))
     }
 
-    /// Records the request of a leader as it arrives, before it waits for the disk.
+    /// Records a leader's request on arrival, before it waits for the disk.
     pub fn record_leader_request(&self, vote: Vote, commit: Option<LogId>) {
         self.leader_contact.record();
         *self.leader_request.lock() = Some((vote, commit.map_or(0, |id| id.index)));
     }
 
-    /// Commit index that a leader has last sent. This node may not have the entries up to it.
+    /// The last commit index that a leader sent. This node may not have the entries up to it.
     pub fn leader_commit_index(&self) -> u64 {
         self.leader_request.lock().map_or(0, |(_, commit)| commit)
     }
 
-    /// The leader and its term, even if openraft has not processed its requests yet. It reads the same metrics as
-    /// [`LeaderWatch`], because openraft publishes the full ones later: a task that the watch woke would see no leader.
+    /// The leader and its term, even if openraft has not processed its requests yet. Reads the same metrics as
+    /// [`LeaderWatch`], because openraft publishes the full ones later, and a task woken by the watch would see no
+    /// leader.
     pub fn newest_leader(&self) -> Option<(NodeId, u64)> {
         let metrics = self.raft.server_metrics().borrow_watched().clone();
         let current_term = metrics.vote.leader_id().term;
@@ -133,7 +134,7 @@ impl RaftHandle {
         heard.filter(|(_, term)| *term > current_term).or(metrics.current_leader.zip(Some(current_term)))
     }
 
-    /// Latency of a quorum, as seen from this node. The round trip is at least that to the leader.
+    /// Latency of a quorum, as seen from this node. The round trip is at least the one to the leader.
     pub fn latency(&self) -> Latency {
         let voters = self.voters();
         let probed = self.probes.all();
@@ -152,7 +153,7 @@ impl RaftHandle {
         Latency { round_trip: quorum.round_trip.max(to_leader.unwrap_or_default()), ..quorum }
     }
 
-    /// Name of a node, or its id if it is no member.
+    /// A node's name, or its id if it is not a member.
     pub fn name_of(&self, id: NodeId) -> String {
         self.member_by_id(id).map_or_else(|| format!("node {id:016x}"), |peer| peer.name)
     }
@@ -199,7 +200,6 @@ impl RaftHandle {
         membership.voter_ids().filter_map(|id| Some((id, membership.get_node(&id)?.clone()))).collect()
     }
 
-    /// Current term if this node leads, else `None`.
     pub fn leading_term(&self) -> Option<u64> {
         let metrics = self.metrics();
         (metrics.state == ServerState::Leader && self.vote().leader_id().term == metrics.current_term)
@@ -216,7 +216,7 @@ impl RaftHandle {
         }
     }
 
-    /// Time at which a node last responded to this leader. Use [`Self::last_responses`] to decide that a node is silent.
+    /// When a node last responded to this leader. Use [`Self::last_responses`] to decide that a node is silent.
     pub fn last_response_of(&self, node: NodeId) -> Option<Instant> {
         self.metrics().heartbeat?.get(&node).copied().flatten().map(|at| to_tokio_instant(*at))
     }
@@ -226,13 +226,13 @@ impl RaftHandle {
         self.last_response_of(node).is_some_and(|at| at.elapsed() < NODE_UP_TIMEOUT)
     }
 
-    /// Time at which each node last responded to this leader, or `None` if this node no longer leads in `term`. A leader
-    /// forgets all responses when it steps down, which can happen at any moment and must not count as silence.
+    /// When each node last responded to this leader, or `None` if this node no longer leads in `term`. A leader forgets
+    /// all responses when it steps down, which can happen at any moment and must not be mistaken for silence.
     pub fn last_responses(&self, term: u64) -> Option<BTreeMap<NodeId, Instant>> {
         last_responses_in_term(self.metrics(), term)
     }
 
-    /// Number of entries that each other member lacks, as far as this leader knows them.
+    /// How many entries each other member lacks, where this leader knows.
     pub fn replication_lags(&self) -> BTreeMap<NodeId, u64> {
         let metrics = self.metrics();
         let last = metrics.last_log_index.unwrap_or(0);
@@ -246,7 +246,7 @@ impl RaftHandle {
         (membership.membership().get_joint_config().clone(), *membership.log_id())
     }
 
-    /// Index up to which this leader has committed, after a quorum confirmed that it leads.
+    /// Returns this leader's commit index, once a quorum has confirmed that it still leads.
     ///
     /// `ReadPolicy::LeaseRead` would be unsafe. moim marks its vote requests as a leadership transfer, which skips the voters'
     /// lease check. A new leader can therefore commit while the old one's lease is still valid, and a lease read would be stale.
@@ -267,9 +267,8 @@ impl RaftHandle {
         }
     }
 
-    /// Sends heartbeats at this interval while this node leads. A leader to which no
-    /// quorum responds alternately pauses and resumes them, so that nodes which receive its heartbeats but cannot reach
-    /// it can elect another leader.
+    /// Sends heartbeats every `period` while this node leads. If no quorum responds, it alternately pauses and resumes
+    /// them, so that nodes that hear this leader but cannot reach it can elect another.
     pub async fn run_heartbeat_loop(self, period: Duration) {
         let mut last_ack = Instant::now();
         loop {
@@ -287,18 +286,18 @@ impl RaftHandle {
         }
     }
 
-    /// Waits until Raft has stopped by itself, and returns the reason.
+    /// Waits until Raft stops on its own, and returns the reason.
     pub async fn wait_until_stopped(&self) -> String {
-        // openraft drops the senders of its watches when it stops, so an error here means that it has stopped. All metrics
-        // change with every log entry; waiting on them would wake the caller's thread each time.
+        // openraft drops the senders of its watches when it stops. Watch the vote, because the metrics change with
+        // every log entry and would wake the caller's thread each time.
         let mut votes = self.raft.watch_vote_progress();
         while votes.changed().await.is_ok() {}
         self.metrics().running_state.err().map_or_else(|| "Raft has stopped".to_owned(), |e| e.to_string())
     }
 }
 
-/// Translates openraft's error for a write that did not happen. The text may reach an operator, and openraft's own text
-/// speaks of requests that have to be forwarded.
+/// Translates openraft's error for a failed write. Operators may see the text, and openraft's talks about forwarding
+/// requests.
 pub(crate) fn map_write_error(error: RaftError<TypeConfig, ClientWriteError<TypeConfig>>) -> Error {
     match error {
         RaftError::Fatal(e) => Error::fatal(e),
@@ -314,7 +313,7 @@ pub(crate) fn map_write_error(error: RaftError<TypeConfig, ClientWriteError<Type
     }
 }
 
-/// True if a leader pauses its heartbeats after this time without a response from a quorum.
+/// True if a leader that last heard from a quorum `since_ack` ago is in a heartbeat pause.
 pub(super) fn should_pause_heartbeats(since_ack: Duration) -> bool {
     since_ack
         .checked_sub(HEARTBEAT_PAUSE_THRESHOLD)
@@ -341,7 +340,7 @@ impl LeaderWatch {
         self.0.borrow_watched().current_leader
     }
 
-    /// Waits until `wanted` is true of the leader. Never returns once Raft has ended.
+    /// Waits until the leader satisfies `wanted`. Never returns once Raft has stopped.
     pub async fn wait_for(&mut self, wanted: impl Fn(&Option<NodeId>) -> bool) {
         loop {
             if wanted(&self.current()) {
@@ -354,20 +353,20 @@ impl LeaderWatch {
     }
 }
 
-/// Settings of openraft. `election` is the base election timeout, see [`super::limits::ELECTION_TIMEOUT`], and `heartbeat`
-/// is the interval of heartbeats. Snapshots and purges are left to [`crate::cluster::log_retention`], because openraft
-/// can only count entries.
+/// Builds openraft's settings from the base [election timeout](super::limits::ELECTION_TIMEOUT) and the heartbeat
+/// interval. Snapshots and purges are left to [`crate::cluster::log_retention`], because openraft can only count
+/// entries.
 pub fn raft_config(election: Duration, heartbeat: Duration) -> Result<openraft::Config> {
     let millis = |time: Duration| time.as_millis() as u64;
     let lease = millis(NO_QUORUM_TIMEOUT.max(election * 2));
     let raft = openraft::Config {
         cluster_name: "moim".to_owned(),
-        // openraft's timers are off, because `election` and `RaftHandle::run_heartbeat_loop` replace them. Only a leader
-        // has openraft's election timer: see `Leadership::run`.
+        // openraft's timers are off, because `election` and `RaftHandle::run_heartbeat_loop` replace them. Only a
+        // leader enables openraft's election timer: see `Leadership::run`.
         enable_tick: false,
         enable_elect: false,
         enable_pre_vote: Some(true),
-        // The interval remains as the timeout of a heartbeat.
+        // With ticks disabled, this serves only as a heartbeat's timeout.
         heartbeat_interval: millis(NODE_UP_TIMEOUT),
         // A recent append replaces a heartbeat.
         heartbeat_min_interval: Some(millis(heartbeat.min(NODE_UP_TIMEOUT) / 2)),

@@ -1,4 +1,4 @@
-//! Filters the Raft requests of other nodes before openraft gets them: applies the rules of [`rollback`](super::rollback)
+//! Filters other nodes' Raft requests before they reach openraft. It applies the rules of [`rollback`](super::rollback)
 //! and [`election`](super::election), and responds to heartbeats and probes while openraft is blocked.
 
 use std::{sync::Arc, time::Duration};
@@ -18,10 +18,10 @@ use crate::{
     raft::{LogId, NodeId, SnapshotMeta, TypeConfig, Vote},
 };
 
-/// Timeout for openraft's own response to a heartbeat. It sends none while it syncs a vote, installs a snapshot, or
-/// waits for capacity in the queue of the disk or of apply.
+/// How long openraft gets to respond to a heartbeat before the filter does. openraft is silent while it syncs a vote,
+/// installs a snapshot, or waits on a full disk or apply queue.
 const HEARTBEAT_RESPONSE_TIMEOUT: Duration = Duration::from_millis(50);
-/// Entries are refused while a sync has been pending for this long, or the leader's retries would fill the memory.
+/// Entries are refused once a sync has been pending for this long, or the leader's retries would exhaust memory.
 const APPEND_BACKPRESSURE_AGE: Duration = Duration::from_secs(5);
 
 pub(crate) struct RaftRequestFilter {
@@ -57,7 +57,8 @@ impl RaftRequestFilter {
         }
     }
 
-    /// True if the sender is the current leader. openraft rejects any other.
+    /// Returns whether the sender is the current leader (openraft rejects any other). Fails if its log contradicts
+    /// ours.
     fn admit_leader(&self, vote: Vote, entries: impl Iterator<Item = LogId>) -> Result<bool> {
         // The commit point is read before the vote. A later leader may move it, but only after it has changed the vote.
         let committed = self.consensus.log.committed();

@@ -1,4 +1,4 @@
-//! Detection of a node that went back in time, for example to a snapshot of its volume.
+//! Detects a node that went back in time, for example because its volume was restored from a snapshot.
 //!
 //! Raft assumes that a disk keeps what it has synced. A node that has forgotten its votes and acks can form a majority
 //! that lacks committed entries. Nothing on the restored disk shows that, so the evidence comes from the other nodes:
@@ -8,10 +8,10 @@
 //! | another node remembers that this one had synced more than it holds | this node stops, and refuses later starts |
 //! | another node has committed an entry that a candidate lacks | this node does not support the candidate |
 //! | a leader's log contradicts an entry that this node has committed | this node stops, and keeps its data |
-//! | the history of a majority has skipped this node's position | the same; the two histories may have equal terms |
+//! | a majority's history skipped this node's position | the same; the two histories may have equal terms |
 //!
-//! A node that starts takes no part in Raft before it has [probed](super::probes) the voters. If the whole cluster went
-//! back there is no evidence; see `state::cluster::skipped_positions` for that.
+//! A starting node takes no part in Raft until it has [probed](super::probes) the voters. If the whole cluster went
+//! back there is no evidence; see `state::cluster::skipped_positions` for that case.
 
 use std::{
     path::{Path, PathBuf},
@@ -39,7 +39,7 @@ use crate::{
     raft::{LogId, NodeId},
 };
 
-/// The way in which a process finds its cluster.
+/// Whether the cluster was running when this process started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Start {
     /// The node is new, or another voter is running already.
@@ -65,8 +65,8 @@ impl RollbackCheck {
         Self { local, consensus, replica, passed, went_back: OnceLock::new() }
     }
 
-    /// Compares this node with what the others remember of it. Returns when it has gone back. The check continues after
-    /// the start, because a voter may respond late, and a machine may be restored with its memory.
+    /// Compares this node with what the others remember of it, and returns only if it has gone back. The check
+    /// continues after startup, because a voter may respond late, and a machine may be restored along with its memory.
     pub async fn run(self: Arc<Self>) {
         self.consensus.wait_until_members_are_known().await;
         let began = Instant::now();
@@ -111,7 +111,7 @@ impl RollbackCheck {
     /// apply the leader's history on top of this node's.
     ///
     /// # Errors
-    /// `Refused` if they do not. The node stops then.
+    /// `Refused` if they disagree, in which case the node stops.
     pub fn check_leader_log(
         &self,
         leader: NodeId,
@@ -126,8 +126,8 @@ impl RollbackCheck {
         Err(Error::refused(why))
     }
 
-    /// Compares this node with what another one knows it to have synced. Probes carry that in both directions, because
-    /// a snapshot may be older than the other node's membership.
+    /// Compares this node with what `other` knows it to have synced. Probes carry this in both directions, because a
+    /// restored disk may predate the other node's membership.
     pub fn compare_with(&self, other: NodeId, known: DurablePoint) {
         let index = self.consensus.log.last_index().unwrap_or(0).max(*self.replica.applied().borrow());
         let held = DurablePoint { term: self.consensus.vote().leader_id().term, index };
@@ -155,7 +155,7 @@ impl RollbackCheck {
         let voters = self.consensus.voters();
         let mut others =
             voters.iter().filter(|(id, _)| probed.get(id).and_then(ProbedNode::report).is_some_and(has_skipped));
-        // Fewer than a majority are the ones that have to stop.
+        // Stop only if a majority has skipped the position. If it is a minority, they are the ones that must stop.
         let (other, _) = others.nth(majority(voters.len()) - 1)?;
         Some(self.describe_other_history(*other, index))
     }
@@ -172,7 +172,8 @@ impl RollbackCheck {
         )
     }
 
-    /// Stores that this node went back. A supervisor may start it again when the node that knows it has stopped.
+    /// Records on disk that this node went back, because a supervisor may restart it after the node that knows has
+    /// stopped.
     async fn store_verdict(&self, why: &str) {
         let path = verdict_path(self.local.dir(), self.local.node());
         let why = why.to_owned();
@@ -187,7 +188,7 @@ impl RollbackCheck {
     }
 }
 
-/// Refuses a data directory in which an earlier process has found that this node went back.
+/// Refuses to start if an earlier process found that this node went back.
 pub(crate) fn check_stored_verdict(dir: &Path, node: NodeId) -> Result<()> {
     let path = verdict_path(dir, node);
     let stored = disk::read_if_exists(&path).map_err(|e| disk::fatal_io_error("read", &path, &e))?;
@@ -195,13 +196,13 @@ pub(crate) fn check_stored_verdict(dir: &Path, node: NodeId) -> Result<()> {
     Err(Error::refused(format!("{why}. If all nodes went back and you accept the loss, delete {}", path.display())))
 }
 
-/// The name has the node's id, because a directory gets a new node when it is recovered.
+/// The name includes the node's id, because recovering a directory gives it a new one.
 fn verdict_path(dir: &Path, node: NodeId) -> PathBuf {
     dir.join(format!("went-back-{node:016x}"))
 }
 
-/// Decides from the probes of the other voters whether a node has waited long enough at its start. A silent voter may
-/// be the only one that did not go back, so a cold start waits longer for it.
+/// Decides from the other voters' probes whether a starting node has waited long enough. A silent voter may be the only
+/// one that did not go back, so a cold start waits longer for it.
 fn decide_start(voters: &[Option<&ProbedNode>], waited: Duration) -> Option<Start> {
     let is_running = |node: &&ProbedNode| node.responds() && node.report().is_none_or(|report| report.has_started);
     let (start, timeout) = if voters.iter().flatten().any(is_running) {
@@ -213,7 +214,7 @@ fn decide_start(voters: &[Option<&ProbedNode>], waited: Duration) -> Option<Star
     (waited >= timeout || none_is_silent).then_some(start)
 }
 
-/// True if two entries cannot be in one log, whose terms never decrease.
+/// True if two entries cannot be in the same log, since terms never decrease within a log.
 fn contradicts(one: LogId, other: LogId) -> bool {
     let by_term = one.leader_id.term.cmp(&other.leader_id.term);
     by_term.is_ne() && by_term != one.index.cmp(&other.index)

@@ -1,10 +1,9 @@
-//! Timers. Every node notices when it is cut off. The leader also declares nodes down and users offline, ends sessions
-//! that have expired, and removes old data where no command would do it.
+//! The cluster's periodic work. Every node refuses proposals while it is cut off. The leader also declares nodes down
+//! and users offline, expires sessions, and removes old data that no command would.
 //!
-//! All times are measured on the monotonic clock of the node that decides. A leader counts from the moment when it
-//! applied a loss or became the leader, whichever is later. So a change of leader makes a session live longer, never
-//! shorter. Its decisions are fenced: each command names the incarnation, generation or attachment that it is about, so
-//! a command that arrives late changes nothing.
+//! All times are measured on the deciding node's monotonic clock. A leader counts from when it applied a loss or was
+//! elected, whichever is later, so a leader change can only lengthen a session's life. Its decisions are fenced: each
+//! command names the incarnation, generation or attachment that it concerns, so a late one changes nothing.
 
 mod expired_row_scan;
 mod incarnation_starts;
@@ -36,16 +35,15 @@ use crate::{
 };
 
 const TIMER_TICK_INTERVAL: Duration = Duration::from_millis(100);
-/// Interval at which a leader checks the nodes and the lost sessions.
+/// How often a leader checks the nodes and the lost sessions.
 const LEADER_TIMERS_INTERVAL: Duration = Duration::from_millis(500);
-/// Divisor of the timeout for a node whose connections have ended, because a process that is gone cannot merely be
-/// slow. So its sessions end no more than 5 s after their lifetime, even with an election in between.
+/// Shortens the timeout for a node whose connections have closed, because a dead process cannot merely be slow. Its
+/// sessions then expire at most 5 s late, even with an election in between.
 const GONE_NODE_TIMEOUT_DIVISOR: u32 = 3;
-/// Number of lost sessions whose users one check scans, in batches that each take the state's lock once.
+/// Most lost sessions that one check scans for absent users, in batches that each lock the state once.
 const AWAY_USER_SCAN_MAX: usize = 4 * AWAY_USER_SCAN_BATCH;
 const AWAY_USER_SCAN_BATCH: usize = 1000;
-/// Number of users that one check declares offline. The rest follow at later checks, so that rooms do not get all of
-/// these events at once.
+/// Most users that one check declares offline. The rest follow later, so that rooms do not get all the events at once.
 const OFFLINE_USERS_PER_CHECK_MAX: usize = 1000;
 
 pub(crate) struct ClusterTimers {
@@ -57,7 +55,7 @@ pub(crate) struct ClusterTimers {
     pub peers: Arc<Peers>,
     pub network: PeerClientFactory,
     pub started: watch::Receiver<bool>,
-    /// Time at which a leader was last known to have a quorum, as far as this node can tell.
+    /// When a leader was last known to have a quorum.
     pub last_contact: watch::Sender<Option<Instant>>,
     pub node_timeout: Duration,
     pub session_ttl: Duration,
@@ -104,12 +102,12 @@ impl ClusterTimers {
             self.peers.set_peers(members);
             let level = self.replica.read(|state| state.level());
             self.proposals.set_level(level.unwrap_or(level::BASE));
-            // The time from before a change of role counts, because a new leader or follower has had no contact in that
-            // role yet.
+            // Contact from before a role change still counts, because a new leader or follower has had none in its new
+            // role.
             let contact = self.consensus.last_cluster_contact().max(*self.last_contact.borrow());
             self.last_contact.send_replace(contact);
             let silent = contact.is_none_or(|at| now.duration_since(at) >= NO_QUORUM_TIMEOUT);
-            // A message adds to the log of every node, whichever node its client is on. So a node with a full disk
+            // A message grows every node's log, wherever its client is connected. A node with a full disk therefore
             // refuses new data only if it leads, or if the leader accepts none either.
             let leading_term = self.consensus.leading_term();
             let mut exhausted = None;
@@ -178,7 +176,7 @@ impl ClusterTimers {
         }
     }
 
-    /// Stores the limits that follow from the voters' settings, because all nodes must apply the same ones.
+    /// Proposes the limits derived from the voters' settings, because all nodes must apply the same ones.
     fn propose_limits(&mut self) {
         let voters = self.consensus.voters().into_iter().map(|(id, _)| id);
         let now = self.clock.batch_stamp();
@@ -187,7 +185,7 @@ impl ClusterTimers {
         }
     }
 
-    /// Raises the cluster's level as soon as all members have announced that they know a higher one.
+    /// Raises the cluster's level as soon as all members have announced support for a higher one.
     fn raise_feature_level(&self) {
         let members = self.consensus.members();
         let (level, common) = self.replica.read(|state| {
@@ -230,8 +228,8 @@ impl ClusterTimers {
         }
     }
 
-    /// Releases the drain token of a learner that is down, and deletes the declarations of forgotten nodes. Neither may ever
-    /// return to do that itself.
+    /// Releases the drain token of a down learner, and deletes the declarations of forgotten nodes, since they may
+    /// never return to do it themselves.
     fn clean_up_after_absent_nodes(&self, leading: &LeaderTimers) {
         let commands = self.replica.read(|state| {
             let ended = |id| state.node(id).filter(|node| !node.live).map(|node| (node.id, node.incarnation));
@@ -246,9 +244,9 @@ impl ClusterTimers {
         }
     }
 
-    /// Declares users offline whose sessions are all lost for long enough. Checking a user costs several reads, so each
-    /// call scans some of the lost sessions and the next one continues. The time counts from when a user was first
-    /// found absent, and the user is checked once more at its end.
+    /// Declares users offline once all their sessions have been lost for long enough. Checking a user costs several
+    /// reads, so each call scans only part of the lost sessions. The grace period starts when a user is first found
+    /// absent, and the user is checked again when it ends.
     fn declare_users_offline(&self, leading: &mut LeaderTimers, lost: &[SessionEpoch], now: Instant) {
         let begin = lost.partition_point(|epoch| leading.away_cursor.as_ref().is_some_and(|checked| epoch <= checked));
         let checked = &lost[begin..lost.len().min(begin + AWAY_USER_SCAN_MAX)];
@@ -275,15 +273,14 @@ impl ClusterTimers {
         }
     }
 
-    /// Removes old data that no command would remove. A room is trimmed when it gets a message, and a user's `mid`s
-    /// when the next one comes; this finds the rooms and users that are idle.
+    /// Removes old data from idle rooms and users. Normally a new message trims its room and its sender's `mid`s.
     fn sweep_old_data(&self, leading: &mut LeaderTimers) {
         let stamp = self.clock.batch_stamp();
         leading.room_scan.advance(
             |after| {
                 self.replica.read(|state| {
                     let (stale, next) = state.stale_rooms_at(stamp, after, expired_row_scan::TABLE_SCAN_BATCH_ROWS);
-                    // The scan stays at a room with a backlog, which would otherwise get only one sweep in each cycle.
+                    // Stay on a room with a backlog, which would otherwise get only one sweep per cycle.
                     let stays = stale.iter().any(|(ns, room)| state.has_sweep_backlog(ns, room));
                     (stale, if stays { after.cloned() } else { next })
                 })

@@ -2,7 +2,7 @@
 //!
 //! | file | holds |
 //! | --- | --- |
-//! | `recovered_cluster_notice` | the outcome when a node of an abandoned cluster reaches its successor |
+//! | `recovered_cluster_notice` | what happens when a node of an abandoned cluster reaches its successor |
 //! | [`handshake`] | the proofs and checks of both sides, and the dialer's steps |
 //! | [`dial`] | choice of the address and of TLS, and backoff after a refusal |
 //! | `duplicate_id` | refusal of a second process that claims a node's id |

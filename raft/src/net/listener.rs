@@ -1,4 +1,4 @@
-//! The server on the peer port: it accepts connections, makes the handshake, and dispatches on the lane.
+//! The server on the peer port: accepts connections, performs the handshake, and dispatches each by its [`Lane`].
 
 use std::{io, sync::Arc, time::Duration};
 
@@ -44,20 +44,20 @@ use crate::{
     raft::NodeId,
 };
 
-/// Connections that may be in their handshake. More wait to be accepted; each handshake has a timeout.
+/// Further connections wait to be accepted. Each handshake has a timeout.
 const CONCURRENT_HANDSHAKES_MAX: usize = 256;
-/// Requests of one connection that are handled concurrently. No more are read meanwhile (backpressure).
+/// Requests handled concurrently per connection. Reading pauses at this limit (backpressure).
 const REQUESTS_PER_CONNECTION_MAX: usize = 256;
 
-/// A connection on which nothing arrives for this long is closed, because the other side may have vanished without
-/// closing it. A live peer reconnects when it needs to.
+/// A connection that is silent for this long is closed, because the peer may have vanished without closing it. A live
+/// peer reconnects when it needs to.
 const PEER_IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The layers above Raft, as peers see them.
 pub trait PeerApp: Send + Sync + 'static {
     /// Handles a request. An error is sent back; `Unavailable` tells the peer that a retry can help.
     fn call(&self, from: RemoteNode, request: CallRequest) -> BoxFuture<'_, Result<CallResponse>>;
-    /// Handles a frame of the bus. The next one of the same peer is read when this is done.
+    /// Handles a bus frame. The peer's next frame is not read until this completes.
     fn bus(&self, from: NodeId, bytes: Bytes) -> BoxFuture<'_, ()>;
     /// Takes over a connection as a plain stream of bytes. Must not block. Dropping the stream closes it.
     fn tunnel(&self, _stream: TcpStream) {}
@@ -97,8 +97,7 @@ pub async fn serve(
     connections.shutdown().await;
 }
 
-/// Waits a moment after a failed accept. The cause is a connection that is gone already, or a process without free file
-/// descriptors. Both are transient.
+/// A failed accept is transient: the connection is already gone, or the process is out of file descriptors.
 async fn sleep_after_failed_accept(error: &io::Error) {
     tracing::warn!("cannot accept a peer connection: {error}");
     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -114,7 +113,7 @@ struct PeerServer {
 
 impl PeerServer {
     async fn serve_connection<P>(self, stream: TcpStream, handshake_permit: P) {
-        // The large futures are boxed, because otherwise each tunnel would reserve memory for them for life.
+        // Box the large futures, or every tunnel would reserve memory for them as long as it lives.
         let handshake = Box::pin(accept(&self.local, stream)).await;
         drop(handshake_permit);
         let ended = match handshake {
@@ -164,7 +163,7 @@ impl PeerServer {
         };
         let runtime = self.local.runtimes.app_runtime();
         let copying = async move { tunnel::run_tunnel(&self.local.tunnels, from, id, stream, other_end).await };
-        // An error means that the runtime of the layers above has ended, and the tunnel with it.
+        // An error means that the application's runtime has shut down, and the tunnel with it.
         _ = AbortOnDropHandle::new(runtime.spawn(copying)).await;
         Ok(())
     }
@@ -189,7 +188,7 @@ impl PeerServer {
         Ok(())
     }
 
-    /// Starts requests in their order, and handles them concurrently. Each response is sent as soon as it is ready.
+    /// Starts requests in order, and handles them concurrently. Each response is sent as soon as it is ready.
     async fn serve_requests(self, stream: PeerStream, remote: RemoteNode) -> Result<()> {
         let (read, write) = stream.into_split();
         let mut read = BufReader::with_capacity(64 << 10, read);
@@ -244,7 +243,7 @@ impl PeerServer {
     }
 
     async fn handle_request(&self, remote: RemoteNode, body: Bytes) -> Result<Bytes> {
-        // Checked for each request, because another process may have turned out to be this node since it connected.
+        // Check every request, because since the handshake another process may have turned out to be the real node.
         check_not_cloned_node(&self.local, &remote).await?;
         let response = if remote.lane == Lane::Call {
             codec::body(&self.app.call(remote, codec::from_body(&body)?).await?)?
@@ -255,7 +254,7 @@ impl PeerServer {
         Ok(response.into())
     }
 
-    /// Refuses a peer of a cluster that was only proposed, if the proposal was abandoned since the handshake.
+    /// Refuses a peer whose proposed cluster this node has abandoned since the handshake.
     fn check_same_cluster(&self, remote: &RemoteNode) -> Result<()> {
         if self.local.cluster() == remote.cluster {
             return Ok(());

@@ -2,14 +2,14 @@
 //!
 //! | file | holds |
 //! | --- | --- |
-//! | `liveness` | when each peer last sent a frame, and when one of its connections last ended |
+//! | `liveness` | when each peer last sent a frame, and when one of its connections last closed |
 //! | `refusals` | backoff for addresses that refused this node; throttling of log lines about refusals |
-//! | `address_claims` | calls of other clusters that expect one of their members at this node's address |
+//! | `address_claims` | calls from other clusters that expect one of their members at this node's address |
 //! | `moved_addresses` | new addresses of peers that the cluster has not recorded yet |
 //! | `verified_processes` | the process that was verified for each node id |
-//! | `round_trips` | the network's delay to each node |
+//! | `round_trips` | the network delay to each node |
 //! | `snapshot_progress` | progress of the snapshot that this node is receiving |
-//! | `runtimes` | the runtime on which each task of the network runs |
+//! | `runtimes` | which runtime each network task runs on |
 
 pub(super) mod address_claims;
 pub(super) mod liveness;
@@ -57,20 +57,21 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::net_local::*;
 
-/// The applied state of the cluster, as far as this node's connections need it.
+/// The part of the cluster's applied state that connections need.
 pub trait ClusterView: Send + Sync + 'static {
     fn level(&self) -> Option<Level>;
-    /// Address at which the cluster knows a node.
+    /// A node's recorded address.
     fn addr_of(&self, node: NodeId) -> Option<String>;
     /// Levels that a node has announced.
     fn levels_of(&self, node: NodeId) -> Option<Levels>;
-    /// True if a node was removed and Raft does not need its vote any more.
+    /// True if a node was removed and Raft no longer needs its vote.
     fn is_removed(&self, node: NodeId) -> bool;
-    /// `Some` if this cluster began with the data of that one: true if an operator has abandoned that one.
+    /// `Some` if this cluster started from the data of the given one; `Some(true)` if an operator has abandoned that
+    /// one.
     fn succeeds(&self, _cluster: &str) -> Option<bool> {
         None
     }
-    /// Number of the cluster's nodes; 0 for a node that was not admitted yet.
+    /// The cluster's size; 0 if this node has not been admitted yet.
     fn members(&self) -> usize;
     /// True if this node had contact with a quorum recently (see [`crate::cluster::limits::LOST_CLUSTER_TIMEOUT`]).
     fn has_quorum(&self) -> bool;
@@ -88,20 +89,19 @@ pub struct LocalNode {
     pub secret: Secret,
     /// Certificates in addition to the secret, if an operator gave any.
     pub certificates: Certificates,
-    /// Levels that this program knows.
+    /// The levels that this binary supports.
     pub levels: Levels,
-    /// View of the cluster. Not set before there is a state.
+    /// Unset until there is a state.
     view: OnceLock<Box<dyn ClusterView>>,
     identity: Arc<Mutex<Identity>>,
     /// Set to true when another node reports that this one was removed.
     expelled: watch::Sender<bool>,
-    /// Reason why this node must stop: see [`LocalNode::superseded`].
+    /// See [`LocalNode::superseded`].
     superseded: watch::Sender<Option<String>>,
     liveness: LivenessTracker,
     tls_config: OnceLock<PeerTlsConfig>,
-    /// True for each node whose last connection was encrypted. Bounded by the ids that this process ever reached.
+    /// Whether the last connection to each node was encrypted. Bounded by the ids that this process ever reached.
     last_encrypted: Mutex<HashMap<NodeId, bool>>,
-    /// Progress of a snapshot that this node receives.
     pub(crate) snapshot_progress: Arc<SnapshotReceiveProgress>,
     pub(crate) round_trips: RoundTrips,
     pub(super) refusals: DialRefusals,
@@ -150,7 +150,7 @@ impl LocalNode {
         }
     }
 
-    /// This node as it would present itself with another secret, and with other certificates if there are any.
+    /// A copy of this node with another secret and, if given, other certificates.
     pub(crate) fn with_credentials(&self, secret: Secret, certificates: Option<Certificates>) -> Self {
         let certificates = certificates.unwrap_or_else(|| self.certificates.clone());
         let local = Self::with_shared_identity(self.identity.clone(), self.peer.clone(), secret);
@@ -161,17 +161,16 @@ impl LocalNode {
         self.node
     }
 
-    /// Liveness of another node, as this one sees it.
     pub fn peer_liveness(&self, node: NodeId) -> Liveness {
         self.liveness.get(node)
     }
 
-    /// Waits until a connection of another node has ended since the last call. Only one task may wait.
+    /// Waits until any peer's connection has closed since the last call. Only one task may wait.
     pub(crate) async fn wait_for_peer_disconnect(&self) {
         self.liveness.disconnected.notified().await;
     }
 
-    /// Reason why another node refused this one a moment ago, if one did.
+    /// The reason that another node gave, if one recently refused this node.
     pub fn last_refusal_by_peer(&self) -> Option<String> {
         self.refusals.newest_reason()
     }
@@ -193,8 +192,8 @@ impl LocalNode {
         self.identity().cluster().cloned()
     }
 
-    /// Sets the view of the cluster; may be called once. Each handshake reads the view again: a copy would still admit
-    /// a node that was removed since.
+    /// May be called only once. Each handshake reads the view afresh, because a copy would still admit a node that has
+    /// since been removed.
     pub fn set_cluster_view(&self, view: impl ClusterView) {
         if self.view.set(Box::new(view)).is_err() {
             tracing::error!("a second view of the cluster was ignored (a bug)");
@@ -231,12 +230,11 @@ impl LocalNode {
         levels.is_some_and(|levels| !tls::levels_support_tls(levels))
     }
 
-    /// Records whether the last connection to a node was encrypted.
     pub(super) fn record_peer_encryption(&self, node: NodeId, encrypted: bool) {
         self.last_encrypted.lock().insert(node, encrypted);
     }
 
-    /// The TLS configuration of this process. Its certificate is made on first use.
+    /// This process's TLS configuration. Its certificate is generated on first use.
     pub(super) fn tls_config(&self) -> Result<&PeerTlsConfig> {
         if let Some(config) = self.tls_config.get() {
             return Ok(config);
@@ -245,8 +243,8 @@ impl LocalNode {
         Ok(self.tls_config.get_or_init(|| config))
     }
 
-    /// Checks the certificate that the node `other` has presented. A plain connection passes: `refuse_plain_if_tls_expected` in the
-    /// handshake decides on those.
+    /// Checks the certificate that node `other` presented. Plain connections pass, because the handshake's
+    /// `refuse_plain_if_tls_expected` decides on them.
     pub(super) fn check_certificate(&self, stream: &PeerStream, other: &str) -> Result<()> {
         match stream {
             PeerStream::Plain(_) => Ok(()),
@@ -256,12 +254,12 @@ impl LocalNode {
         }
     }
 
-    /// Address at which the cluster knows a node.
+    /// A node's recorded address.
     pub(super) fn peer_address(&self, node: NodeId) -> Option<String> {
         self.view.get()?.addr_of(node)
     }
 
-    /// True if a node was removed from the cluster and Raft does not need its vote any more.
+    /// True if a node was removed from the cluster and Raft no longer needs its vote.
     pub(crate) fn is_removed(&self, node: NodeId) -> bool {
         self.view.get().is_some_and(|view| view.is_removed(node))
     }
@@ -275,8 +273,8 @@ impl LocalNode {
         self.expelled.send_replace(true);
     }
 
-    /// Reason why this node must stop, once there is one: its cluster has a successor, or has another history than its
-    /// data directory.
+    /// Set to the reason once this node must stop: its cluster has a successor, or a history that differs from this
+    /// node's data.
     pub fn superseded(&self) -> watch::Receiver<Option<String>> {
         self.superseded.subscribe()
     }
@@ -289,9 +287,8 @@ impl LocalNode {
         self.view.get().map(AsRef::as_ref)
     }
 
-    /// The stored identity. Do not hold it across an `.await`. Each change syncs a small file, which happens a handful
-    /// of times in a node's life; the file is written before the memory changes, so a panic in between leaves nothing
-    /// half done.
+    /// The stored identity. Do not hold it across an `.await`. Each change syncs a small file, which happens only a few
+    /// times in a node's life. The file is written first, so a panic in between leaves nothing half done.
     pub fn identity(&self) -> MutexGuard<'_, Identity> {
         self.identity.lock()
     }

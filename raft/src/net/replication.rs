@@ -3,11 +3,11 @@
 //! | file | holds |
 //! | --- | --- |
 //! | [`snapshot_file`] | the file of a snapshot, complete or still being received |
-//! | [`leader_contact`] | when this node last accepted a request of a leader |
+//! | [`leader_contact`] | when this node last accepted a leader's request |
 //! | [`raft_rpc_handler`] | openraft's receiving side |
-//! | [`outgoing_snapshots`] | the rate limit of snapshots, and the part of the log that is kept for them |
+//! | [`outgoing_snapshots`] | the rate limit for snapshots, and the part of the log that is kept for them |
 //! | `snapshot_transfer` | resumable transfer of a snapshot on the `bulk` lane |
-//! | `follower_acks` | detection of a follower that has lost entries which it acknowledged |
+//! | `follower_acks` | detection of a follower that has lost entries it acknowledged |
 //! | [`raft_client`] | openraft's sending side, with pipelined appends |
 
 pub(super) mod follower_acks;

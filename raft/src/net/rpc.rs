@@ -4,7 +4,7 @@
 //! | --- | --- |
 //! | [`link`] | many concurrent requests, multiplexed over one connection |
 //! | `on_demand_link` | a shared link that is dialed on demand |
-//! | [`bus`] | one-way frames of the layers above, with a queue for each peer |
+//! | [`bus`] | one-way frames for the layers above, with a queue for each peer |
 //! | [`peers`] | the client for the layers above: calls, the bus and tunnels |
 
 pub mod bus;

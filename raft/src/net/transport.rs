@@ -7,7 +7,7 @@
 //! | `stream` | a TLS or plain connection |
 //! | `tls` | the TLS client and server of this process |
 //! | `tunnel` | a plain stream of bytes to another node, which survives an upgrade in place |
-//! | `pipe` | the connection within this process between an encrypted tunnel and the layers above |
+//! | `pipe` | the in-process connection between an encrypted tunnel and the layers above |
 //! | `byte_stream` | a TCP connection or a pipe |
 
 pub(super) mod byte_stream;

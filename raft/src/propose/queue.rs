@@ -1,6 +1,6 @@
-//! The queue of commands that wait for the next batch of a node.
+//! The queue of commands waiting for this node's next batch.
 //!
-//! The queue has two [lanes](CommandLane), each in order. Both lanes together are bounded.
+//! It has two first-in, first-out [lanes](CommandLane), with a shared size limit.
 
 use std::collections::VecDeque;
 
@@ -13,16 +13,15 @@ use crate::{
     level::Level,
 };
 
-/// Largest number of commands in one batch.
 pub const BATCH_COMMANDS_MAX: usize = 1024;
-/// Largest size of one batch, roughly. A single command that is larger is refused: no batch could carry it, and a batch
-/// that the leader does not accept would block all that follow.
+/// The approximate size limit of a batch. A larger command is refused, because no batch could carry it, and a batch
+/// that the leader rejects would block all that follow.
 pub const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Longest text of a message. A command with such a text fills a batch.
+/// The longest message text. A command with such a text fills a batch.
 pub const TEXT_BYTES_MAX: usize = BATCH_BYTES_MAX - COMMAND_BASE_BYTES;
-/// Largest number of waiting commands. More get `unavailable` at once.
+/// Beyond this many queued commands, new ones get `unavailable` at once.
 pub const QUEUED_COMMANDS_MAX: usize = 65_536;
-/// Largest size of all waiting commands, roughly. More get `unavailable` at once.
+/// The same limit in bytes, approximately.
 pub const QUEUED_COMMAND_BYTES_MAX: usize = 64 << 20;
 
 struct Proposal {
@@ -35,11 +34,11 @@ pub struct ProposalQueue {
     priority: VecDeque<Proposal>,
     normal: VecDeque<Proposal>,
     bytes: usize,
-    /// Reason why all commands are refused, while they are.
+    /// Set to the reason while all commands are refused.
     refusing: Option<String>,
-    /// Reason why all commands are refused permanently, once they are.
+    /// Set to the reason once all commands are refused permanently.
     closed: Option<String>,
-    /// Reason why commands that add data are refused, and until when.
+    /// Why commands that add data are refused, and until when.
     refusing_growth: Option<(String, Instant)>,
 }
 
@@ -56,7 +55,7 @@ impl ProposalQueue {
         }
     }
 
-    /// Reason why a cluster of that level does not accept this command now, if there is one.
+    /// Why this command cannot be queued now, given the cluster's `level`; `None` if it can.
     pub fn refusal_reason(&self, command: &Command, level: Level) -> Option<Error> {
         if command.size() > BATCH_BYTES_MAX {
             return Some(Error::refused(format!("a command of more than {BATCH_BYTES_MAX} bytes")));
@@ -79,7 +78,7 @@ impl ProposalQueue {
         is_full.then(|| Error::unavailable("overloaded"))
     }
 
-    /// Adds a command for which there is no [`ProposalQueue::refusal_reason`].
+    /// Adds a command. The caller must have checked [`ProposalQueue::refusal_reason`].
     pub fn push(&mut self, command: Command, ticket: Ticket) {
         self.bytes += command.size();
         let lane = match command.lane() {
@@ -89,7 +88,7 @@ impl ProposalQueue {
         lane.push_back(Proposal { command, ticket, since: Instant::now() });
     }
 
-    /// Takes the commands and tickets of the next batch out. Both are empty if nothing waits.
+    /// Removes the next batch's commands and tickets. Both are empty if the queue is.
     pub fn pop_batch(&mut self) -> (Vec<Command>, Vec<Ticket>) {
         let mut commands = Vec::new();
         let mut tickets = Vec::new();
@@ -116,20 +115,20 @@ impl ProposalQueue {
         dropped
     }
 
-    /// Refuses all commands until [`ProposalQueue::start_accepting`]. Returns the tickets of all that were waiting, in order, lane by
-    /// lane.
+    /// Refuses all commands until [`ProposalQueue::start_accepting`]. Empties the queue and returns its tickets, in
+    /// order.
     pub fn start_refusing(&mut self, why: &str) -> Vec<Ticket> {
         self.refusing = Some(why.to_owned());
         self.bytes = 0;
         self.priority.drain(..).chain(self.normal.drain(..)).map(|proposal| proposal.ticket).collect()
     }
 
-    /// Refuses all further commands, also after [`ProposalQueue::start_accepting`].
+    /// Refuses all further commands, even after [`ProposalQueue::start_accepting`].
     pub fn close(&mut self, why: &str) {
         self.closed = Some(why.to_owned());
     }
 
-    /// Reason why commands that add data are refused now.
+    /// Why commands that add data are currently refused.
     pub fn growth_refusal(&self) -> Option<&str> {
         self.refusing_growth.as_ref().filter(|(_, until)| Instant::now() < *until).map(|(why, _)| why.as_str())
     }

@@ -1,4 +1,4 @@
-//! The outcomes that tickets get, and the contents of batches.
+//! Tests how proposals are grouped into batches, and that every ticket gets the right outcome.
 
 use std::sync::{Arc, Mutex as StdMutex};
 
@@ -29,7 +29,7 @@ fn publish(text: String) -> Command {
     Command::Publish { by, room: Room::new("r").unwrap(), text, mid: None }
 }
 
-/// A message whose other fields are as long as its text.
+/// A message whose extra fields are as long as its text.
 fn publish_with_extra_fields(text: &str) -> Command {
     let Command::Publish { by, room, text, mid } = publish(text.to_owned()) else { unreachable!("it is a message") };
     Command::PublishObject { by, room, fields: text.clone(), text, mid }

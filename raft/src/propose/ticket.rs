@@ -6,10 +6,9 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::{error::Error, state::AppliedCommand};
 
-/// Called with the outcome of a command.
 type OutcomeCallback = Box<dyn FnOnce(Result<&AppliedCommand, Error>) + Send>;
 
-/// Waits for the outcome of one command. A ticket that is dropped unresolved gets `unavailable`.
+/// Receives the outcome of one command. Dropping an unresolved ticket resolves it with `unavailable`.
 pub struct Ticket {
     callback: Option<OutcomeCallback>,
     resumes_task: bool,
@@ -20,17 +19,16 @@ impl Ticket {
         Self { callback: Some(Box::new(callback)), resumes_task: false }
     }
 
-    /// A ticket whose outcome is sent to a task that waits for it.
+    /// A ticket that sends its outcome to a waiting task.
     pub(crate) fn with_result_channel(task: oneshot::Sender<Result<AppliedCommand, Error>>) -> Self {
         Self { callback: Some(Box::new(move |outcome| _ = task.send(outcome.cloned()))), resumes_task: true }
     }
 
-    /// True if the outcome resumes a task. The task expects that everything before has been played completely.
+    /// True if the outcome resumes a task, which expects all earlier commands to have been played completely.
     pub fn resumes_task(&self) -> bool {
         self.resumes_task
     }
 
-    /// A ticket for a command whose outcome nobody waits for.
     pub fn fire_and_forget() -> Self {
         Self { callback: None, resumes_task: false }
     }
@@ -53,13 +51,12 @@ impl Drop for Ticket {
 /// Counts commands whose outcome is not known yet.
 #[derive(Default)]
 pub struct PendingTicketCounter {
-    /// Each open ticket holds one clone.
+    /// Each unresolved ticket holds one clone.
     count: Arc<()>,
     resolved: Arc<Notify>,
 }
 
 impl PendingTicketCounter {
-    /// A ticket for one more command.
     pub fn new_ticket(&self) -> Ticket {
         let count = self.count.clone();
         let resolved = self.resolved.clone();

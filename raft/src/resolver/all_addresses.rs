@@ -1,10 +1,10 @@
-//! All addresses of a name that stands for a whole group of nodes.
+//! Resolves a name that stands for a whole group of nodes, as in DNS-based service discovery.
 
 use std::net::SocketAddr;
 
 use super::host_and_port;
 
-/// The addresses that `HOST:PORT` is known to have. It never waits, but begins a lookup if one is due.
+/// The known addresses of `HOST:PORT`. Never waits, but starts a lookup if one is due.
 pub(crate) fn all_addresses(address: &str) -> Vec<SocketAddr> {
     let Ok((host, port)) = host_and_port(address) else { return Vec::new() };
     host.refresh();

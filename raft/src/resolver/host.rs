@@ -1,4 +1,4 @@
-//! One host: runs its lookups, and connects to its addresses.
+//! A single host name: runs its DNS lookups, and connects to its addresses.
 
 use std::{
     io,
@@ -17,24 +17,24 @@ use tokio::{
 
 use super::lookup_state::{LookupProblem, LookupState};
 
-/// Time from the beginning of a lookup for which a connection waits for it, although the host has an address. A healthy name
-/// server responds within it, so an address that now belongs to another machine is not dialed.
+/// How long a connection waits for a lookup even though the host has an address. A healthy name server responds within
+/// this time, so an address that now belongs to another machine is not dialed.
 const LOOKUP_HEAD_START: Duration = Duration::from_millis(20);
-/// Head start of the process's first lookup, for a [`Remote::Unverified`]. It is long, because a saved
-/// address may be of any age.
+/// The head start of the process's first lookup for a [`Remote::Unverified`]. It is long, because an address saved by
+/// an earlier process may be of any age.
 const SAVED_ADDRESS_HEAD_START: Duration = Duration::from_secs(2);
-/// Delay after which the next address is dialed beside one that does not respond, as in RFC 8305.
+/// If an address does not respond within this time, the next is dialed in parallel, as in RFC 8305.
 const CONNECTION_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// Timeout of the wait for a first lookup. The C library waits 5 s for each name server that is dead.
+/// How long to wait for the first lookup. The C library waits 5 s for each dead name server.
 const FIRST_LOOKUP_TIMEOUT: Duration = Duration::from_secs(12);
 
-/// Whether the other side of a connection proves who it is. That decides what an outdated address can cost.
+/// Whether the other side of a connection proves who it is, which determines the harm that a stale address can do.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Remote {
     /// A node. Another machine at its address fails the handshake, so any known address is dialed at once.
     Verified,
-    /// An HTTP server. Another one at its address would get the request, and may respond with success. So the addresses of a name
-    /// that no longer exists are not dialed, and saved ones only after a wait.
+    /// An HTTP server. Another server at its address would get the request, and might report success. The addresses of
+    /// a name that no longer exists are therefore not dialed, and saved ones only after a wait.
     Unverified,
 }
 
@@ -67,11 +67,11 @@ impl Host {
         &self.0.name
     }
 
-    /// Connects to the first address that accepts. The caller sets the timeout, after which the lookup continues.
+    /// Connects to the first address that accepts. The caller sets the timeout, which does not cancel the lookup.
     ///
     /// # Errors
-    /// If the lookup of a host without an address fails, or no address accepts. The second case does not wait for a pending
-    /// lookup, because a failover depends on a quick refusal.
+    /// If the host has no address and its lookup fails, or no address accepts. The second case does not wait for a
+    /// pending lookup, because a failover depends on a quick refusal.
     pub async fn connect(&self, port: u16, remote: Remote) -> io::Result<TcpStream> {
         let lookup = self.begin_lookup();
         let is_unverified = remote == Remote::Unverified;
@@ -113,8 +113,8 @@ impl Host {
         }
     }
 
-    /// Waits for the first lookup of this process. A caller that connects only once does this before its timeout begins, so that
-    /// it does not take a slow name server for a dead host. The timeout is shared by all calls.
+    /// Waits for this process's first lookup. A caller that connects only once does this before starting its timeout,
+    /// so that it does not mistake a slow name server for a dead host. All calls share one deadline.
     pub async fn wait_for_first_lookup(&self) {
         if self.0.state.borrow().was_looked_up() {
             return;
@@ -141,7 +141,7 @@ impl Host {
         self.0.state.borrow().is_unknown_name()
     }
 
-    /// True if nothing is known of the host: it has no address, and no name server has said that there is none.
+    /// True if nothing is known about the host: it has no address, and no name server has said that there is none.
     pub fn is_unresolved(&self) -> bool {
         !self.has_address() && !self.is_unknown_name()
     }
@@ -188,10 +188,10 @@ impl Host {
         self.0.state.borrow().problem(self.name(), Instant::now())
     }
 
-    /// Begins a lookup unless one is pending. Returns the beginning of the pending one; `None` for an IP address.
+    /// Starts a lookup unless one is pending. Returns when the pending lookup began, or `None` for an IP address.
     ///
-    /// The lookup has its own thread, which nobody joins: it reports through the state. A runtime would wait at its shutdown
-    /// for a blocking task, and so a dead name server would delay the end of the process.
+    /// The lookup runs on a detached thread and reports through the state. A runtime waits for blocking tasks at
+    /// shutdown, so with `spawn_blocking` a dead name server would delay the process's exit.
     fn begin_lookup(&self) -> Option<Instant> {
         let lookup = self.0.lookup.clone()?;
         let now = Instant::now();

@@ -1,4 +1,4 @@
-//! The results of the lookups of one name, and the decisions that follow from them.
+//! The results of one name's DNS lookups, which decide when to refresh it and when to warn the operator.
 
 use std::{
     ffi::CStr,
@@ -7,22 +7,21 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Interval at which a name in use is looked up, so that its address is current when a connection needs it.
+/// How often a name in use is looked up, so that its address is current when a connection needs it.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// Time for which lookups must be pending or fail before that is a problem.
+/// Lookups that hang or fail for this long are reported as a problem.
 const PROBLEM_THRESHOLD: Duration = Duration::from_secs(2);
-/// Time after its last use for which a name is still refreshed and reported.
+/// A name is refreshed and reported for this long after its last use.
 const USE_WINDOW: Duration = Duration::from_secs(30);
 
 #[derive(Default)]
 pub(super) struct LookupState {
-    /// Result of the last lookup that has succeeded, in the system's order. The ports are 0.
+    /// The result of the last successful lookup, in the system's order. The ports are 0.
     pub addresses: Vec<SocketAddr>,
-    /// Beginning of the pending lookup.
     pub pending_since: Option<Instant>,
-    /// Beginning of the first lookup since the last one that has succeeded quickly.
+    /// When the first lookup began that followed the last quick success.
     pub unconfirmed_since: Option<Instant>,
-    /// Cause of the failure, if the last lookup has failed.
+    /// Why the last lookup failed, if it did.
     pub error: Option<String>,
     pub last_use: Option<Instant>,
     last_end: Option<Instant>,
@@ -50,12 +49,12 @@ impl LookupState {
         }
     }
 
-    /// True if a lookup of this process has ended. Before that, the addresses are those of an earlier process.
+    /// True if this process has completed a lookup. Until then, any addresses come from an earlier process.
     pub fn was_looked_up(&self) -> bool {
         self.last_end.is_some()
     }
 
-    /// True if a name server has responded to the last lookup that the name has no address.
+    /// True if the last lookup's response was that the name has no address.
     pub fn is_unknown_name(&self) -> bool {
         // The standard library reports only the text of an error of `getaddrinfo`.
         // SAFETY: For a valid code, `gai_strerror` returns a string that lives as long as the program.

@@ -1,4 +1,4 @@
-//! Tests of one host, whose name server responds only when the test says so.
+//! Tests connecting to a host through a fake name server, which responds only when the test says so.
 
 use std::{
     io::{self, ErrorKind},

@@ -1,5 +1,5 @@
-//! The first steps of a node after its start: it finds its cluster, catches up, and then sends its proposals to the
-//! leader. It joins again if the cluster may have forgotten it.
+//! A node's startup sequence: it finds its cluster, catches up, and then sends its proposals to the leader. It joins
+//! again if the cluster may have forgotten it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,11 +23,9 @@ use crate::{
     raft::{NodeId, Peer},
 };
 
-/// Delay between two attempts to catch up.
 const CATCH_UP_RETRY_DELAY: Duration = Duration::from_millis(200);
-/// Interval at which an isolated node asks to be admitted again.
+/// How often an isolated node asks to be admitted again.
 const REJOIN_INTERVAL: Duration = Duration::from_secs(1);
-/// Timeout of a liveness probe of another voter.
 const VOTER_PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Store {
@@ -46,7 +44,7 @@ impl Store {
         self.0.fatal.send_replace(Some(why));
     }
 
-    /// Sends this node's proposals, and reacts to claims of its address.
+    /// Sends this node's proposals, and reacts to other clusters that claim its address.
     async fn run_in_cluster(&self, outcome: &FormationOutcome, join: &[String], sender: &BatchSender) -> Error {
         let is_founder = matches!(outcome, FormationOutcome::Found { .. });
         self.0.address_claims.check_before_start(is_founder).await;
@@ -57,20 +55,20 @@ impl Store {
         }
     }
 
-    /// Asks to be admitted again while no leader is heard. The leader sends nothing to a node that it has forgotten, and a
+    /// Asks to be readmitted while no leader is heard. The leader sends nothing to a node that it has forgotten, and a
     /// node that was cut off for that long may not even know that it has lost its vote.
     async fn rejoin_while_isolated(&self, join: &[String]) -> Infallible {
         let delay = LOST_CLUSTER_TIMEOUT.min(self.0.members.replace_after);
         loop {
             tokio::time::sleep(REJOIN_INTERVAL).await;
             if self.0.last_contact.borrow().is_some_and(|at| at.elapsed() >= delay) {
-                // A former leader that is cut off would admit itself, so every other address gets the request.
+                // Ask every other address, because a former leader that is cut off would simply admit itself.
                 join_all(self.other_addresses(join).iter().map(|addr| self.request_admission(addr))).await;
             }
         }
     }
 
-    /// The addresses of the other members and those of `join`.
+    /// The other members' addresses, plus `join`.
     fn other_addresses(&self, join: &[String]) -> BTreeSet<String> {
         let others = self.0.consensus.members().into_iter().filter(|(id, _)| *id != self.node());
         others.map(|(_, other)| other.addr).chain(join.iter().cloned()).collect()
@@ -88,7 +86,7 @@ impl Store {
             let members: BTreeMap<_, Peer> = members.iter().cloned().collect();
             match self.0.consensus.raft.initialize(members).await {
                 Ok(()) => {}
-                // Raft was initialised by an earlier try.
+                // An earlier attempt has already initialised Raft.
                 Err(openraft::errors::RaftError::APIError(_)) => {}
                 Err(e) => return Err(Error::fatal(e)),
             }
@@ -98,13 +96,13 @@ impl Store {
             refusal = self.wait_for_clone_refusal() => return Err(refusal),
         }
         formation.wait_for_join_check().await;
-        // Compare clocks before anybody can take this node for ready.
+        // Compare clocks before the node can appear ready.
         self.0.clock.compare_clocks().await;
         Ok(outcome)
     }
 
-    /// Probes the members until one refuses this process as a clone. A process that has caught up does not stop for
-    /// that reason: the refusal would come from a node that knows an outdated address.
+    /// Probes the members until one refuses this process as a clone. This runs only until the node has caught up; after
+    /// that, such a refusal would come from a node with an outdated address.
     async fn wait_for_clone_refusal(&self) -> Error {
         loop {
             tokio::time::sleep(CATCH_UP_RETRY_DELAY).await;
@@ -126,9 +124,9 @@ impl Store {
 
     async fn catch_up_with_retries(&self, join: &[String]) {
         // A node must not serve an older state than before its restart. openraft's own check for that needs a log
-        // without an uncommitted end, which may never happen under load.
+        // without an uncommitted tail, which may never happen under load.
         while let Err(e) = self.catch_up(join).await {
-            // The leader may know a better reason, and without one the missing nodes are the reason.
+            // Prefer a specific reason: a snapshot in progress, the leader's note, or the missing voters.
             let why = match (self.snapshot_receive_progress(), self.leader_remark_on_this_node().await) {
                 (Some(why), _) | (None, Some(why)) => why,
                 (None, None) => self.describe_missing_voters().await.unwrap_or_else(|| e.why().to_owned()),
@@ -153,8 +151,8 @@ impl Store {
         self.linearizable().await
     }
 
-    /// Notifies the leader of this node's name and address if the cluster knows other ones, because the node was
-    /// started with new settings. Other nodes that receive the request use the new address meanwhile.
+    /// Tells the leader this node's name and address if new settings have changed them. Other nodes that receive the
+    /// request use the new address in the meantime.
     ///
     /// # Errors
     /// `Refused` with the leader's reason; `Unavailable` when no leader was found.
@@ -197,13 +195,13 @@ impl Store {
         Err(Error::unavailable(format!("no leader could be notified that it is {peer} now{refusals}. {advice}")))
     }
 
-    /// Progress of the snapshot with which a new node begins.
+    /// Describes the progress of an incoming snapshot, if any.
     fn snapshot_receive_progress(&self) -> Option<String> {
         let percent = self.0.local.snapshot_progress.percent()?;
         Some(format!("it is receiving a snapshot from the cluster ({percent} % done)"))
     }
 
-    /// The leader's note on this node, if it is a voter. The reason why a learner waits is reported elsewhere.
+    /// The leader's note on this node, if it is a voter. A learner's note is reported elsewhere.
     async fn leader_remark_on_this_node(&self) -> Option<String> {
         let members = self.members().await.ok()?;
         members.into_iter().find(|member| member.node == self.node() && member.voter)?.note

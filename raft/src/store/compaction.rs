@@ -1,13 +1,14 @@
 //! Compaction: removes deleted data from this node's files, and frees its space.
 //!
 //! ```text
-//! new log segment ─▶ snapshot of the older segments ─▶ purge them, delete older snapshots ─▶ rewrite sled ─▶ store the mark
+//! new log segment ─▶ snapshot ─▶ purge older segments and snapshots ─▶ rewrite sled ─▶ store the mark
 //! ```
 //!
-//! A node compacts when the state has a request ([`Command::Compact`](crate::command::Command::Compact)) after its mark,
-//! and by itself when its disk is low on space. Invariants:
-//! - No file holds anything that was deleted up to the position of the mark. The mark is stored last, so an interrupted
-//!   compaction is repeated.
+//! The *mark* is the position that the last compaction covered. A node compacts when the state contains a later request
+//! ([`Command::Compact`](crate::command::Command::Compact)), and automatically when its disk is low on space.
+//! Invariants:
+//! - No file contains anything that was deleted up to the mark. The mark is stored last, so an interrupted compaction
+//!   is repeated.
 //! - Commands and reads continue. A reachable node gets the entries that it lacks before they are purged.
 //! - Each step needs space for at most one more copy of the state, which the disk's reserve provides.
 
@@ -33,27 +34,26 @@ use crate::{
 };
 
 const COMPACTION_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval at which a step checks the condition that it waits for.
 const COMPACTION_STEP_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for the entries of the old segments to be committed.
 const SEGMENT_COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the snapshot and the purge together. It ends the wait for a node that is reachable but does not catch up.
+/// Timeout for the snapshot and the purge together, in case a node is reachable but never catches up.
 const LOG_COMPACTION_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// Shortest delay after a failure. The delay is as long as the failed attempt took, if that is more.
+/// The delay after a failure is this or the duration of the failed attempt, whichever is longer.
 const COMPACTION_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Result of a node's compactions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CompactionStatus {
-    /// Everything that was deleted up to this position has left the node's files.
+    /// Everything deleted up to this position is gone from the node's files.
     pub position: Position,
-    /// Reason why the last attempt failed. The node retries.
+    /// Why the last attempt failed. The node retries.
     pub failure: Option<String>,
 }
 
 pub(super) struct CompactionState {
     status: watch::Sender<CompactionStatus>,
-    /// Position up to which only this node was asked to compact.
+    /// The position of the latest request for only this node to compact.
     requested_here: watch::Sender<Position>,
     /// Held during a compaction.
     running: Mutex<()>,
@@ -65,14 +65,14 @@ impl CompactionState {
         Self { status, requested_here: watch::Sender::default(), running: Mutex::default() }
     }
 
-    /// Excludes compactions if the disk has space for only one more copy of the state.
+    /// Blocks compactions if the disk may have space for only one more copy of the state.
     pub async fn lock_if_low_on_space(&self, space: &SpaceMonitor) -> Option<MutexGuard<'_, ()>> {
         if space.level() != DiskSpaceLevel::Enough { Some(self.running.lock().await) } else { None }
     }
 }
 
-/// True if a compaction for free space is worth its cost, which is that of copying the state. `changed` is the size of the
-/// log plus what the state has shrunk since the last one.
+/// True if freeing space is worth the cost of copying `state` bytes. `changed` is the size of the log plus how much the
+/// state has shrunk since the last compaction.
 fn is_compaction_worthwhile(level: DiskSpaceLevel, state: u64, changed: u64) -> bool {
     match level {
         DiskSpaceLevel::Enough => false,
@@ -82,7 +82,7 @@ fn is_compaction_worthwhile(level: DiskSpaceLevel, state: u64, changed: u64) -> 
 }
 
 impl Store {
-    /// Result of this node's compactions, as it changes.
+    /// Watches the result of this node's compactions.
     pub fn compaction_status(&self) -> watch::Receiver<CompactionStatus> {
         self.0.compaction.status.subscribe()
     }
@@ -92,7 +92,7 @@ impl Store {
         self.0.consensus.space.state_bytes()
     }
 
-    /// Compacts this node alone.
+    /// Compacts only this node.
     pub(super) async fn compact_and_wait(&self) -> Result<()> {
         let wanted = self.read(|state| state.position());
         let mut status = self.compaction_status();
@@ -154,7 +154,7 @@ impl Store {
         }
     }
 
-    /// Removes what was deleted up to `position`, which is applied.
+    /// Removes what was deleted up to `position`, which must be applied.
     async fn compact(&self, position: Position, retention: &LogRetention) -> Result<()> {
         let _running = self.0.compaction.running.lock().await;
         let reserve = self.make_space_for_snapshot().await?;
@@ -175,10 +175,10 @@ impl Store {
         self.0.tasks.run_blocking(move || write_compaction_mark(&data, position).map(|()| space.poll_usage())).await
     }
 
-    /// Removes all present segments of the log. Returns the last index that was purged.
+    /// Removes all current log segments. Returns the last index that was purged.
     async fn replace_log_by_snapshot(&self, retention: &LogRetention) -> Result<u64> {
         let log = &self.0.log;
-        // The first wait keeps a node without a quorum from beginning a segment with each retry.
+        // The first wait keeps a node without a quorum from starting a new segment on every retry.
         self.wait_until_applied(log.last_index().unwrap_or_default()).await?;
         let last = log.start_segment().await?.max(self.read_at(|_, applied| applied));
         self.wait_until_applied(last).await?;

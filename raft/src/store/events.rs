@@ -1,4 +1,4 @@
-//! Connects the [`EventBuffer`] to Raft, to compactions and to the data directory.
+//! Connects the [`EventBuffer`] of recent events to Raft, to compactions and to the data directory.
 
 use std::time::Duration;
 
@@ -14,9 +14,9 @@ use crate::{
     machine::Replica,
 };
 
-/// Number of events that are compared with the state at a time, because apply waits meanwhile.
+/// Events compared with the state at a time. Apply waits during each batch.
 const ERASURE_BATCH_EVENTS: usize = 64;
-/// Timeout for saving the events, so that a disk which hangs does not prevent a stop.
+/// Timeout for saving the events, so that a hung disk cannot prevent a shutdown.
 const EVENT_SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn set_leader_lookup(replica: &Replica, consensus: &RaftHandle) {
@@ -39,7 +39,7 @@ impl Store {
         &self.0.replica.events
     }
 
-    /// Erases the texts that the state does not have any more, in the events up to `position`.
+    /// Erases texts that the state no longer contains from the events up to `position`.
     pub async fn erase_deleted_events(&self, position: Position) {
         let events = self.events().events_up_to(position);
         let mut erasures = Vec::new();
@@ -52,13 +52,13 @@ impl Store {
         self.events().erase(position, erasures);
     }
 
-    /// Saves the events for the next start, unless the disk is full or the node has none.
+    /// Saves the events for the next start, unless the disk is full or nothing has been applied yet.
     pub(super) async fn save_events(&self) {
         let replica = self.0.replica.clone();
         let data = self.0.local.dir().to_path_buf();
         let has_space = self.0.consensus.space.level() != DiskSpaceLevel::None;
         let save = move || {
-            // If apply continues meanwhile, the next start finds another hash, and ignores the file.
+            // If apply continues after this, the next start finds a different hash and ignores the file.
             let (position, hash) = replica.read(|state| (state.position(), state.hash()));
             if has_space && position > Position(0) {
                 replica.events.save(&data, hash);

@@ -1,22 +1,22 @@
-//! Gauges for metrics, which are read on request.
+//! The store's gauges for metrics, which are read on demand.
 
 use super::Store;
 use crate::disk::DiskCapacity;
 
-/// Sizes on a node's disk, and the number of commands that wait for the log.
+/// A node's disk usage and proposal backlog.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct StoreGauges {
-    /// Commands of this node that wait for the log.
+    /// This node's commands that are waiting for a batch.
     pub queued_commands: usize,
     /// Size of the newest snapshot file.
     pub snapshot_bytes: u64,
     /// Size of the file system that holds the data directory.
     pub disk_bytes: u64,
-    /// Bytes of it that this node may still use.
+    /// Free bytes available to this node.
     pub disk_free_bytes: u64,
     /// Capacity of the file system in files (inodes). 0 if there is no limit.
     pub disk_files: u64,
-    /// Number of files that this node may still make.
+    /// Number of files that this node can still create.
     pub disk_free_files: u64,
 }
 

@@ -1,4 +1,4 @@
-//! The files of a node: opened, and checked against each other.
+//! Opens the files in a node's data directory, and reconciles the log, checkpoint and snapshots before Raft starts.
 
 use std::path::Path;
 
@@ -27,7 +27,7 @@ pub(crate) struct NodeFiles {
     pub log: Log,
     pub snapshots: Snapshots,
     pub checkpoints: Checkpoints,
-    /// State from which this start continues.
+    /// The state that this start continues from.
     pub initial_state: LoadedCheckpoint,
     pub events: SavedEvents,
 }
@@ -45,8 +45,8 @@ impl NodeFiles {
         if identity.is_used() && !wal::folder_has_wal(&directory)? {
             return Err(missing_log_error(&directory));
         }
-        // The checkpoint and the events are read on other threads, in parallel with the log. sled also needs most of a stack,
-        // and the caller has used part of this one.
+        // Read the checkpoint and the events on other threads, in parallel with the log. sled also needs most of a
+        // thread's stack, and the caller has used part of this one.
         let state = data.join("state");
         let files = snapshots.clone();
         let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&state, &files));
@@ -74,7 +74,7 @@ impl NodeFiles {
     }
 }
 
-/// A node without its log would vote again, and could elect a leader that lacks what this node had acknowledged.
+/// A node without its log would vote again, and could elect a leader that lacks entries this node acknowledged.
 fn missing_log_error(directory: &Path) -> Error {
     Error::refused(format!(
         "the log in {} is gone, and with it what this node voted and acknowledged. Do not use an old copy, but move the whole data directory \
@@ -83,7 +83,7 @@ fn missing_log_error(directory: &Path) -> Error {
     ))
 }
 
-/// Last entry that the log will not have when Raft starts: purged already, or by [`skip_log_to_checkpoint`].
+/// The last entry that will be missing from the log when Raft starts, once [`skip_log_to_checkpoint`] has run.
 async fn last_purged_index(log: &Log, applied: Option<LogId>) -> Result<Option<u64>> {
     let state = log.clone().get_log_state().await.map_err(Error::fatal)?;
     let purged = if state.last_log_id < applied { applied } else { state.last_purged_log_id };
@@ -118,9 +118,10 @@ async fn ensure_covering_snapshot(purged: Option<u64>, snapshots: &Snapshots, ch
     Ok(())
 }
 
-/// Continues the log after the checkpoint if the checkpoint is ahead. An entry is applied once a quorum has it, perhaps
-/// before this node's own disk does. So after a power cut the log may be too short, or still hold uncommitted entries
-/// of an earlier leader at those indexes. openraft handles the first case itself, but takes the second for corruption.
+/// Makes the log continue after the checkpoint if the checkpoint is ahead. An entry is applied once a quorum has it,
+/// perhaps before this node's own disk does. After a power cut, the log may therefore be too short, or still hold an
+/// earlier leader's uncommitted entries at those indexes. openraft handles the first case, but mistakes the second for
+/// corruption.
 async fn skip_log_to_checkpoint(log: &Log, applied: Option<LogId>) -> Result<()> {
     let mut log = log.clone();
     let last = log.get_log_state().await.map_err(Error::fatal)?.last_log_id;
@@ -131,8 +132,9 @@ async fn skip_log_to_checkpoint(log: &Log, applied: Option<LogId>) -> Result<()>
     log.purge(applied).await.map_err(Error::fatal)
 }
 
-/// Raises the vote to the term of the last entry, which is higher if the log was copied before the checkpoint. The node
-/// would otherwise stand in a term that has had a leader. A vote for itself supports no other candidate of that term.
+/// Raises the vote to the last entry's term, which is higher if the log was copied before the checkpoint. The node
+/// would otherwise stand in a term that already had a leader. Voting for itself supports no other candidate in that
+/// term.
 async fn raise_vote_to_last_term(log: &Log, node: NodeId) -> Result<()> {
     let last_term = log.last_log_id().map_or(0, |id| id.leader_id.term);
     if log.vote().map_or(0, |vote| vote.leader_id().term) < last_term {

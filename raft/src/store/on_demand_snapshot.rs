@@ -1,4 +1,4 @@
-//! Snapshots on request. Otherwise `retention` decides when one is due.
+//! Writes snapshots on request, for operators, backups and compactions. `log_retention` schedules the regular ones.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Timeout of the wait for a snapshot. Writing continues after it.
+/// How long the caller waits for a snapshot. Writing continues afterwards.
 const SNAPSHOT_WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout of the wait for the compaction that follows a snapshot. It continues after it.
+/// How long the caller waits for the compaction that follows a snapshot. It continues afterwards.
 const COMPACTION_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before the trigger is retried. Raft ignores it while it writes another snapshot, which may be too old.
 const SNAPSHOT_TRIGGER_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -22,7 +22,7 @@ impl Store {
     /// Makes space for one more snapshot: releases the reserve, and deletes the older snapshot if that is not enough.
     ///
     /// # Errors
-    /// `Unavailable` if the space is still lacking.
+    /// `Unavailable` if there is still not enough space.
     pub(super) async fn make_space_for_snapshot(&self) -> Result<ReserveGuard> {
         let space = self.0.consensus.space.clone();
         let snapshots = self.0.snapshots.clone();
@@ -59,8 +59,8 @@ impl Store {
         Ok(())
     }
 
-    /// Writes a snapshot of at least everything that this node has applied. Returns the snapshot's last index and its size
-    /// in bytes. This node also compacts if its files hold deleted data, or if the snapshot needs the reserve.
+    /// Writes a snapshot of at least everything that this node has applied. Returns its last index and its size in
+    /// bytes. This node also compacts if its files contain deleted data, or if the snapshot needs the disk's reserve.
     ///
     /// # Errors
     /// `Unavailable` if the disk lacks space for it, or on a timeout.

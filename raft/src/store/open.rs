@@ -1,4 +1,5 @@
-//! Opening a store: first its [files](NodeFiles), then Raft on them, then the tasks that live as long as the store.
+//! Opens a store: first its [files](NodeFiles), then Raft on top of them, then the tasks that live as long as the
+//! store.
 
 mod node_tasks;
 
@@ -40,7 +41,7 @@ use crate::{
     raft::{NodeId, Peer},
 };
 
-/// The settings that [`StoreConfig`] has no field for, because a new field would break the programs that name all of them.
+/// Settings that are not in [`StoreConfig`], because a new field there would break code that constructs it.
 #[derive(Default)]
 pub struct StoreOptions {
     /// The limits that this node was given. `None` if it enforces [`StoreConfig::limits`] whenever it leads.
@@ -50,7 +51,7 @@ pub struct StoreOptions {
 }
 
 impl StoreOptions {
-    /// Number of voters that a node with these settings expects. `None` if it only joins.
+    /// How many voters a node with these settings expects. `None` if it only joins.
     fn expected_voters(&self, config: &StoreConfig) -> Option<usize> {
         if self.takes_votes {
             return Some(TRANSFER_VOTERS_MIN);
@@ -63,7 +64,8 @@ impl Store {
     /// Opens the data directory and starts the node. It serves its peers on `listener`, forms or finds its cluster,
     /// catches up with it, and starts its incarnation.
     ///
-    /// The store's tasks run on the runtime that polls this future. Tunnels run on the runtime of this call.
+    /// The store's tasks run on the runtime that polls the future. Tunnels run on the runtime that called this
+    /// function.
     ///
     /// # Errors
     /// `Refused` for a directory that is damaged or foreign; `Unavailable` while another process uses it; `Fatal` when the disk
@@ -72,8 +74,8 @@ impl Store {
         Self::open_with_options(config, StoreOptions::default(), listener)
     }
 
-    /// The same as [`Store::open`], but [`StoreConfig::limits`] applies only to a new cluster. After that, a limit rises
-    /// if one voter has a higher value in `explicit`, and falls if all voters have a lower one.
+    /// Like [`Store::open`], but [`StoreConfig::limits`] applies only to a new cluster. After that, a limit rises if
+    /// one voter has a higher value in `explicit`, and falls if all voters have a lower one.
     pub fn open_with_explicit_limits(
         config: StoreConfig,
         explicit: ExplicitLimits,
@@ -83,7 +85,7 @@ impl Store {
         Self::open_with_options(config, StoreOptions { limits, takes_votes: false }, listener)
     }
 
-    /// The same as [`Store::open`], with all settings.
+    /// Like [`Store::open`], with all settings.
     pub(crate) fn open_with_options(
         config: StoreConfig,
         options: StoreOptions,
@@ -100,7 +102,8 @@ impl Store {
             let stored_claim = AddressClaimMonitor::read_stored_claim(&config.data)?;
             let (feed, plays) = mpsc::channel(FEED_ENTRIES);
             let health = files.checkpoints.health();
-            // Boxed by itself, because it holds all of Raft by value, and the future around it is built on the caller's stack.
+            // Boxed separately, because it holds all of Raft by value, and the outer future is built on the caller's
+            // stack.
             let start = Box::pin(async move {
                 let core = StartedRaftParts::start(&config, caller_runtime, files, proposals, feed, tasks.stop_token())
                     .await?;
@@ -121,7 +124,7 @@ fn check_before_writing(config: &StoreConfig) -> Result<()> {
     check_owner(&config.data)
 }
 
-/// Raft on a node's files.
+/// A running Raft instance and the parts that it was started with.
 struct StartedRaftParts {
     local: Arc<LocalNode>,
     consensus: RaftHandle,
@@ -170,7 +173,7 @@ impl StartedRaftParts {
         replica.events.load(events, &config.data, replica.read(|state| state.hash()))?;
         log.protect_committed();
         replica.refuse_gaps();
-        // Unacknowledged appends can delay an election by their grace period, so it is a fraction of the timeout.
+        // Unacknowledged appends can delay an election by their grace period, so keep it a fraction of the timeout.
         let network = PeerClientFactory::new(local.clone()).with_append_grace(config.election / 3);
         let settings = Arc::new(raft_handle::raft_config(config.election, config.heartbeat)?);
         let raft = Raft::build(node, settings, network.clone(), log.clone(), machine).await.map_err(Error::fatal)?;

@@ -1,4 +1,4 @@
-//! The progress of this node and of the others: see [`crate::cluster::progress`].
+//! The store's methods for asking whether a node has stalled. See [`crate::cluster::progress`].
 
 use super::Store;
 use crate::{

@@ -1,4 +1,4 @@
-//! Tasks that live as long as their store.
+//! Tracks the tasks that live as long as the store, so that closing it can stop and await them.
 
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
@@ -11,13 +11,12 @@ pub(super) struct StoreTasks {
 }
 
 impl StoreTasks {
-    /// Runs a task until it ends or the store closes. If the store closes, the task is cancelled at its current
-    /// `.await`.
+    /// Runs a task until it finishes, or cancels it at its current `.await` when the store closes.
     pub fn spawn(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
         self.tracker.spawn(self.stop.clone().run_until_cancelled_owned(task));
     }
 
-    /// Runs a task that ends gracefully by itself once [`StoreTasks::stop_token`] is cancelled.
+    /// Runs a task that shuts itself down once [`StoreTasks::stop_token`] is cancelled.
     pub fn spawn_graceful(&self, task: impl Future<Output: Send + 'static> + Send + 'static) {
         self.tracker.spawn(task);
     }

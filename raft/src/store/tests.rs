@@ -1,4 +1,4 @@
-//! Tests that stop Raft or the checkpoints without their store, which is only possible inside the crate.
+//! Tests how the store reacts when Raft or the checkpoints fail underneath it, which only the crate itself can provoke.
 
 use std::time::Duration;
 
@@ -39,15 +39,15 @@ async fn only_the_checkpoint_thread_has_a_lower_priority() {
     let _cluster = InProcessCluster::with_voters(1, 1).await;
     // The tests may run under `nice` themselves.
     let own = rustix::process::getpriority_process(None).expect("a process has one");
-    // One thread of this process; other tests may be starting theirs.
+    // Wait, because other tests in this process may be starting their checkpoint threads.
     wait_until(|| thread_niceness("checkpoint") == [(own + 5).min(19).to_string()]).await;
     assert_eq!(thread_niceness("log"), [own.to_string()]);
 }
 
-/// The different priorities of all threads with this name.
+/// The distinct nice values of all threads with this name.
 fn thread_niceness(name: &str) -> Vec<String> {
     let threads = std::fs::read_dir("/proc/self/task").unwrap().flatten();
-    // A thread that has ended meanwhile has no file.
+    // A thread that has since exited has no file.
     let stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
     let of_name = stats.filter_map(|stat| {
         let (_, fields) = stat.split_once(&format!("({name}) "))?;
@@ -57,7 +57,7 @@ fn thread_niceness(name: &str) -> Vec<String> {
     of_name.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
 }
 
-/// Raft may have ended because of the failure, and the batch sender may have reported that first.
+/// The failure may stop Raft, and the batch sender may report that first.
 #[tokio::test]
 async fn a_checkpoint_failure_is_reported_before_the_raft_error_that_it_causes() {
     let cluster = InProcessCluster::with_voters(1, 1).await;
@@ -78,7 +78,7 @@ async fn a_running_store_truncates_nothing_that_is_committed() {
     assert!(log.last_index() >= last);
 }
 
-/// The main thread of a node waits for this. A wake-up for each entry would cost a switch of threads.
+/// A node's main thread waits on this. Waking it for every entry would cost a thread switch.
 #[tokio::test]
 async fn log_entries_do_not_wake_the_wait_for_the_end_of_raft() {
     let cluster = InProcessCluster::with_long_lease(2, 2).await;

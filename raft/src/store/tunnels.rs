@@ -1,4 +1,5 @@
-//! Tunnels to other nodes. In an upgrade in place, the process that is replaced parks them, and its successor resumes them.
+//! The store's methods for tunnels to other nodes. In an upgrade in place, the old process parks them and its successor
+//! resumes them.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -12,7 +13,7 @@ use crate::{
     raft::{NodeId, Peer},
 };
 
-/// Number of tunnels that may wait for the layers above. More are closed.
+/// Incoming tunnels that may wait for the layers above. Any more are closed.
 pub(super) const QUEUED_TUNNELS_MAX: usize = 1024;
 
 impl Store {
@@ -22,7 +23,8 @@ impl Store {
         async move { self.0.peers.open_tunnel(node, &self.tunnel_address(node)?).await }.boxed()
     }
 
-    /// The same as [`open_tunnel`](Self::open_tunnel), as a TCP connection. An encrypted tunnel takes two more descriptors then.
+    /// Like [`open_tunnel`](Self::open_tunnel), but returns a TCP connection, which costs an encrypted tunnel two more
+    /// file descriptors.
     pub fn tunnel(&self, node: NodeId) -> BoxFuture<'_, Result<TcpStream>> {
         async move { self.0.peers.tunnel(node, &self.tunnel_address(node)?).await }.boxed()
     }
@@ -34,8 +36,8 @@ impl Store {
         receiver
     }
 
-    /// Notifies the other nodes that this process is about to be replaced. Returns true if all that are live have
-    /// responded within the timeout, and can wait for the successor. Earlier versions cannot.
+    /// Notifies the other nodes that this process is about to be replaced. Returns true if all live nodes responded in
+    /// time and can wait for the successor, which older versions cannot.
     pub fn can_park_tunnels(&self, timeout: Duration) -> BoxFuture<'_, bool> {
         async move {
             let (_, have_all_responded) = self.0.peers.park_tunnels(&self.live_peers(), &HashSet::new(), timeout).await;
@@ -44,19 +46,19 @@ impl Store {
         .boxed()
     }
 
-    /// True if `node` has announced an upgrade in place a moment ago.
+    /// True if `node` has recently announced an upgrade in place.
     pub fn is_upgrading(&self, node: NodeId) -> bool {
         self.0.local.tunnels.is_upgrading(node)
     }
 
-    /// Parks the tunnels of these streams for the successor of this process. A tunnel that is not parked within the timeout
-    /// ends with the process. Plain tunnels are not returned, because their connection stays open by itself.
+    /// Parks these streams' tunnels for this process's successor. A tunnel that is not parked in time dies with the
+    /// process. Plain tunnels are not returned, because their connections survive anyway.
     pub fn park_streams(&self, streams: &[&ByteStream], timeout: Duration) -> BoxFuture<'_, Vec<ParkedStream>> {
         self.park(streams.iter().filter_map(|stream| TunnelKey::of(stream).ok()).collect(), timeout).boxed()
     }
 
-    /// Reconnects the tunnels that the predecessor of this process has parked: those with traffic at once, and the others
-    /// after `idle_start`. `outbound` names those that this node has opened. Returns an error for each tunnel that is lost.
+    /// Reconnects the tunnels that the previous process parked: those with traffic at once, and the rest after
+    /// `idle_start`. `outbound` lists the ones that this node opened. Returns an error for each tunnel that is lost.
     pub fn resume_streams<'a>(
         &'a self,
         tunnels: Vec<ParkedStream>,
@@ -68,7 +70,7 @@ impl Store {
             .boxed()
     }
 
-    /// The same as [`park_streams`](Self::park_streams), for tunnels that are TCP connections.
+    /// Like [`park_streams`](Self::park_streams), for tunnels that are TCP connections.
     pub fn park_tunnels(&self, ends: HashSet<TunnelEnd>, timeout: Duration) -> BoxFuture<'_, Vec<ParkedTunnel>> {
         let into_socket = |ParkedStream { id, node, end }| match end {
             ByteStream::Tcp(end) => Some(ParkedTunnel { id, node, end: end.into_std().ok()?.into() }),
@@ -78,10 +80,10 @@ impl Store {
         parked.map(move |parked| parked.into_iter().filter_map(into_socket).collect()).boxed()
     }
 
-    /// Reconnects a tunnel that the predecessor of this process has parked with [`park_tunnels`](Self::park_tunnels).
+    /// Reconnects a tunnel that the previous process parked with [`park_tunnels`](Self::park_tunnels).
     ///
     /// # Errors
-    /// `Unavailable` when its node is not reached, or has closed the tunnel. The tunnel is closed here too then.
+    /// `Unavailable` when its node is unreachable or has closed the tunnel, which then closes here too.
     pub fn resume_tunnel(&self, ParkedTunnel { id, node, end }: ParkedTunnel) -> BoxFuture<'_, Result<()>> {
         async move {
             let end = TcpStream::from_std(end.into()).map_err(Error::unavailable)?.into();

@@ -1,4 +1,5 @@
-//! The transfer of this node's vote, and the nodes that the cluster has forgotten: see [`crate::cluster::members`].
+//! The store's methods for moving this node's vote to a spare, and for listing current and forgotten members. See
+//! [`crate::cluster::members`].
 
 use std::cmp::Reverse;
 
@@ -12,7 +13,7 @@ use crate::{
 };
 
 impl Store {
-    /// Names of the voters that are down, stalled or stopping, if the rest is no majority without this node; otherwise none.
+    /// If this node's exit would break the quorum, names the voters that are down, stalled or stopping.
     pub fn voters_missing_for_stop(&self) -> Vec<String> {
         self.0.own_vote.voters_missing_for_stop()
     }
@@ -37,24 +38,24 @@ impl Store {
         self.0.own_vote.is_held()
     }
 
-    /// The reason why the cluster cannot afford to lose a voter yet, although this new node runs.
+    /// Why the cluster cannot yet afford to lose a voter, even with this new node running.
     pub(crate) fn no_vote_reason(&self) -> Option<String> {
         self.0.own_vote.unready_reason()
     }
 
-    /// The records of the members. The state also has those of forgotten nodes.
+    /// The current members' records. The state also keeps those of forgotten nodes.
     pub(crate) fn member_nodes(&self) -> Vec<Node> {
         let mut nodes = self.read(|state| state.nodes());
         nodes.retain(|node| self.0.consensus.member_by_id(node.id).is_some());
         nodes
     }
 
-    /// True if a node has shut down since its last start, or is doing that.
+    /// True if a node has begun or finished shutting down since its last start.
     pub(crate) fn is_leaving(&self, node: NodeId) -> bool {
         self.read(|state| state.availabilities().remove(&node)) == Some(Availability::Leaving)
     }
 
-    /// The former members that may join again with their data, the one that has left last first.
+    /// The former members that may rejoin with their data, most recently departed first.
     pub(crate) fn forgotten_nodes(&self) -> Vec<Node> {
         let mut nodes = self.read(|state| state.nodes());
         nodes.retain(|node| !node.live && self.0.consensus.member_by_id(node.id).is_none());

@@ -1,7 +1,7 @@
-//! The batches that this node has sent and not applied yet, and when the next one may follow them.
+//! Tracks the batches that this node has sent but not yet applied, and decides when the next one may follow.
 //!
-//! Each batch costs every node a message and a sync, however few commands it has. So batches overlap only as far as
-//! they wait for the network. Nodes that are near each other have one in flight, which grows with the load.
+//! Each batch costs every node a message and a sync, however few commands it contains, so batches overlap only to hide
+//! network latency. Nodes that are close together keep a single batch in flight, which grows with the load.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use crate::command::{Batch, Command};
 
 /// Shortest time between two batches that overlap.
 const BATCH_SPACING: Duration = Duration::from_millis(1);
-/// Largest number of batches in flight. Distant nodes space them further apart.
+/// Most batches in flight. On long round trips they are spaced further apart to stay within this limit.
 const BATCHES_IN_FLIGHT_MAX: u32 = 64;
 /// No further batch is sent while this many bytes are in flight, or it might time out behind them on a slow link.
 const BATCH_BYTES_IN_FLIGHT_MAX: usize = 256 << 10;

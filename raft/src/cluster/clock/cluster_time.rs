@@ -1,16 +1,16 @@
-//! The cluster's time as one node knows it, and the leaps of the wall clocks that it accepts.
+//! Tracks the cluster's time on one node, and decides which leaps of the wall clocks to accept.
 //!
-//! The state's clock advances with the monotonic clock of each node. The wall clocks correct it as long as they differ
-//! by less than [`CLOCK_SKEW_MAX_MS`]. A larger difference is a leap of all of them. One reading does not prove a leap, so
-//! leaps are debounced:
+//! The state's clock advances with each node's monotonic clock. The wall clocks correct it as long as they are within
+//! [`CLOCK_SKEW_MAX_MS`] of it. A larger difference means that all of them have leapt. One reading does not prove that,
+//! so leaps are debounced:
 //!
 //! | leap | accepted |
 //! | --- | --- |
-//! | found by the first comparison after a start, less than a year | at once: the whole cluster may have been off |
-//! | any other | when every comparison during [`CLOCK_LEAP_DEBOUNCE`] has found it |
+//! | under a year, seen by the first comparison after a start | at once: the whole cluster may have been off |
+//! | any other | when every comparison during [`CLOCK_LEAP_DEBOUNCE`] has seen it |
 //!
-//! An accepted leap becomes a [`Command::Shift`](crate::command::Command::Shift). Below level 4 the stamps themselves
-//! leap then, because the state's clock is the time of day there.
+//! An accepted leap becomes a [`Command::Shift`](crate::command::Command::Shift), the offset from the state's clock to
+//! the time of day. Format levels below 4 have no such offset, so there the stamps themselves leap.
 
 use std::time::Duration;
 
@@ -23,19 +23,19 @@ use crate::{
     state::{State, clock_shifts::Shift},
 };
 
-/// Time for which a leap must persist before it is accepted.
+/// How long a leap must persist before it is accepted.
 pub const CLOCK_LEAP_DEBOUNCE: Duration = Duration::from_secs(20);
-/// Length of the longest leap that is accepted at once after a start. Machines without a battery start with a date that
-/// is many years wrong, and fetch the right one a moment later.
+/// The longest leap that is accepted immediately after a start. Machines without a battery boot with a date that is
+/// many years off, and fetch the right one a moment later.
 const YEAR_MS: i64 = 366 * 24 * 3_600_000;
 
-/// The part of the log's state that is about time.
+/// The time-related part of the replicated state.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicatedTime {
     /// The state's clock; zero before the first command.
     pub clock: Stamp,
     pub shift: Shift,
-    /// True if the cluster knows shifts.
+    /// True if the cluster's level supports shifts.
     pub can_shift: bool,
 }
 
@@ -52,14 +52,14 @@ pub struct Timekeeper {
     state_clock: Stamp,
     shift_since: Stamp,
     read_at: Instant,
-    /// The wall clocks as the last comparison found them, and its time.
+    /// The wall clocks' reading at the last comparison, and when it was taken.
     last_wall: Option<(Stamp, Instant)>,
     /// True once the wall clocks have agreed with the log.
     has_agreed: bool,
     leap: Option<ClockLeap>,
 }
 
-/// A difference that each comparison since `first_seen` has found.
+/// A difference that every comparison since `first_seen` has shown.
 #[derive(Clone, Copy, Debug)]
 struct ClockLeap {
     off_ms: i64,
@@ -73,7 +73,7 @@ impl Timekeeper {
 
     /// The state's clock, extrapolated to `now`; zero as long as nobody has stamped a batch.
     pub fn state_clock(&mut self, log: ReplicatedTime, now: Instant) -> Stamp {
-        // A node that gets its state from others may have known nothing of their shifts. Its own clock does not count then.
+        // State received from another node may contain a shift that this node never saw, which voids its estimate.
         let estimate = if self.shift_since == log.shift.since && self.state_clock > 0 {
             self.state_clock + elapsed_ms(self.read_at, now)
         } else {
@@ -82,7 +82,7 @@ impl Timekeeper {
         // Below level 4, setting the wall clocks back also sets the state's clock back.
         let is_ahead = estimate >= log.clock || (self.has_agreed && !log.can_shift);
         if estimate > 0 && is_ahead {
-            // The reference point is kept. A new one for each call would lose a fraction of a millisecond each time.
+            // Keep the reference point. Moving it on every call would lose a fraction of a millisecond each time.
             return estimate;
         }
         self.set_reference_point(log.clock, log, now);
@@ -163,12 +163,12 @@ mod tests {
     const HOUR_MS: i64 = 3_600_000;
     const START_TIME_MS: Stamp = 1_700_000_000_000;
 
-    /// A cluster with one node, whose log takes what the timekeeper proposes.
+    /// A one-node cluster whose log accepts whatever the timekeeper proposes.
     struct TimekeeperSimulation {
         log: ReplicatedTime,
         keeper: Timekeeper,
         now: Instant,
-        /// The wall clocks minus the time that has really passed.
+        /// The error of the wall clocks.
         wrong_ms: i64,
     }
 
@@ -181,8 +181,7 @@ mod tests {
             Self { log, keeper, now, wrong_ms }
         }
 
-        /// Compares every two seconds, and follows accepted leaps. Returns the error of the time of day at the end, in
-        /// seconds.
+        /// Compares the clocks every two seconds and follows accepted leaps. Returns the final error in seconds.
         fn run_for(&mut self, seconds: u64, begun: Instant) -> i64 {
             for _ in 0..seconds / 2 {
                 self.now += Duration::from_secs(2);
@@ -226,7 +225,7 @@ mod tests {
             assert_eq!(cluster.run_for(2, begun), 0);
             assert!(!cluster.keeper.is_shift_pending(cluster.log, cluster.now));
         }
-        // A machine without a battery has the year 1970 until a time server responds.
+        // A machine without a battery is in 1970 until a time server responds.
         let mut cluster = TimekeeperSimulation::stopped_at(START_TIME_MS - 60_000, -stamp_to_i64(START_TIME_MS));
         let begun = cluster.now;
         assert_eq!(cluster.run_for(6, begun), -60);

@@ -1,4 +1,4 @@
-//! The decisions when a node stands for election, and when it supports another. Pure.
+//! Decides when a node stands for election, and when it supports another. Does no I/O and reads no clock.
 //!
 //! ```text
 //! a leader's last message ── lease ──────────▶┐
@@ -6,11 +6,11 @@
 //! this node's vote is synced ── one round ───▶┘
 //! ```
 //!
-//! A node neither stands nor grants a pre-vote before both the lease and the round have ended. So a slow election is
-//! not interrupted by the next one. All three times follow the measured [latency](Sample::latency).
+//! A node neither stands nor grants a pre-vote until both the lease and the round are over, so that a slow election is
+//! not interrupted by the next one. All three durations follow the measured [latency](Sample::latency).
 //!
-//! The lease does not apply to a real vote. Its candidate has a majority's consent or a leadership transfer, and has
-//! raised its term. That term deposes the leader anyway, so a refusal would only prolong the time without one.
+//! The lease does not apply to a real vote, whose candidate is backed by a majority or a leadership transfer and has
+//! raised its term. That term deposes the leader anyway, so refusing would only prolong the time without one.
 
 use std::time::Duration;
 
@@ -23,8 +23,8 @@ use crate::{
     raft::{LogId, Vote},
 };
 
-/// The timer counts at most this much between two samples, so that a pause of this process does not count as silence of
-/// the leader.
+/// The timer advances by at most this much between samples, so that a pause of this process is not mistaken for a
+/// silent leader.
 const ELECTION_TICK: Duration = Duration::from_millis(20);
 
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +34,7 @@ pub struct Decision {
     pub wait: Duration,
 }
 
-/// The part of the past that the decisions depend on.
+/// What a node remembers between decisions.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct State {
     /// `None` while this node supports a leader or a candidate.
@@ -71,7 +71,7 @@ pub fn decide(
     }
 
     let timer_wait = match state.timer {
-        // The last step is exact. In whole ticks, the timers of two nodes would often expire together and split the votes.
+        // Make the last step exact. Timers rounded to whole ticks would often expire together and split the vote.
         Some(timer) => timer.time_left(sample).min(ELECTION_TICK),
         None if support_left.is_zero() => ELECTION_TICK,
         None => support_left,
@@ -113,7 +113,7 @@ impl State {
         self.failover.record_leader_request(leader);
     }
 
-    /// Time for which this node still supports a leader or a candidate.
+    /// How much longer this node supports its current leader or candidate.
     fn support_left(&self, sample: &Sample) -> Duration {
         let round_left = sample.since_vote.map(|age| sample.latency.election_round().saturating_sub(age));
         round_left.unwrap_or_default().max(self.failover.lease_left(sample))

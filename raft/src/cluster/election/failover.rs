@@ -1,24 +1,23 @@
-//! Failover: an early election when the leader's process has ended. Pure.
+//! Decides on a failover: an early election when the leader's process has died. Does no I/O and reads no clock.
 //!
-//! A leader has a lease of twice [`ELECTION_TIMEOUT`](crate::cluster::limits::ELECTION_TIMEOUT), and a voter waits for a
-//! random time after it. That is right for a leader that is only silent. The connections of a process that has ended
-//! are closed at once by its operating system, so a voter that sees the leader's connections end does not have to wait
-//! that long:
+//! A leader's lease lasts twice [`ELECTION_TIMEOUT`](crate::cluster::limits::ELECTION_TIMEOUT), and a voter waits a
+//! random time beyond that. This suits a leader that is merely silent. But when a process dies, the operating system
+//! closes its connections at once, so a voter that sees them close need not wait that long:
 //!
 //! | a new connection to the leader | the voter |
 //! | --- | --- |
 //! | succeeds | does nothing |
-//! | fails, here and on a majority of the voters | stands for election at once, past the lease |
-//! | fails only here, or times out | stands as soon as the lease has ended |
+//! | fails, here and on a majority of the voters | stands for election at once, ignoring the lease |
+//! | fails only here, or times out | stands as soon as the lease expires |
 //!
-//! One voter's report is not enough, because a firewall between two nodes also refuses connections. The voter behind it
-//! would depose a leader that works.
+//! One voter's report is not enough, because a firewall between two nodes also refuses connections, and the voter
+//! behind it would depose a healthy leader.
 //!
 //! Invariants:
-//! - Safety does not depend on the lease. Voters still compare terms and logs, and a quorum confirms each read. A wrong
-//!   suspicion costs one change of the leader.
-//! - Candidates are staggered, the one with the longest log first, because two candidates of one term split the votes.
-//!   Only the first omits the pre-vote, so the others do not disturb an election that is slower than expected.
+//! - Safety does not depend on the lease. Voters still compare terms and logs, and a quorum confirms each read. A false
+//!   suspicion costs one leader change.
+//! - Candidates are staggered, longest log first, because two candidates in one term split the vote. Only the first
+//!   skips the pre-vote, so the others do not disturb an election that is slower than expected.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -28,7 +27,7 @@ use crate::{
     raft::{NodeId, Vote},
 };
 
-/// Interval at which the voters are polled. They may notice the leader's end a moment later than this node.
+/// How often the voters are polled. They may notice the leader's death a moment later than this node.
 const FAILOVER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The response to a voter that asks whether this node has lost a leader.
@@ -46,12 +45,12 @@ pub struct Failover {
     lost_leader: Option<Vote>,
 }
 
-/// The time from the end of a leader's connection until this node stands, or finds the leader alive or replaced.
+/// Lasts from the leader's disconnect until this node stands, or finds the leader alive or replaced.
 #[derive(Clone, Copy, Debug)]
 struct Suspicion {
     leader: Vote,
     is_polling: bool,
-    /// Time of the next poll, which waits for the running one.
+    /// When to poll next. A poll that is still running finishes first.
     poll_at: Option<Duration>,
     pre_vote_at: Duration,
 }
@@ -69,7 +68,7 @@ impl Failover {
         if let Event::Polled(poll) = event {
             suspicion.is_polling = false;
             match (poll.dial, rank_if_majority_agrees(sample, &poll.lost_by)) {
-                // A connection that has ended during the poll makes its outcome stale.
+                // `poll_at` is set if a connection closed during the poll, which makes this outcome stale.
                 (DialOutcome::Alive, _) if suspicion.poll_at.is_none() => return None,
                 (DialOutcome::Lost, Some(rank)) => {
                     self.lost_leader = Some(sample.vote);
@@ -105,8 +104,8 @@ impl Failover {
         if self.lost_leader == Some(sample.vote) { Duration::ZERO } else { sample.lease_left() }
     }
 
-    /// Decides whether this node has lost the leader of `term`. A candidate still says so, although it has left that term.
-    /// The next voter would otherwise count itself as the first candidate, and split the votes.
+    /// Decides whether this node has lost the leader of `term`. A candidate still reports the loss after leaving that
+    /// term, or the next voter would consider itself the first candidate and split the vote.
     pub fn loss_response(&self, sample: &Sample, term: u64) -> LossResponse {
         if self.lost_leader.is_some_and(|leader| leader.leader_id().term == term) {
             LossResponse::Lost
@@ -117,8 +116,8 @@ impl Failover {
         }
     }
 
-    /// Gives a leader that has sent a request its lease. A new leader also ends the failover, before its vote is in the
-    /// samples: a late poll must not depose it.
+    /// Restores the lease of a leader that has sent a request. A request from a new leader also ends the failover, even
+    /// before its vote appears in a sample, so that a late poll cannot depose it.
     pub fn record_leader_request(&mut self, leader: Vote) {
         self.lost_leader = None;
         self.suspicion = self.suspicion.filter(|suspicion| suspicion.leader == leader);
@@ -130,14 +129,14 @@ impl Suspicion {
     fn new(sample: &Sample, now: Duration) -> Self {
         let lease_left = match sample.since_contact {
             Some(_) => sample.lease_left(),
-            // A node that has just started knows no lease yet. The leader gets a whole one to make contact.
+            // A node that has just started has no lease yet, so the leader gets a full one to make contact.
             None => sample.latency.lease(sample.base_timeout),
         };
         let leader = sample.vote.leader_id().voted_for;
         let followers: Vec<_> = sample.voters().into_iter().filter(|id| *id != leader).map(|id| (id, 0)).collect();
         let rank = candidate_rank(leader, sample.node, 0, &followers);
         let round = sample.latency.election_round();
-        // The others may have had their last contact with the leader a moment later, so they get half a round more.
+        // Allow an extra half round, because the others may have heard from the leader a moment later.
         let pre_vote_at = now + lease_left + round / 2 + round * rank;
         Self { leader: sample.vote, is_polling: false, poll_at: None, pre_vote_at }
     }
@@ -147,13 +146,13 @@ impl Suspicion {
     }
 }
 
-/// True if this node is a voter, and follows a leader whose connection has ended.
+/// True if this node is a voter whose leader has disconnected.
 fn suspects_leader(sample: &Sample) -> bool {
     let follows = sample.vote.is_committed() && sample.vote.leader_id().voted_for != sample.node;
     follows && sample.is_leader_disconnected && sample.voters().contains(&sample.node)
 }
 
-/// This node's rank as a candidate, if it is a majority together with the voters in `lost_by`.
+/// This node's rank as a candidate, if it forms a majority with the voters in `lost_by`.
 fn rank_if_majority_agrees(sample: &Sample, lost_by: &[(NodeId, u64)]) -> Option<u32> {
     let agreeing: BTreeSet<NodeId> = lost_by.iter().map(|(id, _)| *id).chain([sample.node]).collect();
     let is_majority = sample.voter_sets.iter().all(|set| set.intersection(&agreeing).count() >= majority(set.len()));
@@ -161,9 +160,9 @@ fn rank_if_majority_agrees(sample: &Sample, lost_by: &[(NodeId, u64)]) -> Option
     is_majority.then(|| candidate_rank(leader, sample.node, sample.last_index(), lost_by))
 }
 
-/// Number of voters before `me` in the [`leader_succession_sort_key`]. Each is given by its id and the index of its last entry.
+/// How many of `voters`, given as id and last log index, precede `me` by [`leader_succession_sort_key`].
 fn candidate_rank(leader: NodeId, me: NodeId, last_index: u64, voters: &[(NodeId, u64)]) -> u32 {
-    // The leader's last entry is not known, so the lag is counted from the highest index there is.
+    // The leader's last index is unknown, so lag is measured from the highest possible one.
     let order = |id: NodeId, last: u64| leader_succession_sort_key(leader, id, u64::MAX - last);
     voters.iter().filter(|(id, last)| order(*id, *last) < order(me, last_index)).count() as u32
 }

@@ -1,4 +1,4 @@
-//! The poll of a [failover](super::failover): a new connection to the leader, and a request to each other voter.
+//! The I/O of a [failover](super::failover): dials the leader, and asks the other voters whether they have lost it too.
 
 use std::time::Duration;
 
@@ -17,14 +17,14 @@ use crate::{
     raft::{NodeId, Peer, Vote},
 };
 
-/// Timeout of a new connection to the leader, in addition to its round trips.
+/// Timeout for dialing the leader, on top of the round trips that this takes.
 const LEADER_DIAL_TIMEOUT: Duration = Duration::from_millis(200);
 
 pub fn dial_timeout(latency: Latency) -> Duration {
     LEADER_DIAL_TIMEOUT + latency.round_trip * 4
 }
 
-/// Timeout for the response of a voter, which dials the leader first.
+/// Timeout for a voter's response. The voter dials the leader first.
 pub fn poll_timeout(latency: Latency) -> Duration {
     dial_timeout(latency) * 2
 }
@@ -43,7 +43,7 @@ impl Election {
         is_lost.then(|| self.consensus.log.last_index().unwrap_or(0))
     }
 
-    /// Polls the voters. Nodes of earlier versions do not know the request, and count as not having lost the leader.
+    /// Polls the voters. Older versions do not know the request, and count as not having lost the leader.
     pub(super) async fn poll_voters(&self, leader: Vote) -> LossPoll {
         let request = CallRequest::HasLost { term: leader.leader_id().term };
         let poll = async |(id, peer): (NodeId, Peer)| {

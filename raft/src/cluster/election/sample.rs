@@ -1,4 +1,4 @@
-//! The inputs and the actions of the pure decisions in `decision` and `failover`.
+//! The inputs and outputs of the pure election logic in `decision` and `failover`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -16,7 +16,7 @@ pub struct Sample {
     pub last_entry: Option<LogId>,
     /// A joint configuration has two sets.
     pub voter_sets: Vec<BTreeSet<NodeId>>,
-    /// True if a connection from the node in `vote` has ended, and that node has sent nothing since.
+    /// True if a connection from the node in `vote` has closed, and that node has sent nothing since.
     pub is_leader_disconnected: bool,
     /// Time since a leader's last message; on a leader, since a quorum's last response.
     pub since_contact: Option<Duration>,
@@ -28,8 +28,8 @@ pub struct Sample {
     pub random: f64,
 }
 
-/// The facts that decide whether a node may stand. They are apart from the [`Sample`], because `unfit` needs the state's
-/// lock, for which a response to another node must not wait.
+/// The facts that decide whether a node may stand. They are separate from the [`Sample`] because computing `unfit`
+/// locks the state, and responses to other nodes must not wait for that lock.
 #[derive(Clone, Copy, Debug)]
 pub struct Eligibility {
     pub leads: bool,
@@ -38,13 +38,13 @@ pub struct Eligibility {
     pub has_known_commits: bool,
 }
 
-/// The cause of a decision.
+/// What triggered a decision.
 #[derive(Clone, Debug)]
 pub enum Event {
     Timeout,
-    /// A connection from some other node has ended.
+    /// A connection from some other node has closed.
     PeerDisconnected,
-    /// The last [`Action::PollVoters`] has ended.
+    /// The last [`Action::PollVoters`] has finished.
     Polled(LossPoll),
 }
 
@@ -52,7 +52,7 @@ pub enum Event {
 pub enum Action {
     /// Dial the leader, and ask the other voters whether they have lost it. This cancels an earlier poll.
     PollVoters,
-    /// Stand with a pre-vote, which never disturbs a leader that a majority hears.
+    /// Stand with a pre-vote, which never disturbs a leader that a majority still hears from.
     RequestPreVotes,
     /// Stand without a pre-vote.
     RequestVotes,
@@ -75,7 +75,7 @@ pub enum DialOutcome {
 }
 
 impl Sample {
-    /// Time until the leader's lease ends by itself.
+    /// Time until the leader's lease expires, ignoring any failover.
     pub fn lease_left(&self) -> Duration {
         match self.since_contact {
             Some(age) if self.vote.is_committed() => self.latency.lease(self.base_timeout).saturating_sub(age),

@@ -1,4 +1,4 @@
-//! The language of the scripts in `raft/tests/scripts/election`, and random faults in the same simulation.
+//! Runs the golden scripts in `raft/tests/scripts/election`, and random faults, against a simulated cluster.
 //!
 //! Times are in milliseconds. `NODES` is a word with one letter for each node, such as `bcd`.
 //!
@@ -9,13 +9,13 @@
 //! | `kill`, `start`, `pause`, `resume NODES` | what happens to their processes |
 //! | `cut NODES NODES` | packets between the two groups are lost |
 //! | `drop FROM TO`, `delay FROM TO TIME` | packets in one direction are lost or slow |
-//! | `disconnect FROM TO` | a connection ends |
-//! | `firewall NODES NODES` | connections end, and new ones are refused |
+//! | `disconnect FROM TO` | a connection closes |
+//! | `firewall NODES NODES` | connections close, and new ones are refused |
 //! | `heal` | all links work again |
-//! | `sync NODES TIME` | the time of a sync |
-//! | `measure` | the nodes learn the present round trips and sync times |
+//! | `sync NODES TIME` | how long their disk syncs take |
+//! | `measure` | the nodes learn the current round trips and sync times |
 //! | `append NODES` | their logs get one more entry |
-//! | `random NODES [PERCENT]` | fixes the random part of their election timeouts, or frees it |
+//! | `random NODES [PERCENT]` | pins the random part of their election timeouts, or unpins it |
 //! | `unfit NODES clock\|diverged` | they must not lead |
 //! | `run TIME` | prints what the nodes do, and then their roles |
 
@@ -100,7 +100,7 @@ impl Cluster {
         self.links.extend(pairs(from, to).into_iter().map(|pair| (pair, link)));
     }
 
-    /// Prints each step once, with the time of its first occurrence.
+    /// Runs the cluster, and prints each distinct step with the time it first occurred.
     fn run_and_describe(&mut self, time: Duration) -> ScriptResult<String> {
         let began = self.now;
         let mut output = String::new();

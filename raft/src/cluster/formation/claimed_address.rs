@@ -1,18 +1,20 @@
-//! The reaction of a node to another cluster that has a member at the node's address.
+//! Decides how a node reacts when another cluster expects one of its members at this node's address.
 //!
-//! A member without `--join` founds a cluster of its own when it starts with an empty directory. Its former cluster keeps calling
-//! it, and each such call is a [claim](AddressClaim). A claim counts only with a proof of the secret. Nodes without a secret
-//! listen on loopback and trust every process of their machine, which could join them and change everything anyway.
+//! A member that starts with an empty directory and no `--join` founds a new cluster. Its former cluster keeps calling
+//! it, and each such call is a [claim](AddressClaim). A claim counts only if the caller proves the secret. Nodes
+//! without a secret listen on loopback and trust every local process, which could join them and change everything
+//! anyway.
 //!
 //! | the claimed node | then |
 //! | --- | --- |
-//! | was restored or recovered | serves, and warns: the caller is probably of the cluster that it replaces |
+//! | was restored or recovered | serves, and warns: the caller is probably from the cluster that it replaces |
 //! | is alone, and has founded its cluster within [`NEW_CLUSTER_AGE_MAX`] | yields |
 //! | is alone, and holds no data | yields |
 //! | is established, or has other nodes | serves, and warns: the claim may be stale |
 //!
-//! A node that yields refuses all proposals and all peers, and is not ready. It deletes nothing. It stays so when the calls end,
-//! and after a restart, because it is still a second cluster when the first one is down or has replaced the member.
+//! A node that yields refuses all proposals and peers and is not ready, but deletes nothing. This outlasts the calls
+//! and survives a restart, because the node is still a second cluster when the first is down or has replaced the
+//! member.
 
 use std::{
     convert::Infallible,
@@ -36,13 +38,13 @@ use crate::{
     propose::Proposals,
 };
 
-/// Name of the file in the data directory of a node that has yielded. It describes the claim. Earlier versions ignore it.
+/// A node that has yielded describes the claim in this file of its data directory. Older versions ignore it.
 const CLAIM_FILE: &str = "identity.claimed";
-/// Time after its founding for which a cluster yields although it holds data. The other nodes may return minutes later.
+/// A cluster younger than this yields even if it holds data, because the other nodes may return minutes later.
 const NEW_CLUSTER_AGE_MAX: Duration = Duration::from_secs(10 * 60);
-/// Time from the opening of the peer port for which a lone founder waits for a claim. A leader redials at each heartbeat.
+/// How long a lone founder waits for a claim after opening its peer port. A leader redials at each heartbeat.
 const FIRST_CLAIM_TIMEOUT: Duration = HEARTBEAT_INTERVAL.saturating_mul(3);
-/// Time for which an established node warns of a claim. It is longer than the caller's backoff.
+/// How long an established node warns of a claim. It outlasts the caller's backoff.
 const CLAIM_WARNING_DURATION: Duration = Duration::from_secs(15);
 
 /// Facts about this node's own cluster that decide how it reacts to a claim.
@@ -57,7 +59,7 @@ struct ClaimedCluster {
 }
 
 impl ClaimedCluster {
-    /// Implements the table above.
+    /// Implements the table in the module comment.
     fn must_yield(self) -> bool {
         let is_new = self.age.is_some_and(|age| age < NEW_CLUSTER_AGE_MAX);
         self.is_alone && !self.has_predecessor && (is_new || !self.has_data)
@@ -95,7 +97,7 @@ impl AddressClaimMonitor {
         }
     }
 
-    /// Reads the claim to which an earlier process in this data directory has yielded, if one has.
+    /// Reads the claim, if any, that an earlier process in this data directory yielded to.
     ///
     /// # Errors
     /// `Fatal` when the disk fails.
@@ -110,8 +112,8 @@ impl AddressClaimMonitor {
         self.warning.borrow().clone()
     }
 
-    /// Reacts to the claims so far, before the node serves. A lone founder waits a moment for the first one, so that it is
-    /// never ready beside a cluster that runs.
+    /// Reacts to any claims before the node serves. A lone founder briefly waits for one, so that it never becomes
+    /// ready next to a running cluster.
     pub async fn check_before_start(&self, is_founder: bool) {
         let mut claims = self.local.address_claims.newest.subscribe();
         if is_founder && self.is_alone() {
@@ -136,7 +138,7 @@ impl AddressClaimMonitor {
             return;
         }
         let newest = self.local.address_claims.newest.borrow().clone();
-        // A node that replaces a lost one was claimed by the cluster that it has joined since.
+        // Ignore a claim by this node's own cluster: a replacement for a lost node is claimed before it joins.
         let Some(AddressClaim { cluster, caller }) =
             newest.filter(|claim| self.local.cluster().as_ref() != Some(&claim.cluster))
         else {

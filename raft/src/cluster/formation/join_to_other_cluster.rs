@@ -1,14 +1,14 @@
-//! A node that is in a cluster, and whose `--join` leads to another one.
+//! Handles a node that is already in a cluster, but whose `--join` leads to a different one.
 //!
-//! Service files often keep the `--join` of the first start, so in a cluster of several nodes this is only worth a
-//! warning. If the node is alone in its cluster, there may be a split brain: two chats behind one balancer. Then the
-//! node that serves clients stays ready, and the newcomer does not become ready:
+//! Service files often keep the `--join` of the first start, so in a cluster of several nodes this only merits a
+//! warning. If the node is alone, there may be a split brain: two chats behind one balancer. In that case the node that
+//! was already serving clients stays ready, and the newcomer does not become ready:
 //!
-//! | the lone node | and the other one | then the lone node |
+//! | the lone node | the other cluster | outcome for the lone node |
 //! | --- | --- | --- |
-//! | has served clients, and was not refused then | | stays ready, and warns |
-//! | has not | | is not ready until it is no longer alone, or `--join` is corrected |
-//! | began with the data of the other cluster | has a majority there | is not ready: that cluster was not lost |
+//! | served clients before any node refused it | | stays ready, and warns |
+//! | did not | | is not ready until it is no longer alone, or `--join` is corrected |
+//! | started from the other cluster's data | has its majority | is not ready: that cluster was not lost |
 //!
 //! The scripts in `raft/tests/scripts/join` specify the decision.
 
@@ -29,20 +29,20 @@ use crate::{
     net::{CallRequest, Peers, connect::handshake::identify_listener_at_address},
 };
 
-/// Interval at which a node that is alone polls the addresses of `--join`.
+/// How often a lone node polls the `--join` addresses.
 const JOIN_ADDRESS_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Facts about a node's own cluster that decide how it reacts to another one.
 pub struct OwnClusterFacts {
     pub is_alone: bool,
-    /// Clusters whose data this one began with.
+    /// The clusters whose data this one started from.
     pub predecessors: Vec<ClusterId>,
 }
 
-/// Other clusters to which `--join` leads, as this node reacts to them.
+/// This node's reaction to any other cluster that `--join` leads to.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ForeignClusterStatus {
-    /// Reason why this node is not ready; empty if it is.
+    /// Why this node is not ready; empty if it is ready.
     pub gives_way: String,
     /// Warning of a node that stays ready; empty if there is none.
     pub warning: String,
@@ -54,13 +54,14 @@ impl Formation {
         self.is_join_unchecked.send_replace(true);
     }
 
-    /// Waits until a possible newcomer has the refusals of its first poll, so that it admits no client before them.
+    /// Waits until a possible newcomer has finished its first poll, so that it admits no client before it sees a
+    /// refusal.
     pub(crate) async fn wait_for_join_check(&self) {
         // The sender lives in `self`, so there is no error.
         _ = self.is_join_unchecked.subscribe().wait_for(|is_unchecked| !is_unchecked).await;
     }
 
-    /// Probes whether these addresses refuse this node: once in a cluster of several nodes, else while it is alone.
+    /// Checks whether the `join` addresses refuse this node: once if it has peers, and repeatedly while it is alone.
     pub async fn watch_foreign_cluster(
         self: Arc<Self>,
         join: Vec<String>,
@@ -127,7 +128,7 @@ impl Formation {
     }
 }
 
-/// Reason why the node at that address refuses this one; `None` if it does not, or does not respond.
+/// Why the node at `addr` refuses this one; `None` if it accepts it or does not respond.
 async fn probe_for_refusal_reason(peers: &Peers, addr: &str) -> Option<String> {
     match peers.call_addr(addr, &CallRequest::Probe, FORMATION_REQUEST_TIMEOUT).await {
         Err(Error::Refused(why)) => Some(why),

@@ -1,15 +1,14 @@
-//! The policy for snapshots and purges, as functions of the state of the log.
+//! Decides from statistics about the log when to take a snapshot, and how much of the log to purge. Does no I/O.
 
 /// A snapshot is due after this many bytes of log, or after half the size of the state if that is more.
 pub const SNAPSHOT_AFTER_LOG_BYTES: u64 = 64 << 20;
-/// Log that is kept behind a snapshot, in bytes and in entries. The smaller one counts.
+/// How much log is kept behind a snapshot, in bytes and in entries. The tighter limit applies.
 pub const TRAILING_LOG_BYTES: u64 = 64 << 20;
 pub const TRAILING_LOG_ENTRIES: u64 = 200_000;
-/// Largest part of the log that is kept for other nodes, and for the older snapshot. A node that is further behind gets
-/// a snapshot.
+/// The most log that is kept for other nodes or for the older snapshot. A node further behind gets a snapshot.
 pub const LOG_HELD_FOR_PEERS_BYTES_MAX: u64 = 1 << 30;
 
-/// State of the log. Indexes name the last entry that is included.
+/// The state of the log. Indexes are inclusive.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogStats {
     pub applied: u64,
@@ -20,7 +19,7 @@ pub struct LogStats {
     /// Last index that was purged.
     pub purged: Option<u64>,
     pub bytes_since_snapshot: u64,
-    /// Lowest index from which the log up to the snapshot has no more than [`TRAILING_LOG_BYTES`].
+    /// Where the last [`TRAILING_LOG_BYTES`] before the snapshot begin.
     pub keep_from: u64,
     /// First entry that must be kept, for another node or to continue from the older snapshot.
     pub held_from: Option<u64>,
@@ -29,18 +28,17 @@ pub struct LogStats {
     pub node_rank: (u64, u64),
 }
 
-/// The policy, with its one setting.
 #[derive(Clone, Copy, Debug)]
 pub struct RetentionPolicy {
-    /// Number of entries that bounds both the log before a snapshot and the log behind it. It matters for many tiny
-    /// entries, each of which takes memory, and for tests.
+    /// Limits both the entries since the last snapshot and those kept behind it. It matters for tests, and for many
+    /// tiny entries, each of which takes memory.
     pub snapshot_every: u64,
 }
 
 impl RetentionPolicy {
     pub fn is_snapshot_due(self, stats: &LogStats) -> bool {
         let (rank, nodes) = stats.node_rank;
-        // The threshold of the last node is up to 1.5 times that of the first.
+        // The last node's threshold is up to 1.5 times the first node's.
         let staggered = |bound: u64| bound + bound / 2 * rank / nodes.max(1);
         let entries = stats.snapshot.map_or(stats.applied, |snapshot| stats.applied.saturating_sub(snapshot));
         let bytes = SNAPSHOT_AFTER_LOG_BYTES.max(stats.state_bytes / 2);

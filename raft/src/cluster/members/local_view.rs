@@ -1,6 +1,6 @@
-//! The decisions that each node makes for itself when votes move: whether it may exit, and whether it is ready. Pure.
+//! What each node decides for itself while votes move to spares: whether it may exit, and whether it is ready.
 //!
-//! Together they let a tool that knows only SIGTERM and `/readyz` replace every machine:
+//! Together these let a tool that knows only SIGTERM and `/readyz` replace every machine:
 //! - A node that takes votes is ready only if the cluster can afford the next stop.
 //! - A stopping voter keeps running until a committed configuration no longer needs it. An uncommitted one is not enough,
 //!   because the next leader may lack it, and would wait for this node's vote forever.
@@ -44,11 +44,11 @@ pub(super) struct LocalMember {
     /// True if an incarnation of the node is live.
     pub started: bool,
     pub availability: Option<Availability>,
-    /// True if the node has announced a version in which votes move.
+    /// True if the node has announced a version that supports moving votes.
     pub can_move_votes: bool,
 }
 
-/// The reason why a stopping voter keeps running.
+/// Why a stopping voter keeps running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Hold {
     UnfinishedChange,
@@ -76,7 +76,8 @@ impl LocalMember {
         self.started && self.availability == Some(Availability::Spare)
     }
 
-    /// A node that takes votes declares that with its start. Until then, any running learner may turn out to be one.
+    /// A node declares whether it takes votes when it starts. Until then, any running learner may turn out to be a
+    /// spare.
     fn may_become_spare(&self) -> bool {
         if self.started { self.availability == Some(Availability::Unfit) } else { self.is_reachable || self.is_up }
     }
@@ -87,7 +88,7 @@ impl LocalMember {
 }
 
 impl LocalView {
-    /// The reason why this node must not exit yet; `None` if it may.
+    /// Why this node must not exit yet; `None` if it may.
     pub fn hold(&self) -> Option<Hold> {
         let may_be_voter = self.voters.contains(&self.me) || self.committed_voters.contains(&self.me);
         if !self.can_move_votes || !may_be_voter {
@@ -110,7 +111,7 @@ impl LocalView {
         self.voters.contains(&self.me) && staying < majority(self.voters.len())
     }
 
-    /// Names of the voters that are down, stalled or leaving, if the rest is no majority without this node; otherwise none.
+    /// If this node's exit would break the quorum, names the voters that are down, stalled or leaving.
     pub fn voters_missing_for_stop(&self) -> Vec<String> {
         if !self.exit_ends_quorum() {
             return Vec::new();
@@ -127,7 +128,7 @@ impl LocalView {
         self.members.iter().filter(|(id, _)| **id != self.me && self.voters.contains(id)).map(|(_, voter)| voter)
     }
 
-    /// The reason why the cluster cannot afford to lose a voter yet, although this new node runs; `None` if it can.
+    /// Why the cluster cannot yet afford to lose a voter, even with this new node running; `None` if it can.
     pub fn unready_reason(&self, takes_votes: bool) -> Option<String> {
         let me = self.members.get(&self.me)?;
         if takes_votes { self.unready_reason_of_spare(me) } else { self.unready_reason_of_learner(me) }
@@ -185,7 +186,7 @@ impl LocalView {
         ))
     }
 
-    /// A voter that has this node's name and so has lost its disk, or else one that is down or leaving.
+    /// The voter whose name this node has taken (after a lost disk), or else one that is down or leaving.
     fn outgoing_voter(&self, me: &LocalMember) -> Option<&LocalMember> {
         let namesake = self.other_voters().find(|voter| voter.name == me.name);
         namesake.or_else(|| self.other_voters().find(|voter| !voter.started || !voter.stays()))

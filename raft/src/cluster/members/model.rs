@@ -1,8 +1,8 @@
-//! A model of moving votes: the real decisions of the leader and of each node, on a small Raft with seeded faults.
+//! A model test of moving votes to spares: runs the real membership decisions on a toy Raft with seeded faults.
 //!
-//! Each node has its own log and commit index, and so its own configuration. Entries travel one at a time, in a random
-//! order of nodes, and failures are noticed late. The model leaves out clients, snapshots and `drain.deadline`, and its
-//! leader applies an entry at the moment when it commits it.
+//! Each node has its own log and commit index, and therefore its own configuration. Entries travel one at a time to
+//! randomly chosen nodes, and failures are noticed late. The model omits clients, snapshots and `drain.deadline`, and
+//! its leader applies an entry as soon as it commits it.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,10 +17,10 @@ use crate::{cluster::majority, command::Availability, raft::NodeId, seeded_rng::
 
 const SEEDS: u64 = 100;
 const NIGHTLY_SEEDS: u64 = 5000;
-/// Number of steps in which stops and faults begin, and the number after which the cluster must have settled.
+/// Stops and faults begin within `FAULT_STEPS`, and the cluster must have settled after `STEPS`.
 const FAULT_STEPS: u64 = 600;
 const STEPS: u64 = 4000;
-/// Number of steps after which the others notice a failure, and after which it has lasted for `node.timeout`.
+/// The others notice a failure after `DETECTION_STEPS`. `TIMEOUT_STEPS` stands for `node.timeout`.
 const DETECTION_STEPS: u64 = 60;
 const TIMEOUT_STEPS: u64 = 300;
 
@@ -48,11 +48,11 @@ struct Node {
     term: u64,
     has_exited: bool,
     is_stopping: bool,
-    /// Step since which nobody reaches the node.
+    /// The step when the node became unreachable.
     silent_since: Option<u64>,
 }
 
-/// The rule by which a stopping node decides to exit. The wrong ones show that the model can fail.
+/// How a stopping node decides to exit. The deliberately wrong rules show that the model can fail.
 #[derive(Clone, Copy)]
 enum ExitRule {
     Real,
@@ -80,6 +80,7 @@ struct Model {
     committed: Vec<Entry>,
 }
 
+/// The index and voter sets of the last configuration entry.
 fn newest_config(log: &[Entry]) -> (usize, &VoterSets) {
     let configs = log.iter().enumerate().rev();
     let mut configs = configs.filter_map(|(at, entry)| match &entry.payload {
@@ -394,7 +395,7 @@ fn stops(ids: impl IntoIterator<Item = NodeId>) -> Vec<Event> {
     ids.into_iter().map(Event::Stop).collect()
 }
 
-/// Runs each seed, and returns the first one whose model does not meet `is_right`.
+/// Runs each seed, and returns the first one whose final state fails `is_right`.
 fn failing_seed(
     spares: u64,
     exit_rule: ExitRule,
@@ -458,7 +459,7 @@ fn no_vote_moves_without_a_spare() {
     assert_eq!(failing_seed(0, ExitRule::Real, blue_green_with_crash(3), |model| model.swaps == 0), None);
 }
 
-/// Any number of faults may end the quorum, but `campaign` asserts that none loses a committed entry.
+/// Enough faults may break the quorum, but `campaign` asserts that no committed entry is ever lost.
 #[test]
 fn committed_entries_survive_any_faults() {
     let events = |random: &mut FaultRng| {

@@ -1,9 +1,10 @@
-//! The leader's next step in changing the cluster's nodes, and the reasons why it refuses an operator's change. Pure,
+//! Plans the leader's next membership change, and explains why it refuses an operator's change. The functions are pure,
 //! so that each case is one test.
 //!
-//! Invariants: each decision is one step, made on one view, and there is no other step while Raft's configuration is
-//! joint; after each step a majority of the remaining voters is up; a dead voter is removed only after `replace_after`,
-//! or at an operator's request.
+//! Invariants:
+//! - Each decision is one step, based on one view. Nothing else happens while Raft's configuration is joint.
+//! - After each step, a majority of the remaining voters is up.
+//! - A dead voter is removed only after `replace_after`, or at an operator's request.
 
 #[cfg(test)]
 mod tests;
@@ -33,13 +34,13 @@ pub(super) struct MembershipView {
     pub voter_sets: Vec<BTreeSet<NodeId>>,
     /// All members, voters and learners.
     pub members: BTreeMap<NodeId, MemberStatus>,
-    /// Ids that may never be used again. Those of them that are still members have to leave.
+    /// Ids that may never be used again. Any that are still members have to leave.
     pub removed: BTreeSet<NodeId>,
     /// Former members that may join again.
     pub forgotten: BTreeSet<NodeId>,
     /// False if forgetting a learner could raise the cluster's level against the operator's will.
     pub may_forget: bool,
-    /// Number of voters up to which learners are promoted automatically.
+    /// Learners are promoted automatically until there are this many voters.
     pub expected_voters: Option<u64>,
     /// Node that is being taken out of service. It still votes, but is about to stop.
     pub draining: Option<NodeId>,
@@ -54,23 +55,22 @@ pub(super) struct MemberStatus {
     pub lag: Option<u64>,
     /// True if the node has been near the end of the log for long enough.
     pub caught_up: bool,
-    /// True if the node has responded to this leader a moment ago.
+    /// True if the node has recently responded to this leader and has not stalled.
     pub up: bool,
     /// Time since the node's last response, or since this leader was elected if that is shorter.
     pub silent_for: Duration,
-    /// How long this leader has seen the node not up.
+    /// How long the node has been down (not `up`) without interruption, as observed by this leader.
     pub down_for: Duration,
-    /// How long the node has responded neither to this leader's heartbeats nor to its probes.
+    /// How long the node has been failing both this leader's heartbeats and its probes.
     pub unreachable_for: Duration,
     /// True if an incarnation of the node is live.
     pub started: bool,
     pub availability: Option<Availability>,
 }
 
-/// One change to make.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum MembershipStep {
-    /// Finish a change that has stopped in a joint configuration, perhaps under an earlier leader.
+    /// Finish a change that was interrupted in a joint configuration, perhaps under an earlier leader.
     LeaveJoint,
     SetExpected(u64),
     Promote(NodeId),
@@ -126,7 +126,7 @@ pub(super) fn plan_membership_change(
     }
 }
 
-/// Reason why a learner has no vote yet; `None` for a voter.
+/// Why a learner has no vote yet; `None` for a voter.
 pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Option<String> {
     let member = view.members.get(&id)?;
     if view.removed.contains(&id) {
@@ -175,7 +175,7 @@ pub(super) fn learner_no_vote_reason(view: &MembershipView, id: NodeId) -> Optio
     ))
 }
 
-/// Checks that no node that is up has this name.
+/// Checks that no other running node has this name.
 ///
 /// # Errors
 /// Names the other node, and says what to do.
@@ -192,7 +192,7 @@ pub(super) fn check_node_name_free(view: &MembershipView, id: NodeId, name: &str
     }
 }
 
-/// Remark on a node that has lost an entry which it had acknowledged.
+/// Advice about a node that has lost an entry that it had acknowledged.
 pub(super) fn lost_log_entry_remark(index: u64) -> String {
     format!(
         "its log was rolled back: it no longer has entry {index}, which it had acknowledged. Was an old copy of its \
@@ -226,13 +226,12 @@ impl MembershipView {
         self.members.get(&id).map_or("it", |member| &member.name)
     }
 
-    /// Another voter with the same name. Usually it is what the node was before it lost its disk.
+    /// Another voter with the same name, which is usually this node's former self from before it lost its disk.
     fn voter_with_same_name(&self, id: NodeId) -> Option<NodeId> {
         let name = self.member_name(id);
         self.voters().into_iter().find(|voter| *voter != id && self.member_name(*voter) == name)
     }
 
-    /// Checks whether a learner can become a voter.
     fn check_promotable(&self, id: NodeId) -> Result<(), String> {
         let member = self.members.get(&id).ok_or("it is not a node of this cluster")?;
         let name = &member.name;
@@ -312,8 +311,8 @@ impl MembershipView {
         })
     }
 
-    /// The learner that replaces a voter which leaves: one with the same name, or the one that would be promoted next
-    /// anyway. Making both changes in one never leaves the cluster with one voter fewer.
+    /// The learner that replaces a departing voter: one with the same name, or else the next in line for promotion.
+    /// Doing both in one change means the cluster is never a voter short.
     fn replacement_for(&self, old: NodeId) -> Option<NodeId> {
         let is_fit = |id: &NodeId| self.check_promotable(*id).is_ok();
         let namesake = self.learners().filter(is_fit).find(|id| self.voter_with_same_name(*id) == Some(old));
@@ -323,7 +322,7 @@ impl MembershipView {
         })
     }
 
-    /// Replaces a dead node by an empty one with the same name, once it has been silent for `replace_after`.
+    /// Replaces a node that has been silent for `replace_after` with a new one of the same name.
     fn plan_dead_node_replacement(&self) -> Option<MembershipStep> {
         let is_dead = |id: &NodeId| self.members[id].silent_for >= self.replace_after;
         let voter_replacement = self.learners().filter(|new| self.check_promotable(*new).is_ok()).find_map(|new| {
@@ -340,9 +339,9 @@ impl MembershipView {
         voter_replacement.or_else(|| self.learners().find(is_obsolete).map(MembershipStep::Remove))
     }
 
-    /// True for the leftover of a voter that was once started before its disk was mounted. It joined as a learner then, in
-    /// the directory beneath the disk. Now the voter is back on its disk, and that learner never returns. Where votes move,
-    /// the learner may instead be the former voter.
+    /// True for a learner left behind by a voter that was once started before its disk was mounted, and so joined from
+    /// the empty mount point. Now that the voter is back on its disk, that learner will never return. This does not
+    /// apply where votes move, because there the learner may be the former voter.
     fn is_orphaned_learner(&self, learner: NodeId) -> bool {
         let is_gone = !self.is_up(learner) && self.members[&learner].silent_for >= DEAD_NODE_TIMEOUT;
         is_gone

@@ -1,5 +1,5 @@
-//! This node's part in moving votes: it declares its availability, and delays its exit until its vote is no longer needed.
-//! `local_view` has the decisions.
+//! This node's part in moving votes to spares: it declares its availability, and delays its exit until its vote is no
+//! longer needed. The decisions are made in `local_view`.
 
 use std::{
     sync::{
@@ -44,7 +44,7 @@ impl OwnVote {
         Self { leadership, proposals, takes_votes, is_leaving: AtomicBool::new(false) }
     }
 
-    /// The declaration that is applied together with the start of an incarnation. A stopping voter could otherwise take this
+    /// The declaration that accompanies the start of an incarnation. Without it, a stopping voter could mistake this
     /// node for one that never takes a vote.
     pub fn first_declaration(&self) -> Option<Command> {
         let is_supported = self.leadership.replica.read(|state| state.cluster_supports(level::VOTE_TRANSFER));
@@ -68,7 +68,8 @@ impl OwnVote {
         let mut has_caught_up = false;
         loop {
             next_tick(DECLARATION_INTERVAL).await;
-            // Later delays do not count. The leader sees them itself, and a deploy's load must not leave it without spares.
+            // Once caught up, ignore later lag: the leader sees it anyway, and a deploy's load must not leave it
+            // without spares.
             if self.takes_votes && !has_caught_up {
                 keeps_up_since = self.keeps_up().then(|| keeps_up_since.unwrap_or_else(Instant::now));
                 has_caught_up = keeps_up_since.is_some_and(|since| since.elapsed() >= LEARNER_PROMOTION_DELAY);
@@ -90,7 +91,7 @@ impl OwnVote {
             && progress.verdict().stall.is_none()
     }
 
-    /// True if this node has free space, the right time and the same state as the others.
+    /// True if this node has free disk space, a correct clock and the same state as the others.
     fn is_sound(&self) -> bool {
         let Leadership { consensus, clock, divergence, .. } = &*self.leadership;
         consensus.space.full_reason().is_none()
@@ -107,10 +108,10 @@ impl OwnVote {
         }
     }
 
-    /// Waits until this node's exit takes no vote with it that could have moved, or until the cluster has lost its quorum.
+    /// Waits until this node can exit without taking along a vote that could have moved, or the quorum is lost.
     pub async fn hold(&self) {
-        // The leader may have chosen this spare just before it saw the first declaration. A second one follows that swap in
-        // the log.
+        // The leader may have chosen this spare just before it saw the first declaration. A second declaration comes
+        // after any such swap in the log.
         if self.takes_votes || self.declared() != Some(Availability::Leaving) {
             tokio::select! {
                 () = self.declare_leaving() => {}
@@ -131,7 +132,7 @@ impl OwnVote {
         }
     }
 
-    /// Waits until this node has had no contact with a leader that has a quorum for `time`, counted from now.
+    /// Waits until this node has gone `time` without contact with a leader that has a quorum, starting from now.
     async fn wait_for_silence(&self, time: Duration) {
         let mut last_contact = Instant::now();
         while last_contact.elapsed() < time {

@@ -1,4 +1,5 @@
-//! Changes whose leader stops half-way. A change can only be left half done from inside the crate.
+//! Tests membership changes whose leader stops halfway. They are unit tests because only code inside the crate can
+//! leave a change half done.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -35,8 +36,8 @@ async fn a_change_whose_leader_stopped_between_the_two_steps_is_finished_by_the_
     stop_leader_in_joint_config().await;
 }
 
-/// The removed voter may lead for a while after the change. A node that waits for its end without yielding would block
-/// everything else on a single thread.
+/// The removed voter may keep leading for a while after the change. A node that waited for its successor without
+/// yielding would block a single-threaded runtime.
 #[test]
 fn waiting_for_a_removed_leader_does_not_block_the_runtime() {
     let (done, finished) = mpsc::channel();
@@ -50,7 +51,7 @@ fn waiting_for_a_removed_leader_does_not_block_the_runtime() {
     finished.recv_timeout(Duration::from_secs(90)).expect("the runtime is not blocked");
 }
 
-/// The joint and the final configuration of a change in which `new` replaces `old`.
+/// The joint and final configurations for replacing `old` with `new`.
 fn joint_and_final_configs(store: &Store, new: NodeId, old: NodeId) -> [Membership<NodeId, Peer>; 2] {
     let membership = store.membership_manager().consensus.metrics().membership_config.membership().clone();
     let before: BTreeSet<NodeId> = membership.voter_ids().collect();
@@ -63,7 +64,7 @@ fn joint_and_final_configs(store: &Store, new: NodeId, old: NodeId) -> [Membersh
     [joint, Membership::new(vec![after], nodes).unwrap()]
 }
 
-/// Appends a configuration as the leader. A quorum confirms the leader first, so that its whole lease is left.
+/// Appends a configuration on the leader, after a read that renews its lease.
 async fn append_membership_config(store: &Store, membership: Membership<NodeId, Peer>) {
     store.linearizable().await.unwrap();
     store.membership_manager().consensus.raft.append_membership(membership, EntryPayload::Blank, []).await.unwrap();
@@ -150,8 +151,7 @@ async fn a_removal_whose_leader_stopped_after_its_first_step_is_finished_by_the_
     cluster.node(learner).execute_with_retry(Command::EndDrain { node: 0 }).await;
 }
 
-/// A leader uses a new configuration before it is committed, and the next leader may still need the vote that it takes
-/// away.
+/// A leader uses a new configuration before it is committed, but the next leader may still need the removed vote.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_removed_voter_is_not_expelled_before_its_removal_is_committed() {
     let (cluster, leader, learner, old) = cluster_with_learner().await;
@@ -180,7 +180,7 @@ async fn a_removed_voter_is_not_expelled_before_its_removal_is_committed() {
     assert!(matches!(cluster.store(old).wait_for_fatal_error().await, Error::Refused(_)));
 }
 
-/// Halts the Raft of a node, which then responds to nobody, until the returned sender is dropped.
+/// Blocks a node's Raft task, so that it responds to nobody, until the returned sender is dropped.
 async fn halt_raft(store: &Store) -> mpsc::Sender<()> {
     let (halted, is_halted) = oneshot::channel();
     let (release, released) = mpsc::channel();

@@ -1,4 +1,5 @@
-//! The decision whether a node has stalled, and whether it gives up its leadership and its clients. Pure.
+//! Decides whether a node has stalled, and whether it gives up its leadership and clients. Does no I/O and reads no
+//! clock.
 //!
 //! ```text
 //!           stalled while a majority of the others is well
@@ -21,13 +22,13 @@ use crate::{
 
 /// Another node is well if it is at least this many times as fast as the stalled one.
 const WELL_FACTOR: u32 = 4;
-/// A node that has withdrawn serves again once the others have not been well for this long. It covers an election.
+/// A withdrawn node serves again once the others have been unwell for this long, which outlasts an election.
 const OTHERS_UNWELL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A cluster counts as slow for this much longer, so that the backlog at the end is not taken for a fault of one node.
+/// A cluster still counts as slow for this long after it recovers, so that the backlog is not blamed on one node.
 const CLUSTER_SLOW_HOLD: Duration = Duration::from_secs(3);
-/// Number of times that the recovery time doubles if a node degrades again and again.
+/// The recovery time doubles with each relapse, at most this many times.
 const RECOVERY_DOUBLINGS_MAX: u32 = 4;
-/// Time without a stall after which the recovery time is reset.
+/// After this long without a stall, the recovery time is reset.
 const RELAPSE_WINDOW: Duration = Duration::from_secs(120);
 
 /// Everything that the decision depends on, at one moment.
@@ -37,7 +38,7 @@ pub struct Sample {
     pub leads: bool,
     /// True if the node has recent contact with a leader that has a quorum.
     pub has_contact: bool,
-    /// Names of the nodes for which `ages.link` waits.
+    /// Names of the nodes that `ages.link` is waiting for.
     pub awaited: Vec<String>,
     pub latency: Latency,
     pub voters: usize,
@@ -54,25 +55,25 @@ pub struct OtherVoter {
     pub is_degraded: bool,
 }
 
-/// The part of the past that the decision depends on.
+/// What a node remembers between decisions.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct History {
     episode: Episode,
     since_stall: Duration,
     cluster_slow_left: Duration,
-    /// Time since a majority of the others was well.
+    /// Time since a majority of the others was last well.
     since_others_well: Duration,
-    /// Number of recent episodes in which the node degraded.
+    /// How many recent episodes degraded the node.
     relapses: u32,
 }
 
-/// Stalls that follow each other within the recovery time. They count as one fault, so that a flapping link does too.
+/// A run of stalls that are less than the recovery time apart. It counts as one fault, to catch a flapping link.
 #[derive(Clone, Copy, Debug, Default)]
 struct Episode {
     age: Duration,
-    /// Total time of stalls while a majority of the others was well.
+    /// Total time stalled while a majority of the others was well.
     outlier_for: Duration,
-    /// Number of times that the node was cut off.
+    /// How often the node was cut off.
     cuts: u32,
     is_cut_off: bool,
 }
@@ -88,7 +89,7 @@ impl History {
     }
 }
 
-/// Decides from a sample that was taken one `step` after the last.
+/// Decides from a sample taken one `step` after the previous one.
 pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History, Progress) {
     let stall = sample.stall();
     let are_others_well = sample.are_others_well(stall.as_ref());
@@ -98,7 +99,7 @@ pub fn decide(mut history: History, sample: &Sample, step: Duration) -> (History
     let is_cluster_slow = sample.has_contact && !history.cluster_slow_left.is_zero();
     let is_cut_off = !is_cluster_slow && stall.as_ref().is_some_and(|stall| stall.cause == StallCause::Link);
 
-    // An entry that is on its way to a stall does not end an episode.
+    // An entry that is already halfway to a stall keeps the episode going.
     let is_recovering = stall.is_none() && sample.ages.link < sample.link_stall_age() / 2;
     history.since_stall = if is_recovering { history.since_stall + step } else { Duration::ZERO };
     history.since_others_well = if are_others_well { Duration::ZERO } else { history.since_others_well + step };
@@ -145,7 +146,7 @@ impl Sample {
             .or_else(|| stall(StallCause::Apply, self.ages.apply, APPLY_STALL_AGE, &[]))
     }
 
-    /// Stall of a leader that commits its own entries, but which a majority cannot reach.
+    /// Detects a leader that commits its own entries, but that a majority cannot reach.
     fn inbound_stall(&self) -> Option<Stall> {
         let waiting = || self.others.iter().filter(|other| other.ages.link >= self.link_stall_age());
         let age = waiting().map(|other| other.ages.link).min()?;

@@ -1,18 +1,19 @@
-//! The age of the oldest entry that waits at one stage, from periodic samples of two indexes.
+//! Estimates how long the oldest entry has been waiting at a stage such as apply, from periodic samples of two indexes.
 
 use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::Instant;
 
-/// Number of samples that are kept. Later entries count as part of the newest one.
+/// Most samples kept. Beyond that, new entries are merged into the newest sample.
 const SAMPLES_MAX: usize = 1024;
 
-/// Indexes that wait, each with the time at which it was first seen.
+/// The waiting indexes, each with the time it was first seen.
 #[derive(Default)]
 pub struct EntryAges(VecDeque<(u64, Instant)>);
 
 impl EntryAges {
-    /// Records that the entries in `(done, arrived]` wait. Returns the age of the oldest, or zero if there is none.
+    /// Records that the entries in `(done, arrived]` are waiting. Returns the age of the oldest, or zero if there is
+    /// none.
     pub fn sample(&mut self, done: u64, arrived: u64, now: Instant) -> Duration {
         let is_full = self.0.len() == SAMPLES_MAX;
         match self.0.back_mut() {

@@ -1,7 +1,7 @@
-//! Checks whether large packets reach the leader, while another voter waits for it.
+//! Checks whether large packets reach the leader whenever another node reports a slow link.
 //!
-//! A link that drops large packets works until somebody sends one. Without this check, the first follower to send one
-//! would blame itself for a fault of the leader's link, because the others seem well.
+//! A link that drops large packets works until somebody sends one. Without this check, the first follower to do so
+//! would blame itself for a fault in the leader's link, because the others seem healthy.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Bytes that fill a packet even with jumbo frames.
 static PADDING: [u8; 9000] = [0; 9000];
 
-/// The leader that no large request has reached, and the time of the first attempt.
+/// The leader that large requests are failing to reach, and the time of the first attempt.
 #[derive(Default)]
 pub struct LargePacketCheck(Mutex<Option<(NodeId, Instant)>>);
 
@@ -30,7 +30,7 @@ impl LargePacketCheck {
         self.0.lock().filter(|(checked, _)| *checked == leader).map(|(_, since)| since)
     }
 
-    /// Checks whenever there is a reason. Never returns.
+    /// Never returns.
     pub async fn run(&self, LeaderClient { consensus, peers }: &LeaderClient) {
         let reports_slow_link =
             |node: &ProbedNode| node.report().is_some_and(|report| report.ages.link >= LINK_STALL_AGE / 4);
@@ -43,7 +43,7 @@ impl LargePacketCheck {
             {
                 let since = self.failing_since(id).unwrap_or_else(Instant::now);
                 *self.0.lock() = Some((id, since));
-                // The refusal of an earlier version also shows that the request has arrived.
+                // Even an older version's refusal shows that the request has arrived.
                 if let Err(Error::Unavailable(_)) = peers.call(id, &peer.addr, &request, LINK_STALL_AGE).await {
                     continue;
                 }

@@ -1,4 +1,4 @@
-//! Takes the samples from which a node judges its progress.
+//! Measures how long this node's entries have been waiting for the disk, the link and apply, as input for `decision`.
 
 use std::time::Duration;
 
@@ -19,15 +19,14 @@ use crate::{
 };
 
 pub struct Sampler {
-    /// The last known leader, its term, and the time since which it is known. A leader is not blamed for the time
-    /// before that.
+    /// The last known leader, its term, and when this node learned of it. A leader is not blamed for earlier delays.
     leader: Option<NodeId>,
     term: u64,
     leader_since: Instant,
     last_contact: Instant,
-    /// Last time at which disks alone explained a stall. A link is not blamed for the time before that either.
+    /// When slow disks alone last explained a stall. A link is not blamed for delays before that.
     last_slow_sync: Instant,
-    /// Entries that wait for a quorum on a leader; committed entries that have not arrived on other nodes.
+    /// On a leader, entries waiting for a quorum. On other nodes, committed entries that have not arrived yet.
     in_transit: EntryAges,
     unapplied: EntryAges,
 }
@@ -44,7 +43,7 @@ impl Sampler {
         self.term
     }
 
-    /// Takes a sample. Before a node has started only its disk counts, because it is expected to be behind.
+    /// Takes a sample. Until a node has started, only its disk counts, because it is expected to be behind.
     pub fn sample(&mut self, monitor: &ProgressMonitor, has_started: bool) -> Sample {
         let consensus = &monitor.consensus;
         let now = Instant::now();
@@ -85,7 +84,7 @@ impl Sampler {
         }
     }
 
-    /// Time for which the next entry has waited for a quorum. A leader that commits slowly is busy, not stalled.
+    /// How long the next entry has waited for a quorum. A leader that commits slowly is busy, not stalled.
     fn commit_age(&mut self, consensus: &RaftHandle, committed: u64, now: Instant) -> Duration {
         self.in_transit.sample(committed, consensus.log.last_index().unwrap_or(0).min(committed + 1), now)
     }

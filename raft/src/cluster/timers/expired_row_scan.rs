@@ -1,15 +1,15 @@
-//! A cyclic scan of a table, to find rows that grow old while nothing happens to them.
+//! A cyclic scan of a table that finds rows that have expired while idle.
 //!
-//! Each step reads some rows, and the next step continues after them. The scan restarts after the last row, and on a
-//! new leader. The old rows are proposed for removal, and the next step waits until that was applied or has failed.
-//! This backpressure keeps a busy cluster from getting more work. A full scan takes one second for each 2,000 rows, and
-//! longer if many of them are old.
+//! Each step reads a few rows, and the next continues after them. The scan restarts after the last row, and on a new
+//! leader. Expired rows are proposed for removal, and the next step waits until that is applied or has failed, which
+//! keeps a busy cluster from getting more work. A full scan takes one second per 2,000 rows, or longer if many have
+//! expired.
 
 use crate::propose::{PendingTicketCounter, Ticket};
 
-/// Number of rows that are read under the state's lock at a time, and named by one command.
+/// Rows read per lock of the state, and the most that one command names.
 pub const TABLE_SCAN_BATCH_ROWS: usize = 100;
-/// Number of batches in one step. There are ten steps per second.
+/// Batches per step. There are ten steps per second.
 const SCAN_BATCHES_PER_STEP: usize = 2;
 
 /// Progress of one scan. `T` is the key of a row.
@@ -25,8 +25,8 @@ impl<T> Default for ExpiredRowScan<T> {
 }
 
 impl<T> ExpiredRowScan<T> {
-    /// Makes one step. `find_old` returns which of the next [`TABLE_SCAN_BATCH_ROWS`] rows after a given one are old, and the row
-    /// after which to continue.
+    /// Runs one step. Given a cursor, `find_old` returns the expired rows among the next [`TABLE_SCAN_BATCH_ROWS`], and
+    /// the new cursor.
     pub fn advance(&mut self, find_old: impl Fn(Option<&T>) -> (Vec<T>, Option<T>), propose: impl Fn(Vec<T>, Ticket)) {
         if !self.pending.is_empty() {
             return;
@@ -50,7 +50,7 @@ mod tests {
 
     use super::*;
 
-    /// Rows 0 to 549, of which every second one is old.
+    /// Pages through rows 0 to 549. The even ones have expired.
     fn fake_expired_row_page(after: Option<&usize>) -> (Vec<usize>, Option<usize>) {
         let rows = after.map_or(0, |after| after + 1)..550;
         let next = rows.start + TABLE_SCAN_BATCH_ROWS - 1;

@@ -1,7 +1,7 @@
-//! Times from which a leader counts the silence of each node.
+//! Tracks when each node's current incarnation began, so that the leader counts its silence only from then.
 //!
-//! A new process may start in the cluster before the leader's next heartbeat reaches it. The silence of the process before it
-//! must not count then, or the node would be declared down just after its start.
+//! A restarted node may come up before the leader's next heartbeat reaches it. Its previous process's silence must not
+//! count, or the node would be declared down just after starting.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,7 @@ impl IncarnationStarts {
         Self { leads_since, seen: BTreeMap::new() }
     }
 
-    /// Returns the time at which the node changed to this incarnation, or the start of the leadership if it has not changed.
+    /// Returns when the node changed to this incarnation, or when this leader was elected if it has not changed since.
     pub fn observe(&mut self, node: NodeId, incarnation: Incarnation, now: Instant) -> Instant {
         let (last_incarnation, since) = self.seen.entry(node).or_insert((incarnation, self.leads_since));
         if *last_incarnation != incarnation {

@@ -1,11 +1,11 @@
 //! Derives the cluster's limits from the settings of its voters.
 //!
-//! A lower limit deletes data, so neither an election nor a forgotten setting may cause one. Each voter asks for the value
-//! that it was given, or else for the cluster's, and the highest value applies. So one voter raises a limit, and only all
-//! of them lower it. A voter whose settings are unknown asks for the cluster's values too.
+//! Lowering a limit deletes data, so neither an election nor a forgotten setting may cause it. Each voter asks for its
+//! configured value, or for the cluster's current one if it has none or its settings are unknown. The highest value
+//! wins, so one voter can raise a limit, but it takes all of them to lower it.
 //!
-//! The voters' settings are usually copies of one file, with the same typo. So a fall of the history's limits also waits
-//! for a grace period. It is measured on the state's clock, which advances only while the cluster runs.
+//! The voters' settings are usually copies of one file, with the same typo. Lowering a history limit (a *fall*)
+//! therefore also waits for a grace period, measured on the state's clock, which advances only while the cluster runs.
 
 use std::collections::BTreeMap;
 
@@ -17,18 +17,18 @@ use crate::{
     state::State,
 };
 
-/// Number of times that an idle leader stores the state's clock in a grace period. A crash of all nodes loses the time
-/// since the last command.
+/// How often per grace period an idle leader stores the state's clock. A crash of all nodes loses the time since the
+/// last command.
 const CLOCK_WRITES_PER_GRACE: u64 = 1000;
 
 /// One node's part in the agreement.
 pub(crate) struct LimitAgreement {
     node: NodeId,
-    /// Limits with which this node begins a new cluster.
+    /// The limits that this node gives a new cluster.
     initial: Limits,
     /// `None` for a store without an agreement, which enforces `initial` whenever it leads.
     explicit: Option<LimitSettings>,
-    /// True if this node has stored the first limits, and has not compared them with the settings of all voters yet.
+    /// True if this node stored the first limits, and has not yet compared them with all voters' settings.
     is_new_cluster: bool,
     /// Number of voters that this node was told to expect.
     expect: Option<usize>,
@@ -39,7 +39,7 @@ impl LimitAgreement {
         Self { node, initial, explicit, is_new_cluster: false, expect }
     }
 
-    /// The command that declares this node's settings, if the state lacks them. None is needed where all is at its default.
+    /// The command that declares this node's settings, if the state lacks them. None is needed if all are defaults.
     pub fn due_declaration(&self, state: &State) -> Option<Command> {
         if !state.cluster_supports(level::DECLARED_LIMITS) {
             return None;
@@ -53,8 +53,8 @@ impl LimitAgreement {
         is_due.then_some(Command::DeclareLimits(own.limits))
     }
 
-    /// The values that this node asks for. Earlier versions know no grace period, so beside them a node that has one
-    /// does not agree to a shorter history.
+    /// The values that this node asks for. Older versions have no grace period, so while they are in the cluster, a
+    /// node with a grace period does not agree to a shorter history.
     fn own_settings(&self, state: &State) -> Option<LimitSettings> {
         let mut own = self.explicit.clone()?;
         if state.cluster_supports(level::HISTORY_GRACE) {
@@ -71,8 +71,7 @@ impl LimitAgreement {
         Some(own)
     }
 
-    /// The command with which a leader changes the cluster's limits, if they are not the agreed ones. `now` is the
-    /// state's clock.
+    /// The command that a leader proposes if the cluster's limits are not the agreed ones. `now` is the state's clock.
     pub fn due_change(&mut self, state: &State, voters: impl Iterator<Item = NodeId>, now: Stamp) -> Option<Command> {
         let current = state.limit_schedule();
         let next = if self.explicit.is_none() || current.limits == Limits::UNBOUNDED {
@@ -106,8 +105,8 @@ impl LimitAgreement {
 }
 
 impl LimitSchedule {
-    /// The schedule that a leader derives from the settings of these voters, at this time of the state's clock. `None`
-    /// stands for a voter whose settings are unknown.
+    /// The schedule that a leader derives from these voters' settings when the state's clock is `now`. `None` stands
+    /// for a voter whose settings are unknown.
     pub fn with_voters(&self, voters: &[Option<LimitSettings>], now: Stamp) -> Self {
         next_schedule(self, voters, false, now)
     }
@@ -123,7 +122,7 @@ fn next_schedule(
     let mut next = LimitSchedule::from_fn(|key| {
         if LimitKey::DELAYED.contains(&key) { agreed.get(key).max(current.get(key)) } else { agreed.get(key) }
     });
-    // A voter is unknown for a moment after each start. It neither cancels a pending fall nor lets one happen.
+    // A voter is briefly unknown after each start. It then neither cancels a pending fall nor lets it take effect.
     let known: Vec<_> = voters.iter().filter(|voter| voter.is_some()).cloned().collect();
     let is_complete = known.len() == voters.len();
     let wanted = agreed_values(current, &known, is_new_cluster);
@@ -157,7 +156,7 @@ fn agreed_values(current: &LimitSchedule, voters: &[Option<LimitSettings>], is_n
 fn agreed_limits(current: &Limits, voters: &[Option<ExplicitLimits>], is_new_cluster: bool) -> Limits {
     let mut agreed = Limits::from_fn(|limit| {
         let kept = current.get(limit);
-        // The first limits of a cluster are those of its first leader, which alone must not undercut a default.
+        // A cluster's first limits come from its first leader, which must not undercut a default on its own.
         let unset = if is_new_cluster { kept.max(Limits::default().get(limit)) } else { kept };
         let wanted = voters.iter().map(|voter| voter.as_ref().map_or(kept, |own| *own.get(&limit).unwrap_or(&unset)));
         wanted.max().unwrap_or(kept)
@@ -168,9 +167,9 @@ fn agreed_limits(current: &Limits, voters: &[Option<ExplicitLimits>], is_new_clu
     agreed
 }
 
-/// The `history_bytes` of a cluster in which no voter sets it. A value that was once set stays, until a larger size needs more.
+/// The `history_bytes` to use if no voter sets it. A value that was once set stays until a larger size needs more.
 fn unset_history_bytes(current: &Limits, history_size: u64) -> u64 {
-    // Earlier versions stored the default with any size.
+    // Older versions stored the default regardless of the size.
     let derived = [Limits::history_bytes_for(current.history_size), Limits::default().history_bytes];
     if derived.contains(&current.history_bytes) {
         Limits::history_bytes_for(history_size)
@@ -226,7 +225,7 @@ mod tests {
         voter([(HistoryTtl, value)], None)
     }
 
-    /// All values are 50, and the age falls to 10 at time 150.
+    /// All values are 50, and `HistoryTtl` falls to 10 at time 150.
     fn falling() -> LimitSchedule {
         LimitSchedule::from_fn(|_| 50).with_voters(&[ttl(10)], 100)
     }

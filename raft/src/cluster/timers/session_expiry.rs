@@ -1,8 +1,8 @@
-//! Expired sessions, ended one batch at a time.
+//! Ends expired sessions one batch at a time.
 //!
-//! When a node dies, tens of thousands of sessions can end at one moment. One command for all of them would be a single
-//! log entry, and everything else would wait while it is applied. So the next batch is proposed only when the previous
-//! one was applied, and other commands come in between.
+//! When a node dies, tens of thousands of sessions can expire at once. A single command for all of them would hold up
+//! everything else while it is applied. The next batch is therefore proposed only after the previous one was applied,
+//! which lets other commands in between.
 
 use crate::{
     command::{Command, SessionEpoch},
@@ -19,7 +19,6 @@ pub struct SessionExpiryQueue {
 }
 
 impl SessionExpiryQueue {
-    /// True if all sessions that were due are done.
     pub fn is_done(&self) -> bool {
         self.due.is_empty() && self.pending.is_empty()
     }
@@ -28,7 +27,8 @@ impl SessionExpiryQueue {
         self.due = due;
     }
 
-    /// The next batch, if none is in flight. The sessions of a failed batch are found again after all others are done.
+    /// The next batch, unless one is in flight. A failed batch's sessions are picked up again after all others are
+    /// done.
     pub fn next_batch(&mut self) -> Option<(Command, Ticket)> {
         if self.due.is_empty() || !self.pending.is_empty() {
             return None;
@@ -37,7 +37,7 @@ impl SessionExpiryQueue {
         Some((Command::Expire(batch), self.pending.new_ticket()))
     }
 
-    /// Waits until a batch was applied or has failed.
+    /// Waits until the batch in flight is applied or has failed.
     pub async fn wait_for_batch(&self) {
         self.pending.wait_for_resolution().await;
     }

@@ -26,7 +26,7 @@ use crate::{
     },
 };
 
-/// Makes the handshake on a connection that was just accepted.
+/// Performs the handshake on a newly accepted connection.
 pub async fn accept(local: &LocalNode, stream: TcpStream) -> Result<(PeerStream, RemoteNode)> {
     stream.set_nodelay(true).map_err(Error::unavailable)?;
     let handshake = timeout(HANDSHAKE_TIMEOUT, async {
@@ -37,7 +37,7 @@ pub async fn accept(local: &LocalNode, stream: TcpStream) -> Result<(PeerStream,
     handshake.await.unwrap_or_else(|_| Err(Error::unavailable("the handshake timed out")))
 }
 
-/// Begins TLS if the other side does.
+/// Starts TLS if the dialer does.
 async fn accept_tls_if_offered(local: &LocalNode, stream: TcpStream) -> Result<PeerStream> {
     let mut first = [0];
     stream.peek(&mut first).await.map_err(Error::unavailable)?;
@@ -103,8 +103,7 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     let proof = proofs.prove(b"listener", Some(&mine))?;
     let lane = theirs.lane;
     let remote = remote_from_hello(theirs, lane);
-    // The call lane makes this check with each request instead, because other nodes use that lane to make the check
-    // itself.
+    // The call lane checks each request instead, because the check itself dials that lane.
     if lane != Lane::Call
         && let Err(e) = check_not_cloned_node(local, &remote).await
     {
@@ -115,7 +114,7 @@ async fn handshake_as_listener(local: &LocalNode, stream: &mut PeerStream) -> Re
     Ok(remote)
 }
 
-/// Records the claim of a dialer that has proved the secret, if it wants another node here.
+/// Records a claim if the dialer, which has proved the secret, expected a different node at this address.
 fn record_address_claim(local: &LocalNode, stream: &PeerStream, theirs: &Hello) {
     let wants_other = theirs.settled && theirs.wanted.is_some_and(|wanted| wanted != local.node());
     // A version without TLS may claim an address too, unless certificates are required.
@@ -134,8 +133,8 @@ fn record_address_claim(local: &LocalNode, stream: &PeerStream, theirs: &Hello) 
 
 /// Ends the handshake if this node has yielded its address, so that no new node joins its cluster.
 ///
-/// The claiming cluster gets no refusal, because it would back off. The next process at this address, which may have an empty
-/// directory again, must get its claim at once.
+/// The claiming cluster is not sent a refusal, because it would back off. The next process at this address may again
+/// have an empty directory, and must receive the claim at once.
 async fn check_not_yielded(local: &LocalNode, stream: &mut PeerStream, theirs: &Hello) -> Result<()> {
     if !local.address_claims.has_yielded() {
         return Ok(());

@@ -1,13 +1,11 @@
-//! Dialing a node: the choice of address, the backoff after a refusal, and the choice between TLS and plain.
+//! Dials a node: picks the address, chooses between TLS and plain, and backs off after a refusal.
 //!
-//! Nodes that have a secret encrypt their connections. Versions below level 3 have no TLS, and take part in a cluster
-//! while it is upgraded node by node. So a node is dialed with TLS or without it as it was last reached, or else
-//! according to its last announced levels, and the other way when that is out of date:
+//! Nodes with a secret encrypt their connections, but versions below level 3 have no TLS and remain in a cluster during
+//! a rolling upgrade. A node is therefore dialed the way it was last reached, or else according to the levels that it
+//! last announced. If that guess is out of date, the dialer switches:
 //!
-//! - The node announced an earlier version, but was upgraded since: its hello shows that, and the dialer reconnects
-//!   with TLS.
-//! - The node does not accept TLS, because it was downgraded or never announced a version: the dialer reconnects
-//!   without TLS.
+//! - If the node has been upgraded, its hello shows that, and the dialer reconnects with TLS.
+//! - If it does not accept TLS, because it was downgraded or never announced a version, the dialer reconnects without.
 //!
 //! A man in the middle cannot use the second rule to get a plain connection between two nodes that support TLS. The
 //! proofs cover the hellos, which state the levels of both sides, so both ends refuse such a connection
@@ -32,8 +30,8 @@ use crate::{
 /// at `addr`.
 ///
 /// # Errors
-/// `Unavailable` when nobody responds in time. `Refused` when the wrong node responds or one side refuses the other;
-/// during the backoff after that, the address is refused without dialing.
+/// `Unavailable` when nobody responds in time. `Refused` when the wrong node responds or one side refuses the other,
+/// and then without dialing until the backoff has passed.
 pub async fn dial(
     local: &LocalNode,
     addr: &str,
@@ -93,7 +91,7 @@ pub(super) async fn dial_exact_address(
     }
 }
 
-/// Makes the handshake on a connection to `addr`. Reconnects if the choice between TLS and plain was wrong.
+/// Performs the handshake on a connection to `addr`. Reconnects if the choice between TLS and plain was wrong.
 async fn handshake_as_dialer(
     local: &LocalNode,
     addr: &str,

@@ -1,17 +1,16 @@
-//! Detection of a cloned node: of two processes that claim the same id, only the original is served.
+//! Detects a cloned node: if two processes claim the same id, only the original is served.
 //!
-//! Two processes have one node id when a data directory is copied and started beside its original: a cloned machine, or a
-//! directory copied "to add a node". Both know the secret, but neither has the other's votes and acknowledged entries, so
-//! a quorum that counts both is no quorum. Therefore, before a process is served for the first time, this node checks
-//! which process responds at the address where the cluster knows the node.
+//! This happens when a copy of a data directory runs next to its original, on a cloned machine or in an attempt "to add
+//! a node". Both know the secret, but neither has the other's votes and acknowledged entries, so a quorum that counts
+//! both is not a real one. Before serving a process for the first time, this node therefore checks which process
+//! responds at that node's recorded address.
 //!
 //! Invariants:
 //!
-//! - The process that responds at that address is served. Any other process with that id is refused, and learns where
-//!   its original runs. It stops then, or it would take the original's place at that one's next restart.
-//! - If nobody responds there, the new process counts as the node, restarted or moved, until somebody does. So a node
-//!   can move as soon as its old process is gone. A copy is not recognised while the original cannot be reached from
-//!   here.
+//! - The process at that address is served. Any other with the same id is refused and told where the original runs. It
+//!   then stops, because otherwise it would take over when the original next restarts.
+//! - If nobody responds there, the new process is taken for the restarted or moved node until somebody does. This lets
+//!   a node move as soon as its old process is gone, but a copy goes unnoticed while the original is unreachable.
 
 use std::time::Duration;
 
@@ -23,14 +22,14 @@ use crate::{
     net::{local::LocalNode, protocol::hello::Lane},
 };
 
-/// Timeout for dialing the known address. It is shorter than the time that the new process waits for this node.
+/// Timeout for dialing the recorded address. It is shorter than the new process's timeout for this node.
 const CLONE_CHECK_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The words by which a clone recognises its refusal. All versions send them.
+/// A clone recognises its refusal by these words, which all versions send.
 const CLONE_REFUSAL: &str = "this is another process: it runs on a copy of its data folder";
 
-/// The text of a response that refuses this process as a clone. The errors of a handshake begin with an address
-/// instead, and do not count: their sender has not proved the cluster's secret.
+/// The text of `error`, if it is a response that refuses this process as a clone. Handshake errors, which begin with an
+/// address, do not count, because their sender has not proved the secret.
 pub(crate) fn clone_refusal(error: &Error) -> Option<&str> {
     error.why().strip_prefix("refused: ").filter(|why| why.contains(CLONE_REFUSAL))
 }
@@ -49,7 +48,7 @@ pub(in crate::net) async fn check_not_cloned_node(local: &LocalNode, remote: &Re
     if local.known_processes.is_verified(remote.node, process) {
         return Ok(());
     }
-    // A node that is no member yet has no original.
+    // A node that is not yet a member has no original.
     let Some(addr) = local.peer_address(remote.node) else { return Ok(()) };
     // The connection is closed after the handshake, so the other side never has to verify this node in return.
     let dialed =

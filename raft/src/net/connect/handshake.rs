@@ -9,21 +9,21 @@
 //!                                   ◀──    Proof                    (or Refuse, or Removed)
 //! ```
 //!
-//! Nodes with a secret make the handshake inside TLS. The first byte distinguishes TLS from a plain connection. A proof
-//! is an HMAC-SHA256, keyed with the cluster's secret, over the side's role, both hellos, and the channel binding of
-//! the TLS connection. So a proof covers both nonces, both ids, the lane and the cluster, and cannot be misused:
+//! Nodes with a secret perform the handshake inside TLS, which the listener recognises by the first byte. A proof is an
+//! HMAC-SHA256, keyed with the cluster's secret, over the side's role, both hellos, and the TLS channel binding. It
+//! thus covers both nonces, both ids, the lane and the cluster, and cannot be misused:
 //! * A replayed proof fails, because the nonces are fresh.
 //! * A reflected proof fails, because the roles differ.
-//! * A proof that a man in the middle forwards fails, because that attacker's two connections have two bindings.
+//! * A proof forwarded by a man in the middle fails, because the attacker's two connections have different bindings.
 //!
-//! The dialer's proof inside TLS leaves out the listener's hello, and is sent together with the dialer's own hello.
-//! This saves the round trip that TLS costs. The proof is fresh all the same, because the binding is.
+//! Inside TLS, the dialer's proof omits the listener's hello and is sent along with the dialer's, which wins back the
+//! round trip that TLS costs. The binding still makes the proof fresh.
 //!
 //! Nodes without a secret, which are allowed on loopback only ([`crate::net::Secret::check`]), use an empty key and a
 //! plain connection. A man in the middle would not be noticed, but there is none on loopback.
 //!
-//! Programs without TLS (below level 3) prove the same without a binding on a plain connection, so that a cluster can
-//! be upgraded node by node. The proved hellos state the levels of both sides. Therefore a man in the middle cannot
+//! Versions without TLS (below level 3) exchange the same proofs over a plain connection, without a binding, so that a
+//! cluster can be upgraded node by node. Since the proved hellos state both sides' levels, a man in the middle cannot
 //! downgrade two nodes that support TLS: both refuse the plain connection.
 
 use std::{io::ErrorKind, time::Duration};
@@ -51,25 +51,24 @@ use crate::{
     resolver,
 };
 
-/// Timeout of the handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Largest frame that is accepted from an unauthenticated peer.
 const HELLO_BYTES_MAX: usize = 4096;
-/// Node id in the hello of a command, which proves nothing and gets no connection.
+/// The node id in the hello of a CLI command, which proves nothing and is disconnected after the hellos.
 pub(super) const COMMAND_NODE_ID: NodeId = 0;
 
-/// The node at the other end. Its claims are proved as far as knowing the secret proves them.
+/// The node at the other end. Its claims are trusted because it knows the secret.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RemoteNode {
     pub node: NodeId,
     pub name: String,
     pub cluster: Option<ClusterId>,
     pub lane: Lane,
-    /// The process of that node; `None` for versions that do not send it.
+    /// Identifies the node's process; `None` for versions that do not send it.
     pub process: Option<ProcessToken>,
 }
 
-/// The hellos of both sides, as the dialer has them before either side has proved anything.
+/// Both hellos, as the dialer holds them before either side has proved anything.
 pub(super) struct HelloExchange {
     mine: Hello,
     theirs: Hello,
@@ -123,11 +122,11 @@ impl HelloExchange {
     }
 }
 
-/// The kind of listener that [`identify_listener_at_address`] found at an address.
+/// What [`identify_listener_at_address`] found at an address.
 #[derive(Debug)]
 pub(crate) enum ListenerAtAddress {
     Node(RemoteNode),
-    /// Something accepts connections and sends nothing, such as a node on a disk that hangs. It may resume later.
+    /// Something accepts connections but sends nothing, such as a node whose disk hangs. It may resume later.
     Silent,
     /// No moim node is there.
     Nobody,
@@ -146,16 +145,16 @@ pub(crate) async fn identify_listener_at_address(addr: &str) -> ListenerAtAddres
     }
 }
 
-/// True if the node `id` listens at this address, and says that its cluster has a majority. Versions before level 20 do not say.
+/// True if node `id` listens at `addr` and reports that its cluster has a majority. Versions before level 20 never do.
 pub(crate) async fn reports_majority(addr: &str, id: NodeId) -> bool {
     let Ok((node, mut stream)) = greet_listener(addr).await else { return false };
-    // An earlier version would wait for a proof.
+    // An older version would otherwise wait for a proof.
     _ = stream.shutdown().await;
     let refusal = timeout(HANDSHAKE_TIMEOUT, receive_handshake_step(&mut stream)).await;
     node.node == id && matches!(refusal, Ok(Err(Error::Refused(why))) if why.ends_with(REFUSAL_HAS_MAJORITY_SUFFIX))
 }
 
-/// Exchanges hellos as a command. The error says what is at the address instead of a node.
+/// Exchanges hellos as a CLI command. The error says what is at the address instead of a node.
 async fn greet_listener(addr: &str) -> std::result::Result<(RemoteNode, PeerStream), ListenerAtAddress> {
     resolver::wait_for_first_lookup(addr).await;
     let stream = match timeout(HANDSHAKE_TIMEOUT, resolver::connect(addr)).await {
@@ -192,8 +191,8 @@ async fn greet_listener(addr: &str) -> std::result::Result<(RemoteNode, PeerStre
     }
 }
 
-/// Refuses a plain connection between two nodes that support TLS, and every plain one once the whole cluster supports
-/// it. The result counts only when the hellos are proved: a man in the middle could have changed them.
+/// Refuses a plain connection between two nodes that support TLS, and any plain connection once the whole cluster does.
+/// The result is reliable only after the hellos are proved, since a man in the middle could have changed them.
 pub(super) fn refuse_plain_if_tls_expected(
     local: &LocalNode,
     stream: &PeerStream,
@@ -210,8 +209,8 @@ pub(super) fn refuse_plain_if_tls_expected(
     )))
 }
 
-/// Checks the rules for a connection, at both ends. `wanted` is the node that the dialer wants, `reached` the one that
-/// responded.
+/// Checks that the two sides may talk; both ends run this. `wanted` is the node that the dialer asked for, and
+/// `reached` is the one that responded.
 pub(super) fn check_hellos_compatible(
     mine: &Hello,
     theirs: &Hello,
@@ -253,8 +252,8 @@ pub(super) fn check_hellos_compatible(
     Ok(())
 }
 
-/// Checks that `who` knows the level at which `other` sees the cluster. A node that lags behind may see an old level,
-/// so the lower end of the range counts only for a node that has not applied any level yet.
+/// Checks that `who` supports the cluster level that `other` reports. A lagging node may report an old level, so a
+/// level that is too low matters only if `who` has not applied any level yet.
 fn check_cluster_level_known(who: &Hello, other: &Hello) -> Result<()> {
     match other.level {
         Some(level) if level > who.levels.max || who.level.is_none() => who.levels.check(level, &who.name),
@@ -293,7 +292,7 @@ pub(super) fn remote_from_hello(theirs: Hello, lane: Lane) -> RemoteNode {
 
 /// Inputs of the proofs of one handshake.
 pub(super) struct HandshakeProofInputs<'a> {
-    /// All accepted secrets. The first one is proved.
+    /// All accepted secrets. This node's own proofs use the first.
     secrets: Vec<Vec<u8>>,
     /// See [`PeerStream::channel_binding`].
     binding: Vec<u8>,
@@ -320,7 +319,7 @@ impl<'a> HandshakeProofInputs<'a> {
         Ok(self.mac(&self.secrets[0], role, listener)?.finalize().into_bytes().into())
     }
 
-    /// Checks a proof of the other side, in constant time.
+    /// Checks the other side's proof, in constant time.
     pub fn verify(&self, role: &[u8], listener: Option<&Hello>, proof: &[u8; 32]) -> Result<()> {
         for key in self.secrets.iter().flat_map(|secret| secret::secret_encodings(secret)) {
             if self.mac(&key, role, listener)?.verify_slice(proof).is_ok() {

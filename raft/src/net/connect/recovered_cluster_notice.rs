@@ -1,13 +1,15 @@
-//! Connections between a recovered cluster and nodes of its predecessor, which an operator has abandoned.
+//! Handles a node that returns after an operator has given up its cluster as lost and recovered it as a new one.
 //!
-//! Such a node was thought to be lost, and comes back. It proves that it belongs to the old cluster, and learns which
-//! cluster is the successor. Invariant: the two clusters are never both ready.
+//! The node proves that it belongs to the old cluster, and is told which cluster is the successor. Invariant: the two
+//! clusters are never both ready.
 //!
-//! | the old node | reaches a new cluster of one node | of several |
+//! | the old node | if the new cluster has one node | if it has several |
 //! | --- | --- | --- |
 //! | was never admitted to the old cluster | forgets it, and joins the new one | the same |
 //! | has no quorum | stops | stops |
-//! | has a quorum: the old cluster was not lost | continues; the new node is not ready (`formation::join_to_other_cluster`) | stops |
+//! | has a quorum, so its cluster was not lost | continues; the new node is not ready | stops |
+//!
+//! `formation::join_to_other_cluster` keeps the new node unready in that case.
 
 use crate::{
     error::{Error, Result},
@@ -15,7 +17,7 @@ use crate::{
     net::{local::LocalNode, protocol::hello::Hello},
 };
 
-/// Role in the proof with which a node claims that its cluster is the successor of the dialer's.
+/// The role in a proof that the listener's cluster is the successor of the dialer's.
 pub(super) fn successor_proof_role(is_alone: bool) -> &'static [u8] {
     if is_alone { b"heir, alone" } else { b"heir" }
 }
@@ -36,10 +38,10 @@ pub(super) fn successor_of(local: &LocalNode, theirs: &Hello) -> Option<Successo
     (view.succeeds(cluster) == Some(true)).then(|| SuccessorCluster { is_alone: view.members() == 1 })
 }
 
-/// Suffix of a refusal by a node whose cluster has several nodes and a majority.
+/// Appended to a refusal if the refusing node's cluster has several nodes and a majority.
 pub(crate) const REFUSAL_HAS_MAJORITY_SUFFIX: &str = "; that one has its majority";
 
-/// Extends the reason `why` for which this node refuses a node of another cluster.
+/// Adds detail to `why`, the reason for refusing a node of another cluster.
 pub(super) fn explain_cluster_mismatch(local: &LocalNode, theirs: &Hello, why: &str) -> String {
     let here = local.cluster().unwrap_or_default();
     let there = theirs.cluster.clone().unwrap_or_default();
@@ -58,13 +60,13 @@ pub(super) fn explain_cluster_mismatch(local: &LocalNode, theirs: &Hello, why: &
     format!("{why}{}", if has_majority { REFUSAL_HAS_MAJORITY_SUFFIX } else { "" })
 }
 
-/// The refusal that follows this node's hello to a command. `moim node recover` learns from it that the cluster was not lost.
+/// The refusal sent to a CLI command after the hello. It tells `moim node recover` if the cluster was not lost.
 pub(super) fn command_refusal(local: &LocalNode) -> String {
     let has_majority = local.cluster_view().is_some_and(|view| view.has_quorum());
     format!("a command is no node of a cluster{}", if has_majority { REFUSAL_HAS_MAJORITY_SUFFIX } else { "" })
 }
 
-/// Applies the table above on a node of the old cluster. Returns the reason for which the connection ends.
+/// Applies the module's table on a node of the old cluster. Returns the error that ends the connection.
 pub(super) fn yield_to_successor_cluster(local: &LocalNode, successor: &Hello, is_alone: bool) -> Error {
     let old = local.cluster().unwrap_or_default();
     let new = successor.cluster.clone().unwrap_or_default();
@@ -87,7 +89,7 @@ pub(super) fn yield_to_successor_cluster(local: &LocalNode, successor: &Hello, i
     Error::refused(why)
 }
 
-/// Leaves a cluster that this node had agreed to join, and of which it holds no data.
+/// Leaves a cluster that this node agreed to join but holds no data from.
 fn cancel_pending_cluster_join(local: &LocalNode) -> Result<()> {
     let mut identity = local.identity();
     if identity.is_settled() { identity.forget_cluster() } else { Ok(()) }

@@ -1,10 +1,11 @@
-//! Claims of other clusters to this node's address. The handshake records them, and `formation::claimed_address` decides.
+//! Claims by other clusters that this node's address belongs to one of their members. The handshake records them, and
+//! `formation::claimed_address` decides whether this node *yields*, that is, stops serving.
 
 use tokio::sync::watch;
 
 use crate::disk::identity::ClusterId;
 
-/// A call of a node that has proved the secret, and expects another member of its own cluster at this address.
+/// A call from a node that proved the secret, and expected a member of its own cluster at this address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct AddressClaim {
     pub cluster: ClusterId,
@@ -15,7 +16,7 @@ pub(crate) struct AddressClaim {
 #[derive(Default)]
 pub(crate) struct AddressClaims {
     pub newest: watch::Sender<Option<AddressClaim>>,
-    /// Reason why this node has stopped serving, once it has yielded to a claim.
+    /// Why this node has stopped serving, once it has yielded to a claim.
     pub yielded: watch::Sender<Option<String>>,
 }
 
@@ -25,7 +26,7 @@ impl AddressClaims {
     }
 }
 
-/// The refusal of a `node` that has yielded. Peers, clients and backends get it, so it has no paths.
+/// The refusal sent by a `node` that has yielded. Peers, clients and backends see it, so it contains no paths.
 pub fn yielded_refusal(node: &str) -> String {
     format!("{node} serves no clients, because another cluster has a member at its address")
 }

@@ -1,5 +1,5 @@
-//! Liveness of the other nodes, judged by the frames that they send and by the end of their connections. When a process
-//! is killed, its operating system ends the connections at once.
+//! Tracks the other nodes' liveness from the frames that they send and the connections that close. When a process is
+//! killed, its operating system closes the connections at once.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::raft::NodeId;
 
-/// Connections that end within this time of each other ended for the same reason.
+/// Connections that close within this time of each other count as one disconnect.
 const DISCONNECT_MERGE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Liveness of another node. A time is `None` if the event has not occurred since this node started.
@@ -19,18 +19,18 @@ const DISCONNECT_MERGE_WINDOW: Duration = Duration::from_secs(1);
 pub struct Liveness {
     /// Time since anything arrived.
     pub heard: Option<Duration>,
-    /// Time since one of its connections ended. If that is shorter than `heard`, the node seems to be gone.
+    /// Time since one of its connections closed. If that is more recent than `heard`, the node seems to be gone.
     pub gone: Option<Duration>,
 }
 
 impl Liveness {
-    /// True if a connection ended and nothing arrived since.
+    /// True if a connection closed and nothing has arrived since.
     pub fn is_gone(&self) -> bool {
         self.gone.is_some_and(|gone| self.heard.is_none_or(|last_frame| gone <= last_frame))
     }
 
-    /// True if the connection also ended after the node's last response, which has this age. Then the node was killed or is
-    /// restarting, and is not merely slow.
+    /// True if the node is gone, and disconnected after its last response, which was `response_age` ago. It was then
+    /// killed or is restarting, rather than merely slow.
     pub(crate) fn is_gone_after(&self, response_age: Option<Duration>) -> bool {
         self.is_gone() && response_age.is_none_or(|age| self.gone <= Some(age))
     }
@@ -39,7 +39,7 @@ impl Liveness {
 #[derive(Debug, Default)]
 pub(super) struct LivenessTracker {
     last: Mutex<BTreeMap<NodeId, PeerActivity>>,
-    /// Notified when a connection has ended.
+    /// Notified when a connection closes.
     pub disconnected: Notify,
 }
 

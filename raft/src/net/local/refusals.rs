@@ -1,11 +1,8 @@
-//! Refusals: nodes that refuse this one, and nodes that this one refuses.
+//! Backs off from nodes that refuse this one, and throttles the log lines about nodes that this one refuses.
 //!
-//! Neither kind ends by itself. A node of another cluster, or with another secret, retries until an operator stops it.
+//! Refusals persist: a node from another cluster, or with another secret, retries until an operator stops it.
 //!
-//! Invariants:
-//! * An address that refused this node is retried with exponential backoff, but soon enough after an operator has fixed
-//!   the cause.
-//! * Log lines about the same refusal are throttled.
+//! The backoff is exponential, but capped so that a node reconnects soon after an operator has fixed the cause.
 
 use std::{
     collections::HashMap,
@@ -19,11 +16,11 @@ use crate::{net::protocol::hello::Lane, raft::NodeId};
 /// Delay before the first retry. Each further delay doubles, up to [`DIAL_BACKOFF_MAX`].
 const DIAL_BACKOFF_MIN: Duration = Duration::from_millis(100);
 const DIAL_BACKOFF_MAX: Duration = Duration::from_secs(5);
-/// Age up to which a refusal is reported as the reason why this node cannot connect.
+/// A refusal is reported as the reason why this node cannot connect for this long.
 const REFUSAL_REPORT_AGE_MAX: Duration = Duration::from_secs(15);
 /// Minimum interval between two log lines about the same refusal.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(60);
-/// Number of refusals, and of texts, that are remembered. All are forgotten when there are more.
+/// A map that reaches this size is cleared.
 const REMEMBERED_REFUSALS_MAX: usize = 1024;
 
 /// Target of a refused connection: an address, the node that was wanted there, and the lane.
@@ -42,7 +39,7 @@ struct DialRefusal {
 }
 
 impl DialRefusals {
-    /// Reason of the last refusal, while its backoff lasts.
+    /// The reason for the last refusal, while its backoff lasts.
     pub fn backoff_reason(&self, target: &DialTarget) -> Option<String> {
         let by_target = self.by_target.lock();
         let refusal = by_target.get(target)?;
@@ -63,7 +60,7 @@ impl DialRefusals {
         self.by_target.lock().remove(target);
     }
 
-    /// Reason of the newest refusal, if it is recent enough to report.
+    /// The reason for the newest refusal, if it is recent enough to report.
     pub fn newest_reason(&self) -> Option<String> {
         let by_target = self.by_target.lock();
         let newest = by_target.values().max_by_key(|refusal| refusal.at)?;

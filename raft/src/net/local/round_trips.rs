@@ -1,4 +1,4 @@
-//! The network's delay to each node, which decides whether requests to it are pipelined.
+//! Estimates the network delay to each node, which decides whether requests to it are pipelined.
 //!
 //! The estimate is the shortest recent round trip of a probe. An average would grow when a node is busy, and
 //! pipelining would then add to its load.
@@ -13,9 +13,9 @@ use tokio::time::Instant;
 
 use crate::raft::NodeId;
 
-/// Age up to which a sample counts.
+/// Older samples are discarded.
 const ROUND_TRIP_WINDOW: Duration = Duration::from_secs(10);
-/// A node is distant from this round trip on. Between nearer nodes, pipelining costs more CPU time than it saves waiting.
+/// A node this far away is *distant*. For nearer nodes, pipelining costs more CPU time than it saves in waiting.
 const DISTANT_ROUND_TRIP_MIN: Duration = Duration::from_millis(1);
 
 /// Samples with their times, oldest first.

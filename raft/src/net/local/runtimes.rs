@@ -1,8 +1,8 @@
-//! The two runtimes of a node. They may be the same.
+//! Picks the tokio runtime for each network task: the store's or the application's, which may be the same.
 
 use tokio::runtime::Handle;
 
-/// Runtimes for the tasks of the network. Without them, each task runs on the runtime of its caller.
+/// By default, each task runs on its caller's runtime.
 #[derive(Clone, Default)]
 pub(crate) struct StoreAndAppRuntimes(Option<(Handle, Handle)>);
 
@@ -12,12 +12,12 @@ impl StoreAndAppRuntimes {
         Self(Some((Handle::current(), app)))
     }
 
-    /// Runtime of the links. Raft shares some of them with the layers above, and must not wait for those.
+    /// The runtime for links. Raft shares some links with the layers above, and must not wait for those layers.
     pub fn store_runtime(&self) -> Handle {
         self.0.as_ref().map_or_else(Handle::current, |(store, _)| store.clone())
     }
 
-    /// Runtime of the tunnels, which carry the bytes of clients.
+    /// The runtime for tunnels, which carry client traffic.
     pub fn app_runtime(&self) -> Handle {
         self.0.as_ref().map_or_else(Handle::current, |(_, app)| app.clone())
     }

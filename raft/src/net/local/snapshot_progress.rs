@@ -1,4 +1,4 @@
-//! Progress of the snapshot that a node receives, so that it can report how much is still missing.
+//! Tracks the progress of an incoming snapshot, so that the node can report how much is still missing.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 

@@ -1,4 +1,4 @@
-//! The process that was verified to be each node. `connect::duplicate_id` makes the check.
+//! Remembers which process has been verified as each node, for the clone check in `connect::duplicate_id`.
 
 use std::collections::HashMap;
 
@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 use crate::{disk::identity::ProcessToken, raft::NodeId};
 
-/// The process that is known to be each node. Bounded by the ids of the cluster.
+/// Bounded by the cluster's node ids.
 #[derive(Default)]
 pub(in crate::net) struct VerifiedPeerProcesses {
     pub known: Mutex<HashMap<NodeId, ProcessToken>>,

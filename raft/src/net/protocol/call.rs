@@ -1,5 +1,5 @@
-//! Requests and responses of the `call` lane. They are sent between nodes, so enums grow only at their end, and structs
-//! do not change.
+//! Requests and responses of the `call` lane. These types are the wire format: add enum variants only at the end, and
+//! never change a struct.
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -32,7 +32,7 @@ pub enum CallRequest {
     Ask(Bytes),
     /// Requests a node's newest state hashes. Response: [`CallResponse::Hashes`].
     Hashes,
-    /// An operator's change of the cluster's nodes, for the leader. Response: [`CallResponse::Changed`].
+    /// Asks the leader to make an operator's membership change. Response: [`CallResponse::Changed`].
     Change(MembershipChange),
     /// Requests the leader's list of the cluster's nodes. Response: [`CallResponse::Members`].
     Members,
@@ -50,13 +50,13 @@ pub enum CallResponse {
     Forwarded(BatchForwardResult),
     ReadIndex(FromLeader<u64>),
     Probe(ProbeResponse),
-    /// The error is the reason of a refusal.
+    /// The error is the reason for refusing.
     Form(Result<(), String>),
     Join(FromLeader<Result<(), String>>),
     Ask(Bytes),
     /// State hashes by applied index, oldest first.
     Hashes(Vec<(u64, u128)>),
-    /// The error is the reason of a refusal.
+    /// The error is the reason for refusing.
     Changed(FromLeader<Result<(), String>>),
     Members(FromLeader<Vec<Member>>),
     /// The index of the voter's last entry; `None` if it has not lost the leader.
@@ -77,15 +77,13 @@ pub enum BatchForwardResult {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FromLeader<T> {
     Leader(T),
-    /// The responding node is not the leader. Earlier versions name the leader that they know, but no version reads
-    /// that.
+    /// The responding node is not the leader. Older versions fill in `leader`, but no version reads it.
     NotLeader {
         leader: Option<NodeId>,
     },
 }
 
 impl<T> FromLeader<T> {
-    /// The response of a node that is not the leader.
     pub fn not_leader() -> Self {
         Self::NotLeader { leader: None }
     }
@@ -101,9 +99,9 @@ pub struct ProbeResponse {
     pub cluster: Option<ClusterId>,
     /// True if the node's cluster is final.
     pub formed: bool,
-    /// Number of voters with which the node would form a cluster.
+    /// How many voters the node needs to form a cluster.
     pub expect: u64,
-    /// Reason why the node would not take part in forming a cluster, if any.
+    /// Why the node would not take part in forming a cluster, if anything bars it.
     pub barred: Option<String>,
     /// The node's wall clock, in milliseconds since 1970.
     pub clock_ms: u64,

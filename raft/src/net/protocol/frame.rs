@@ -1,8 +1,8 @@
-//! Frames: the unit of everything on a peer connection, during the handshake and after it.
+//! Framing for everything on a peer connection, during the handshake and after it.
 //!
-//! A frame is one [`codec`] envelope of kind `Frame`. Its header has the length, which is compared with the limit
-//! *before* anything is allocated, and a checksum, which is checked before anything is decoded. A reader that finds
-//! anything else closes the connection, because after a wrong byte it cannot know where the next frame begins.
+//! A frame is one [`codec`] envelope of kind `Frame`. Its header contains the length, which is checked against the
+//! limit *before* anything is allocated, and a checksum, which is verified before anything is decoded. A reader that
+//! finds anything else closes the connection, because after a wrong byte it cannot know where the next frame begins.
 
 use std::io;
 
@@ -29,7 +29,7 @@ pub struct Frame {
     pub what: FrameBody,
 }
 
-/// Contents of a frame. They are sent, so variants may only be added at the end.
+/// The contents of a frame. This is the wire format: add variants only at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FrameBody {
     Request(Bytes),

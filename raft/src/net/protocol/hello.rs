@@ -8,8 +8,8 @@ use crate::{
     raft::NodeId,
 };
 
-/// Purpose of a connection. Each kind of traffic has a separate connection, which avoids head-of-line blocking. This
-/// type is sent between nodes, so variants may only be added at the end.
+/// The purpose of a connection. Each kind of traffic has its own, which avoids head-of-line blocking. This is the wire
+/// format: add variants only at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Lane {
     /// Log entries.
@@ -28,7 +28,7 @@ pub enum Lane {
     Resume,
 }
 
-/// Introduction of one side. It is sent, so a change needs a new protocol version.
+/// How each side introduces itself. Changing it requires a new protocol version.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub lane: Lane,
@@ -39,22 +39,21 @@ pub(crate) struct Hello {
     pub name: String,
     /// Node that the dialer wants to reach, if it knows its id.
     pub wanted: Option<NodeId>,
-    /// Levels that the side's program knows, and the level of its cluster as far as it has applied it.
+    /// The levels that the sender's binary supports, and the cluster level that it has applied.
     pub levels: Levels,
     pub level: Option<Level>,
-    /// Sixteen bytes that identify the process, the same in each of its handshakes, then sixteen fresh ones. Programs
-    /// below level 2 send fresh bytes only.
+    /// Sixteen bytes that identify the process in all its handshakes, then sixteen fresh ones. Versions below level 2
+    /// send only fresh bytes.
     pub nonce: [u8; 32],
 }
 
-/// One message of the handshake. It is sent, so variants may only be added at the end.
+/// One message of the handshake. This is the wire format: add variants only at the end.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum HandshakeStep {
     Hello(Hello),
     Proof([u8; 32]),
     Refuse(String),
-    /// The dialer was removed from this cluster. The proof is like a listener's, so that nobody else can claim the
-    /// removal.
+    /// The dialer was removed from this cluster. Carries a proof of the secret, so that an outsider cannot claim this.
     Removed([u8; 32]),
     /// The listener's cluster is the successor of the dialer's, which an operator has abandoned. See
     /// `connect::recovered_cluster_notice`.

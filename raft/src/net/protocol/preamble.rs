@@ -10,7 +10,7 @@ use crate::{
 };
 
 const PREAMBLE_MAGIC: [u8; 8] = *b"moimpeer";
-/// Protocol versions that this program speaks, both included.
+/// The lowest and highest protocol version that this binary speaks.
 pub const PEER_PROTOCOL_VERSIONS: (u16, u16) = (1, 1);
 
 pub(crate) const NOT_A_PEER_PORT: &str = "this is not a moim peer but an HTTP server, such as a node's admin or client port. Use the node's peer port (3200 by default)";
@@ -44,7 +44,6 @@ impl PeerPreamble {
         Ok(Self::parse(bytes))
     }
 
-    /// Sends this program's preamble.
     pub async fn send(stream: &mut PeerStream) -> Result<()> {
         let mut bytes = PREAMBLE_MAGIC.to_vec();
         let (min, max) = PEER_PROTOCOL_VERSIONS;

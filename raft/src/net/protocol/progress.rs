@@ -1,5 +1,5 @@
-//! The response to a progress probe. These types are sent between nodes, so enums grow only at their end, and structs
-//! do not change.
+//! The response to a progress probe. These types are the wire format: add enum variants only at the end, and never
+//! change a struct.
 
 use std::{fmt, ops::Range, time::Duration};
 
@@ -10,7 +10,7 @@ use crate::{command::Position, wire::WireLogId};
 /// A node's report of its own progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProgressReport {
-    /// Term of the leader to which `ages.link` refers.
+    /// The term of the leader that `ages.link` refers to.
     pub(crate) term: u64,
     pub(crate) ages: PendingAges,
     pub(crate) stall: Option<Stall>,
@@ -23,15 +23,15 @@ pub struct ProgressReport {
     /// The last ranges of positions that the node's history has skipped.
     pub(crate) skipped: Vec<Range<Position>>,
     pub(crate) durable: DurablePoint,
-    /// The most that the requesting node is known to have synced.
+    /// The highest term and index that the requesting node is known to have synced.
     pub(crate) requester_durable: DurablePoint,
 }
 
-/// Age of a node's oldest entry that waits at each stage.
+/// How long the oldest entry has been waiting at each stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct PendingAges {
     pub sync: Duration,
-    /// On a leader, an entry that is not committed. Elsewhere, one on its way to the leader or from it.
+    /// On a leader, the oldest uncommitted entry. Elsewhere, the oldest on its way to or from the leader.
     pub link: Duration,
     pub apply: Duration,
 }
@@ -43,12 +43,12 @@ pub struct DurablePoint {
     pub index: u64,
 }
 
-/// A stage at which a node makes no progress, or too little. It is displayed as a sentence for the operator.
+/// A stage where a node makes too little progress. It displays as a sentence for the operator.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Stall {
     pub cause: StallCause,
-    /// Age of the oldest entry that waits at this stage.
+    /// How long the oldest entry has been waiting at this stage.
     pub age: Duration,
     /// Names of the nodes at the other end, if the cause is a link.
     pub peers: Vec<String>,

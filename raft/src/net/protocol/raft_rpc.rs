@@ -1,5 +1,5 @@
-//! Raft's requests and responses, and their conversion from and to openraft's types. They are sent between nodes, so
-//! enums grow only at their end, and structs do not change.
+//! Raft's requests and responses, and their conversion to and from openraft's types. These types are the wire format:
+//! add enum variants only at the end, and never change a struct.
 
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
@@ -28,7 +28,8 @@ pub(crate) enum RaftRequest {
 pub(crate) struct WireVoteRequest {
     pub vote: WireVote,
     pub last: Option<WireLogId>,
-    /// Makes a voter before 0.3.0 ignore its lease. Later versions always set it, and check the lease only for a pre-vote.
+    /// Makes a voter older than 0.3.0 ignore its lease. Newer versions always set it, and apply the lease only to
+    /// pre-votes.
     pub transfer: bool,
 }
 
@@ -74,7 +75,7 @@ impl From<&AppendEntriesRequest<TypeConfig>> for RaftRequest {
     }
 }
 
-/// The entry at which an append ends. Without entries, that is the entry which it follows.
+/// An append's last entry, or the preceding entry if the append is empty.
 pub(crate) fn last_log_id_of(rpc: &AppendEntriesRequest<TypeConfig>) -> Option<LogId> {
     rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id)
 }
@@ -191,7 +192,6 @@ impl RaftResponse {
     }
 }
 
-/// Error for a response that does not belong to the request.
 pub(crate) fn mismatched_response_error() -> Error {
     Error::refused("a response that does not match the request")
 }
@@ -201,7 +201,7 @@ mod tests {
     use super::*;
     use crate::codec;
 
-    /// A vote request needs the transfer flag, because a voter before 0.3.0 otherwise refuses it until its lease has ended.
+    /// Without the flag, a voter older than 0.3.0 refuses the request until its lease has expired.
     #[test]
     fn a_vote_request_has_the_transfer_flag_on_the_wire() {
         let request = VoteRequest::<TypeConfig>::new(Vote::new(3, 7), None);

@@ -1,10 +1,11 @@
-//! Entries that each follower has acknowledged to this leader, to notice a follower whose log went back.
+//! Tracks what each follower has acknowledged to this leader, in order to notice a follower whose log went back in
+//! time.
 //!
-//! openraft relies on logs that never go back. If a follower reports a conflict below the entries that its leader knows
-//! as replicated, the leader repeats the same request forever, and the follower waits forever.
+//! openraft assumes that this never happens. If a follower reports a conflict among entries that the leader considers
+//! replicated, the leader repeats the same request forever.
 //!
-//! Invariant: a follower is blamed only for entries that it had acknowledged to this leader, in this term, before the
-//! request was sent. If the follower does not have them any more, its log is an older copy.
+//! Invariant: a follower is blamed only for entries that it acknowledged to this leader, in this term, before the
+//! request was sent. If it no longer has them, its log is an older copy.
 
 use std::collections::HashMap;
 
@@ -49,7 +50,7 @@ impl FollowerAcks {
         }
     }
 
-    /// Entry that this follower had acknowledged and does not have any more, if there is one.
+    /// An entry that this follower acknowledged but no longer has, if any.
     pub fn lost_index(&self, node: NodeId) -> Option<u64> {
         self.0.lock().get(&node)?.lost_index
     }

@@ -1,11 +1,11 @@
-//! The time of this node's last contact with a leader.
+//! Tracks when this node last heard from a leader.
 
 use std::sync::Arc;
 
 use tokio::{sync::watch, time::Instant};
 
-/// Time of the last contact with a leader, which shows whether this node is isolated. openraft's `current_leader` does
-/// not: it stays set on a follower that was cut off, because with pre-votes the term never changes.
+/// Shows whether this node is isolated. openraft's `current_leader` cannot: it stays set on a follower that is cut off,
+/// because with pre-votes the term never changes.
 #[derive(Clone, Debug)]
 pub struct LeaderContact(Arc<watch::Sender<Option<Instant>>>);
 
@@ -16,7 +16,7 @@ impl Default for LeaderContact {
 }
 
 impl LeaderContact {
-    /// Time of the last contact with a leader; `None` if there was none since the start.
+    /// `None` if there has been no contact since startup.
     pub fn last(&self) -> Option<Instant> {
         *self.0.borrow()
     }

@@ -1,13 +1,12 @@
-//! Snapshots that this node is sending: their shared rate limit, the part of the log that is kept for them, and files
-//! that are suspected to be damaged.
+//! Tracks the snapshots that this node is sending: their shared rate limit, the log that must be kept for them, and
+//! files that may be damaged.
 //!
-//! A node that has installed a snapshot continues with the log from its end. So the log is not purged beyond
-//! [`OutgoingSnapshots::oldest_index`] while a snapshot is being sent, and for `SNAPSHOT_TRANSFER_LINGER` after it: a broken
-//! transfer is retried, and openraft learns a little later than this node that a snapshot has arrived.
+//! A node that has installed a snapshot continues with the log from there. The log is therefore not purged beyond
+//! [`OutgoingSnapshots::oldest_index`] during a transfer, nor for `SNAPSHOT_TRANSFER_LINGER` afterwards, because a
+//! broken transfer is retried and openraft learns of a finished one slightly late.
 //!
-//! Invariant: attempts to one node that follow each other within that time are one transfer, which began with the first
-//! of them. So the log is kept no longer for a node at which every attempt fails than for a node at which the first
-//! attempt takes as long.
+//! Invariant: attempts to the same node that follow each other within that time count as one transfer, timed from the
+//! first. Endless retries thus hold the log no longer than one slow attempt would.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,12 +15,11 @@ use tokio::time::{Instant, sleep_until};
 
 use crate::raft::NodeId;
 
-/// Rate limit for all snapshots of this node together. It leaves spare bandwidth on a gigabit link and on a disk.
+/// The rate limit for all of this node's snapshots together. It leaves spare bandwidth on a gigabit link and a disk.
 pub const SNAPSHOT_BYTES_PER_SECOND: u64 = 50 << 20;
-/// Time for which a transfer still counts after its end.
+/// How long a transfer still counts after it has ended.
 const SNAPSHOT_TRANSFER_LINGER: Duration = Duration::from_secs(10);
 
-/// All transfers that this node sends.
 #[derive(Default)]
 pub struct OutgoingSnapshots(Mutex<OutgoingSnapshotsState>);
 
@@ -29,7 +27,7 @@ pub struct OutgoingSnapshots(Mutex<OutgoingSnapshotsState>);
 struct OutgoingSnapshotsState {
     attempts: Vec<SnapshotSendAttempt>,
     count: u64,
-    /// End of the time that the bytes sent so far take at the allowed bandwidth.
+    /// When the bytes reserved so far will have been sent at the allowed rate.
     busy_until: Option<Instant>,
     /// Last index covered by a snapshot whose file may be damaged.
     suspect_index: Option<u64>,
@@ -46,7 +44,7 @@ struct SnapshotSendAttempt {
     arrived: bool,
 }
 
-/// A running transfer. Its end is recorded when this is dropped, however it ended.
+/// A running transfer. Dropping it records its end, whatever the outcome.
 pub struct RunningTransfer {
     transfers: Arc<OutgoingSnapshots>,
     number: u64,
@@ -58,14 +56,13 @@ impl OutgoingSnapshots {
         RunningTransfer { transfers: Arc::clone(self), number }
     }
 
-    /// Lowest last index of all snapshots that are being sent, or were a moment ago. Transfers that take longer than
-    /// `timeout` do not count.
+    /// The lowest index that a current or just finished transfer's snapshot ends at. Transfers older than `timeout` do
+    /// not count.
     pub fn oldest_index(&self, timeout: Duration) -> Option<u64> {
         self.0.lock().oldest_index(timeout, Instant::now())
     }
 
-    /// Last index of a snapshot that another node did not accept although all of it had arrived. Returned once, to
-    /// whoever checks the file.
+    /// The last index of a snapshot that another node received in full but rejected. It is returned only once.
     pub fn take_rejected_index(&self) -> Option<u64> {
         self.0.lock().suspect_index.take()
     }
@@ -117,7 +114,7 @@ impl OutgoingSnapshotsState {
         self.attempts.iter().filter(counts).map(|transfer| transfer.index).min()
     }
 
-    /// Reserves bandwidth for that many bytes, and returns the time at which they may be sent.
+    /// Reserves bandwidth for `bytes`, and returns when they may be sent.
     fn reserve_bandwidth(&mut self, bytes: u64, now: Instant) -> Instant {
         let at = self.busy_until.map_or(now, |busy| busy.max(now));
         self.busy_until = Some(at + Duration::from_secs_f64(bytes as f64 / SNAPSHOT_BYTES_PER_SECOND as f64));
@@ -126,14 +123,13 @@ impl OutgoingSnapshotsState {
 }
 
 impl RunningTransfer {
-    /// Records that the snapshot has arrived. The next one to this node is another transfer.
+    /// Records that the snapshot has arrived, so that the next one to this node counts as a new transfer.
     pub fn mark_arrived(self) {
         if let Some(transfer) = self.transfers.0.lock().attempt_mut(self.number) {
             transfer.arrived = true;
         }
     }
 
-    /// Records that the file of the snapshot may be damaged.
     pub fn mark_file_maybe_damaged(self) {
         let mut state = self.transfers.0.lock();
         if let Some(index) = state.attempt_mut(self.number).map(|transfer| transfer.index) {

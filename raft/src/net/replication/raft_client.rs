@@ -1,9 +1,9 @@
 //! openraft's sending side: one client for each peer and lane.
 //!
-//! A client connects when it is first used, and again after its link broke. Everything urgent for one node (heartbeats,
-//! votes, leadership transfers) shares one connection, because openraft makes a new client for each vote. The error
-//! `Unreachable` means that there is no connection; openraft then backs off before it retries. `Network` means that a
-//! request failed on an existing connection.
+//! A client connects on first use, and again after its link breaks. All urgent requests to a node (heartbeats, votes,
+//! leadership transfers) share one connection, because openraft creates a new client for each vote. The `Unreachable`
+//! error means that there is no connection, and makes openraft back off. `Network` means that a request failed on an
+//! existing connection.
 
 mod append_pipeline;
 mod append_size;
@@ -49,17 +49,17 @@ use crate::{
     raft::{EncodedBatch, LogEntry, LogId, NodeId, Peer, TypeConfig, Vote},
 };
 
-/// Minimum interval between two log lines of one client about a wrong node at its peer's address.
+/// How often a client may log that the wrong node responds at its peer's address.
 const WRONG_PEER_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Timeout of one append. It is far longer than the heartbeat interval, because a follower whose disk stalls is slow,
 /// but not gone.
 const APPEND_REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Timeout of a vote request. A voter syncs before it responds, so a slower disk than this cannot vote.
+/// A voter syncs before it responds, so a disk that is slower than this cannot vote.
 const VOTE_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout of a pre-vote and of a probe, which wait for no disk.
+/// Timeout for pre-votes and probes, which do not wait for the disk.
 const DISKLESS_REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Outcome of [`PeerClientFactory::probe`].
@@ -72,17 +72,16 @@ pub(crate) enum ProbeOutcome {
 /// Connections by node and address.
 type LinkSlots = Arc<Mutex<HashMap<(NodeId, String), Arc<OnDemandLink>>>>;
 
-/// Present address of each peer. openraft keeps a client for as long as it leads, even when the peer's address changes.
+/// Each peer's current address. openraft keeps a client for as long as it leads, even if the address changes.
 type PeerAddrs = Arc<Mutex<HashMap<NodeId, String>>>;
 
-/// Makes clients for openraft.
+/// Creates clients for openraft.
 #[derive(Clone)]
 pub struct PeerClientFactory {
     local: Arc<LocalNode>,
     addrs: PeerAddrs,
     follower_acks: Arc<FollowerAcks>,
-    /// Connection for urgent requests to each peer. Bounded by the addresses that peers had during the life of this
-    /// process.
+    /// The connection for urgent requests to each peer. Bounded by the addresses that this process has seen.
     beat_links: LinkSlots,
     transfers: Arc<OutgoingSnapshots>,
     append_grace: Duration,
@@ -100,23 +99,21 @@ impl PeerClientFactory {
         }
     }
 
-    /// Sets the time beyond one round trip after which the response to an append is overdue, and pipelining pauses.
+    /// Sets how long beyond one round trip an append's response may take before pipelining pauses.
     pub(crate) fn with_append_grace(self, append_grace: Duration) -> Self {
         Self { append_grace, ..self }
     }
 
-    /// The entries that followers have acknowledged.
     pub(crate) fn follower_acks(&self) -> Arc<FollowerAcks> {
         Arc::clone(&self.follower_acks)
     }
 
-    /// Sets the present addresses of all peers. Existing connections are kept.
+    /// Sets the current addresses of all peers. Existing connections are kept.
     pub fn set_addrs(&self, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
         let addrs = peers.into_iter().map(|(node, peer)| (node, peer.addr)).collect();
         *self.addrs.lock() = addrs;
     }
 
-    /// The snapshots that this node sends.
     pub fn transfers(&self) -> Arc<OutgoingSnapshots> {
         Arc::clone(&self.transfers)
     }
@@ -197,12 +194,11 @@ impl RaftNetworkFactory<TypeConfig> for PeerClientFactory {
 pub struct PeerClient {
     local: Arc<LocalNode>,
     target: NodeId,
-    /// Address of the target: first the one with which openraft made this client, later the one in `addrs`.
+    /// The target's address: initially from openraft, later from `addrs`.
     addr: String,
     addrs: PeerAddrs,
     follower_acks: Arc<FollowerAcks>,
-    /// The lane for which openraft made this client. Votes and leadership transfers are urgent even on an ordinary
-    /// client.
+    /// The lane that openraft created this client for. Votes and leadership transfers always use the urgent lane.
     lane: Lane,
     /// Connection for entries.
     append_link: Arc<OnDemandLink>,
@@ -214,7 +210,7 @@ pub struct PeerClient {
     logged_at: Option<Instant>,
 }
 
-/// An append that waits for its response.
+/// An append that awaits its response.
 struct SentAppend {
     vote: Vote,
     prev: Option<LogId>,
@@ -222,8 +218,8 @@ struct SentAppend {
     payload_bytes: usize,
     /// True if entries after `last` were left out.
     is_partial: bool,
-    /// Last entry that the follower had acknowledged before. It may acknowledge more on the other lane meanwhile, which
-    /// it did not necessarily have when it responded to this append.
+    /// The follower's last ack before this append was sent. Later acks may arrive on the other lane, and prove nothing
+    /// about its log when it responded to this append.
     acked_before: Option<u64>,
     at: Instant,
 }
@@ -295,7 +291,7 @@ impl PeerClient {
             Err(AppendError::Conflict { log_id, .. }) if Some(log_id.index) <= sent.acked_before => {
                 return Err(self.report_lost_entry(log_id.index));
             }
-            // The follower has the entry by now, and openraft would take the conflict for a log that went back.
+            // The follower has the entry by now, and openraft would mistake the conflict for a log that went back.
             Err(AppendError::Conflict { log_id, .. })
                 if Some(log_id.index) <= self.follower_acks.acked_index(self.target, &sent.vote) =>
             {
@@ -306,8 +302,7 @@ impl PeerClient {
         Ok(result)
     }
 
-    /// Logs that the wrong node responds at the peer's address, so that an operator learns of it. A peer that does not
-    /// respond is routine.
+    /// Warns the operator if the wrong node responds at the peer's address. A peer that does not respond is routine.
     fn log_wrong_peer(&mut self, error: &Error) {
         if let Error::Refused(why) = error
             && self.should_log_wrong_peer()
@@ -324,8 +319,8 @@ impl PeerClient {
         due
     }
 
-    /// Records and logs that the follower has lost an entry which it had acknowledged, and returns the error. The
-    /// follower gets no more entries, because openraft counts the missing ones as replicated on it.
+    /// Records and logs that the follower has lost an acknowledged entry, and returns the error. The follower gets no
+    /// more entries, because openraft considers the missing ones replicated.
     fn report_lost_entry(&mut self, index: u64) -> RPCError<TypeConfig> {
         self.follower_acks.record_lost_entry(self.target, index);
         let why = format!("it no longer has entry {index}, which it had acknowledged: its log was rolled back");
@@ -342,7 +337,7 @@ impl PeerClient {
         step_timeout: Duration,
     ) -> Result<Vote, StreamingError<TypeConfig>> {
         self.update_addr();
-        // Registered before the connection is made, or the log could be purged beyond this snapshot meanwhile.
+        // Register before dialing, or the log could be purged beyond this snapshot in the meantime.
         let running = self.transfers.begin(self.target, snapshot.meta.last_log_id.map_or(0, |id| id.index));
         let dialed = dial(&self.local, &self.addr, Lane::Bulk, Some(self.target)).await;
         let (mut stream, _) = dialed.inspect_err(|e| self.log_wrong_peer(e)).map_err(|e| peer_unreachable_error(&e))?;

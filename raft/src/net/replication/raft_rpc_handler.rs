@@ -1,4 +1,4 @@
-//! openraft's receiving side.
+//! openraft's receiving side: the [`Consensus`] trait that the peer listener calls, and its implementation.
 
 use std::{fs, path::Path};
 
@@ -21,7 +21,7 @@ use crate::{
     wire::WireLogId,
 };
 
-/// Raft, as far as the network needs it. openraft implements this, and a simple model in tests.
+/// The part of Raft that the network needs. Implemented by openraft, and by a simple model in tests.
 pub trait Consensus: Send + Sync + 'static {
     fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> BoxFuture<'_, Result<AppendResult<TypeConfig>>>;
     fn vote(&self, rpc: VoteRequest<TypeConfig>) -> BoxFuture<'_, Result<VoteResponse<TypeConfig>>>;
@@ -34,7 +34,7 @@ pub trait Consensus: Send + Sync + 'static {
     fn install(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> BoxFuture<'_, Result<Vote>>;
     /// True if the node has a log or has voted, which means that it is in a cluster already.
     fn initialized(&self) -> BoxFuture<'_, Result<bool>>;
-    /// The response to a progress probe of that node, which knows that this one has synced `durable`.
+    /// Responds to a progress probe. The requester knows that this node has synced `durable`.
     fn progress(&self, _requester: NodeId, _durable: DurablePoint) -> Option<ProgressReport> {
         None
     }
@@ -44,25 +44,23 @@ pub trait Consensus: Send + Sync + 'static {
     }
 }
 
-/// openraft as the [`Consensus`] of the network.
 pub struct RaftConsensus<SM: RaftStateMachine<TypeConfig>> {
     raft: Raft<TypeConfig, SM>,
     leader_contact: LeaderContact,
     check: SnapshotCheck,
 }
 
-/// Reads a received snapshot to its end. Returns `Refused` when the file is damaged, or its last entry is not exactly
-/// this one.
+/// Reads a received snapshot to its end. Returns `Refused` if the file is damaged or does not end at the given entry.
 pub type SnapshotCheck = fn(&Path, Option<WireLogId>) -> Result<()>;
 
 impl<SM: RaftStateMachine<TypeConfig>> RaftConsensus<SM> {
-    /// `leader_contact` is updated with each request of a leader that this node accepts.
+    /// `leader_contact` is updated whenever this node accepts a leader's request.
     pub fn new(raft: Raft<TypeConfig, SM>, leader_contact: LeaderContact, check: SnapshotCheck) -> Self {
         Self { raft, leader_contact, check }
     }
 
-    /// Checks the file before openraft sees it. An installation that fails would end the state machine, and a file that
-    /// was damaged on the sender's disk must not cause that.
+    /// Checks the file before openraft sees it. A failed installation stops the state machine, and damage on the
+    /// sender's disk must not cause that.
     async fn verify_and_install_snapshot(&self, vote: Vote, meta: SnapshotMeta, file: SnapshotFile) -> Result<Vote>
     where
         SM: RaftStateMachine<TypeConfig, SnapshotData = SnapshotFile>,
@@ -87,8 +85,8 @@ where
     fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> BoxFuture<'_, Result<AppendResult<TypeConfig>>> {
         Box::pin(async move {
             let response = self.raft.append_entries(rpc).await.map_err(Error::unavailable)?;
-            // A conflict also counts as contact with the current leader. Only a higher vote means that the sender does
-            // not lead any more.
+            // A conflict also counts as contact with the leader. Only a higher vote means that the sender no longer
+            // leads.
             if !matches!(response, Err(AppendError::HigherVote(_))) {
                 self.leader_contact.record();
             }
@@ -115,7 +113,7 @@ where
         Box::pin(async move {
             let path = file.path.clone();
             let installed = self.verify_and_install_snapshot(vote, meta, file).await;
-            // An installed file has another name by now. This deletes one that openraft did not need.
+            // An installed file has been renamed by now, so this only deletes one that openraft did not need.
             _ = fs::remove_file(path);
             installed
         })

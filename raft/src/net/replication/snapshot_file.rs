@@ -1,9 +1,9 @@
-//! The file of a snapshot, complete or still being received.
+//! Manages the files of incoming snapshots, both complete and partial.
 //!
 //! Invariants:
-//! * There is at most one incomplete file.
-//! * The file gets the name of a complete one only when it is complete.
-//! * An incomplete file survives a restart only if its snapshot is newer than the node's state.
+//! * There is at most one partial file.
+//! * A file gets its final name only when it is complete.
+//! * A partial file survives a restart only if its snapshot is newer than the node's state.
 
 use std::{
     fs::{self, File},
@@ -18,25 +18,23 @@ use crate::{
     wire::WireSnapshotMeta,
 };
 
-/// Prefix of the names of incomplete files.
 const PARTIAL_SNAPSHOT_PREFIX: &str = "incoming-partial-";
 
-/// Path of a snapshot file, as openraft passes it around. A received file belongs to the code that gets its path, which
-/// renames or deletes it. A file that still has the name under which it arrived is deleted at the next start.
+/// The path of a snapshot file, as openraft passes it around. Whoever is given a received file must rename or delete
+/// it. A file that still has its incoming name is deleted at the next start.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotFile {
     pub path: PathBuf,
 }
 
-/// A file that is being received. The file stays when the transfer breaks.
+/// A file that is being received. It is kept if the transfer breaks.
 pub(super) struct IncomingSnapshot {
     pub path: PathBuf,
     pub file: File,
 }
 
 impl IncomingSnapshot {
-    /// Opens the file for this snapshot, with the bytes that an earlier transfer left in it. Deletes incomplete files
-    /// of other snapshots.
+    /// Opens the file for this snapshot, keeping any bytes from an earlier transfer. Deletes other partial files.
     pub fn open(dir: &Path, meta: &WireSnapshotMeta, len: u64) -> Result<Self> {
         let (index, term) = meta.last.map_or((0, 0), |id| (id.index, id.term));
         let name = format!("{PARTIAL_SNAPSHOT_PREFIX}{index}-{term}-{len}.tmp");
@@ -62,26 +60,26 @@ impl IncomingSnapshot {
         Ok(SnapshotFile { path })
     }
 
-    /// Deletes the file, because no transfer may resume from it, and returns the reason as an error.
+    /// Deletes the file so that no transfer resumes from it, and returns the reason as an error.
     pub fn discard(&self, why: impl std::fmt::Display) -> Error {
         _ = fs::remove_file(&self.path);
         Error::refused(why)
     }
 }
 
-/// Deletes files that transfers left behind when the process was killed. An incomplete snapshot beyond `applied` is
-/// kept: it may be offered again, and its checksum tells whether the bytes are good.
+/// Deletes files that transfers left behind when the process was killed. A partial snapshot beyond `applied` is kept,
+/// because it may be offered again and its checksum will show whether the bytes are good.
 pub(crate) fn remove_stale_snapshots(dir: &Path, applied: u64) -> io::Result<()> {
     let useful = |name: &str| partial_snapshot_last_index(name).is_some_and(|index| index > applied);
     remove_matching_files(dir, |name| name.starts_with("incoming-") && name.ends_with(".tmp") && !useful(name))
 }
 
-/// Deletes an incomplete snapshot that the state has passed. This is safe while the node runs.
+/// Deletes a partial snapshot that the state has overtaken. This is safe while the node runs.
 pub(crate) fn remove_outdated_partial_snapshot(dir: &Path, applied: u64) -> io::Result<()> {
     remove_matching_files(dir, |name| partial_snapshot_last_index(name).is_some_and(|index| index <= applied))
 }
 
-/// Last index of the snapshot that an incomplete file belongs to.
+/// The last index of the snapshot that a partial file belongs to.
 fn partial_snapshot_last_index(name: &str) -> Option<u64> {
     name.strip_prefix(PARTIAL_SNAPSHOT_PREFIX)?.split('-').next()?.parse().ok()
 }

@@ -7,13 +7,13 @@
 //!                                       ◀──   Installing…, Installed{vote} or Failed
 //! ```
 //!
-//! A cancelled or broken transfer shows as a closed connection. The receiver keeps what has arrived, even over a
-//! restart, until another snapshot is offered. If the same one is offered again, and the sender's file begins with the
-//! same bytes, the transfer resumes there.
+//! A cancelled or broken transfer shows up as a closed connection. The receiver keeps what has arrived, even across a
+//! restart, until a different snapshot is offered. If the same one is offered again and the sender's file begins with
+//! the same bytes, the transfer resumes there.
 //!
-//! Neither side has more than one chunk in memory. The sender keeps to the rate limit of [`OutgoingSnapshots`], and TCP
-//! backpressure slows it down to the speed of the receiver. The receiver accepts one snapshot at a time, that of the
-//! newest leader, and installs it only when it is complete, checked and synced.
+//! Neither side holds more than one chunk in memory. The sender obeys the rate limit of [`OutgoingSnapshots`], and TCP
+//! backpressure slows it to the receiver's speed. The receiver accepts one snapshot at a time, from the newest leader,
+//! and installs it only when it is complete, checked and synced.
 
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path, sync::Arc, time::Duration};
 
@@ -46,12 +46,12 @@ use crate::{
 const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 /// Largest frame on this lane: a chunk and its envelope.
 const SNAPSHOT_FRAME_BYTES_MAX: usize = SNAPSHOT_CHUNK_BYTES + 4096;
-/// Timeout of the receiver for each read and write.
+/// The receiver's timeout for each read and write.
 const SNAPSHOT_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Interval of the `Installing` messages of a receiver.
+/// How often the receiver sends `Installing`.
 const INSTALL_KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 
-/// A message of the transfer. It is sent, so variants may only be added at the end.
+/// A message of the transfer. This is the wire format: add variants only at the end.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum SnapshotTransferMessage {
     Offer {
@@ -67,7 +67,7 @@ pub(crate) enum SnapshotTransferMessage {
         vote: WireVote,
     },
     Failed(String),
-    /// Bytes of the offered file that the receiver has, and their checksum.
+    /// How much of the offered file the receiver already has, and its checksum.
     Have {
         bytes: u64,
         crc: u32,
@@ -84,8 +84,8 @@ pub(crate) enum SnapshotTransferMessage {
 /// and write.
 ///
 /// # Errors
-/// `Unavailable` when the connection or the other side has failed. Other errors may be the fault of the file: the other
-/// side had all of it and did not accept it, or it cannot be read here.
+/// `Unavailable` when the connection or the receiver has failed. Other errors may be the file's fault: it cannot be
+/// read, or the receiver got all of it and rejected it.
 pub(crate) async fn send_snapshot_file(
     stream: &mut PeerStream,
     vote: &Vote,
@@ -137,8 +137,8 @@ pub(crate) async fn send_snapshot_file(
     }
 }
 
-/// Offset at which the transfer resumes, and the checksum of the file up to there. The other side has `bytes` bytes
-/// with the checksum `crc`: the transfer resumes after them if the file begins with them, else at 0.
+/// Returns the offset to resume at, and the file's checksum up to there. That is `bytes` if the file's first `bytes`
+/// bytes match the receiver's checksum `crc`, and otherwise 0.
 async fn snapshot_resume_offset(
     file: &mut File,
     len: u64,
@@ -153,7 +153,6 @@ async fn snapshot_resume_offset(
     Ok(if ours.clone().finalize() == crc { (bytes, ours) } else { (0, crc32fast::Hasher::new()) })
 }
 
-/// Checksum of the first bytes of a file.
 fn file_prefix_checksum(file: &File, bytes: u64) -> io::Result<crc32fast::Hasher> {
     let mut crc = crc32fast::Hasher::new();
     let mut chunk = vec![0; SNAPSHOT_CHUNK_BYTES];
@@ -177,7 +176,6 @@ pub(crate) struct SnapshotReceiver {
     newest_offer: watch::Sender<(u64, u64)>,
 }
 
-/// The fields of a [`SnapshotTransferMessage::Offer`].
 struct SnapshotOffer {
     vote: WireVote,
     meta: WireSnapshotMeta,
@@ -233,8 +231,8 @@ impl SnapshotReceiver {
         let _lock = self.transfer_lock.lock().await;
         let progress = self.progress.begin();
         let _reserve = consensus.release_disk_reserve().await;
-        // The disk needs free space for twice the size: the file, and the checkpoint that is built from it beside the
-        // present one. An installation that fails would end the node.
+        // The disk must fit the snapshot twice: the file, and the checkpoint built from it next to the current one. A
+        // failed installation would stop the node.
         check_free_space(dir, len.saturating_mul(2))
             .map_err(|e| Error::refused(format!("a snapshot was not accepted: {}", e.why())))?;
         let incoming = IncomingSnapshot::open(dir, &meta, len)?;
@@ -248,7 +246,7 @@ impl SnapshotReceiver {
         loop {
             match timeout(INSTALL_KEEPALIVE_INTERVAL, &mut install).await {
                 Ok(installed) => return installed,
-                // An installation that has begun is finished even when the sender is gone.
+                // Once started, the installation continues even if the sender is gone.
                 Err(_) => {
                     _ = write_snapshot_message(stream, &SnapshotTransferMessage::Installing, SNAPSHOT_IDLE_TIMEOUT)
                         .await

@@ -7,7 +7,7 @@
 //! | volatile | [`VOLATILE_BYTES_MAX`] | that peer misses it |
 //! | broadcast | [`BROADCAST_BYTES_MAX`] | no peer gets it, and the sender gets an error |
 //!
-//! A peer that cannot be reached misses both kinds, and holds nothing up. Frames that are missed are counted.
+//! An unreachable peer misses both kinds, and holds nothing up. Missed frames are counted.
 
 use std::{
     collections::BTreeMap,
@@ -33,17 +33,14 @@ use crate::{
     raft::{NodeId, Peer},
 };
 
-/// Largest volatile frame.
 pub const VOLATILE_BYTES_MAX: usize = 64 << 10;
-/// Largest frame of a broadcast.
 pub const BROADCAST_BYTES_MAX: usize = 24 << 20;
-/// Size of a peer's queue above which volatile frames are dropped.
+/// Volatile frames are dropped while a peer's queue is larger than this.
 const VOLATILE_BACKLOG_BYTES_MAX: usize = 4 << 20;
-/// Size of a peer's queue above which it accepts no frame.
+/// No frames are accepted while a peer's queue is larger than this.
 const BUS_BACKLOG_BYTES_MAX: usize = 64 << 20;
 /// Approximate memory that a frame takes in a queue, in addition to its bytes.
 const QUEUED_FRAME_OVERHEAD_BYTES: usize = 64;
-/// Delay before a peer that was not reached is dialed again.
 const BUS_REDIAL_DELAY: Duration = Duration::from_millis(250);
 /// A peer that accepts no frame for this long gets a new connection, because the path may be broken.
 const BUS_SEND_TIMEOUT: Duration = Duration::from_secs(5);
@@ -57,7 +54,7 @@ pub(super) struct Bus {
 
 struct BusPeerQueue {
     peer: Peer,
-    /// The queue, which `backlog` limits.
+    /// Bounded by way of `backlog`.
     queue: mpsc::UnboundedSender<Bytes>,
     backlog: Arc<BusBacklog>,
     _task: AbortOnDropHandle<()>,
@@ -71,7 +68,7 @@ struct BusBacklog {
 }
 
 impl Bus {
-    /// Sets the peers; this node is left out. Peers that stay keep their queue and connection.
+    /// Sets the peers, ignoring this node. Unchanged peers keep their queue and connection.
     pub fn set_peers(&self, local: &Arc<LocalNode>, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
         let mut queues = self.peers.lock();
         let mut before = std::mem::take(&mut *queues);
@@ -110,14 +107,14 @@ impl Bus {
         self.dropped_frames.load(Relaxed)
     }
 
-    /// Queues a frame, unless more than `max` bytes wait already.
+    /// Queues a frame, unless more than `max` bytes are already queued.
     fn queue_frame(&self, peer: &BusPeerQueue, frame: &Bytes, max: usize) {
         if peer.backlog.bytes.load(Relaxed) > max {
             self.dropped_frames.fetch_add(1, Relaxed);
             return;
         }
         peer.backlog.bytes.fetch_add(QUEUED_FRAME_OVERHEAD_BYTES + frame.len(), Relaxed);
-        // No error is possible, because the task lives as long as the peer.
+        // This cannot fail, because the task lives as long as the queue.
         _ = peer.queue.send(frame.clone());
     }
 
@@ -148,7 +145,7 @@ fn check_frame_size(frame: &Bytes, max: usize) -> Result<()> {
     Ok(())
 }
 
-/// Sends the frames of one peer's queue. If an attempt fails, the frames that were queued when it began are dropped,
+/// Sends the frames in one peer's queue. If an attempt fails, the frames that were queued when it began are dropped,
 /// because the peer was unreachable at that time.
 async fn run_bus_sender(
     local: Arc<LocalNode>,

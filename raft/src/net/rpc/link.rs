@@ -3,8 +3,8 @@
 //! Each request has an id, its response carries the same id, and responses arrive in any order.
 //!
 //! Invariants:
-//! * A request ends by its deadline, with a response or an error.
-//! * A request whose link closes ends at once.
+//! * A request completes by its deadline, with a response or an error.
+//! * A request fails at once if its link closes.
 //! * A link is closed when a response is overdue and nothing at all arrives, because TCP can keep a broken connection
 //!   "open" for minutes.
 
@@ -40,7 +40,7 @@ use crate::{
 pub const QUEUE_FRAMES_MAX: usize = 1024;
 /// Bytes that may wait to be written to one connection. A larger frame waits until the queue is empty.
 pub const QUEUE_BYTES_MAX: usize = 8 << 20;
-/// Requests of one link that may wait for their responses. One more gets `unavailable`.
+/// Requests that may await a response on one link. Any more fail with `Unavailable`.
 pub const REQUESTS_IN_FLIGHT_MAX: usize = 1024;
 /// A request that times out closes its link if nothing has arrived for this long.
 const LINK_SILENCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -86,14 +86,14 @@ fn outbox_permits_for_frame(bytes: &[u8]) -> u32 {
     bytes.len().min(QUEUE_BYTES_MAX) as u32
 }
 
-/// Writes the queued frames until the queue or the connection ends, and then closes this direction, so that the other side
-/// learns of it.
+/// Writes queued frames until the queue or the connection closes, then shuts down this direction to tell the other
+/// side.
 pub(crate) async fn run_frame_writer(frames: mpsc::Receiver<QueuedFrame>, mut to: BoxWriter) {
     write_frames(frames, &mut to).await;
     _ = to.shutdown().await;
 }
 
-/// Flushes once for all frames that are queued.
+/// Writes the frames in batches, with one flush per batch.
 async fn write_frames(mut frames: mpsc::Receiver<QueuedFrame>, to: &mut BoxWriter) {
     let mut to = BufWriter::with_capacity(64 << 10, to);
     let mut batch = Vec::new();
@@ -113,16 +113,16 @@ async fn write_frames(mut frames: mpsc::Receiver<QueuedFrame>, to: &mut BoxWrite
 struct PendingRequests {
     last_id: u64,
     responders: HashMap<u64, oneshot::Sender<FrameBody>>,
-    /// Time since which a response is awaited and the other side is silent.
+    /// Since when the other side has been silent while owing a response.
     silent_since: Option<Instant>,
 }
 
-/// The requesting end of a connection. Its tasks end when it is dropped.
+/// The requesting end of a connection. Dropping it aborts its tasks.
 pub struct Link {
     outbox: FrameOutbox,
     pending: Arc<Mutex<PendingRequests>>,
     closed: CancellationToken,
-    /// The connection ended without this side closing it.
+    /// See [`Link::was_ended`].
     ended: Arc<AtomicBool>,
     _tasks: JoinSet<()>,
 }
@@ -167,15 +167,15 @@ impl Link {
     /// Sends a request and waits for the response, for at most `within`.
     ///
     /// # Errors
-    /// `Unavailable` when the link is closed or full, or the request timed out; the outcome is unknown then. Otherwise
-    /// the error of the other side.
+    /// `Unavailable` when the link is closed or full, or the request timed out; the outcome is then unknown. Otherwise
+    /// the other side's error.
     pub async fn request(&self, body: Bytes, within: Duration) -> Result<Bytes> {
         let pending = self.register_request()?;
         let frame = Frame { id: pending.id, what: FrameBody::Request(body) };
         pending.wait_after(self.outbox.send(&frame), within).await
     }
 
-    /// Queues a request at once, so that requests leave in the order of the calls. `Unavailable` if the link is full.
+    /// Queues a request immediately, so that requests are sent in call order. `Unavailable` if the link is full.
     pub(crate) fn try_request(&self, body: Bytes) -> Result<PendingResponse> {
         let pending = self.register_request()?;
         if self.outbox.try_send(&Frame { id: pending.id, what: FrameBody::Request(body) })? {
@@ -190,7 +190,8 @@ impl Link {
         self.outbox.send(&Frame { id: ONE_WAY_FRAME_ID, what: FrameBody::OneWay(body) }).await
     }
 
-    /// Queues a request that needs no response, and that the receiver drops if it would have to wait; false if the queue is full.
+    /// Queues a request that needs no response, and that the receiver drops rather than wait. False if the queue is
+    /// full.
     pub fn try_send_one_way(&self, body: Bytes) -> Result<bool> {
         self.outbox.try_send(&Frame { id: ONE_WAY_FRAME_ID, what: FrameBody::Request(body) })
     }

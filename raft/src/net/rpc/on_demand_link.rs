@@ -1,7 +1,7 @@
-//! A shared link that is dialed on demand: it is open, is being dialed, or does not exist.
+//! A shared link that is dialed when it is first needed, and again after it closes.
 //!
-//! Invariant: dialing continues when the caller stops waiting for it. Many requests live for a fraction of a second, and
-//! a handshake over a slow path takes longer. If each request began a new one, no handshake would ever finish.
+//! Invariant: dialing continues when the caller stops waiting. Many requests time out in a fraction of a second, and a
+//! handshake over a slow path takes longer. If each request started a new handshake, none would ever finish.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,7 +14,7 @@ use crate::{
     raft::NodeId,
 };
 
-/// One connection to one node on one lane, for all who send requests over it. Dropping it ends the connection and the
+/// One connection to one node on one lane, shared by all requesters. Dropping it closes the connection and stops
 /// dialing.
 #[derive(Default)]
 pub(crate) struct OnDemandLink(Mutex<OnDemandLinkState>);
@@ -26,7 +26,7 @@ struct OnDemandLinkState {
 }
 
 impl OnDemandLink {
-    /// The link, if it is open and nobody is making a new one.
+    /// The link, if it is open and nobody is dialing a new one.
     pub fn open_link(&self) -> Option<Arc<Link>> {
         self.0.try_lock().ok()?.link.clone().filter(|link| !link.is_closed())
     }
@@ -34,8 +34,8 @@ impl OnDemandLink {
     /// Returns the open link, or dials one for at most `within`. `target` is `None` if any node may respond.
     ///
     /// # Errors
-    /// `Unavailable` when there is none in time (dialing continues) or the other side cannot be reached. `Refused` when
-    /// the wrong node responds.
+    /// `Unavailable` on a timeout (dialing continues) or if the other side is unreachable. `Refused` when the wrong
+    /// node responds.
     pub async fn get_or_dial(
         &self,
         local: &Arc<LocalNode>,
@@ -58,7 +58,7 @@ impl OnDemandLinkState {
         lane: Lane,
         target: Option<NodeId>,
     ) -> Result<Arc<Link>> {
-        // Dialing that ended after its caller had stopped waiting.
+        // Pick up a dial that finished after its caller stopped waiting.
         if let Some(Ok(Ok(link))) = self.dialing.try_join_next() {
             self.link = Some(Arc::new(link));
         }
@@ -66,7 +66,7 @@ impl OnDemandLinkState {
             if !link.is_closed() {
                 return Ok(Arc::clone(link));
             }
-            // Raft's connections are always in use, so their end is noticed at once. A call connection may have ended
+            // Raft's connections are always in use, so a close is noticed at once. A call connection may have closed
             // long ago, which says nothing about the node's liveness now.
             if let Some(node) = target
                 && lane != Lane::Call

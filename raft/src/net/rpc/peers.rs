@@ -1,7 +1,7 @@
 //! The client that the layers above use to reach other nodes: calls, the bus, and tunnels.
 //!
-//! `call` uses one connection for each peer, made when it is first needed and shared by all callers. A tunnel is a
-//! separate connection that the layers above use as they like, so its traffic delays nothing else.
+//! Calls to a peer share one connection, which is opened on first use. A tunnel is a separate connection that the
+//! layers above use as they like, so its traffic delays nothing else.
 
 mod tunnel_resume;
 mod tunnels;
@@ -28,22 +28,21 @@ use crate::{
     resolver::all_addresses::all_addresses,
 };
 
-/// Connections for `call`. Closed ones are removed when there are more.
+/// Closed call connections are purged when there are this many.
 const CALL_LINKS_MAX: usize = 256;
 
-/// Target of a call. The id is missing while it is not known yet.
+/// The target of a call. `node` is `None` while its id is unknown.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct CallTarget {
     addr: String,
     node: Option<NodeId>,
 }
 
-/// The other nodes, for the layers above.
 pub struct Peers {
     local: Arc<LocalNode>,
     links: Mutex<HashMap<CallTarget, Arc<OnDemandLink>>>,
     bus: Bus,
-    /// Tasks that each run one encrypted tunnel. The layers above limit their number.
+    /// One task for each encrypted tunnel. The layers above limit their number.
     tunnels: Mutex<JoinSet<()>>,
 }
 
@@ -55,7 +54,7 @@ impl Peers {
     /// Sends a request to a node, which must be the one that listens at `addr`.
     ///
     /// # Errors
-    /// `Unavailable` when the node is not reached or does not respond in time; the outcome is unknown then. `Refused`
+    /// `Unavailable` when the node is unreachable or does not respond in time; the outcome is then unknown. `Refused`
     /// when another node responds, or the node refuses.
     pub async fn call(
         &self,
@@ -72,8 +71,8 @@ impl Peers {
         self.send_call_to(CallTarget { addr: addr.to_owned(), node: None }, request, within).await
     }
 
-    /// Sends a request to each address of a name, and returns at least one result. Service discovery gives all nodes one name,
-    /// whose first address may be this node's own, or that of a node which has not joined yet.
+    /// Sends a request to every address that a name resolves to, and returns at least one result. Service discovery
+    /// gives all nodes one name, whose first address may belong to this node or to one that has not joined yet.
     pub(crate) async fn call_each_address(
         &self,
         addr: &str,
@@ -97,8 +96,7 @@ impl Peers {
         codec::from_body(&response)
     }
 
-    /// Records that a member has announced the address `addr` over its own connection. That address is tried first from
-    /// now on.
+    /// Records that a member has announced `addr` over its own connection. That address is tried first from now on.
     pub fn set_address_hint(&self, node: NodeId, addr: &str) {
         self.local.address_hints.set_address(node, addr);
     }
@@ -111,7 +109,7 @@ impl Peers {
         Arc::clone(links.entry(target.clone()).or_default())
     }
 
-    /// Sets the peers of the bus; this node is left out. Peers that stay keep their queue and connection.
+    /// Sets the peers of the bus, ignoring this node. Unchanged peers keep their queue and connection.
     pub fn set_peers(&self, peers: impl IntoIterator<Item = (NodeId, Peer)>) {
         self.bus.set_peers(&self.local, peers);
     }
@@ -126,7 +124,7 @@ impl Peers {
         self.bus.broadcast(to, bytes)
     }
 
-    /// Number of bus frames that were dropped since the start. A frame to several peers counts once for each.
+    /// Bus frames dropped since startup. A frame for several peers counts once for each.
     pub fn bus_dropped(&self) -> u64 {
         self.bus.dropped_frames()
     }

@@ -17,7 +17,7 @@ use tokio::{
 
 use super::pipe::Pipe;
 
-/// A TCP connection or a pipe. Each method behaves like the one of [`TcpStream`] with the same name.
+/// A TCP connection or a pipe. Each method behaves like its namesake on [`TcpStream`].
 pub enum ByteStream {
     Tcp(TcpStream),
     Pipe(Pipe),
@@ -38,7 +38,7 @@ impl ByteStream {
         }
     }
 
-    /// The peer of a pipe is this machine.
+    /// A pipe reports localhost.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         self.tcp().map_or(Ok((Ipv4Addr::LOCALHOST, 0).into()), TcpStream::peer_addr)
     }
@@ -89,7 +89,7 @@ impl ByteStream {
         }
     }
 
-    /// Closes the writing direction. A connection that has ended already is no error.
+    /// Closes the writing direction. Succeeds if the connection is already closed.
     pub fn shutdown_write(&self) -> io::Result<()> {
         match self {
             Self::Tcp(tcp) => match shutdown(tcp, Shutdown::Write) {
@@ -104,7 +104,7 @@ impl ByteStream {
     /// Closes both directions.
     pub fn shutdown_both(&self) {
         match self {
-            // An error means that the peer has ended the connection already.
+            // An error means that the peer has already closed the connection.
             Self::Tcp(tcp) => _ = shutdown(tcp, Shutdown::Both),
             Self::Pipe(pipe) => pipe.shutdown_both(),
         }

@@ -1,11 +1,11 @@
 //! Certificates from an operator's certificate authority, which nodes present in addition to the proof of the secret.
 //!
-//! A node presents its certificate as soon as it has one, and requires one of others as soon as it knows an authority.
-//! These are two steps, so that certificates can be introduced node by node: all nodes present theirs before the first
-//! one requires any.
+//! A node presents its certificate as soon as it has one, and requires one from others as soon as it knows an
+//! authority. Keeping these steps separate lets an operator introduce certificates node by node: all nodes present
+//! theirs before the first one requires any.
 //!
-//! Operators may list the names that certificates of nodes can have, because an authority often signs for other
-//! programs too. A certificate need not name the node that presents it: the secret and the node's id identify a node.
+//! Operators may restrict the names in node certificates, because an authority often signs for other services too. A
+//! certificate need not name the node that presents it, since the secret and the node's id identify the node.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use rustls::{
 
 use crate::error::{Error, Result};
 
-/// The certificates in use. Clones share a later change, which affects new connections only.
+/// The certificates in use. Clones share later changes, which affect only new connections.
 #[derive(Clone, Debug, Default)]
 pub struct Certificates(Arc<RwLock<CertificateState>>);
 
@@ -34,7 +34,7 @@ struct CertificateState {
 }
 
 impl Certificates {
-    /// Requires from now on that each certificate has one of these names, if there are any.
+    /// From now on, each certificate must have one of these names, unless the list is empty.
     pub fn set_names(&self, names: Vec<ServerName<'static>>) {
         self.0.write().names = names;
     }
@@ -43,8 +43,8 @@ impl Certificates {
     /// authorities.
     ///
     /// # Errors
-    /// `Refused` when nodes with the same authorities would not accept this certificate; the text says why. Nothing is changed
-    /// then.
+    /// `Refused`, with the reason, when nodes with the same authorities would reject this certificate. Nothing changes
+    /// in that case.
     pub fn set(&self, own: Option<Arc<CertifiedKey>>, authorities: Option<RootCertStore>) -> Result<()> {
         let mut state = self.0.write();
         if let Some(authorities) = &authorities {
@@ -89,8 +89,8 @@ impl Certificates {
     }
 }
 
-/// Checks that one of the authorities has signed a certificate for servers. Nodes connect to each other in both directions,
-/// and the same certificate serves for both. The certificate has to have one of the names. The error says what it lacks.
+/// Checks that the chain is a server certificate signed by one of the authorities, with one of the names. Nodes use the
+/// same certificate when they dial. The error says what is wrong with it.
 fn verify_chain(
     authorities: &RootCertStore,
     names: &[ServerName<'_>],
@@ -103,7 +103,7 @@ fn verify_chain(
         Ok(names.is_empty() || names.iter().any(|name| verify_server_name(&parsed, name).is_ok()))
     });
     let is_named = signed.map_err(|error| match error {
-        // Two authorities may have the same name. Only the signature differs then.
+        // A different authority with the same name shows up as a bad signature.
         rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer | CertificateError::BadSignature) => {
             "is signed by a different CA".to_owned()
         }

@@ -1,10 +1,10 @@
-//! A pipe: a connection within this process, with the semantics of TCP and without a descriptor or system calls.
+//! A pipe: an in-process connection with the semantics of TCP, but without a file descriptor or system calls.
 //!
 //! Unlike `tokio::io::duplex`, several tasks can use one end at once, and the unread bytes can be passed to another
 //! process.
 //!
 //! Invariants:
-//! * A direction holds at most [`PIPE_CAPACITY_BYTES`], unless that limit is lifted. An empty one holds no memory.
+//! * Each direction buffers at most [`PIPE_CAPACITY_BYTES`], unless that limit is lifted. An empty one holds no memory.
 //! * Dropping an end closes it. The other end still reads everything that was written before.
 
 use std::{
@@ -18,7 +18,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::tunnel::upgrade_in_place::TunnelId;
 
-/// Number of unread bytes at which a writer has to wait (backpressure).
+/// A writer waits once this many bytes are unread (backpressure).
 const PIPE_CAPACITY_BYTES: usize = 256 << 10;
 
 /// One end of the pipe between a tunnel and the layers above.
@@ -86,7 +86,7 @@ impl Pipe {
         Self::pair_with_unread(tunnel, [&[], &[]])
     }
 
-    /// The same as [`pair`](Self::pair), with the bytes that each end reads first.
+    /// Like [`pair`](Self::pair), with initial bytes for each end to read.
     pub fn pair_with_unread(tunnel: TunnelId, unread: [&[u8]; 2]) -> [Self; 2] {
         let directions = unread.map(|unread| Mutex::new(Direction { unread: unread.into(), ..Direction::default() }));
         let shared = Arc::new(SharedPipe { tunnel, directions });

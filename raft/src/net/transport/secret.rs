@@ -1,8 +1,8 @@
 //! The secret that all nodes of a cluster share, and the files that hold it.
 //!
-//! Several secrets exist during a rotation: a node proves the first one and accepts all of them. So the new secret is
-//! added last on every node, then moved to the front on every node, and then the old one is dropped. Every node accepts
-//! at each moment the secret that the others prove.
+//! During a rotation there are several secrets: a node proves the first and accepts all. To rotate, append the new
+//! secret on every node, then move it to the front on every node, and finally drop the old one. At each step, every
+//! node accepts the secret that the others prove.
 
 use std::{
     fmt,
@@ -23,10 +23,9 @@ use crate::{
 /// Minimum length of the secret of a new cluster. A dialer sends its proof first, so an attacker who impersonates the
 /// listener can brute-force a short secret offline.
 pub const SECRET_LENGTH_MIN: usize = 32;
-/// Interval at which the files are polled.
 const SECRET_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The shared secret of a cluster; empty if none is configured. Clones share a later change. Never printed.
+/// The cluster's shared secret; empty if none is configured. Clones share later changes. Never printed.
 #[derive(Clone)]
 pub struct Secret {
     /// All accepted secrets, at least one.
@@ -50,7 +49,7 @@ impl Secret {
         Ok(Self { accepted: Arc::new(RwLock::new(secrets)), watcher: Arc::new(watcher) })
     }
 
-    /// True if a peer address needs a secret: it does when other machines can reach it.
+    /// True if other machines can reach this peer address, so that it needs a secret.
     pub fn required_for(addr: SocketAddr) -> bool {
         let is_loopback = match addr.ip() {
             IpAddr::V4(ip) => ip.is_loopback(),
@@ -98,7 +97,7 @@ impl Secret {
         self.accepted_values() == other.accepted_values()
     }
 
-    /// All accepted secrets. The first one is proved to other nodes.
+    /// All accepted secrets. This node proves the first.
     pub(in crate::net) fn accepted_values(&self) -> Vec<Vec<u8>> {
         self.accepted.read().clone()
     }
@@ -158,7 +157,7 @@ fn parse_secret_file(file: &Path, content: &FileReadResult) -> Result<Vec<u8>> {
     }
 }
 
-/// Warns of files that hold more than a secret, because other nodes may not accept it.
+/// Warns about files that contain more than a secret, because other nodes may not accept it.
 fn warn_of_extra_secret_text(files: &[PathBuf], secrets: &[Vec<u8>]) {
     for (file, secret) in files.iter().zip(secrets) {
         let text = user_file::text(secret).unwrap_or_default();
@@ -177,8 +176,8 @@ fn is_certificate_or_public_key(secret: &[u8]) -> bool {
     pem.contains("BEGIN CERTIFICATE") || pem.contains("PUBLIC KEY")
 }
 
-/// All encodings of the same secret, the given one first. Another program may have written the file of another node, so
-/// all of them are accepted.
+/// All encodings of the same secret, starting with the given one. All are accepted, because another node's file may
+/// have been written by a different tool.
 pub(in crate::net) fn secret_encodings(secret: &[u8]) -> Vec<Vec<u8>> {
     let text = user_file::text(secret).unwrap_or_default();
     let value = user_file::extract_bare_secret(&text);
@@ -231,7 +230,7 @@ mod tests {
     fn each_file_is_one_secret_and_a_change_is_seen_by_clones() {
         let temp = tempfile::tempdir().unwrap();
         let [one, two] = ["one", "two"].map(|name| temp.path().join(name));
-        // Two lines are one secret: "openssl rand -base64 64" writes that many.
+        // Two lines are one secret, as written by "openssl rand -base64 64".
         fs::write(&one, " first\nline\n").unwrap();
         assert!(Secret::open(vec![one.clone(), two.clone()]).unwrap_err().why().contains("two"));
         fs::write(&two, "second").unwrap();

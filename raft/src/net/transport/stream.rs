@@ -18,7 +18,6 @@ use crate::error::{Error, Result};
 const CHANNEL_BINDING_LABEL: &[u8] = b"EXPORTER-Channel-Binding";
 const CHANNEL_BINDING_BYTES: usize = 32;
 
-/// The bytes of a connection, as both nodes wrote them.
 pub enum PeerStream {
     Plain(TcpStream),
     Tls(Box<TlsStream<TcpStream>>),

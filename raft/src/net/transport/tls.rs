@@ -1,11 +1,9 @@
-//! Encryption of the connections between nodes: TLS 1.3, with a self-signed certificate of the process, or one that an
-//! operator gave it.
+//! Encrypts connections between nodes with TLS 1.3, using the operator's certificate or a self-signed one.
 //!
-//! TLS itself accepts every certificate. The proof of the cluster's secret covers the [channel
-//! binding](PeerStream::channel_binding) (see [`crate::net::connect::handshake`]). A man in the middle who terminates TLS
-//! on both sides has two connections with two bindings, so neither node accepts the other's proof. Operators'
-//! certificates are checked after the TLS handshake ([`super::certificates`]), because a refusal can then say what to
-//! do.
+//! TLS itself accepts every certificate. Instead, the proof of the cluster's secret covers the [channel
+//! binding](PeerStream::channel_binding) (see [`crate::net::connect::handshake`]). A man in the middle who terminates
+//! TLS on both sides has two different bindings, so neither node accepts the other's proof. Operators' certificates are
+//! checked after the TLS handshake ([`super::certificates`]), so that a refusal can say what to do.
 
 use std::sync::Arc;
 
@@ -42,7 +40,6 @@ pub(in crate::net) const TLS_FIRST_BYTE: u8 = 0x16;
 /// Name in the self-signed certificates. Nothing checks it.
 const SELF_SIGNED_CERT_NAME: &str = "moim";
 
-/// True if programs with these levels support TLS.
 pub(in crate::net) fn levels_support_tls(levels: Levels) -> bool {
     levels.supports(level::PEER_TLS)
 }
@@ -50,15 +47,14 @@ pub(in crate::net) fn levels_support_tls(levels: Levels) -> bool {
 /// The TLS client and server of this process.
 pub(in crate::net) struct PeerTlsConfig {
     connector: TlsConnector,
-    /// The same, with session resumption, which saves a signature and its check for each tunnel.
+    /// Adds session resumption, which saves a signature and its verification for each tunnel.
     resuming_connector: TlsConnector,
     acceptor: TlsAcceptor,
     certificates: Certificates,
 }
 
 impl PeerTlsConfig {
-    /// Makes a self-signed certificate, which lives as long as the process and is presented while `certificates` has
-    /// none.
+    /// Generates a self-signed certificate for the life of the process, presented while `certificates` has none.
     pub fn new(certificates: Certificates) -> Result<Self> {
         // Each proxied WebSocket needs a handshake, which takes several times as long with rcgen's default, P-384.
         let key_pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(Error::fatal)?;
@@ -75,9 +71,10 @@ impl PeerTlsConfig {
         let server = ServerConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(Error::fatal)?.with_client_cert_verifier(verifier.clone());
         let mut server = server.with_cert_resolver(resolver.clone());
-        // Each handshake replaces the ticket that it has used.
+        // Each handshake replaces the one ticket that it used.
         server.send_tls13_tickets = 1;
-        // The server would choose P-384 whenever it is offered, which takes several times as long as the rest of a handshake.
+        // Offer only X25519. The server would prefer P-384, which takes several times as long as the rest of a
+        // handshake.
         let provider = Arc::new(CryptoProvider { kx_groups: vec![X25519], ..Arc::unwrap_or_clone(provider) });
         let client = ClientConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let client = client.map_err(Error::fatal)?.dangerous().with_custom_certificate_verifier(verifier);
@@ -99,7 +96,7 @@ impl PeerTlsConfig {
         // A resumed session presents the certificates of its first handshake, which an operator may have replaced since.
         let has_certificates = self.certificates.node_certificate().is_some() || self.certificates.are_required();
         let connector = if has_certificates { &self.connector } else { &self.resuming_connector };
-        // The name is not sent. It only selects the tickets of that node.
+        // The name is not sent. It only selects that node's session tickets.
         let name = ServerName::from(stream.peer_addr().map_err(Error::unavailable)?.ip());
         let stream = connector.connect(name, stream).await;
         let stream =
@@ -146,7 +143,7 @@ impl ResolvesClientCert for CertificateResolver {
     }
 }
 
-/// Accepts every certificate, if the other side has the key to it.
+/// Accepts any certificate, as long as the other side holds its private key.
 #[derive(Debug)]
 struct AnyCertificateVerifier {
     provider: Arc<CryptoProvider>,
@@ -260,7 +257,7 @@ mod tests {
 
     use super::*;
 
-    /// Makes a connection on which the client receives its ticket. Returns the kind of its handshake, and its binding.
+    /// Connects, and lets the client receive its ticket. Returns the kind of handshake and the channel binding.
     async fn handshake(client: &PeerTlsConfig, server: &PeerTlsConfig) -> (HandshakeKind, Vec<u8>) {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let dialed = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();

@@ -1,14 +1,14 @@
 //! Tunnels: connections to other nodes that the layers above use as plain streams of bytes.
 //!
-//! When the connection to the other node is encrypted, the layers above get one end of a local connection, and a task
-//! copies bytes between its other end and the other node. So their end outlives the encrypted connection in an upgrade
-//! in place. The local connection is a [pipe](super::pipe). It is a loopback TCP connection only for a caller that needs
-//! a `TcpStream`, or if the tunnel is inherited from a version without pipes.
+//! If the connection to the other node is encrypted, the layers above get one end of a local connection, and a task
+//! copies bytes between its other end (`here`) and the other node (`there`). Their end can thus outlive the encrypted
+//! connection during an upgrade in place. The local connection is a [pipe](super::pipe), or loopback TCP if the caller
+//! needs a `TcpStream` or the tunnel is inherited from a version without pipes.
 //!
-//! A tunnel has no TCP keepalive, which would end it after a few lost packets. The layers above detect a node that has
-//! vanished.
+//! A tunnel has no TCP keepalive, which would close it after a few lost packets. The layers above detect vanished
+//! nodes.
 //!
-//! Invariant: when either side closes, so does the other. The only exception is a tunnel that is [parked](upgrade_in_place).
+//! Invariant: when either side closes, so does the other, unless the tunnel is [parked](upgrade_in_place).
 
 pub(in crate::net) mod upgrade_in_place;
 
@@ -40,9 +40,8 @@ use crate::{
     raft::NodeId,
 };
 
-/// Bytes that are copied at once.
 const TUNNEL_COPY_BUFFER_BYTES: usize = 8 << 10;
-/// Time that one direction has left once the other one has ended.
+/// How long one direction may continue after the other has closed.
 const HALF_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns both ends of a new loopback TCP connection.
@@ -63,7 +62,7 @@ pub(in crate::net) async fn loopback_pair() -> Result<(TcpStream, TcpStream)> {
     connected.await.map_err(|e: std::io::Error| Error::unavailable(format!("cannot open a local connection: {e}")))
 }
 
-/// Reason why [`pump`] has returned.
+/// Why [`pump`] returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StreamCopyEndReason {
     /// The reader has ended.
@@ -96,7 +95,7 @@ pub async fn pump(
     }
 }
 
-/// Reads through a buffer on the stack, so that an idle connection has none.
+/// Reads through a stack buffer, so that an idle connection holds no buffer.
 fn poll_read_chunk(from: Pin<&mut impl AsyncRead>, cx: &mut Context<'_>) -> Poll<io::Result<Vec<u8>>> {
     let mut stack = [MaybeUninit::uninit(); TUNNEL_COPY_BUFFER_BYTES];
     let mut buffer = ReadBuf::uninit(&mut stack);
@@ -134,8 +133,8 @@ pub(in crate::net) async fn run_tunnel(
     }
 }
 
-/// Copies bytes in both directions over one connection. Returns the command that has parked the tunnel, once both
-/// directions are drained, and `None` if the tunnel has ended.
+/// Copies bytes in both directions over one connection. Returns the command that parked the tunnel, once both
+/// directions are drained, or `None` if the tunnel has closed.
 async fn copy_both_ways(
     there: PeerStream,
     here: &ByteStream,
@@ -163,7 +162,7 @@ async fn copy_both_ways(
             _ = timeout(HALF_CLOSE_TIMEOUT, inward).await;
             return None;
         }
-        // The other node may have parked the tunnel for a command that came after the first branch was polled.
+        // The other node may have closed in response to a command that arrived after the first branch was polled.
         () = &mut inward => commands.try_recv().ok(),
     };
     let Some(command) = command else {
@@ -172,11 +171,11 @@ async fn copy_both_ways(
         _ = timeout(HALF_CLOSE_TIMEOUT, outward).await;
         return None;
     };
-    // The waiting node stops first. That end of stream tells the upgrading node that its request arrived.
+    // The waiting node stops first. Its end of stream tells the upgrading node that the request arrived.
     if matches!(command, TunnelCommand::AwaitSuccessor) {
         stop.cancel();
     }
-    // The layers above may not read any more. The kernels' buffers limit what is still on its way.
+    // The layers above may have stopped reading. The kernel buffers bound what is still in transit.
     set_unlimited(true);
     let ((), sent) = join(inward.as_mut().inspect(|()| stop.cancel()), outward).await;
     set_unlimited(false);

@@ -38,7 +38,7 @@ use crate::{
     },
 };
 
-/// Number of bus frames of other nodes that may wait for the layers above. Beyond that, the senders get backpressure.
+/// Incoming bus frames that may wait for the layers above. Beyond that, the senders get backpressure.
 const QUEUED_BUS_FRAMES_MAX: usize = 64;
 
 /// The parts above Raft that several tasks share.
@@ -86,7 +86,7 @@ impl StartedRaftParts {
             responder,
             tasks.stop_token(),
         ));
-        // This is checked before `run_node` can form a cluster, so that the order of the two tasks decides nothing.
+        // Check this before `run_node` can form a cluster, so that the two tasks do not race.
         if self.local.identity().is_settled() {
             cluster.formation.expect_join_check();
             let formation = cluster.formation.clone();
@@ -245,7 +245,7 @@ impl StartedRaftParts {
         retention
     }
 
-    /// Starts the cluster's timers. Returns the channel on which they report the last contact with a leader.
+    /// Starts the cluster's timers. Returns a watch on the last contact with a leader.
     fn spawn_timers(
         &self,
         cluster: &ClusterParts,
@@ -274,7 +274,7 @@ impl StartedRaftParts {
         contact
     }
 
-    /// Makes the handler of other nodes' calls, and the feeds through which it reaches the layers above.
+    /// Creates the handler for other nodes' calls, and the feeds that connect it to the layers above.
     fn peer_call_handler(&self, cluster: &ClusterParts, plays: mpsc::Receiver<Play>) -> (Arc<PeerCallHandler>, Feeds) {
         let (bus_feed, bus) = mpsc::channel(QUEUED_BUS_FRAMES_MAX);
         let (tunnel_feed, tunnels) = mpsc::channel(QUEUED_TUNNELS_MAX);
@@ -315,8 +315,8 @@ impl StartedRaftParts {
     }
 }
 
-/// Watches whether `--join` leads to another cluster. `--join` mostly names nodes of this node's own cluster. They are
-/// not probed here: if one of them refuses this node, that is reported elsewhere.
+/// Watches whether `--join` leads to another cluster. Addresses of this node's own cluster, which is most of them, are
+/// skipped: a refusal from one of those is reported elsewhere.
 async fn watch_join_addresses(
     formation: Arc<Formation>,
     mut join: Vec<String>,

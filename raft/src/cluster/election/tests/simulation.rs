@@ -1,5 +1,5 @@
-//! A cluster in simulated time. Its nodes make the real decisions. The network, the disks and openraft's part, which is
-//! counting votes and comparing terms and logs, are a model.
+//! A cluster in simulated time. Its nodes run the real election logic. The network, the disks and openraft's part
+//! (counting votes, comparing terms and logs) are modelled.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,7 +25,7 @@ use crate::{
     wire::WireLogId,
 };
 
-/// The step of the simulation, and the default time of a message and of a sync.
+/// The simulation's time step, and the default duration of a message and of a sync.
 pub const STEP: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -86,7 +86,7 @@ pub struct Node {
     pub last_entry: LogId,
     pub sync: Duration,
     pub unfit: Option<UnfitToLead>,
-    /// The number that its election timers get instead of a random one.
+    /// Replaces the random number in its election timers.
     pub fixed_random: Option<f64>,
     pub is_dead: bool,
     pub is_paused: bool,
@@ -196,12 +196,11 @@ impl Cluster {
         self.node(id).process.started_at = self.now;
     }
 
-    /// Ends a connection from one node to another.
     pub fn disconnect(&mut self, from: NodeId, to: NodeId) {
         self.send(from, to, Duration::ZERO, Message::Disconnect);
     }
 
-    /// Lets each node learn the present latency of its quorum, as probes do after a while.
+    /// Tells each node the current latency of its quorum, as probes eventually would.
     pub fn measure_latency(&mut self) {
         for id in self.ids() {
             let latency_to = |(other, node): (&NodeId, &Node)| {
@@ -286,7 +285,7 @@ impl Cluster {
         process.wakes_at = now + decision.wait;
         match decision.action {
             Some(Action::PollVoters) => self.poll_voters(&sample),
-            // openraft lets no learner stand.
+            // openraft does not let a learner stand.
             Some(_) if !sample.voters().contains(&id) => {}
             Some(Action::RequestPreVotes) => self.request_pre_votes(id),
             Some(Action::RequestVotes) => self.request_votes(id),
@@ -465,7 +464,7 @@ impl Cluster {
                 self.record(id, "steps down".to_owned());
             }
             let node = self.node(id);
-            // The win of the candidate that is on the disk already needs no sync.
+            // Learning that the stored candidate has won needs no sync.
             let sync = if vote.leader_id() == before.leader_id() { Duration::ZERO } else { node.sync };
             node.vote = vote;
             node.process.vote_synced_at = Some(sync_begins + sync);

@@ -1,4 +1,5 @@
-//! The decision how a node reacts to one poll of the addresses of `--join`. Pure.
+//! Decides from each poll of the `--join` addresses whether a node that is alone in its cluster stays ready. Does no
+//! I/O.
 
 use super::{ForeignClusterStatus, OwnClusterFacts};
 use crate::{
@@ -7,7 +8,7 @@ use crate::{
     net::{REFUSAL_HAS_MAJORITY_SUFFIX, connect::handshake::ListenerAtAddress},
 };
 
-/// Number of polls after which an unreachable address counts as having no node.
+/// An address that is unreachable for this many polls is assumed to have no node.
 const JOIN_UNREACHABLE_POLLS_MIN: u32 = 10;
 
 /// The steps of a poll, in their order.
@@ -22,25 +23,25 @@ pub enum Step {
     Stop,
 }
 
-/// Everything that one poll has found.
+/// The results of one poll.
 pub struct Sample<'a> {
     pub node: NodeId,
     pub cluster: &'a str,
     pub own: OwnClusterFacts,
-    /// Reasons of the nodes that have refused this one.
+    /// The reasons that other nodes gave for refusing this one.
     pub refusals: Vec<String>,
-    /// The listeners that were found after the refusals. Empty unless [`History::needs_listeners`].
+    /// What listens at each address. Empty unless [`History::needs_listeners`].
     pub listeners: Vec<ListenerAtAddress>,
 }
 
-/// The part of the past that the decision depends on.
+/// What a node remembers between polls.
 #[derive(Clone, Copy, Debug)]
 pub struct History {
     seniority: ServedOrNewcomer,
     was_refused: bool,
 }
 
-/// Result of the check whether this node has served clients while no other node refused it.
+/// Whether this node served clients before any other node refused it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ServedOrNewcomer {
     /// Not decided yet. Holds the number of polls so far.
@@ -53,7 +54,7 @@ enum ServedOrNewcomer {
 pub struct Decision {
     pub status: ForeignClusterStatus,
     pub logs_refusals: bool,
-    /// True if the node now stores that it has served clients.
+    /// True if the node must now record on disk that it has served clients.
     pub stores_mark: bool,
     pub polls_again: bool,
 }
@@ -65,8 +66,8 @@ impl History {
         Self { seniority, was_refused: false }
     }
 
-    /// True if the node's start need not wait for this step. A possible newcomer waits until its first refusals have taken
-    /// effect. It does not wait for the listeners, which matter only for later polls.
+    /// True if the node may start without waiting for this step. A possible newcomer waits until its first refusals
+    /// have taken effect, but not for the listeners, which matter only for later polls.
     pub fn allows_start_before(&self, step: Step, own: &OwnClusterFacts) -> bool {
         match step {
             Step::Probe | Step::Decide => !self.may_be_newcomer(own),
@@ -79,8 +80,8 @@ impl History {
         own.is_alone && matches!(self.seniority, ServedOrNewcomer::Unknown(_))
     }
 
-    /// True if the decision depends on the listeners. It does not after a refusal, which must take effect without waiting
-    /// for slow addresses.
+    /// True if the decision depends on the listeners. After a refusal it does not, so that slow addresses cannot delay
+    /// it.
     pub fn needs_listeners(&self, sample: &Sample) -> bool {
         self.may_be_newcomer(&sample.own) && sample.refusals.is_empty()
     }
@@ -109,9 +110,8 @@ pub fn decide(history: History, sample: &Sample) -> (History, Decision) {
     (History { seniority, was_refused: history.was_refused || is_refused }, decision)
 }
 
-/// Decides from one poll whether another node was there first. A refusal proves that, also if the node that sent it has
-/// stopped since. A refused connection proves that no node is there; an unreachable address does so only after several
-/// polls.
+/// Decides from one poll whether another node was there first. A refusal proves that, even if its sender has since
+/// stopped. A closed port proves that no node is there, whereas an unreachable address takes several polls.
 fn decide_served_or_newcomer(
     me: NodeId,
     was_refused: bool,
@@ -135,7 +135,7 @@ fn decide_served_or_newcomer(
     }
 }
 
-/// Implements the table of the parent module for a node that is alone.
+/// Implements the parent module's table for a lone node.
 fn resolve_cluster_conflict(
     cluster: &str,
     refusals: &[String],

@@ -1,11 +1,11 @@
-//! The language of the scripts in `raft/tests/scripts/join`.
+//! Runs the golden scripts in `raft/tests/scripts/join`, which specify how a node reacts to a foreign `--join`.
 //!
 //! | command | |
 //! | --- | --- |
 //! | `poll LISTENER… [refused_by=CLUSTER] [majority=true] [times=N]` | polls, and prints the last decision |
 //! | `restart` | the node keeps only its stored mark |
 //! | `grow` | the node is no longer alone |
-//! | `predecessor CLUSTER` | the node began with the data of that cluster |
+//! | `predecessor CLUSTER` | the node started from that cluster's data |
 
 use std::error::Error;
 

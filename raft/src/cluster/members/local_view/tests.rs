@@ -1,4 +1,4 @@
-//! Each case of a decision, for voters 1 to 3 and the learners that a test adds.
+//! Tests when a node may exit and when it is ready, in a cluster of voters 1 to 3 plus any learners that a test adds.
 
 use super::{Availability::*, *};
 

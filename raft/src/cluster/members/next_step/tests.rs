@@ -1,4 +1,4 @@
-//! Each case of a decision, for a cluster of three nodes.
+//! Tests the leader's membership decisions, case by case, starting from a cluster of three voters.
 
 use super::*;
 

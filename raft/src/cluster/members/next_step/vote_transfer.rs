@@ -1,4 +1,4 @@
-//! The leader's steps that let machines come and go: a voter trades roles with a spare, and a silent learner is forgotten.
+//! The leader's steps that let machines come and go: swapping a voter with a spare, and forgetting a silent learner.
 //!
 //! Invariants:
 //! - A swap changes neither the number of voters nor the set of members, and nothing swaps back.
@@ -31,7 +31,8 @@ impl MembershipView {
         Some(if old == self.me { MembershipStep::TransferLeadership } else { MembershipStep::Swap { old, new } })
     }
 
-    /// A spare that can take this vote. No other voter may have its name.
+    /// A spare that can take this vote, preferably one with the voter's name. It must not share a name with another
+    /// voter.
     fn spare_for(&self, old: NodeId) -> Option<NodeId> {
         let spares = self.learners().filter(|id| self.is_spare(*id));
         let fitting = spares.filter(|id| self.voter_with_same_name(*id).is_none_or(|namesake| namesake == old));
@@ -59,8 +60,8 @@ impl MembershipView {
         matches!(self.members[&id].availability, Some(Availability::Spare | Availability::Unfit))
     }
 
-    /// Forgets a learner that has been unreachable for `replace_after`. One whose name a running node has taken goes sooner,
-    /// so that commands find one node by that name.
+    /// Forgets a learner that has been unreachable for `replace_after`. If a running node has taken its name, it goes
+    /// sooner, so that the name is unambiguous in commands.
     pub(super) fn plan_forgetting(&self) -> Option<MembershipStep> {
         if !self.may_forget {
             return None;

@@ -11,14 +11,14 @@ fn seconds(seconds: f64) -> Duration {
     Duration::from_secs_f64(seconds)
 }
 
-/// A healthy node beside the voters `b` and `c`. If it does not lead, `b` does.
+/// A healthy node next to voters `b` and `c`. If it does not lead, `b` does.
 fn healthy(leads: bool) -> Sample {
     let other = |name: &str, leads| OtherVoter { name: name.to_owned(), leads, ..OtherVoter::default() };
     let others = vec![other("b", !leads), other("c", false)];
     Sample { leads, has_contact: true, awaited: vec!["b".to_owned()], voters: 3, others, ..Sample::default() }
 }
 
-/// Decides for this many seconds, and returns the last decision. `fault` gets the time since it began.
+/// Simulates `time` seconds and returns the last decision. `fault` alters each sample, given the time elapsed.
 fn run(history: &mut History, leads: bool, time: f64, fault: impl Fn(&mut Sample, Duration)) -> Progress {
     let mut progress = Progress::default();
     for step in 1..=(time * 10.0) as u32 {

@@ -1,10 +1,10 @@
-//! Pipelined replication: an append to a distant follower leaves without waiting for the responses to earlier ones.
+//! Pipelined replication: an append to a distant follower is sent without waiting for the responses to earlier ones.
 //!
 //! Invariants:
 //! - The first append is sent alone, because it finds out which entries the follower has.
 //! - All appends use one connection, and their responses are reported in order. The first failure ends the pipeline.
 //!   openraft then starts a new one after the last acknowledged entry.
-//! - The timeout of an append begins when it is the oldest in flight, so waiting behind others does not count.
+//! - An append's timeout starts when it becomes the oldest in flight, so waiting behind others does not count.
 //! - Nothing is sent while a response is overdue. Each append renews the leader's lease, so a leader that can send but
 //!   not receive would delay the election of its successor.
 //! - A commit index travels with the next entries. If there are none, it is sent alone and needs no response: the next
@@ -36,7 +36,7 @@ use crate::{
     raft::TypeConfig,
 };
 
-/// Appends in flight to one follower. Further entries collect for the next append.
+/// Most appends in flight to one follower. Further entries accumulate for the next append.
 const APPENDS_IN_FLIGHT_MAX: usize = 128;
 /// No further append is sent while this many bytes are in flight. It bounds the memory of a follower with a slow disk.
 const APPEND_BYTES_IN_FLIGHT_MAX: usize = 1 << 20;
@@ -78,7 +78,7 @@ where
         })
     }
 
-    /// Sends requests as they come, until the oldest one has its response. `None` after the last one.
+    /// Sends requests as they come, until the oldest gets its response. Returns `None` after the last one.
     async fn next_response(&mut self) -> Option<(SentAppend, Result<RaftResponse, RPCError<TypeConfig>>)> {
         let Some(link) = self.link.clone() else {
             let rpc = self.requests.as_mut()?.next().await?;
@@ -97,7 +97,7 @@ where
                 Some(()) = OptionFuture::from(deadline.map(sleep_until)) => {}
                 Some(rpc) = async { Some(requests?.next().await) } => match rpc {
                     None => self.requests = None,
-                    // The follower closes a connection that has been idle. That is no failure.
+                    // The follower closes idle connections, which is not a failure.
                     Some(rpc) if link.is_closed() && self.in_flight.is_empty() => return Some(self.send_alone(rpc).await),
                     Some(rpc) => self.send(&link, rpc),
                 },
@@ -106,7 +106,7 @@ where
         }
     }
 
-    /// Time until which a further append may follow those in flight. `None` if it has to wait for a response.
+    /// Until when another append may follow those in flight; `None` if it must wait for a response.
     fn pipelining_deadline(&mut self) -> Option<Instant> {
         let PeerClient { local, target, append_grace, .. } = &self.client;
         let response_due = self.in_flight.front()?.sent.at + local.round_trips.to_distant(*target)?;

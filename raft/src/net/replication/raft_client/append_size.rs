@@ -1,7 +1,7 @@
-//! The size limit of appends to one follower. Pure.
+//! Adapts the size limit for appends to one follower.
 //!
-//! The limit shrinks after a timeout and grows after a success. With a fixed one, a follower behind a slow link would
-//! get the same append again and again, and never in time.
+//! The limit shrinks after a timeout and grows after a success. With a fixed limit, a follower behind a slow link would
+//! be sent the same append again and again, and never receive it in time.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use super::APPEND_REQUEST_TIMEOUT;
 
 /// Highest limit, in payload bytes. openraft only limits the number of entries.
 const APPEND_BYTES_MAX: usize = 16 << 20;
-/// Lowest limit. The timeout of an append up to this size has another cause than its size.
+/// Lowest limit. If an append this small times out, its size is not the cause.
 const APPEND_BYTES_MIN: usize = 32 << 10;
 
 pub(super) struct AppendSizeLimit(usize);
@@ -39,7 +39,7 @@ impl AppendSizeLimit {
         }
     }
 
-    /// Records the success of an append that the limit has cut. Even a slow one raises the limit a little, because a
+    /// Records the success of an append that the limit truncated. Even a slow one raises the limit a little, because a
     /// follower with a slow disk needs large appends.
     pub fn record_success(&mut self, elapsed: Duration) {
         let increase = if elapsed < APPEND_REQUEST_TIMEOUT / 4 { self.0 } else { self.0 / 16 };

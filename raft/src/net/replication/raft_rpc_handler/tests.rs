@@ -1,4 +1,4 @@
-//! Received snapshots that the node cannot use.
+//! Tests that a node discards a received snapshot that it does not need or that is damaged.
 
 use std::{fs, path::PathBuf};
 
@@ -10,8 +10,8 @@ use crate::{
     test_cluster::{InProcessCluster, publish_command, wait_until},
 };
 
-/// A running cluster, its newest snapshot as openraft describes it, and a copy of the file as a follower would receive
-/// it.
+/// Returns a running cluster, its follower's index, the leader's vote, the newest snapshot's metadata, and a copy of
+/// the snapshot file as the follower would receive it.
 async fn cluster_with_snapshot() -> (InProcessCluster, usize, Vote, SnapshotMeta, PathBuf) {
     let cluster = InProcessCluster::with_voters(2, 2).await;
     let leader = cluster.leader_index().await;

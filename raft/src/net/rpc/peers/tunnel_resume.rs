@@ -1,6 +1,7 @@
-//! Resumes the tunnels that the predecessor of this process has [parked](crate::net::transport::tunnel::upgrade_in_place).
+//! After an upgrade in place, resumes the tunnels that the previous process
+//! [parked](crate::net::transport::tunnel::upgrade_in_place).
 //!
-//! The handshakes of thousands of tunnels take seconds, but most tunnels are idle. So there are three queues, and a
+//! Handshakes for thousands of tunnels take seconds, but most tunnels are idle. There are therefore three queues, and a
 //! tunnel waits in each one that it qualifies for:
 //!
 //! | queue | tunnels |
@@ -39,7 +40,7 @@ use crate::{
     raft::NodeId,
 };
 
-/// Number of tunnels of each queue that are reconnected concurrently.
+/// How many tunnels each queue reconnects concurrently.
 const REQUEST_RESUMES_MAX: usize = 16;
 const RESPONSE_RESUMES_MAX: usize = 8;
 const IDLE_RESUMES_MAX: usize = 32;
@@ -57,7 +58,7 @@ impl ResumeQueues {
         Self { requests, responses, idle }
     }
 
-    /// Waits for a tunnel's turn. The two futures complete when it qualifies for their queues.
+    /// Waits for a tunnel's turn. `request` and `response` complete when it qualifies for the respective queue.
     async fn acquire(&self, request: impl Future, response: impl Future) -> Result<SemaphorePermit<'_>, AcquireError> {
         tokio::select! {
             biased;
@@ -69,7 +70,7 @@ impl ResumeQueues {
 }
 
 impl Peers {
-    /// Reconnects these tunnels to the nodes at `addresses`. `is_outbound` is true for a tunnel that this node has opened.
+    /// Reconnects these tunnels to the nodes at `addresses`. `is_outbound` is true for a tunnel that this node opened.
     /// Idle tunnels wait for `idle_start`. Returns an error for each tunnel that is lost.
     pub(crate) async fn resume_tunnels(
         &self,
@@ -100,7 +101,7 @@ impl Peers {
         let open_idle_queue = idle_start.map(|()| queues.idle.add_permits(IDLE_RESUMES_MAX));
         tokio::select! {
             biased;
-            // A node that does not report only loses the priority of its traffic.
+            // If a node does not report, its tunnels merely lose their priority.
             never = join(reports, open_idle_queue).then(|_| pending()) => never,
             errors = results.filter_map(|result| std::future::ready(result.err())).collect() => errors,
         }
@@ -109,7 +110,7 @@ impl Peers {
     /// Reconnects one tunnel.
     ///
     /// # Errors
-    /// `Unavailable` when its node is not reached, or has closed the tunnel. The tunnel is closed here too then.
+    /// `Unavailable` when its node is unreachable or has closed the tunnel, which then closes here too.
     async fn resume_tunnel(&self, ParkedStream { id, node, end }: ParkedStream, addr: &str) -> Result<()> {
         let mut there = self.dial_resume(node, addr, &id).await?;
         let acked = timeout(TUNNEL_RESUME_TIMEOUT, there.read_u8()).await;
@@ -118,7 +119,7 @@ impl Peers {
         Ok(())
     }
 
-    /// Cancels the token of each tunnel for which `node` has bytes to send. Returns only with an error.
+    /// Cancels a tunnel's token when `node` reports that it has bytes to send there. Returns only on error.
     async fn read_traffic_report(
         &self,
         node: NodeId,

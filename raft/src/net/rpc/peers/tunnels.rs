@@ -31,7 +31,7 @@ use crate::{
 const UPGRADING_PEER_REDIAL_DELAY: Duration = Duration::from_millis(20);
 
 impl Peers {
-    /// Opens a connection to a node for the layers above on both sides. Waits for a node that is upgrading in place.
+    /// Opens a tunnel between the layers above on this node and on `node`. Waits if that node is upgrading in place.
     ///
     /// # Errors
     /// `Unavailable` when the node is not reached. `Refused` when another node responds, or the node refuses.
@@ -45,7 +45,7 @@ impl Peers {
         Ok(here)
     }
 
-    /// The same as [`tunnel`](Self::tunnel), with a pipe if the tunnel is encrypted.
+    /// Like [`tunnel`](Self::tunnel), but returns a pipe if the tunnel is encrypted.
     pub(crate) async fn open_tunnel(&self, node: NodeId, addr: &str) -> Result<ByteStream> {
         let encrypted = match self.dial_tunnel(node, addr).await? {
             PeerStream::Plain(stream) => return Ok(stream.into()),
@@ -75,8 +75,8 @@ impl Peers {
         tunnels.spawn(async move { tunnel::run_tunnel(&local.tunnels, node, id, there, here).await });
     }
 
-    /// [Parks](upgrade_in_place) the encrypted ones of these tunnels, and notifies all `nodes` of this node's upgrade in place.
-    /// Returns the tunnels that were parked in time, and whether all nodes have responded.
+    /// [Parks](upgrade_in_place) the encrypted tunnels among `keys`, and tells all `nodes` that this node is upgrading
+    /// in place. Returns the tunnels that were parked in time, and whether all nodes responded.
     pub(crate) async fn park_tunnels(
         &self,
         nodes: &[(NodeId, Peer)],

@@ -1,7 +1,7 @@
-//! Parking: an encrypted tunnel survives an upgrade in place.
+//! Parking, which lets an encrypted tunnel survive an upgrade in place.
 //!
-//! The keys of a TLS connection end with their process, but the local connection to the layers above is passed
-//! on. So the two nodes drain and close the encrypted connection, keep their local ends open, and the successor
+//! A TLS connection's keys die with the process, but its successor inherits the local connection to the layers above.
+//! The two nodes therefore drain and close the encrypted connection and keep their local ends open, and the successor
 //! reconnects them:
 //!
 //! ```text
@@ -12,9 +12,9 @@
 //!   lane `Resume`, the id            ──▶    responds with one byte, and both copy bytes again
 //! ```
 //!
-//! Each tunnel needs a handshake, so the successor begins with those that have traffic. To learn of the traffic on the
-//! waiting node, it sends [`TRAFFIC_REPORT_ID`] in place of an id. That node then writes the id of each parked tunnel as
-//! soon as it has bytes to send. Earlier versions close that connection.
+//! Each tunnel needs a handshake, so the successor starts with those that have traffic. To learn which those are on the
+//! waiting node, it sends [`TRAFFIC_REPORT_ID`] in place of an id. That node then writes each parked tunnel's id as
+//! soon as it has bytes to send. Older versions close that connection instead.
 //!
 //! Invariants:
 //! - No byte is lost or repeated. Each side parks only after a clean end of TLS in both directions, and unread bytes stay
@@ -43,9 +43,9 @@ use crate::{
     raft::NodeId,
 };
 
-/// Timeout for the successor of another node's process to resume a tunnel.
+/// How long a parked tunnel waits for the other node's new process to make progress.
 pub const TUNNEL_RESUME_TIMEOUT: Duration = Duration::from_secs(10);
-/// Response to the id of a tunnel: the tunnel is resumed.
+/// The response to a tunnel's id, which confirms that it is resumed.
 pub(super) const TUNNEL_RESUME_ACK: u8 = 1;
 
 /// Sent in place of the id of a tunnel: requests the ids of the parked tunnels that have traffic.
@@ -54,7 +54,7 @@ pub(in crate::net) const TRAFFIC_REPORT_ID: TunnelId = [0; 16];
 /// Id of a tunnel. Both nodes derive it from the keys of its first connection.
 pub type TunnelId = [u8; 16];
 
-/// A tunnel as the layers above identify it: the local address of their connection, and its peer address.
+/// Identifies a tunnel by the local and peer address of the connection that the layers above hold.
 pub type TunnelEnd = (SocketAddr, SocketAddr);
 
 /// A tunnel whose other node waits for this node's successor.
@@ -66,14 +66,14 @@ pub struct ParkedTunnel {
     pub end: OwnedFd,
 }
 
-/// The same as a [`ParkedTunnel`], whose end may be a pipe.
+/// Like [`ParkedTunnel`], but its end may be a pipe.
 pub struct ParkedStream {
     pub id: TunnelId,
     pub node: NodeId,
     pub end: ByteStream,
 }
 
-/// A tunnel as the layers above identify it, whatever their end is.
+/// Identifies a tunnel by the end that the layers above hold, whether that is a socket or a pipe.
 #[derive(PartialEq, Eq, Hash)]
 pub(crate) enum TunnelKey {
     Socket(TunnelEnd),
@@ -81,7 +81,7 @@ pub(crate) enum TunnelKey {
 }
 
 impl TunnelKey {
-    /// The key of the tunnel of which the layers above hold `stream`.
+    /// The key for `stream`, which is the end that the layers above hold.
     pub fn of(stream: &ByteStream) -> io::Result<Self> {
         Ok(match stream {
             ByteStream::Tcp(tcp) => Self::Socket((tcp.local_addr()?, tcp.peer_addr()?)),
@@ -100,9 +100,9 @@ impl TunnelKey {
 
 /// Command to the task that runs a tunnel.
 pub(super) enum TunnelCommand {
-    /// The other node upgrades in place: drain the connection, and wait for its successor.
+    /// The other node is upgrading in place: drain the connection, and wait for its successor.
     AwaitSuccessor,
-    /// This node upgrades in place: drain the connection, and return the local end for the successor to inherit.
+    /// This node is upgrading in place: drain the connection, and return the local end for the successor to inherit.
     Detach(oneshot::Sender<ByteStream>),
     /// The successor has connected.
     Resume(PeerStream),
@@ -120,7 +120,7 @@ pub(crate) struct TunnelRegistry {
 
 struct PeerUpgrade {
     announced_at: Instant,
-    /// Time of the announcement, or at which the successor last resumed a tunnel.
+    /// When the successor last resumed a tunnel; initially `announced_at`.
     progress_at: Instant,
     /// Parked tunnels that have bytes to send, and are not reported yet.
     unreported: Vec<TunnelId>,
@@ -165,14 +165,14 @@ impl TunnelRegistry {
         node: NodeId,
         here: &ByteStream,
     ) -> io::Result<(TunnelRegistration<'_>, mpsc::Receiver<TunnelCommand>)> {
-        // A tunnel has one order to park and one to resume at most.
+        // At most one command to park and one to resume are pending.
         let (commands, received) = mpsc::channel(2);
         let key = TunnelKey::of(here)?.opposite();
         self.open.lock().insert(id, OpenTlsTunnelEntry { node, key, commands });
         Ok((TunnelRegistration { registry: self, id }, received))
     }
 
-    /// Commands these tunnels to park as soon as their other nodes do.
+    /// Tells these tunnels to park as soon as their other nodes do.
     pub(in crate::net) fn begin_parking(&self, keys: &HashSet<TunnelKey>) -> Vec<ParkingTunnel> {
         let open = self.open.lock();
         let detach = |(id, tunnel): (&TunnelId, &OpenTlsTunnelEntry)| {
@@ -183,14 +183,14 @@ impl TunnelRegistry {
         open.iter().filter(|(_, tunnel)| keys.contains(&tunnel.key)).filter_map(detach).collect()
     }
 
-    /// Records that `node` is upgrading in place, and parks these of its tunnels.
+    /// Records that `node` is upgrading in place, and parks the given tunnels to it.
     pub(crate) fn park_for_upgrade(&self, node: NodeId, ids: &[TunnelId]) {
         let now = Instant::now();
         self.upgrades.lock().insert(node, PeerUpgrade { announced_at: now, progress_at: now, unreported: Vec::new() });
         ids.iter().for_each(|id| self.send_command(node, id, TunnelCommand::AwaitSuccessor));
     }
 
-    /// Gives a parked tunnel the connection of the successor.
+    /// Hands the successor's connection to a parked tunnel.
     pub(in crate::net) fn resume(&self, node: NodeId, id: &TunnelId, stream: PeerStream) {
         self.with_upgrade(node, |upgrade| upgrade.progress_at = Instant::now());
         self.send_command(node, id, TunnelCommand::Resume(stream));
@@ -230,7 +230,7 @@ impl TunnelRegistry {
         }
     }
 
-    /// True if `node` has recently announced an upgrade in place. Its port is closed for a short time then.
+    /// True if `node` recently announced an upgrade in place, which briefly closes its port.
     pub(crate) fn is_upgrading(&self, node: NodeId) -> bool {
         self.with_upgrade(node, |upgrade| upgrade.announced_at.elapsed() < TUNNEL_RESUME_TIMEOUT) == Some(true)
     }
