@@ -363,8 +363,8 @@ impl Command {
                 priority(BASE, sum_item_bytes(rooms, |(ns, room)| ns.as_str().len() + room.as_str().len()))
             }
             Self::ForgetMids(users) => priority(MID_EXPIRY, sum_item_bytes(users, |user| user.as_str().len())),
-            Self::Offline(away) => {
-                priority(BASE, sum_item_bytes(away, |it| it.ns.as_str().len() + it.user.as_str().len() + 16))
+            Self::Offline(users) => {
+                priority(BASE, sum_item_bytes(users, |away| away.ns.as_str().len() + away.user.as_str().len() + 16))
             }
 
             // Sessions. A client's own `disconnect()` stays behind its messages.

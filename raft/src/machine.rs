@@ -83,18 +83,18 @@ impl StateMachine {
     /// Starts from the state that was `found`; openraft then applies the rest of the log. Once `stop` is cancelled,
     /// apply does not wait for the player any more. The receiver ends when the machine was dropped and its last
     /// checkpoint is written.
-    #[allow(clippy::too_many_arguments, reason = "each is a part that it owns from now on")]
+    #[allow(clippy::too_many_arguments, reason = "the machine takes ownership of each part")]
     pub fn open(
         node: NodeId,
         levels: Levels,
         checkpoints: Checkpoints,
-        found: LoadedCheckpoint,
+        loaded: LoadedCheckpoint,
         snapshots: Snapshots,
         proposals: Arc<Proposals>,
         feed: mpsc::Sender<Play>,
         stop: CancellationToken,
     ) -> Result<(Self, oneshot::Receiver<()>)> {
-        let replica = Arc::new(Replica::open(node, levels, proposals, found)?);
+        let replica = Arc::new(Replica::open(node, levels, proposals, loaded)?);
         let checkpointed_id = replica.lock().applied;
         let checkpointed_level = replica.read(|state| state.level());
         let (alive, gone) = oneshot::channel();
@@ -146,17 +146,17 @@ impl StateMachine {
         }
     }
 
-    /// Starts a checkpoint if enough has changed, or in any case if `now` is set.
-    fn checkpoint_if_due(&mut self, now: bool) {
+    /// Starts a checkpoint if enough has changed, or if `force` is set.
+    fn checkpoint_if_due(&mut self, force: bool) {
         self.drop_checkpointed_overlays();
         let (changes, point, level) = {
             let mut inner = self.replica.lock();
             let kv = inner.state.kv();
             self.checkpoints.state_size().record_applied(kv.growth());
-            if !now && self.checkpoints.is_busy() {
+            if !force && self.checkpoints.is_busy() {
                 return;
             }
-            if !now && kv.changed_bytes() < CHECKPOINT_AFTER_BYTES {
+            if !force && kv.changed_bytes() < CHECKPOINT_AFTER_BYTES {
                 return;
             }
             let point = inner.applied_point();
@@ -165,8 +165,9 @@ impl StateMachine {
         };
         self.checkpointed_id = point.applied.map(LogId::from);
         self.checkpoints.checkpoint(changes, point);
-        // A version that is too old for the level reads it from sled, and then refuses to start.
-        if std::mem::replace(&mut self.checkpointed_level, level) != level {
+        // A binary that is too old for the new level must find that level in sled, so that it refuses to start.
+        if self.checkpointed_level != level {
+            self.checkpointed_level = level;
             self.checkpoints.merge();
         }
     }
@@ -295,8 +296,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // The installation was queued behind all earlier checkpoints, so they are written.
         self.released_overlays = self.checkpoints.written();
         let index = point.applied.map_or(0, |id| id.index);
-        let before = self.replica.install_snapshot(kv, point)?;
-        self.checkpoints.retire(before);
+        let old_kv = self.replica.install_snapshot(kv, point)?;
+        self.checkpoints.retire(old_kv);
         self.send_to_player(Play::Installed).await;
         self.replica.publish_applied(index);
         Ok(())

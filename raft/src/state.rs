@@ -272,12 +272,12 @@ impl State {
         let mut applied = Vec::with_capacity(batch.commands.len());
         for command in &batch.commands {
             let payers = self.payers(command);
-            let before = self.kv.cost();
+            let cost_before = self.kv.cost();
             let result = self.apply_command(proposer, command);
-            let mut changed = self.kv.take_watched_keys();
-            self.update_user_index(&changed);
-            changed_keys.append(&mut changed);
-            payers.split(self.kv.cost() - before, &mut charge);
+            let mut command_keys = self.kv.take_watched_keys();
+            self.update_user_index(&command_keys);
+            changed_keys.append(&mut command_keys);
+            payers.split(self.kv.cost() - cost_before, &mut charge);
             let first_event = events.len();
             self.derive_events(command, &result, events);
             self.append_to_outbox(&events[first_event..]);
@@ -297,8 +297,8 @@ impl State {
 
     /// The state's clock after a command with this stamp.
     fn clock_after_stamp(&self, stamp: Stamp) -> Stamp {
-        let resets = self.cluster_supports(level::CLOCK_RESET) && !self.cluster_supports(level::CLOCK_SHIFTS);
-        let was_ahead = resets && stamp > 0 && stamp.saturating_add(CLOCK_RESET_THRESHOLD_MS) < self.clock;
+        let may_reset = self.cluster_supports(level::CLOCK_RESET) && !self.cluster_supports(level::CLOCK_SHIFTS);
+        let was_ahead = may_reset && stamp > 0 && stamp.saturating_add(CLOCK_RESET_THRESHOLD_MS) < self.clock;
         if was_ahead { stamp } else { self.clock.max(stamp) }
     }
 
@@ -323,9 +323,11 @@ impl State {
 
     /// Raises the level. A lower one changes nothing, because it may be a late command of a leader.
     fn raise_cluster_level(&mut self, level: Level) -> Result<Reply, Refusal> {
-        if self.level.is_none_or(|now| now < level) {
+        if self.level.is_none_or(|current| current < level) {
             self.record_unlogged_leaves(level);
-            if self.level.replace(level).is_none() && self.cluster_supports(level::NEW_CLUSTER_POSITIONS) {
+            let is_first_level = self.level.is_none();
+            self.level = Some(level);
+            if is_first_level && self.cluster_supports(level::NEW_CLUSTER_POSITIONS) {
                 self.skip_positions_of_earlier_clusters();
             }
             self.put_row(keys::meta_row_key("level"), &level);
@@ -405,15 +407,15 @@ impl State {
     ) -> Result<R, E> {
         let Some(row) = self.kv.value_in_overlays(&key) else {
             let mut value = self.get_row(&key).unwrap_or_else(|| absent(self));
-            let changed = change(&mut value)?;
+            let output = change(&mut value)?;
             self.put_row(key, &value);
-            return Ok(changed);
+            return Ok(output);
         };
         let mut value = decode_state_value_or_panic(row.value());
-        let changed = change(&mut value)?;
+        let output = change(&mut value)?;
         encode_into_scratch(&mut self.scratch, &value);
         row.replace(&self.scratch);
-        Ok(changed)
+        Ok(output)
     }
 
     /// Stores a set, or deletes its row if the set is empty.
@@ -421,7 +423,7 @@ impl State {
         if set.is_empty() {
             _ = self.kv.delete(&key);
         } else {
-            self.put_row(key, set)
+            self.put_row(key, set);
         }
     }
 

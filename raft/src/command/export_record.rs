@@ -171,7 +171,8 @@ pub enum RecordRefusal {
 impl ExportedMessage {
     /// Removes the content of an edited message from the export of a user.
     pub(crate) fn withhold_content(&mut self) {
-        (self.text, self.fields) = ("null".to_owned(), String::new());
+        self.text = "null".to_owned();
+        self.fields = String::new();
     }
 
     /// Also true for a message that was edited to `null`, which looks the same.

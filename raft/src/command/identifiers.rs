@@ -31,8 +31,8 @@ impl FromStr for Position {
     type Err = ();
 
     fn from_str(text: &str) -> Result<Self, ()> {
-        let digit = |b: u8| b.is_ascii_digit() || b.is_ascii_lowercase();
-        if text.len() != POSITION_TEXT_DIGITS || !text.bytes().all(digit) {
+        let is_digit = |b: u8| b.is_ascii_digit() || b.is_ascii_lowercase();
+        if text.len() != POSITION_TEXT_DIGITS || !text.bytes().all(is_digit) {
             return Err(());
         }
         u64::from_str_radix(text, 36).map(Self).map_err(|_| ())
@@ -122,9 +122,9 @@ impl Sid {
 
     /// Reads a sid that a client or operator wrote; `None` if it cannot be one.
     pub fn parse(text: &str) -> Option<Self> {
-        let known = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
-        // Sids of 20 characters were made by earlier versions.
-        (matches!(text.len(), 16 | 20) && text.bytes().all(known)).then(|| Self(text.into()))
+        let is_url_safe = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
+        // Earlier versions made sids of 20 characters.
+        (matches!(text.len(), 16 | 20) && text.bytes().all(is_url_safe)).then(|| Self(text.into()))
     }
 
     pub fn as_str(&self) -> &str {

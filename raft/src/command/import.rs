@@ -29,7 +29,10 @@ pub struct ImportedMessage {
 
 impl RoomImport {
     pub(super) fn bytes(&self) -> usize {
-        let messages = self.messages.iter().map(|it| ITEM_BASE_BYTES + it.user.as_str().len() + it.content().bytes());
+        let messages = self
+            .messages
+            .iter()
+            .map(|message| ITEM_BASE_BYTES + message.user.as_str().len() + message.content().bytes());
         ITEM_BASE_BYTES + self.ns.as_str().len() + self.room.as_str().len() + messages.sum::<usize>()
     }
 }

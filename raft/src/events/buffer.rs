@@ -101,8 +101,8 @@ impl EventBuffer {
     /// Reads about `count` events, and advances the cursor. `None` if the reader would miss events that another node may have.
     pub fn read(&self, scope: EventScope, cursor: &mut EventCursor, count: usize) -> Option<EventBatch> {
         let ring = &self.rings.lock().by_scope[scope as usize];
-        (ring.since <= cursor.after || ring.is_full || self.backfill.borrow().is_none())
-            .then(|| ring.read(cursor, count))
+        let awaits_backfill = cursor.after < ring.since && !ring.is_full && self.backfill.borrow().is_some();
+        if awaits_backfill { None } else { Some(ring.read(cursor, count)) }
     }
 
     /// Number of starts of each node after this time.
@@ -157,7 +157,7 @@ impl EventBuffer {
 
     /// Records that no other node has older events.
     pub fn complete_backfill(&self, due: Position) {
-        self.backfill.send_if_modified(|now| now.take_if(|now| *now == due).is_some());
+        self.backfill.send_if_modified(|pending| pending.take_if(|position| *position == due).is_some());
     }
 }
 
@@ -175,7 +175,8 @@ impl EventBuffer {
 
     /// Applies the erasures of the compaction at `position`.
     pub(crate) fn erase(&self, position: Position, erasures: Vec<(&Arc<ClusterEvent>, Erasure)>) {
-        let mut erasures: HashMap<_, _> = erasures.into_iter().map(|(event, it)| (Arc::as_ptr(event), it)).collect();
+        let mut erasures: HashMap<_, _> =
+            erasures.into_iter().map(|(event, erasure)| (Arc::as_ptr(event), erasure)).collect();
         let EventRings { by_scope: [ring, _], erased } = &mut *self.rings.lock();
         let mut gap = ring.gap;
         ring.retain(|event| match erasures.remove(&Arc::as_ptr(event)) {
@@ -190,7 +191,8 @@ impl EventBuffer {
                 false
             }
         });
-        (ring.gap, *erased) = (gap, position);
+        ring.gap = gap;
+        *erased = position;
     }
 }
 
@@ -212,7 +214,7 @@ impl EventBuffer {
     pub(crate) fn load(&self, saved: SavedEvents, data: &Path, state_hash: u128) -> Result<()> {
         if let Some((hash, rings)) = saved.0
             && hash == state_hash
-            && rings.by_scope[0].upto == self.cursor_at_end(EventScope::All).after
+            && rings.by_scope[EventScope::All as usize].upto == self.cursor_at_end(EventScope::All).after
         {
             *self.rings.lock() = rings;
         }

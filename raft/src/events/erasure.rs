@@ -58,14 +58,14 @@ impl ClusterEventKind {
 /// The change with the present text and reactions; `None` if it holds nothing that is gone.
 fn updated_change(change: &MessageChange, reactions: Reactions, stored: RoomEntry) -> Option<MessageChange> {
     let is_gone = |emoji: &String| reactions.counts.iter().all(|(present, _)| present != emoji);
-    let has_lost = |kept: &Reactions| kept.counts.iter().any(|(emoji, _)| is_gone(emoji));
+    let has_lost_emoji = |kept: &Reactions| kept.counts.iter().any(|(emoji, _)| is_gone(emoji));
     match change {
         MessageChange::Edited { message, reactions: kept } => {
-            let is_outdated = message.what.message() != stored.what.message() || has_lost(kept);
+            let is_outdated = message.what.message() != stored.what.message() || has_lost_emoji(kept);
             is_outdated.then_some(MessageChange::Edited { message: stored, reactions })
         }
         MessageChange::Reacted { message, reactions: kept, cause } => {
-            let is_outdated = has_lost(kept) || cause.as_ref().is_some_and(|cause| is_gone(&cause.emoji));
+            let is_outdated = has_lost_emoji(kept) || cause.as_ref().is_some_and(|cause| is_gone(&cause.emoji));
             is_outdated.then_some(MessageChange::Reacted { message: *message, reactions, cause: None })
         }
     }

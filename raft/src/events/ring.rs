@@ -46,7 +46,7 @@ impl EventCursor {
     /// The same cursor for a reader of these types. An erasure is no gap unless they include events with a text.
     pub fn for_types(self, types: &[String]) -> Self {
         let has_texts =
-            types.is_empty() || types.iter().any(|name| ["message", "edited", "reacted"].contains(&&**name));
+            types.is_empty() || types.iter().any(|name| ["message", "edited", "reacted"].contains(&name.as_str()));
         if has_texts { self } else { Self { gap: Position(u64::MAX), ..self } }
     }
 }
@@ -59,8 +59,8 @@ pub struct EventBatch {
     pub missed: bool,
 }
 
-/// Sort key of an event. A change of the leader has the position of the command before it.
-fn order(event: &ClusterEvent) -> (Position, u64) {
+/// Sort key of an event. A leader change shares the position of the command before it, and sorts after it by term.
+fn sort_key(event: &ClusterEvent) -> (Position, u64) {
     (event.position, if let ClusterEventKind::Leader { term, .. } = event.kind { term } else { 0 })
 }
 
@@ -83,7 +83,8 @@ impl EventRing {
         while self.events.len() > RING_EVENTS_MAX || self.bytes > RING_BYTES_MAX {
             let Some(oldest) = self.events.pop_front() else { break };
             self.bytes -= oldest.kind.text_bytes();
-            (self.since, self.is_full) = (oldest.position, true);
+            self.since = oldest.position;
+            self.is_full = true;
         }
     }
 
@@ -98,30 +99,32 @@ impl EventRing {
     }
 
     pub fn cursor_at_end(&self) -> EventCursor {
-        let (after, term) = self.events.back().map(|last| order(last)).unwrap_or_default().max((self.upto, 0));
+        let last_key = self.events.back().map(|last| sort_key(last)).unwrap_or_default();
+        let (after, term) = last_key.max((self.upto, 0));
         EventCursor { after, term, gap: self.gap }
     }
 
     /// Reads about `count` events, and advances the cursor. The events of one command are never split.
     pub fn read(&self, cursor: &mut EventCursor, count: usize) -> EventBatch {
-        let missed = cursor.after < self.since || cursor.after.max(cursor.gap) < self.gap;
+        let missed_evicted = cursor.after < self.since;
+        let missed_erased = cursor.after.max(cursor.gap) < self.gap;
         let from = (cursor.after, cursor.term).max((self.since, 0));
-        let begin = self.events.partition_point(|event| order(event) <= from);
+        let begin = self.events.partition_point(|event| sort_key(event) <= from);
         let upto = self.events.get(begin + count - 1).map_or(self.upto, |last| last.position);
         let events: Vec<_> = self.events.range(begin..).take_while(|event| event.position <= upto).cloned().collect();
-        // The reader may come from a node that is ahead of this one, so its cursor never goes back.
-        let (after, term) = events.last().map_or(from, |last| order(last)).max((upto, 0));
+        // The reader may come from a node that is ahead of this one, so never move its cursor back.
+        let (after, term) = events.last().map_or(from, |last| sort_key(last)).max((upto, 0));
         *cursor = EventCursor { after, term, gap: self.gap.max(cursor.gap) };
-        EventBatch { events, missed }
+        EventBatch { events, missed: missed_evicted || missed_erased }
     }
 
     /// The newest events up to a position, for another node. `None` if this ring has not got there.
     pub fn page_up_to(&self, upto: Position) -> Option<Self> {
         let mut page = Self { since: self.since.min(upto), gap: self.gap.min(upto), ..Self::empty_at(upto) };
         let end = self.events.partition_point(|event| event.position <= upto);
-        for event in self.events.range(..end).rev().take_while(|event| order(event) > (self.since, 0)) {
-            let is_large = page.events.len() >= PAGE_EVENTS_MAX || page.bytes >= PAGE_BYTES_MAX;
-            if is_large && page.events.front().is_some_and(|next| event.position < next.position) {
+        for event in self.events.range(..end).rev().take_while(|event| sort_key(event) > (self.since, 0)) {
+            let is_page_full = page.events.len() >= PAGE_EVENTS_MAX || page.bytes >= PAGE_BYTES_MAX;
+            if is_page_full && page.events.front().is_some_and(|next| event.position < next.position) {
                 page.since = event.position;
                 break;
             }
@@ -136,13 +139,14 @@ impl EventRing {
         if self.is_full || page.upto != self.since || page.since >= self.since {
             return false;
         }
-        // Both may have a change of the leader at their common position.
-        let first = self.events.front().map(|event| order(event));
-        for event in page.events.into_iter().rev().filter(|event| first.is_none_or(|first| order(event) < first)) {
+        // Both rings may contain a leader change at the position where they meet.
+        let first = self.events.front().map(|event| sort_key(event));
+        for event in page.events.into_iter().rev().filter(|event| first.is_none_or(|first| sort_key(event) < first)) {
             self.bytes += event.kind.text_bytes();
             self.events.push_front(event);
         }
-        (self.since, self.gap) = (page.since, self.gap.max(page.gap));
+        self.since = page.since;
+        self.gap = self.gap.max(page.gap);
         self.evict();
         true
     }

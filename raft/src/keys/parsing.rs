@@ -18,7 +18,8 @@ pub fn user_from_key(key: &[u8]) -> Option<(Namespace, User)> {
 
 fn namespace_and_name_in_key(key: &[u8]) -> Option<(Namespace, &str)> {
     let (ns, rest) = split_first_text_of_key(key.get(1..)?)?;
-    Some((Namespace::new(ns)?, split_first_text_of_key(rest)?.0))
+    let (name, _) = split_first_text_of_key(rest)?;
+    Some((Namespace::new(ns)?, name))
 }
 
 /// The position of an entry, from the entry's key.
@@ -40,7 +41,8 @@ pub fn last_text_in_key<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a str> {
 
 /// The text right after a prefix, whatever follows it.
 pub fn first_text_in_key<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a str> {
-    Some(split_first_text_of_key(key.get(prefix.len()..)?)?.0)
+    let (text, _) = split_first_text_of_key(key.get(prefix.len()..)?)?;
+    Some(text)
 }
 
 /// The two texts that a key, or its part after a prefix, consists of.

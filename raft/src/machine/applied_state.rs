@@ -93,13 +93,13 @@ impl Replica {
         node: NodeId,
         levels: Levels,
         proposals: Arc<Proposals>,
-        found: LoadedCheckpoint,
+        loaded: LoadedCheckpoint,
     ) -> Result<Self> {
-        let (applied, membership): (Option<LogId>, _) = match found.point {
+        let (applied, membership): (Option<LogId>, _) = match loaded.point {
             Some(point) => (point.applied.map(LogId::from), point.membership.try_into()?),
             None => (None, StoredMembership::default()),
         };
-        let state = State::from_kv(found.kv);
+        let state = State::from_kv(loaded.kv);
         if let Some(level) = state.level() {
             levels.check(level, "this node")?;
         }
@@ -149,12 +149,13 @@ impl Replica {
     /// and the newest index that are.
     pub fn hash_at(&self, index: Option<u64>) -> std::result::Result<(u64, u128), (u64, u64)> {
         let inner = self.lock();
-        let ends = (inner.hashes.front().map_or(0, |h| h.0), inner.hashes.back().map_or(0, |h| h.0));
-        let found = match index {
-            Some(index) => inner.hashes.iter().find(|(known, _)| *known == index),
+        let oldest = inner.hashes.front().map_or(0, |(index, _)| *index);
+        let newest = inner.hashes.back().map_or(0, |(index, _)| *index);
+        let entry = match index {
+            Some(index) => inner.hashes.iter().find(|(applied, _)| *applied == index),
             None => inner.hashes.back(),
         };
-        found.copied().ok_or(ends)
+        entry.copied().ok_or((oldest, newest))
     }
 
     /// All remembered state hashes by index, oldest first.
@@ -199,14 +200,22 @@ impl Replica {
             }
             EntryPayload::Blank => None,
         };
-        batch.iter().try_for_each(|batch| self.check_batch_levels_known(batch))?;
+        if let Some(batch) = &batch {
+            self.check_batch_levels_known(batch)?;
+        }
         // Entries from before this start are not charged, because they may span hours.
-        let observer = self.cost_observer.get().filter(|_| self.playing.load(Ordering::Relaxed));
-        let charge = |user, cost| observer.into_iter().for_each(|observer| observer(&user, cost));
+        let observer = if self.playing.load(Ordering::Relaxed) { self.cost_observer.get() } else { None };
+        let charge = |user, cost| {
+            if let Some(observer) = observer {
+                observer(&user, cost);
+            }
+        };
         let outcome = {
             let mut inner = self.lock();
-            let mut events =
-                Vec::from_iter(is_first_of_leader.then(|| self.leader_event(&inner.state, id.leader_id.term)));
+            let mut events = Vec::new();
+            if is_first_of_leader {
+                events.push(self.leader_event(&inner.state, id.leader_id.term));
+            }
             let outcome = batch.as_ref().map(|batch| inner.state.apply_with_events(batch, charge, &mut events));
             self.events.append(inner.state.position(), events);
             inner.record_applied(id);
@@ -237,22 +246,22 @@ impl Replica {
             self.check_level(level).inspect_err(|e| self.set_failed(e))?;
         }
         let membership = point.membership.try_into()?;
-        let (me, before) = {
+        let (this_node, old_kv) = {
             let mut inner = self.lock();
             inner.membership = membership;
             inner.hashes.clear();
-            let before = std::mem::take(inner.state.kv_mut());
+            let old_kv = std::mem::take(inner.state.kv_mut());
             self.events.reset(state.position());
             inner.state = state;
             if let Some(id) = point.applied {
                 inner.record_applied(id.into());
             }
-            (inner.state.node(self.node), before)
+            (inner.state.node(self.node), old_kv)
         };
-        if let Some(me) = me {
-            self.proposals.resume_from_snapshot(me.incarnation, me.sequence, me.live);
+        if let Some(this_node) = this_node {
+            self.proposals.resume_from_snapshot(this_node.incarnation, this_node.sequence, this_node.live);
         }
-        Ok(before)
+        Ok(old_kv)
     }
 
     /// Notifies readers that the state is current up to `index` and that its changes were fed.
@@ -312,8 +321,9 @@ impl Replica {
     }
 
     fn batch_outcome_to_feed_item(&self, batch: &Batch, outcome: BatchOutcome) -> Option<Play> {
-        let mine = batch.node == self.node;
-        let mut tickets = if mine { self.proposals.complete_batch(batch, &outcome) } else { Vec::new() }.into_iter();
+        let is_local = batch.node == self.node;
+        let tickets = if is_local { self.proposals.complete_batch(batch, &outcome) } else { Vec::new() };
+        let mut tickets = tickets.into_iter();
         let BatchOutcome::Applied(commands) = outcome else { return None };
         for effect in commands.iter().flat_map(|applied| &applied.effects) {
             if let Effect::Down { node, incarnation } = effect
@@ -322,7 +332,7 @@ impl Replica {
                 self.proposals.end_incarnation(*incarnation);
             }
         }
-        if mine && batch.incarnation == self.proposals.incarnation() {
+        if is_local && batch.incarnation == self.proposals.incarnation() {
             self.playing.store(true, Ordering::Relaxed);
         }
         if !self.playing.load(Ordering::Relaxed) {

@@ -21,19 +21,19 @@ const PROPOSER_ID: NodeId = 1;
 
 fn open_test_state_machine(dir: &Path) -> StateMachine {
     let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a directory");
-    let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable directory");
-    let (feed, _nobody) = mpsc::channel(1);
+    let (checkpoints, loaded) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable directory");
+    let (feed, _player) = mpsc::channel(1);
     let opened = StateMachine::open(
         2,
         level::KNOWN,
         checkpoints,
-        found,
+        loaded,
         snapshots,
         Arc::default(),
         feed,
         CancellationToken::new(),
     );
-    opened.expect("what was found is usable").0
+    opened.expect("a usable checkpoint").0
 }
 
 fn command_batch_at_index(index: u64, commands: Vec<Command>) -> Batch {
@@ -54,13 +54,13 @@ async fn a_half_applied_entry_is_not_checkpointed_after_a_panic() {
     let mut machine = open_test_state_machine(dir.path());
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     let before = machine.replica.lock().state.hash();
-    let midway = move || {
-        // The state has changed, and its index has not.
+    let panic_midway = move || {
+        // Change the state without advancing its index, as a panic inside apply would.
         machine.replica.lock().state.apply(&command_batch_at_index(2, vec![Command::SetLimits(Limits::default())]));
         assert_ne!(machine.replica.lock().state.hash(), before);
         resume_unwind(Box::new("midway"))
     };
-    assert!(catch_unwind(AssertUnwindSafe(midway)).is_err());
+    assert!(catch_unwind(AssertUnwindSafe(panic_midway)).is_err());
 
     let mut machine = open_test_state_machine(dir.path());
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
@@ -72,22 +72,19 @@ async fn a_replaced_checkpoint_stays_on_disk_while_it_is_read() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut machine = open_test_state_machine(dir.path());
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
-    let (file, point) = machine.snapshot().await.expect("there is space");
+    let (file, point) = machine.snapshot().await.expect("the disk has space");
     let received = dir.path().join("received");
-    let there = |name: &str| dir.path().join("state").join(name).exists();
+    let state_dir_exists = |name: &str| dir.path().join("state").join(name).exists();
 
-    std::fs::copy(&file, &received).expect("there is space");
-    drop(
-        receive_checkpoint_result(machine.checkpoints.install(&received, point.applied.map(LogId::from)))
-            .await
-            .expect("it is whole"),
-    );
-    assert!(there("1") && there("2"), "the machine is on the first still");
-    std::fs::copy(&file, &received).expect("there is space");
-    let Snapshot { meta, snapshot } = to_raft_snapshot(received, point).expect("it is one");
-    machine.install_snapshot(&meta, snapshot).await.expect("it is whole");
+    std::fs::copy(&file, &received).expect("the disk has space");
+    let install = machine.checkpoints.install(&received, point.applied.map(LogId::from));
+    drop(receive_checkpoint_result(install).await.expect("the snapshot is intact"));
+    assert!(state_dir_exists("1") && state_dir_exists("2"), "the machine still reads the first checkpoint");
+    std::fs::copy(&file, &received).expect("the disk has space");
+    let Snapshot { meta, snapshot } = to_raft_snapshot(received, point).expect("a valid snapshot");
+    machine.install_snapshot(&meta, snapshot).await.expect("the snapshot is intact");
     machine.snapshot().await.expect("written after all earlier requests");
-    assert!(!there("1") && !there("2") && there("3"));
+    assert!(!state_dir_exists("1") && !state_dir_exists("2") && state_dir_exists("3"));
 }
 
 #[tokio::test]
@@ -96,7 +93,7 @@ async fn a_requested_checkpoint_leaves_nothing_for_the_next_one() {
     let mut machine = open_test_state_machine(dir.path());
     apply_commands(&mut machine, 1, vec![Command::Started(NodeInfo::default())]).await;
     for _ in 0..2 {
-        machine.checkpoint().await.expect("there is space");
+        machine.checkpoint().await.expect("the disk has space");
         assert_eq!(machine.checkpoints.written(), 1);
     }
 }

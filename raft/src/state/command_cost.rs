@@ -37,8 +37,8 @@ impl State {
     /// Runs a read, and returns the number of bytes that it has read too.
     pub fn metered<T>(&self, read: impl FnOnce(&Self) -> T) -> (T, u64) {
         let before = self.kv.cost();
-        let found = read(self);
-        (found, (self.kv.cost() - before).read)
+        let output = read(self);
+        (output, (self.kv.cost() - before).read)
     }
 
     /// The expected effect of a client's command. A command that is not named here counts as one that adds rows.

@@ -18,7 +18,7 @@ pub type ListPage<T, Name> = (Vec<T>, Option<Name>);
 
 /// Makes a page of these names. It has a cursor only if it is full, with `limit` names.
 pub fn page_of_names<Name: Clone>(names: Vec<Name>, limit: usize) -> ListPage<Name, Name> {
-    let next = names.last().filter(|_| names.len() == limit).cloned();
+    let next = if names.len() == limit { names.last().cloned() } else { None };
     (names, next)
 }
 
@@ -89,18 +89,20 @@ impl State {
         limit: usize,
     ) -> ListPage<(Sid, Vec<Room>), User> {
         let table = keys::namespace_key_prefix(Table::UserSessions, ns);
-        let mut found = Vec::new();
+        let mut sessions = Vec::new();
         let mut next = None;
         for (nth, (key, sids)) in (1..).zip(self.rows_after_name(&table, "", after.map(User::as_str)).take(limit)) {
             for sid in decode_state_value_or_panic::<NameSet>(&sids).names().filter_map(Sid::parse) {
                 // Bypass the session cache, because these sessions are not needed again.
                 let session = self.get_row::<Session>(&keys::session_row_key(&sid));
-                found.extend(session.map(|session| (sid, self.rooms_of_session(&session))));
+                sessions.extend(session.map(|session| (sid, self.rooms_of_session(&session))));
             }
-            next = keys::last_text_in_key(&table, &key).and_then(User::new).filter(|_| nth == limit);
+            if nth == limit {
+                next = keys::last_text_in_key(&table, &key).and_then(User::new);
+            }
         }
-        found.sort_unstable();
-        (found, next)
+        sessions.sort_unstable();
+        (sessions, next)
     }
 
     /// Sessions of the next `limit` members that receive in the room.
@@ -282,8 +284,9 @@ mod tests {
     fn sum_paged_counts(mut page: impl FnMut(Option<&str>) -> (usize, Option<String>)) -> usize {
         let (mut count, mut next) = page(None);
         while let Some(after) = next {
-            let (more, then) = page(Some(&after));
-            (count, next) = (count + more, then);
+            let (page_count, cursor) = page(Some(&after));
+            count += page_count;
+            next = cursor;
         }
         count
     }
@@ -312,13 +315,13 @@ mod tests {
     }
 
     fn collect_pages<T, Name>(mut page: impl FnMut(Option<&Name>) -> ListPage<T, Name>) -> Vec<T> {
-        let (mut all, mut next) = page(None);
+        let (mut items, mut next) = page(None);
         while let Some(after) = next {
-            let (more, then) = page(Some(&after));
-            all.extend(more);
-            next = then;
+            let (page_items, cursor) = page(Some(&after));
+            items.extend(page_items);
+            next = cursor;
         }
-        all
+        items
     }
 
     #[test]

@@ -33,7 +33,8 @@ impl NameSet {
     }
 
     pub fn contains(&self, name: &str) -> bool {
-        self.binary_search(name).1
+        let (_, is_present) = self.binary_search(name);
+        is_present
     }
 
     /// True if a name is in both sets.
@@ -44,8 +45,8 @@ impl NameSet {
 
     /// Adds a name that is not in the set.
     pub fn insert(&mut self, name: &str) {
-        let (at, there) = self.binary_search(name);
-        debug_assert!(!there, "a set holds a name once");
+        let (at, is_present) = self.binary_search(name);
+        debug_assert!(!is_present, "a set holds a name once");
         self.0.reserve(name.len() + 1);
         self.0.insert(at, char::from(NAME_SET_TERMINATOR));
         self.0.insert_str(at, name);
@@ -93,10 +94,11 @@ mod tests {
         let mut model = BTreeSet::new();
         // Some names are a prefix or a suffix of others: these must not be confused.
         let names = ["b", "a", "ab", "방", "aa", "bb", "ba", "é"];
-        for (nth, name) in (0..200).map(|nth| (nth, names[(nth * nth / 3) % names.len()])) {
+        for nth in 0..200 {
+            let name = names[(nth * nth / 3) % names.len()];
             assert_eq!(set.contains(name), model.contains(name));
             if model.remove(name) {
-                set.remove(name)
+                set.remove(name);
             } else {
                 set.insert(name);
                 model.insert(name);

@@ -90,9 +90,10 @@ impl State {
     /// leader polls this twice a second, so it reads only short rows and no session records.
     pub fn lost_sessions(&self) -> Vec<SessionEpoch> {
         let mut lost: Vec<SessionEpoch> = self.scan_session_epochs(&[Table::LostSessions as u8]).collect();
-        let over = self.incarnations_with_sessions().into_iter().filter(|(node, inc)| !self.is_live(*node, *inc));
-        for (node, incarnation) in over {
-            lost.extend(self.scan_session_epochs(&keys::node_sessions_key_prefix(node, incarnation)));
+        for (node, incarnation) in self.incarnations_with_sessions() {
+            if !self.is_live(node, incarnation) {
+                lost.extend(self.scan_session_epochs(&keys::node_sessions_key_prefix(node, incarnation)));
+            }
         }
         // A session that was lost before its node went down is in both tables.
         lost.sort_unstable();
@@ -113,16 +114,16 @@ impl State {
     /// number of sessions.
     fn incarnations_with_sessions(&self) -> Vec<(NodeId, u64)> {
         const TABLE_PREFIX: &[u8] = &[Table::NodeSessions as u8];
-        let mut found = Vec::new();
+        let mut incarnations = Vec::new();
         let mut from = KeyBytes::from_slice(TABLE_PREFIX);
         loop {
             let next = self.kv.scan_from(TABLE_PREFIX, Bound::Included(&from)).next();
             let Some((node, incarnation)) = next.and_then(|(key, _)| parse_u64_pair(key.get(1..17)?)) else { break };
-            found.push((node, incarnation));
+            incarnations.push((node, incarnation));
             let Some(after) = incarnation.checked_add(1) else { break };
             from = keys::node_sessions_key_prefix(node, after);
         }
-        found
+        incarnations
     }
 
     pub fn is_member(&self, ns: &Namespace, user: &User, room: &Room) -> bool {
@@ -149,8 +150,8 @@ impl State {
     /// Rooms in which the session receives, in name order.
     pub fn rooms_of_session(&self, session: &Session) -> Vec<Room> {
         let mut rooms = self.rooms_of_user(&session.ns, &session.user);
-        let silent = self.silenced_rooms(&session.sid);
-        rooms.retain(|room| !silent.contains(room));
+        let silenced = self.silenced_rooms(&session.sid);
+        rooms.retain(|room| !silenced.contains(room));
         rooms.extend(session.entered.iter().map(|(room, _)| room.clone()));
         rooms.sort_unstable();
         rooms.dedup();
@@ -199,8 +200,8 @@ impl State {
     /// evicted.
     pub fn has_history_capacity(&self, ns: &Namespace, room: &Room, bytes: usize) -> bool {
         let limits = self.limits();
-        let kept = self.room(ns, room).unwrap_or_default();
-        kept.entries < limits.history_size && kept.bytes + bytes as u64 <= limits.history_bytes
+        let record = self.room(ns, room).unwrap_or_default();
+        record.entries < limits.history_size && record.bytes + bytes as u64 <= limits.history_bytes
     }
 
     /// Up to `limit` entries of the room between two positions (both excluded), oldest first, and whether there are
@@ -218,34 +219,34 @@ impl State {
         let page = |table| {
             let rows = keys::room_entries_key_prefix(table, ns, room);
             let end = keys::room_entry_key(table, ns, room, before.unwrap_or(Position(u64::MAX)));
-            let wanted = |entry: &RoomEntry| kind == EntryKind::Any || entry.what.message().is_some();
+            let is_wanted = |entry: &RoomEntry| kind == EntryKind::Any || entry.what.message().is_some();
             if let Some(after) = after {
                 let start = keys::room_entry_key(table, ns, room, after);
                 let rows = self.kv.scan_from(&rows, Bound::Excluded(&start)).take_while(|(key, _)| **key < *end);
                 return rows
                     .map(|(_, value)| decode_state_value_or_panic(&value))
-                    .filter(wanted)
+                    .filter(is_wanted)
                     .take(max)
                     .collect::<Vec<RoomEntry>>();
             }
             self.kv
                 .scan_back(&rows, &end)
                 .map(|(_, value)| decode_state_value_or_panic(&value))
-                .filter(wanted)
+                .filter(is_wanted)
                 .take(max)
                 .collect()
         };
-        let mut found = page(Table::History);
+        let mut entries = page(Table::History);
         if kind == EntryKind::Any {
-            found.extend([Table::MemberEvents, Table::Deletions].into_iter().flat_map(page));
+            entries.extend([Table::MemberEvents, Table::Deletions].into_iter().flat_map(page));
         }
-        found.sort_unstable_by_key(|entry| entry.position);
-        let more = found.len() > limit;
+        entries.sort_unstable_by_key(|entry| entry.position);
+        let more = entries.len() > limit;
         match after {
-            Some(_) => found.truncate(limit),
-            None => _ = found.drain(..found.len().saturating_sub(limit)),
+            Some(_) => entries.truncate(limit),
+            None => _ = entries.drain(..entries.len().saturating_sub(limit)),
         }
-        (found, more)
+        (entries, more)
     }
 
     /// The message with this id; `None` if there is none, or if the id is that of another entry.

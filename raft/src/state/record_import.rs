@@ -51,7 +51,7 @@ impl State {
                 if !import.skips_conflicts {
                     return Err(RecordRefusal::Conflict);
                 }
-                outcome.added.extend(group.iter().map(|_| false));
+                outcome.added.extend(std::iter::repeat_n(false, group.len()));
             }
             [ExportRecord::Room { ns, room, about }, items @ ..] => {
                 let is_new = self.room_origin(ns, room).is_none();
@@ -131,7 +131,9 @@ impl State {
     /// Returns false if the ban has ended, or the user has a ban that lasts as long.
     fn import_ban(&mut self, user: &User, until: Option<Stamp>, reason: &str, effects: &mut Vec<Effect>) -> bool {
         let banned_until = self.active_ban(user).map_or(0, |ban| ban.until.unwrap_or(Stamp::MAX));
-        until.unwrap_or(Stamp::MAX) > banned_until.max(self.time())
-            && self.ban(user, until.map(|until| until - self.time()), reason, effects).is_ok()
+        if until.unwrap_or(Stamp::MAX) <= banned_until.max(self.time()) {
+            return false;
+        }
+        self.ban(user, until.map(|until| until - self.time()), reason, effects).is_ok()
     }
 }

@@ -167,10 +167,10 @@ impl State {
         let mut budget = ReplayBudget { limit, entries: 0, bytes: 0 };
         let mut replay = Replay::default();
         let ns = &session.ns;
-        let mut changed = Vec::new();
+        let mut changed_rooms = Vec::new();
         for (room, ranges) in received {
             let changes = self.room_change_counts(ns, room);
-            let end = ends.get(room);
+            let access_end = ends.get(room);
             let floor =
                 self.last_trimmed_position(ns, room).max(changes.as_ref().map_or(Position(0), |changes| changes.floor));
             for &PositionRange { after, upto } in ranges {
@@ -178,22 +178,25 @@ impl State {
                     return Err(ReplayRefusalReason::Trimmed);
                 }
                 let messages = self.live_ranges(ns, room, after, upto).into_iter().map(|live| (Table::History, live));
-                let lists = messages.chain(changes.as_ref().map(|_| (Table::Deletions, (after, upto))));
+                let deletions = changes.is_some().then_some((Table::Deletions, (after, upto)));
+                let lists = messages.chain(deletions);
                 for entry in
                     lists.flat_map(|(list, (after, upto))| self.room_entries_in_range(list, ns, room, after, upto))
                 {
-                    if end.is_some_and(|end| self.is_edited_after(ns, room, &entry, *end)) {
+                    if access_end.is_some_and(|end| self.is_edited_after(ns, room, &entry, *end)) {
                         continue;
                     }
                     budget.spend(1, entry.what.message().map_or(0, |content| content.bytes()))?;
                     replay.entries.push((room.clone(), entry));
                 }
             }
-            let still_receives = end.is_none() && receives_since(ranges, seam).is_some();
-            changed.extend(changes.filter(|_| still_receives).map(|changes| (room, ranges[0].after, changes)));
+            let still_receives = access_end.is_none() && receives_since(ranges, seam).is_some();
+            if still_receives && let Some(changes) = changes {
+                changed_rooms.push((room, ranges[0].after, changes));
+            }
         }
         self.replay_broadcasts(session, offset, seam, &mut budget, &mut replay)?;
-        for (room, after, record) in changed {
+        for (room, after, record) in changed_rooms {
             let range = PositionRange { after, upto: seam };
             match self.replay_edits_and_reactions(ns, room, &record, range, &session.user, &mut budget) {
                 Some(changes) => {
@@ -279,14 +282,17 @@ impl State {
         }
         let seam = ranges.last().map_or(offset, |range| range.upto);
         let is_due = |at: Position| ranges.iter().any(|range| range.after < at && at <= range.upto);
-        let since = self.room_entries_in_range(Table::MemberEvents, &session.ns, room, offset, seam);
-        let (due, others): (Vec<RoomEntry>, Vec<RoomEntry>) = since.partition(|entry| is_due(entry.position));
+        let events = self.room_entries_in_range(Table::MemberEvents, &session.ns, room, offset, seam);
+        let (due, others): (Vec<RoomEntry>, Vec<RoomEntry>) = events.partition(|entry| is_due(entry.position));
         // An event of this user outside its known membership spans shows that a span was dropped. The ranges alone
         // cannot show that, because they also exclude the times at which the session had silenced the room.
         let is_known =
             |at| self.membership_spans(&session.ns, &session.user, room).is_some_and(|spans| spans.contains(at));
         let is_forgotten = others.iter().any(|entry| entry.user == session.user && !is_known(entry.position));
-        (!is_forgotten && budget.try_spend(due.len())).then_some(due)
+        if is_forgotten {
+            return None;
+        }
+        budget.try_spend(due.len()).then_some(due)
     }
 }
 
@@ -321,9 +327,9 @@ fn subtract_silenced_range(
     PositionRange { after, upto }: PositionRange,
     silence: &SilencedRange,
 ) -> impl Iterator<Item = PositionRange> {
-    let before = PositionRange { after, upto: upto.min(silence.since) };
-    let behind = silence.until.map(|until| PositionRange { after: after.max(until), upto });
-    [Some(before), behind].into_iter().flatten().filter(|range| range.after < range.upto)
+    let before_silence = PositionRange { after, upto: upto.min(silence.since) };
+    let after_silence = silence.until.map(|until| PositionRange { after: after.max(until), upto });
+    [Some(before_silence), after_silence].into_iter().flatten().filter(|range| range.after < range.upto)
 }
 
 #[derive(Clone, Copy)]
@@ -347,7 +353,9 @@ impl ReplayBudget {
     /// Counts this many entries without text if they fit. Returns false otherwise.
     fn try_spend(&mut self, entries: usize) -> bool {
         let fits = self.entries + entries <= self.limit.entries;
-        self.entries += if fits { entries } else { 0 };
+        if fits {
+            self.entries += entries;
+        }
         fits
     }
 }

@@ -126,13 +126,13 @@ impl State {
     /// If the user has too many sessions, evicts the one that was lost longest ago. Below level 3, the limit counts
     /// attached sessions too, and a new session is refused if none is lost.
     fn enforce_session_limit(&mut self, ns: &Namespace, user: &User, effects: &mut Vec<Effect>) -> Result<(), Refusal> {
-        let bound = self.limits.sessions_per_user;
-        if self.user_sid_set(ns, user).len() < bound {
+        let sessions_max = self.limits.sessions_per_user;
+        if self.user_sid_set(ns, user).len() < sessions_max {
             return Ok(());
         }
         let mut lost = self.sessions_of(ns, user);
         lost.retain(|session| !self.is_attached(session));
-        if self.cluster_supports(level::LOST_SESSION_LIMIT) && (lost.len() as u64) < bound {
+        if self.cluster_supports(level::LOST_SESSION_LIMIT) && (lost.len() as u64) < sessions_max {
             return Ok(());
         }
         match lost.into_iter().min_by_key(|session| (self.lost_since(session), session.first)) {
@@ -218,15 +218,15 @@ impl State {
 
     /// Records a takeover, or refuses it if it exceeds the rate limit.
     fn record_takeover(&mut self, sid: &Sid) -> Result<(), Refusal> {
-        let allowed = if self.cluster_supports(level::MORE_TAKEOVERS) {
+        let rate_limit = if self.cluster_supports(level::MORE_TAKEOVERS) {
             SESSION_TAKEOVER_RATE_LIMIT
         } else {
             LEGACY_TAKEOVER_LIMIT
         };
         let key = keys::session_takeovers_key(sid);
         let mut takeovers: Vec<Stamp> = self.get_row(&key).unwrap_or_default();
-        takeovers.retain(|at| self.clock.saturating_sub(*at) < allowed.window_ms);
-        if takeovers.len() >= allowed.max {
+        takeovers.retain(|at| self.clock.saturating_sub(*at) < rate_limit.window_ms);
+        if takeovers.len() >= rate_limit.max {
             return Err(Refusal::Contested);
         }
         takeovers.push(self.clock);

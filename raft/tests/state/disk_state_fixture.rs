@@ -24,7 +24,7 @@ pub struct DiskStateFixture {
     snapshots: Snapshots,
     checkpoints: Option<Checkpoints>,
     pub state: State,
-    thawed: u64,
+    discarded_overlays: u64,
     /// All applied batches, with their outcomes.
     log: Vec<(Batch, BatchOutcome)>,
     applied: usize,
@@ -44,21 +44,19 @@ impl DiskStateFixture {
     /// Opens the state in `dir`, and applies the rest of the log.
     pub fn open(dir: &Path, log: Vec<(Batch, BatchOutcome)>, timeouts: SledTimeouts) -> Self {
         let snapshots = Snapshots::open(&dir.join("snapshots")).unwrap();
-        let (checkpoints, found) = Checkpoints::open_with_timeouts(&dir.join("state"), &snapshots, timeouts).unwrap();
-        let dir = dir.to_path_buf();
-        let state = State::default();
+        let (checkpoints, loaded) = Checkpoints::open_with_timeouts(&dir.join("state"), &snapshots, timeouts).unwrap();
         let mut disk = Self {
-            dir,
+            dir: dir.to_path_buf(),
             _temporary: None,
             snapshots,
             checkpoints: Some(checkpoints),
-            state,
-            thawed: 0,
+            state: State::default(),
+            discarded_overlays: 0,
             log,
             applied: 0,
             timeouts,
         };
-        disk.replay_from_loaded(found);
+        disk.replay_from_loaded(loaded);
         disk
     }
 
@@ -99,8 +97,8 @@ impl DiskStateFixture {
 
     /// Drops the changes of written checkpoints, even while another one is being written.
     pub fn discard_written_changes(&mut self) {
-        while self.thawed < self.checkpoints().written() {
-            self.thawed += 1;
+        while self.discarded_overlays < self.checkpoints().written() {
+            self.discarded_overlays += 1;
             let written = self.state.kv_mut().pop_frozen_overlay().expect("as many as were frozen");
             self.checkpoints().discard(written);
         }
@@ -121,11 +119,11 @@ impl DiskStateFixture {
         let received = self.dir.join("received");
         std::fs::copy(&file, &received).unwrap();
         let id = SnapshotReader::open(&file).unwrap().point().applied.map(LogId::from);
-        let found = self.checkpoints().install(&received, id).blocking_recv().unwrap().unwrap();
-        self.thawed = self.checkpoints().written();
-        let before = std::mem::take(self.state.kv_mut());
-        self.replay_from_loaded(found);
-        self.checkpoints().retire(before);
+        let loaded = self.checkpoints().install(&received, id).blocking_recv().unwrap().unwrap();
+        self.discarded_overlays = self.checkpoints().written();
+        let old_kv = std::mem::take(self.state.kv_mut());
+        self.replay_from_loaded(loaded);
+        self.checkpoints().retire(old_kv);
     }
 
     /// Stops cleanly and starts again.
@@ -143,14 +141,15 @@ impl DiskStateFixture {
         self.checkpoints = None;
         self.state = State::default();
         let opened = Checkpoints::open_with_timeouts(&self.dir.join("state"), &self.snapshots, self.timeouts);
-        let (checkpoints, found) = opened.unwrap();
-        (self.checkpoints, self.thawed) = (Some(checkpoints), 0);
-        self.replay_from_loaded(found);
+        let (checkpoints, loaded) = opened.unwrap();
+        self.checkpoints = Some(checkpoints);
+        self.discarded_overlays = 0;
+        self.replay_from_loaded(loaded);
     }
 
-    fn replay_from_loaded(&mut self, found: LoadedCheckpoint) {
-        self.state = State::from_kv(found.kv);
-        self.applied = found.point.and_then(|point| point.index()).unwrap_or(0) as usize;
+    fn replay_from_loaded(&mut self, loaded: LoadedCheckpoint) {
+        self.state = State::from_kv(loaded.kv);
+        self.applied = loaded.point.and_then(|point| point.index()).unwrap_or(0) as usize;
         self.replay_log();
     }
 

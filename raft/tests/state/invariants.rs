@@ -35,7 +35,7 @@ use moim_raft::{
     },
 };
 
-use crate::session_status::SessionStatus;
+use crate::{session_status::SessionStatus, table};
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -76,39 +76,41 @@ struct StateTestDriver {
 
 impl StateTestDriver {
     fn new() -> Self {
-        let mut script = Self { state: State::default(), stamp: TEST_START_TIME_MS, nodes: [(0, 0); 4], proposer: 1 };
+        let mut driver = Self { state: State::default(), stamp: TEST_START_TIME_MS, nodes: [(0, 0); 4], proposer: 1 };
         for node in [3, 2, 1] {
-            script.start_node(node);
+            driver.start_node(node);
         }
-        script.apply(Command::SetLimits(Limits::default()));
-        script
+        driver.apply(Command::SetLimits(Limits::default()));
+        driver
     }
 
     fn with_limits(change: impl FnOnce(&mut Limits)) -> Self {
-        let mut script = Self::new();
+        let mut driver = Self::new();
         let mut limits = Limits::default();
         change(&mut limits);
-        script.apply(Command::SetLimits(limits));
-        script
+        driver.apply(Command::SetLimits(limits));
+        driver
     }
 
     /// A state at the newest level.
     fn at_newest_level(change: impl FnOnce(&mut Limits)) -> Self {
-        let mut script = Self::with_limits(change);
-        script.apply(Command::SetLevel(moim_raft::level::KNOWN.max));
-        script
+        let mut driver = Self::with_limits(change);
+        driver.apply(Command::SetLevel(moim_raft::level::KNOWN.max));
+        driver
     }
 
     fn at_level_2() -> Self {
-        let mut script = Self::new();
-        script.apply(Command::SetLevel(2));
-        script
+        let mut driver = Self::new();
+        driver.apply(Command::SetLevel(2));
+        driver
     }
 
     /// Starts a new incarnation of a node, which also proposes the next commands.
     fn start_node(&mut self, node: u64) {
         self.proposer = node;
-        self.nodes[node as usize] = (self.nodes[node as usize].0 + 1, 0);
+        let (incarnation, sequence) = &mut self.nodes[node as usize];
+        *incarnation += 1;
+        *sequence = 0;
         self.apply(Command::Started(NodeInfo::default()));
     }
 
@@ -135,13 +137,13 @@ impl StateTestDriver {
         self.apply(command).reply
     }
 
-    fn open_session(&mut self, name: &str, who: &str) -> SessionEpoch {
-        self.try_open_session(name, who, false).expect("opened")
+    fn open_session(&mut self, name: &str, user: &str) -> SessionEpoch {
+        self.try_open_session(name, user, false).expect("opened")
     }
 
-    fn try_open_session(&mut self, name: &str, who: &str, guest: bool) -> Result<SessionEpoch, Refusal> {
+    fn try_open_session(&mut self, name: &str, user: &str, guest: bool) -> Result<SessionEpoch, Refusal> {
         let open =
-            Command::Open { sid: test_sid(name), ns: test_ns(), user: test_user(who), guest, pid: test_pid(name) };
+            Command::Open { sid: test_sid(name), ns: test_ns(), user: test_user(user), guest, pid: test_pid(name) };
         match self.apply_for_reply(open) {
             Reply::Seated { generation, .. } => Ok(SessionEpoch { sid: test_sid(name), generation }),
             Reply::Refused(why) => Err(why),
@@ -149,11 +151,11 @@ impl StateTestDriver {
         }
     }
 
-    fn resume_session(&mut self, read: &SessionEpoch, name: &str, who: &str) -> Reply {
+    fn resume_session(&mut self, read: &SessionEpoch, name: &str, user: &str) -> Reply {
         self.apply_for_reply(Command::Resume {
             read: read.clone(),
             ns: test_ns(),
-            user: test_user(who),
+            user: test_user(user),
             pid: test_pid(name),
         })
     }
@@ -206,14 +208,28 @@ impl StateTestDriver {
         max: ReplayLimit,
     ) -> Result<Vec<String>, ReplayRefusalReason> {
         let session = self.state.session(&test_sid(name)).expect("a session with this sid");
-        let due = self.state.replay(&session, from, seam, max)?.entries;
-        assert!(due.is_sorted_by(|a, b| a.1.position < b.1.position), "each position once, in order");
-        Ok(due.iter().map(|(room, entry)| format!("{room}:{}", summarize_entry(entry))).collect())
+        let entries = self.state.replay(&session, from, seam, max)?.entries;
+        assert!(entries.is_sorted_by(|(_, a), (_, b)| a.position < b.position), "each position once, in order");
+        Ok(entries.iter().map(|(room, entry)| format!("{room}:{}", summarize_entry(entry))).collect())
     }
 
     fn session_status(&self, name: &str) -> SessionStatus {
         SessionStatus::of(&self.state, &test_sid(name))
     }
+
+    fn rows_in_tables(&self, tables: &[u8]) -> usize {
+        self.state.pairs().filter(|(key, _)| tables.contains(&key[0])).count()
+    }
+
+    fn stale_rooms(&self) -> Vec<(Namespace, Room)> {
+        let (rooms, _cursor) = self.state.stale_rooms(None, 100);
+        rooms
+    }
+}
+
+/// Rebuilds a state from its rows, as a restart would, so that its caches are empty.
+fn reloaded(state: &State) -> State {
+    State::load(state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())))
 }
 
 fn summarize_entry(entry: &RoomEntry) -> String {

@@ -15,15 +15,15 @@ use moim_raft::{
     state::{
         BatchOutcome, State,
         read::EntryKind,
-        replay::{ReplayLimit, ReplayRefusalReason},
+        replay::{Replay, ReplayLimit, ReplayRefusalReason},
     },
 };
 use naive::{
-    MID_WINDOW_MS, MIDS_PER_USER, ModelCommand, ModelEpoch, ModelRoomEntry, NODE_COUNT, NaiveModel,
-    PRESENCE_MEMBERS_MAX, ROOM_COUNT, ROOM_HISTORY_SIZE, USER_COUNT, is_guest,
+    MID_WINDOW_MS, MIDS_PER_USER, ModelCommand, ModelEpoch, NODE_COUNT, NaiveModel, PRESENCE_MEMBERS_MAX, ROOM_COUNT,
+    ROOM_HISTORY_SIZE, USER_COUNT, is_guest,
 };
 
-use crate::{disk_state_fixture::DiskStateFixture, test_size::test_size};
+use crate::{disk_state_fixture::DiskStateFixture, table, test_size::test_size};
 
 /// Number of histories and their length. Long ones reach every limit, short ones try many beginnings.
 const LONG_RUNS_COUNT_AND_LENGTH: (u64, u64) = (24, 220);
@@ -70,16 +70,32 @@ struct ModelComparisonRun {
     incarnations: BTreeMap<u64, (u64, u64)>,
     last_sid: u64,
     high_churn: bool,
-    refusals: usize,
+    coverage: Coverage,
+}
+
+/// How often the histories reached each interesting case.
+#[derive(Debug, Default)]
+struct Coverage {
     replays: usize,
-    /// Number of rooms whose joins and leaves a replay left out.
+    refusals: usize,
+    forgotten_mids: usize,
+    /// Rooms whose joins and leaves a replay left out.
     omitted_rooms: usize,
+}
+
+impl Coverage {
+    fn add(&mut self, other: &Self) {
+        self.replays += other.replays;
+        self.refusals += other.refusals;
+        self.forgotten_mids += other.forgotten_mids;
+        self.omitted_rooms += other.omitted_rooms;
+    }
 }
 
 impl ModelComparisonRun {
     fn random_epoch(&mut self) -> ModelEpoch {
         let sid = self.rng.below(self.last_sid + 1);
-        let generation = self.model.sessions.get(&sid).map_or(1, |seat| seat.generation);
+        let generation = self.model.sessions.get(&sid).map_or(1, |model_session| model_session.generation);
         let stale = self.rng.below(8) == 0;
         ModelEpoch { sid, generation: if stale { generation.saturating_sub(1) } else { generation } }
     }
@@ -89,7 +105,8 @@ impl ModelComparisonRun {
         let room = self.rng.below(ROOM_COUNT);
         // Half of the histories have a high rate of joins and leaves, so that these reach their limit.
         let high_churn = self.high_churn && self.rng.below(2) == 0;
-        match if high_churn { 12 + self.rng.below(8) } else { self.rng.below(48) } {
+        let choice = if high_churn { 12 + self.rng.below(8) } else { self.rng.below(48) };
+        match choice {
             0..4 => {
                 self.last_sid += 1;
                 ModelCommand::Open(self.last_sid, self.rng.below(USER_COUNT))
@@ -103,14 +120,14 @@ impl ModelComparisonRun {
             20..23 => ModelCommand::Enter(by, room),
             23..25 => ModelCommand::Exit(by, room),
             26 => {
-                let late = self.rng.below(3) == 0;
+                let lateness = if self.rng.below(3) == 0 { 1 } else { 0 };
                 let present = self.model.present.iter();
-                ModelCommand::Offline(present.map(|(user, position)| (*user, position - u64::from(late))).collect())
+                ModelCommand::Offline(present.map(|(user, position)| (*user, position - lateness)).collect())
             }
             25 if self.rng.below(8) == 0 => ModelCommand::Level(1 + self.rng.below(4) as u16),
             25 if self.rng.below(3) == 0 => ModelCommand::Down(1 + self.rng.below(NODE_COUNT)),
             25 if self.model.level >= 4 => {
-                let seen = self.model.shifts.last().map_or(0, |shift| shift.0);
+                let seen = self.model.shifts.last().map_or(0, |shift| shift.since);
                 ModelCommand::Shift(seen + self.rng.below(4) / 3, self.rng.below(6000) as i64 - 3000)
             }
             27..30 if self.model.level >= 2 => {
@@ -123,20 +140,20 @@ impl ModelComparisonRun {
     fn to_real_command(&self, model_command: &ModelCommand) -> Command {
         let epoch = |by: &ModelEpoch| SessionEpoch { sid: nth_sid(by.sid), generation: by.generation };
         let pid = |n: u64| [n as u8; 32];
-        let owner = |n: &u64| nth_user(self.model.sessions.get(n).map_or(0, |seat| seat.user));
+        let owner = |n: &u64| nth_user(self.model.sessions.get(n).map_or(0, |model_session| model_session.user));
         match model_command {
-            ModelCommand::Open(n, who) => Command::Open {
+            ModelCommand::Open(n, user) => Command::Open {
                 sid: nth_sid(*n),
                 ns: test_ns(),
-                user: nth_user(*who),
-                guest: is_guest(*who),
+                user: nth_user(*user),
+                guest: is_guest(*user),
                 pid: pid(*n),
             },
             ModelCommand::Resume(by) => {
                 Command::Resume { read: epoch(by), ns: test_ns(), user: owner(&by.sid), pid: pid(by.sid) }
             }
-            ModelCommand::Lost(all) => Command::Lost(all.iter().map(epoch).collect()),
-            ModelCommand::Expire(all) => Command::Expire(all.iter().map(epoch).collect()),
+            ModelCommand::Lost(epochs) => Command::Lost(epochs.iter().map(epoch).collect()),
+            ModelCommand::Expire(epochs) => Command::Expire(epochs.iter().map(epoch).collect()),
             ModelCommand::Close(by) => Command::Close(epoch(by)),
             ModelCommand::Join(by, r) => Command::Join { by: epoch(by), room: nth_room(*r) },
             ModelCommand::Leave(by, r) => Command::Leave { by: epoch(by), room: nth_room(*r) },
@@ -153,8 +170,11 @@ impl ModelComparisonRun {
             ModelCommand::Level(level) => Command::SetLevel(*level),
             ModelCommand::Shift(seen, ms) => Command::Shift { seen: *seen, ms: *ms },
             ModelCommand::Offline(users) => {
-                let away =
-                    |(who, at): &(u64, u64)| AwayUser { ns: test_ns(), user: nth_user(*who), attached: Position(*at) };
+                let away = |(user, at): &(u64, u64)| AwayUser {
+                    ns: test_ns(),
+                    user: nth_user(*user),
+                    attached: Position(*at),
+                };
                 Command::Offline(users.iter().map(away).collect())
             }
         }
@@ -177,7 +197,8 @@ impl ModelComparisonRun {
 
     fn start_node(&mut self, node: u64) {
         let (incarnation, sequence) = self.incarnations.entry(node).or_default();
-        (*incarnation, *sequence) = (*incarnation + 1, 1);
+        *incarnation += 1;
+        *sequence = 1;
         let commands = vec![Command::Started(NodeInfo::default())];
         let batch = Batch { node, incarnation: *incarnation, sequence: 1, stamp: 0, commands };
         self.model.live_incarnations.insert(node, *incarnation);
@@ -205,26 +226,22 @@ impl ModelComparisonRun {
         };
         self.model.advance_clock(stamp);
         let mut commands = Vec::new();
-        let mut worked = Vec::new();
+        let mut took_effect = Vec::new();
         let mut positions = Vec::new();
         for _ in 0..=self.rng.below(4) {
             let model_command = self.random_command();
             commands.push(self.to_real_command(&model_command));
-            worked.push(self.model.apply(node, incarnation, model_command));
+            took_effect.push(self.model.apply(node, incarnation, model_command));
             positions.push(self.model.position);
         }
         self.incarnations.insert(node, (incarnation, sequence + 1));
         let batch = Batch { node, incarnation, sequence: sequence + 1, stamp, commands };
         let BatchOutcome::Applied(applied) = self.apply(&batch) else { panic!("a live node's next batch was skipped") };
-        for (i, done) in applied.iter().enumerate() {
-            assert_eq!(
-                !matches!(done.reply, Reply::Refused(_)),
-                worked[i],
-                "{:?}: {:?}",
-                batch.commands[i],
-                done.reply
-            );
-            assert_eq!(done.position.0, positions[i], "{:?}", batch.commands[i]);
+        for (i, result) in applied.iter().enumerate() {
+            let command = &batch.commands[i];
+            let is_refused = matches!(result.reply, Reply::Refused(_));
+            assert_eq!(!is_refused, took_effect[i], "{command:?}: {:?}", result.reply);
+            assert_eq!(result.position.0, positions[i], "{command:?}");
         }
     }
 
@@ -236,10 +253,12 @@ impl ModelComparisonRun {
         for r in 0..ROOM_COUNT {
             let members: BTreeSet<User> =
                 state.members(&test_ns(), &nth_room(r), None, usize::MAX).into_iter().collect();
-            let expected = model.members.iter().filter(|(room, _)| *room == r).map(|(_, who)| nth_user(*who)).collect();
+            let expected =
+                model.members.iter().filter(|(room, _)| *room == r).map(|(_, user)| nth_user(*user)).collect();
             assert_eq!(members, expected);
             let sids: Vec<Sid> = state.sids_in_room(&test_ns(), &nth_room(r));
-            let inside = model.sessions.iter().filter(|(_, seat)| model.session_rooms(seat).contains(&r));
+            let inside =
+                model.sessions.iter().filter(|(_, model_session)| model.session_rooms(model_session).contains(&r));
             assert_eq!(sids, inside.map(|(n, _)| nth_sid(*n)).collect::<Vec<_>>());
             let (history, _) = state.history(&test_ns(), &nth_room(r), None, None, usize::MAX, EntryKind::Any);
             assert_eq!(summarize_entries(&history), model.kept_entries(r));
@@ -248,15 +267,22 @@ impl ModelComparisonRun {
                 assert_eq!((record.members, entries), (members.len() as u64, history.len() as u64));
             }
         }
-        for (n, seat) in &model.sessions {
+        for (n, model_session) in &model.sessions {
             let session = state.session(&nth_sid(*n)).expect("the model has it");
-            assert_eq!((session.generation, state.is_attached(&session)), (seat.generation, model.is_attached(seat)));
-            let rooms: Vec<Room> = model.session_rooms(seat).into_iter().map(nth_room).collect();
+            assert_eq!(
+                (session.generation, state.is_attached(&session)),
+                (model_session.generation, model.is_attached(model_session))
+            );
+            let rooms: Vec<Room> = model.session_rooms(model_session).into_iter().map(nth_room).collect();
             assert_eq!(state.rooms_of_session(&session), rooms);
         }
         let lost: BTreeSet<Sid> = state.lost_sessions().into_iter().map(|epoch| epoch.sid).collect();
-        let expected =
-            model.sessions.iter().filter(|(_, seat)| !model.is_attached(seat)).map(|(n, _)| nth_sid(*n)).collect();
+        let expected = model
+            .sessions
+            .iter()
+            .filter(|(_, model_session)| !model.is_attached(model_session))
+            .map(|(n, _)| nth_sid(*n))
+            .collect();
         assert_eq!(lost, expected);
         for n in 0..USER_COUNT {
             assert_eq!(state.is_online(&test_ns(), &nth_user(n)), model.present.contains_key(&n), "{n}");
@@ -271,99 +297,115 @@ impl ModelComparisonRun {
     fn compare_row_counts(&self) {
         let mut tables = BTreeMap::<u8, BTreeSet<Vec<u8>>>::new();
         for (key, _) in self.state.pairs() {
-            let table = if key[0] == naive::MEMBER_EVENT_TABLE { naive::HISTORY_TABLE } else { key[0] };
-            tables.entry(table).or_default().insert(key[1..].to_vec());
+            // Member events count as history, because the state moves those of an old room only when it must.
+            let byte = if key[0] == table::MEMBER_EVENTS { table::HISTORY } else { key[0] };
+            tables.entry(byte).or_default().insert(key[1..].to_vec());
         }
-        let table = |byte: u8| tables.get(&byte).cloned().unwrap_or_default();
-        let counts = self.model.row_counts();
-        for (byte, reasons) in counts {
-            assert_eq!(table(byte).len(), reasons, "rows of table {byte:#x}");
+        let keys_in = |byte: u8| tables.get(&byte).cloned().unwrap_or_default();
+        let mut modelled_tables = BTreeSet::from([table::META]);
+        for (byte, expected) in self.model.row_counts() {
+            assert_eq!(keys_in(byte).len(), expected, "rows of table {byte:#x}");
+            modelled_tables.insert(byte);
         }
-        for (byte, of) in naive::TABLE_DEPENDENCIES {
-            assert!(table(byte).is_subset(&table(of)), "table {byte:#x} has rows that belong to nothing");
+        for (byte, parent) in naive::TABLE_DEPENDENCIES {
+            assert!(keys_in(byte).is_subset(&keys_in(parent)), "table {byte:#x} has orphaned rows");
+            modelled_tables.insert(byte);
         }
-        let known = [naive::META_TABLE]
-            .into_iter()
-            .chain(counts.map(|each| each.0))
-            .chain(naive::TABLE_DEPENDENCIES.map(|each| each.0));
-        assert!(
-            tables.into_keys().collect::<BTreeSet<_>>().is_subset(&known.collect()),
-            "a table that the model does not know"
-        );
+        assert!(tables.keys().all(|byte| modelled_tables.contains(byte)), "a table that the model does not know");
     }
 
     fn compare_replays(&mut self) {
         const NO_REPLAY_LIMIT: ReplayLimit = ReplayLimit { entries: usize::MAX, bytes: usize::MAX };
         let model = &self.model;
         let state = &self.state;
-        let kept: BTreeSet<u64> =
-            (0..ROOM_COUNT).flat_map(|r| model.kept_entries(r)).map(|(position, _)| position).collect();
-        for (n, seat) in &model.sessions {
+        for n in model.sessions.keys() {
             let session = state.session(&nth_sid(*n)).unwrap();
             let offset = self.rng.below(model.position + 1);
-            let due = model.entries_to_replay(seat, offset, model.position);
-            let since = offset.max(seat.first_position);
             let replay_in =
                 |state: &State| state.replay(&session, Position(offset), Position(model.position), NO_REPLAY_LIMIT);
             // The state on disk skips sled if it has nothing after the offset.
             assert_eq!(replay_in(&self.disk.state), replay_in(state), "{n} from {offset}");
             match replay_in(state) {
                 Ok(replay) => {
-                    self.replays += 1;
-                    let omitted: BTreeSet<Room> = replay.untold.into_iter().collect();
-                    self.omitted_rooms += omitted.len();
-                    for r in (0..ROOM_COUNT).filter(|r| omitted.contains(&nth_room(*r))) {
-                        let forgotten = model.leaves.iter().any(|l| (l.0, l.1) == (seat.user, r) && l.2 > since);
-                        let missing = model.member_events_floor(r) > since || forgotten;
-                        assert!(missing, "{n} from {offset} lacks events of room {r} without a reason");
-                    }
-                    // If the state has no other record of a room any more, the client learns from its list of rooms
-                    // that it is not in that room.
-                    let has_entered = |r| seat.entered.contains_key(&r) || seat.exited.iter().any(|exit| exit.0 == r);
-                    let has_spans =
-                        |r| state.membership_spans(&test_ns(), &nth_user(seat.user), &nth_room(r)).is_some();
-                    let is_known = |r| !model.keeps_member_events_apart() || has_spans(r) || has_entered(r);
-                    let is_replayed = |entry: &&&ModelRoomEntry| {
-                        entry.is_message || !omitted.contains(&nth_room(entry.room)) && is_known(entry.room)
-                    };
-                    let expected: Vec<_> =
-                        due.iter().filter(is_replayed).map(|e| (e.position, e.summary.clone())).collect();
-                    let entries: Vec<RoomEntry> = replay.entries.into_iter().map(|(_, entry)| entry).collect();
-                    assert_eq!(summarize_entries(&entries), expected, "{n} from {offset}");
+                    self.coverage.replays += 1;
+                    self.coverage.omitted_rooms += replay.untold.len();
+                    self.assert_replay_is_complete(*n, offset, replay);
                 }
                 Err(why) => {
                     assert_eq!(why, ReplayRefusalReason::Trimmed);
-                    self.refusals += 1;
-                    // Once joins and leaves are kept apart, only a missing message refuses a replay.
-                    let apart = model.keeps_member_events_apart() && since >= model.split_since;
-                    let matters = |entry: &&&ModelRoomEntry| entry.is_message || !apart;
-                    let trimmed = due.iter().filter(matters).any(|entry| !kept.contains(&entry.position));
-                    let spans = |r| model.leaves.iter().filter(|l| (l.0, l.1) == (seat.user, r) && l.2 > since).count();
-                    let dropped = (0..ROOM_COUNT).any(|r| spans(r) >= if apart { 1 } else { 2 });
-                    let exits = seat.exited.iter().filter(|exit| exit.2 > since).count();
-                    let dropped = (dropped || exits > ROOM_EXITS_MAX) && due.iter().any(|entry| matters(&entry));
-                    // Once the history is trimmed, it is unknown whether any message was sent between an enter and an
-                    // exit.
-                    let unknown = |(room, from, to): &(u64, u64, u64)| {
-                        *to > since && model.history_floor(*room) > since.max(*from)
-                    };
-                    let unknown = seat.exited.iter().any(unknown);
-                    let unknown = unknown
-                        || model.keeps_member_events_apart()
-                            && (0..ROOM_COUNT).any(|r| spans(r) > 0 && model.history_floor(r) > since);
-                    assert!(trimmed || dropped || unknown, "{n} from {offset} was refused without a reason");
+                    self.coverage.refusals += 1;
+                    self.assert_refusal_has_a_reason(*n, offset);
                 }
             }
         }
     }
+
+    fn assert_replay_is_complete(&self, sid: u64, offset: u64, replay: Replay) {
+        let model = &self.model;
+        let session = &model.sessions[&sid];
+        let since = offset.max(session.first_position);
+        let is_omitted = |room| replay.untold.contains(&nth_room(room));
+        for room in (0..ROOM_COUNT).filter(|room| is_omitted(*room)) {
+            let may_be_missing =
+                model.member_events_floor(room) > since || model.leaves_since(session.user, room, since) > 0;
+            assert!(may_be_missing, "{sid} from {offset} lacks events of room {room} without a reason");
+        }
+        // Once the state has no record of the session in a room, the client learns from its room list that it has left.
+        let has_entered =
+            |room| session.entered.contains_key(&room) || session.exited.iter().any(|exit| exit.room == room);
+        let has_spans =
+            |room| self.state.membership_spans(&test_ns(), &nth_user(session.user), &nth_room(room)).is_some();
+        let is_known = |room| !model.keeps_member_events_apart() || has_spans(room) || has_entered(room);
+        let expected: Vec<_> = model
+            .entries_to_replay(session, offset, model.position)
+            .into_iter()
+            .filter(|entry| entry.is_message || (!is_omitted(entry.room) && is_known(entry.room)))
+            .map(|entry| (entry.position, entry.summary.clone()))
+            .collect();
+        let entries: Vec<RoomEntry> = replay.entries.into_iter().map(|(_, entry)| entry).collect();
+        assert_eq!(summarize_entries(&entries), expected, "{sid} from {offset}");
+    }
+
+    fn assert_refusal_has_a_reason(&self, sid: u64, offset: u64) {
+        let model = &self.model;
+        let session = &model.sessions[&sid];
+        let since = offset.max(session.first_position);
+        let leaves = |room| model.leaves_since(session.user, room, since);
+
+        // Once joins and leaves are kept apart, only a missing message refuses a replay.
+        let only_messages_matter = model.keeps_member_events_apart() && since >= model.split_since;
+        let mut required = model.entries_to_replay(session, offset, model.position);
+        required.retain(|entry| entry.is_message || !only_messages_matter);
+        let kept: BTreeSet<u64> =
+            (0..ROOM_COUNT).flat_map(|room| model.kept_entries(room)).map(|(position, _)| position).collect();
+        let is_trimmed = required.iter().any(|entry| !kept.contains(&entry.position));
+
+        let leaves_to_drop_a_span = if only_messages_matter { 1 } else { 2 };
+        let may_have_dropped_span = (0..ROOM_COUNT).any(|room| leaves(room) >= leaves_to_drop_a_span);
+        let has_dropped_exit = session.exited.iter().filter(|exit| exit.upto > since).count() > ROOM_EXITS_MAX;
+        let is_dropped = (may_have_dropped_span || has_dropped_exit) && !required.is_empty();
+
+        // Once the history is trimmed, it is unknown whether a message was sent before an exit or a leave.
+        let is_exit_uncertain = session
+            .exited
+            .iter()
+            .any(|exit| exit.upto > since && model.history_floor(exit.room) > since.max(exit.after));
+        let is_leave_uncertain = model.keeps_member_events_apart()
+            && (0..ROOM_COUNT).any(|room| leaves(room) > 0 && model.history_floor(room) > since);
+
+        assert!(
+            is_trimmed || is_dropped || is_exit_uncertain || is_leave_uncertain,
+            "{sid} from {offset} was refused without a reason"
+        );
+    }
 }
 
 fn summarize_entries(entries: &[RoomEntry]) -> Vec<(u64, String)> {
-    let who = |entry: &RoomEntry| entry.user.as_str().trim_start_matches("user ").to_owned();
+    let user = |entry: &RoomEntry| entry.user.as_str().trim_start_matches("user ").to_owned();
     let short = |entry: &RoomEntry| match &entry.what {
-        RoomEntryBody::Message { text, .. } => format!("{}: {text}", who(entry)),
-        RoomEntryBody::Joined => format!("+{}", who(entry)),
-        RoomEntryBody::Left => format!("-{}", who(entry)),
+        RoomEntryBody::Message { text, .. } => format!("{}: {text}", user(entry)),
+        RoomEntryBody::Joined => format!("+{}", user(entry)),
+        RoomEntryBody::Left => format!("-{}", user(entry)),
         RoomEntryBody::Object { .. } | RoomEntryBody::Deleted { .. } | RoomEntryBody::Changed { .. } => {
             unreachable!("none is written here")
         }
@@ -371,9 +413,7 @@ fn summarize_entries(entries: &[RoomEntry]) -> Vec<(u64, String)> {
     entries.iter().map(|entry| (entry.position.0, short(entry))).collect()
 }
 
-/// Runs one history. Returns the numbers of compared replays, refused replays, forgotten `mid`s, and rooms whose joins
-/// and leaves a replay left out.
-fn run_model_comparison(seed: u64, commands: u64) -> [usize; 4] {
+fn run_model_comparison(seed: u64, commands: u64) -> Coverage {
     let mut run = ModelComparisonRun {
         rng: ModelTestRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
         model: NaiveModel::default(),
@@ -382,9 +422,7 @@ fn run_model_comparison(seed: u64, commands: u64) -> [usize; 4] {
         incarnations: BTreeMap::new(),
         last_sid: 0,
         high_churn: seed.is_multiple_of(2),
-        refusals: 0,
-        replays: 0,
-        omitted_rooms: 0,
+        coverage: Coverage::default(),
     };
     (1..=NODE_COUNT).for_each(|node| run.start_node(node));
     let limits = Limits {
@@ -420,42 +458,46 @@ fn run_model_comparison(seed: u64, commands: u64) -> [usize; 4] {
         run.disk.restart();
         run.disk.assert_equals(&run.state);
     }
-    [run.replays, run.refusals, run.model.forgotten_mids, run.omitted_rooms]
+    Coverage { forgotten_mids: run.model.forgotten_mids, ..run.coverage }
 }
 
 #[test]
 fn random_histories_agree_with_a_naive_model_whatever_happens_to_the_disk() {
     let times = test_size(1, 10);
-    let part = |thread: u64| {
-        let mut sums = [0; 4];
-        for (sequences, commands) in [LONG_RUNS_COUNT_AND_LENGTH, SHORT_RUNS_COUNT_AND_LENGTH] {
-            for seed in (1..=sequences * times).filter(|seed| seed % THREAD_COUNT == thread) {
-                let context = FailedSeedReporter(seed, commands);
-                add_counts(&mut sums, run_model_comparison(seed + commands * 1_000_000, commands));
-                std::mem::forget(context);
+    let run_share = |thread: u64| {
+        let mut coverage = Coverage::default();
+        for (histories, commands) in [LONG_RUNS_COUNT_AND_LENGTH, SHORT_RUNS_COUNT_AND_LENGTH] {
+            for seed in (1..=histories * times).filter(|seed| seed % THREAD_COUNT == thread) {
+                let reporter = FailedSeedReporter { seed, commands };
+                coverage.add(&run_model_comparison(seed + commands * 1_000_000, commands));
+                std::mem::forget(reporter);
             }
         }
-        sums
+        coverage
     };
-    let mut sums = [0; 4];
+    let mut coverage = Coverage::default();
     std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..THREAD_COUNT).map(|thread| scope.spawn(move || part(thread))).collect();
-        threads.into_iter().for_each(|thread| add_counts(&mut sums, thread.join().expect("a history does not agree")));
+        let threads: Vec<_> = (0..THREAD_COUNT).map(|thread| scope.spawn(move || run_share(thread))).collect();
+        for thread in threads {
+            coverage.add(&thread.join().expect("a history disagrees with the model"));
+        }
     });
-    let [replays, refusals, forgotten, omitted] = sums;
-    println!("{replays} replays, {refusals} refused; {forgotten} `mid`s forgotten; {omitted} rooms omitted");
-    assert!(sums.iter().all(|sum| *sum > 0), "these seeds do not try everything: {sums:?}");
+    let Coverage { replays, refusals, forgotten_mids, omitted_rooms } = coverage;
+    println!("{replays} replays, {refusals} refused; {forgotten_mids} `mid`s forgotten; {omitted_rooms} rooms omitted");
+    assert!(
+        replays > 0 && refusals > 0 && forgotten_mids > 0 && omitted_rooms > 0,
+        "these seeds do not reach every case: {coverage:?}"
+    );
 }
 
-fn add_counts(sums: &mut [usize; 4], more: [usize; 4]) {
-    sums.iter_mut().zip(more).for_each(|(sum, more)| *sum += more);
+/// Prints a history's seed if it is dropped, which happens only when the history panics.
+struct FailedSeedReporter {
+    seed: u64,
+    commands: u64,
 }
-
-/// Prints the seed of a history that failed, when it is dropped.
-struct FailedSeedReporter(u64, u64);
 
 impl Drop for FailedSeedReporter {
     fn drop(&mut self) {
-        eprintln!("seed {} of the histories of {} commands", self.0, self.1);
+        eprintln!("seed {} of the histories of {} commands", self.seed, self.commands);
     }
 }

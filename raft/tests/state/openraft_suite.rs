@@ -40,10 +40,10 @@ fn open_log(dir: &Path, options: &WalOptions) -> Log {
 
 fn open_state_machine(dir: &Path) -> (StateMachine, oneshot::Receiver<()>) {
     let snapshots = Snapshots::open(&dir.join("snapshots")).expect("the snapshots open");
-    let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("the checkpoint opens");
-    let (feed, _nobody) = mpsc::channel(1);
+    let (checkpoints, loaded) = Checkpoints::open(&dir.join("state"), &snapshots).expect("the checkpoint opens");
+    let (feed, _player) = mpsc::channel(1);
     let proposals = Arc::new(Proposals::default());
-    StateMachine::open(1, level::KNOWN, checkpoints, found, snapshots, proposals, feed, Default::default())
+    StateMachine::open(1, level::KNOWN, checkpoints, loaded, snapshots, proposals, feed, Default::default())
         .expect("the machine opens")
 }
 
@@ -54,7 +54,7 @@ impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for SuiteStorageBuilde
     async fn build(&self) -> Result<(TempDir, Log, StateMachine), StorageError<TypeConfig>> {
         let dir = temp_directory::temp_dir();
         let log = open_log(dir.path(), &self.0);
-        let machine = open_state_machine(dir.path()).0;
+        let (machine, _) = open_state_machine(dir.path());
         Ok((dir, log, machine))
     }
 }
@@ -140,11 +140,12 @@ struct ReopenEachStepMachine {
 
 impl ReopenEachStepMachine {
     async fn reopen(&mut self) -> &mut StateMachine {
-        if let Some((machine, gone)) = self.open.take() {
+        if let Some((machine, closed)) = self.open.take() {
             drop(machine);
-            _ = gone.await;
+            _ = closed.await;
         }
-        &mut self.open.insert(open_state_machine(&self.dir)).0
+        let (machine, _) = self.open.insert(open_state_machine(&self.dir));
+        machine
     }
 }
 

@@ -55,6 +55,11 @@ fn sample_batches() -> (Vec<(Batch, BatchOutcome)>, State) {
     (batches.collect(), state)
 }
 
+fn expected_sum() -> String {
+    let (_, state) = sample_batches();
+    format!("{:?}", state.kv().sum())
+}
+
 /// A directory with checkpoints, two snapshots, and a checkpoint that is newer than both.
 fn directory_with_checkpoints() -> TempDir {
     let dir = temp_directory::temp_dir();
@@ -170,9 +175,9 @@ fn copy_dir(from: &Path, to: &Path) {
 #[test]
 fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
     let intact = directory_with_checkpoints();
-    let sum = format!("{:?}", sample_batches().1.kv().sum());
+    let sum = expected_sum();
     let state = intact.path().join("state");
-    let mut tries = 0;
+    let mut damages = 0;
     let mut starts = 0;
     for file in list_files_recursively(&state) {
         // Most of sled's files are empty, so they can only be missing.
@@ -182,17 +187,18 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
             let dir = temp_directory::temp_dir();
             copy_dir(intact.path(), dir.path());
             damage.inflict(&dir.path().join("state").join(file));
-            let (took, found) = start_until_recovered(dir.path());
-            println!("{damage:?} {}: {took}", file.display());
-            assert_eq!(found, sum, "{damage:?} {}", file.display());
+            let (starts_needed, recovered_sum) = start_until_recovered(dir.path());
+            println!("{damage:?} {}: {starts_needed}", file.display());
+            assert_eq!(recovered_sum, sum, "{damage:?} {}", file.display());
             let names = fs::read_dir(dir.path().join("state")).unwrap().map(|entry| entry.unwrap().file_name());
             let left = names.filter(|name| name != "size").count();
             assert!(left <= 3, "the present checkpoint, the file that names it, and the damaged one");
-            (tries, starts) = (tries + 1, starts + took);
+            damages += 1;
+            starts += starts_needed;
         }
     }
-    println!("{tries} times damaged, {starts} starts");
-    assert!(tries > 40 && starts > tries, "some of it must have been found by reading, not by opening");
+    println!("{damages} times damaged, {starts} starts");
+    assert!(damages > 40 && starts > damages, "some damage must be found by reading rather than on opening");
 }
 
 /// A slot of sled with a valid checksum and an empty leaf, whose low key is that of no other leaf.
@@ -201,8 +207,9 @@ fn slot_with_unrelated_leaf(slot_bytes: usize) -> Vec<u8> {
     let mut slot = zstd::encode_all(leaf.as_slice(), 1).unwrap();
     let length = slot.len() as u8;
     let length_bytes = if slot_bytes < 256 { 1 } else { 2 };
-    slot.resize(slot_bytes - 4, 0);
-    slot[slot_bytes - 4 - length_bytes] = length;
+    let checksum_offset = slot_bytes - size_of::<u32>();
+    slot.resize(checksum_offset, 0);
+    slot[checksum_offset - length_bytes] = length;
     slot.extend((crc32fast::hash(&slot) ^ 0xaf).to_le_bytes());
     slot
 }
@@ -216,7 +223,7 @@ fn a_start_that_hangs_in_its_first_read_ends_and_the_next_one_recovers() {
         let slots = fs::metadata(&file).unwrap().len() as usize / slot_bytes;
         fs::write(file, Vec::from_iter((0..slots).flat_map(|_| slot_with_unrelated_leaf(slot_bytes)))).unwrap();
     }
-    assert_eq!(start_until_recovered(dir.path()), (2, format!("{:?}", sample_batches().1.kv().sum())));
+    assert_eq!(start_until_recovered(dir.path()), (2, expected_sum()));
 }
 
 #[test]
@@ -224,5 +231,5 @@ fn a_missing_checkpoint_is_rebuilt_and_a_damaged_snapshot_is_skipped() {
     let intact = directory_with_checkpoints();
     fs::remove_dir_all(intact.path().join("state")).unwrap();
     FileDamage::Flipped(7).inflict(&list_files_recursively(&intact.path().join("snapshots")).pop().unwrap());
-    assert_eq!(start_until_recovered(intact.path()), (1, format!("{:?}", sample_batches().1.kv().sum())));
+    assert_eq!(start_until_recovered(intact.path()), (1, expected_sum()));
 }

@@ -15,7 +15,7 @@ use moim_raft::{
     wire::{WireLogId, WireMembership, WireStoredMembership},
 };
 
-use crate::{temp_directory, test_size::test_size};
+use crate::{table, temp_directory, test_size::test_size};
 
 /// Number of pairs that are added, and deleted, in a round. They fill a dozen leaves.
 const KV_PAIRS_PER_ROUND: u64 = 1500;
@@ -24,7 +24,7 @@ const KV_PAIR_LIFETIME_ROUNDS: u64 = 3;
 
 fn churn_key(round: u64, n: u64) -> Vec<u8> {
     // These keys lie between pairs that stay permanently, so that leaves are emptied next to full ones.
-    [&[0x30][..], &(round % 7).to_be_bytes(), &round.to_be_bytes(), &n.to_be_bytes()].concat()
+    [&[table::HISTORY][..], &(round % 7).to_be_bytes(), &round.to_be_bytes(), &n.to_be_bytes()].concat()
 }
 
 fn checkpoint_point(kv: &Kv, index: u64) -> AppliedPoint {
@@ -42,7 +42,9 @@ fn repeatedly_emptied_sled_leaves_block_neither_writers_nor_readers() {
         Checkpoints::open_with_timeouts(&dir.path().join("state"), &snapshots, timeouts).unwrap();
     let mut reads = 0;
     for round in 0..test_size(40, 150) {
-        (0..KV_PAIRS_PER_ROUND).for_each(|n| kv.put(churn_key(round, n).into(), n.to_be_bytes().into()));
+        for n in 0..KV_PAIRS_PER_ROUND {
+            kv.put(churn_key(round, n).into(), n.to_be_bytes().into());
+        }
         if let Some(old) = round.checked_sub(KV_PAIR_LIFETIME_ROUNDS) {
             assert!((0..KV_PAIRS_PER_ROUND).all(|n| kv.delete(&churn_key(old, n))));
         }
@@ -52,7 +54,7 @@ fn repeatedly_emptied_sled_leaves_block_neither_writers_nor_readers() {
         loop {
             let n = reads % KV_PAIRS_PER_ROUND;
             assert!(kv.has(&churn_key(round, n)));
-            assert_eq!(kv.scan_from(&[0x30], std::ops::Bound::Unbounded).take(300).count(), 300);
+            assert_eq!(kv.scan_from(&[table::HISTORY], std::ops::Bound::Unbounded).take(300).count(), 300);
             reads += 1;
             assert_eq!(checkpoints.health().failed(), None);
             if !checkpoints.is_busy() {

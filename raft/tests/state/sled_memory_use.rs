@@ -6,7 +6,7 @@ use moim_raft::disk::checkpoint::LoadedCheckpoint;
 
 use crate::{
     snapshot_memory_use::{MIB, block_on, checkpoint_point, open_checkpoints, process_memory_bytes},
-    temp_directory,
+    table, temp_directory,
 };
 
 const STATE_BYTES: u64 = 512 * MIB;
@@ -14,7 +14,7 @@ const PAGE_ROWS: u64 = 128;
 const STEP_VAR: &str = "MOIM_TEST_SLED_STEP";
 
 fn key_of(n: u64) -> Vec<u8> {
-    [&[0x30][..], &n.to_be_bytes()].concat()
+    [&[table::HISTORY][..], &n.to_be_bytes()].concat()
 }
 
 /// Runs one step in the current directory.
@@ -42,13 +42,14 @@ fn one_step() {
             checkpoints.close();
             for page in 0..rows / PAGE_ROWS {
                 let scan = match page % 2 {
-                    0 => kv.scan_from(&[0x30], Bound::Included(&key_of(page * PAGE_ROWS))),
-                    _ => kv.scan_back(&[0x30], &key_of((page + 1) * PAGE_ROWS)),
+                    0 => kv.scan_from(&[table::HISTORY], Bound::Included(&key_of(page * PAGE_ROWS))),
+                    _ => kv.scan_back(&[table::HISTORY], &key_of((page + 1) * PAGE_ROWS)),
                 };
                 assert_eq!(scan.take(PAGE_ROWS as usize).count() as u64, PAGE_ROWS);
             }
         }
-        _ => _ = checkpoints.snapshot().blocking_recv().unwrap().unwrap(),
+        "snapshot" => _ = checkpoints.snapshot().blocking_recv().unwrap().unwrap(),
+        other => panic!("unknown step {other}"),
     }
     let peak = process_memory_bytes("VmHWM");
     println!("{step} of {value_bytes}: {} MiB", peak / MIB);

@@ -11,7 +11,7 @@ use moim_raft::{
     wire::{WireMembership, WireStoredMembership},
 };
 
-use crate::temp_directory;
+use crate::{table, temp_directory};
 
 const KEYS: u32 = 2003;
 
@@ -24,14 +24,14 @@ struct ModelledState {
 impl ModelledState {
     fn open(dir: &Path, model: BTreeMap<Vec<u8>, Vec<u8>>) -> Self {
         let snapshots = Snapshots::open(&dir.join("snapshots")).unwrap();
-        let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).unwrap();
-        Self { checkpoints, kv: found.kv, model }
+        let (checkpoints, loaded) = Checkpoints::open(&dir.join("state"), &snapshots).unwrap();
+        Self { checkpoints, kv: loaded.kv, model }
     }
 
     /// Changes pairs all over the key space, and writes a checkpoint.
     async fn change(&mut self, round: u32, count: u32) {
         for n in round * count..(round + 1) * count {
-            let key = [&[0x30][..], &(n * 997 % KEYS).to_be_bytes()].concat();
+            let key = [&[table::HISTORY][..], &(n * 997 % KEYS).to_be_bytes()].concat();
             if n % 5 == 0 {
                 assert_eq!(self.kv.delete(&key), self.model.remove(&key).is_some());
             } else {

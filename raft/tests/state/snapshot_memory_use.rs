@@ -19,7 +19,7 @@ use moim_raft::{
     wire::{WireLogId, WireMembership, WireStoredMembership},
 };
 
-use crate::{temp_directory, test_size::test_size};
+use crate::{table, temp_directory, test_size::test_size};
 
 pub const MIB: u64 = 1 << 20;
 const KV_VALUE_BYTES: usize = 4096;
@@ -44,10 +44,10 @@ pub fn checkpoint_point(kv: &Kv, index: u64) -> AppliedPoint {
     AppliedPoint { applied: Some(log_id(index)), membership, hash: kv.sum().hash, pairs: kv.sum().pairs }
 }
 
-/// Memory of this process, as the kernel reports it.
-pub fn process_memory_bytes(what: &str) -> u64 {
+/// Reads a memory figure of this process, such as `VmRSS`, from the kernel.
+pub fn process_memory_bytes(field: &str) -> u64 {
     let status = fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find(|line| line.starts_with(what)).unwrap();
+    let line = status.lines().find(|line| line.starts_with(field)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
 }
 
@@ -66,8 +66,8 @@ fn random_bytes(seed: &mut u64) -> Vec<u8> {
     bytes
 }
 
-pub fn block_on<T>(what: impl Future<Output = T>) -> T {
-    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(what)
+pub fn block_on<T>(future: impl Future<Output = T>) -> T {
+    tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
 }
 
 pub fn open_checkpoints(dir: &Path) -> (Checkpoints, LoadedCheckpoint) {
@@ -80,7 +80,7 @@ fn build_snapshot(dir: &Path) {
     let mut seed = 0x9e37_79b9_7f4a_7c15;
     let mut index = 0;
     for n in 0..test_state_size_bytes() / KV_VALUE_BYTES as u64 {
-        kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), random_bytes(&mut seed).into());
+        kv.put([&[table::HISTORY][..], &n.to_be_bytes()].concat().into(), random_bytes(&mut seed).into());
         if kv.changed_bytes() as u64 >= CHECKPOINT_BYTES {
             index += 1;
             let point = checkpoint_point(&kv, index);
@@ -95,8 +95,9 @@ fn build_snapshot(dir: &Path) {
     block_on(checkpoints.wait_idle()).unwrap();
     // The close waits for a reopening of sled, which would be measured too.
     checkpoints.close();
-    // The pairs are read first, because sled's cache grows with a scan, and is not the snapshot's memory.
-    let (pairs, snapshots): (Vec<_>, _) = (kv.iter().collect(), Snapshots::open(&dir.join("snapshots")).unwrap());
+    // Read the pairs first, because a scan grows sled's cache, which is not the snapshot's memory.
+    let pairs: Vec<_> = kv.iter().collect();
+    let snapshots = Snapshots::open(&dir.join("snapshots")).unwrap();
     let before = process_memory_bytes("VmRSS");
     reset_peak_memory();
     let rows = pairs.iter().map(|(key, value)| Ok((&**key, &**value)));
@@ -113,13 +114,13 @@ fn install_snapshot(dir: &Path) {
     let expected = moim_raft::disk::snapshot::SnapshotReader::open(&file).unwrap().point().applied.map(LogId::from);
     let before = process_memory_bytes("VmRSS");
     reset_peak_memory();
-    let found = checkpoints.install(&file, expected).blocking_recv().unwrap().unwrap();
-    assert_eq!(found.kv.sum().pairs, test_state_size_bytes() / KV_VALUE_BYTES as u64);
+    let loaded = checkpoints.install(&file, expected).blocking_recv().unwrap().unwrap();
+    assert_eq!(loaded.kv.sum().pairs, test_state_size_bytes() / KV_VALUE_BYTES as u64);
     write_memory_measurement(dir, before, process_memory_bytes("VmHWM").saturating_sub(before));
 }
 
 fn write_memory_measurement(dir: &Path, before: u64, grown: u64) {
-    fs::write(dir.join("said"), format!("{before} {grown}")).unwrap();
+    fs::write(dir.join("measurement"), format!("{before} {grown}")).unwrap();
 }
 
 /// Runs one step in its own process.
@@ -142,7 +143,7 @@ fn measure_step_memory(dir: &Path, step: &str) -> (u64, u64) {
         .env(STATE_DIRECTORY_VAR, dir)
         .env(CHILD_STEP_VAR, step);
     assert!(child.stdout(Stdio::null()).status().unwrap().success(), "{step}");
-    let measurement = fs::read_to_string(dir.join("said")).unwrap();
+    let measurement = fs::read_to_string(dir.join("measurement")).unwrap();
     let (before, grown) = measurement.split_once(' ').unwrap();
     (before.parse().unwrap(), grown.parse().unwrap())
 }
@@ -150,18 +151,18 @@ fn measure_step_memory(dir: &Path, step: &str) -> (u64, u64) {
 #[test]
 fn a_large_snapshot_is_built_and_installed_in_a_fraction_of_its_size() {
     let dir = temp_directory::temp_dir();
-    let (held, built) = measure_step_memory(&dir.path().join("one"), "build");
+    let (before_build, build_growth) = measure_step_memory(&dir.path().join("one"), "build");
     let bytes = fs::metadata(dir.path().join("one").join("built")).unwrap().len();
     assert!(bytes >= test_state_size_bytes(), "{bytes}");
-    let (empty, installed) = measure_step_memory(&dir.path().join("two"), "install");
+    let (before_install, install_growth) = measure_step_memory(&dir.path().join("two"), "install");
     println!(
         "{} MiB: built with {} MiB more than the {} before, installed with {} more than {}",
         bytes / MIB,
-        built / MIB,
-        held / MIB,
-        installed / MIB,
-        empty / MIB
+        build_growth / MIB,
+        before_build / MIB,
+        install_growth / MIB,
+        before_install / MIB
     );
-    assert!(built < bytes / 8, "built with {} MiB more", built / MIB);
-    assert!(installed < INSTALL_MEMORY_MAX, "installed with {} MiB more", installed / MIB);
+    assert!(build_growth < bytes / 8, "built with {} MiB more", build_growth / MIB);
+    assert!(install_growth < INSTALL_MEMORY_MAX, "installed with {} MiB more", install_growth / MIB);
 }

@@ -59,8 +59,8 @@ impl Shifts {
     /// The lowest shift that was in effect within the last `age` milliseconds.
     fn lowest_within(&self, clock: Stamp, age: u64) -> i64 {
         let ends = self.0.iter().skip(1).map(|next| next.since).chain([Stamp::MAX]);
-        let counts = |end: Stamp| end.saturating_add(age) >= clock;
-        self.0.iter().zip(ends).filter(|(_, end)| counts(*end)).map(|(shift, _)| shift.ms).min().unwrap_or_default()
+        let recent = self.0.iter().zip(ends).filter(|(_, end)| end.saturating_add(age) >= clock);
+        recent.map(|(shift, _)| shift.ms).min().unwrap_or_default()
     }
 }
 

@@ -32,9 +32,15 @@ const ENDED_INCARNATIONS_MAX: usize = 8;
 impl Node {
     /// Record for a node that never started.
     fn never_started(id: NodeId) -> Self {
-        let info = NodeInfo::default();
-        let ended = Vec::new();
-        Self { id, info, incarnation: 0, live: false, sequence: 0, ended, removed: false }
+        Self {
+            id,
+            info: NodeInfo::default(),
+            incarnation: 0,
+            live: false,
+            sequence: 0,
+            ended: Vec::new(),
+            removed: false,
+        }
     }
 
     fn mark_down(&mut self, at: Stamp) {
@@ -53,7 +59,8 @@ impl State {
     /// Decides whether a batch may take effect, and if so, records it as applied.
     pub(in crate::state) fn admit_batch(&mut self, batch: &Batch) -> Result<(), BatchSkipReason> {
         let node = self.node(batch.node);
-        if let (1, Some(Command::Started(_) | Command::ColdStarted { .. })) = (batch.sequence, batch.commands.first()) {
+        let is_start = matches!(batch.commands.first(), Some(Command::Started(_) | Command::ColdStarted { .. }));
+        if batch.sequence == 1 && is_start {
             // `start_incarnation` writes the row.
             return match node {
                 Some(node) if node.removed => Err(BatchSkipReason::NotLive),
@@ -92,10 +99,9 @@ impl State {
             ended = before.ended;
         }
         self.clear_availability(by.node);
-        let info = info.clone();
         self.put_node(&Node {
             id: by.node,
-            info,
+            info: info.clone(),
             incarnation: by.incarnation,
             live: true,
             sequence: 1,
@@ -150,7 +156,10 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let held = self.drain_token();
-        if let Some(held) = held.as_ref().filter(|held| held.node != by.node && !force) {
+        if let Some(held) = &held
+            && held.node != by.node
+            && !force
+        {
             return Err(Refusal::DrainHeld(held.node));
         }
         let taken = DrainToken { node: by.node, incarnation: by.incarnation };

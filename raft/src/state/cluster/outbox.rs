@@ -55,7 +55,7 @@ impl Outbox {
 
     /// Size above which events are dropped. It is zero without a subscription.
     pub fn bytes_max(&self) -> u64 {
-        self.subscriptions.values().map(|it| it.bytes_max).max().unwrap_or_default()
+        self.subscriptions.values().map(|subscription| subscription.bytes_max).max().unwrap_or_default()
     }
 }
 
@@ -69,9 +69,11 @@ impl State {
     /// first start moved it, nodes of level 14 would apply that command differently.
     pub fn outbox_gap(&self) -> Option<EventId> {
         let gap = self.outbox.gap()?;
-        let is_restore = self.predecessors.last().is_some_and(|before| before.skipped == gap.position);
-        let first_start = self.skipped.iter().find(|range| is_restore && range.start.0 == gap.position.0 + 1);
-        Some(first_start.map_or(gap, |range| EventId { position: range.end, index: 0 }))
+        let is_restore = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == gap.position);
+        if is_restore && let Some(first_start) = self.skipped.iter().find(|range| range.start.0 == gap.position.0 + 1) {
+            return Some(EventId { position: first_start.end, index: 0 });
+        }
+        Some(gap)
     }
 
     /// The events of the outbox, oldest first.
@@ -80,7 +82,10 @@ impl State {
     }
 
     pub fn oldest_outbox_event(&self) -> Option<ClusterEvent> {
-        (self.outbox.events > 0).then(|| self.outbox_events().next()).flatten().map(|(_, event)| event)
+        if self.outbox.events == 0 {
+            return None;
+        }
+        self.outbox_events().next().map(|(_, event)| event)
     }
 
     pub(in crate::state) fn record_deletion_in_outbox(&mut self) {
@@ -91,8 +96,9 @@ impl State {
     }
 
     pub(super) fn record_compaction_in_outbox(&mut self) {
-        let is_deferred = self.oldest_outbox_event().is_some_and(|it| it.position < self.outbox.last_deletion);
-        if std::mem::replace(&mut self.outbox.has_deferred_compaction, is_deferred) != is_deferred {
+        let is_deferred = self.oldest_outbox_event().is_some_and(|event| event.position < self.outbox.last_deletion);
+        if self.outbox.has_deferred_compaction != is_deferred {
+            self.outbox.has_deferred_compaction = is_deferred;
             self.store_outbox_record();
         }
     }
@@ -133,7 +139,7 @@ impl State {
     pub(in crate::state) fn append_to_outbox(&mut self, events: &[ClusterEvent]) {
         let before = (self.outbox.events, self.outbox.dropped);
         for (index, event) in (0..).zip(events) {
-            if self.outbox.subscriptions.values().any(|it| it.types.contains(event.kind.name())) {
+            if self.outbox.subscriptions.values().any(|subscription| subscription.types.contains(event.kind.name())) {
                 let value = self.encode_reusing_scratch(&(index, event));
                 self.outbox.events += 1;
                 self.outbox.bytes += value.len() as u64 + OUTBOX_ROW_OVERHEAD_BYTES;

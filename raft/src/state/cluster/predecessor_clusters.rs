@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn clusters_restored_from_one_backup_assign_different_positions() {
-        const COMMANDS_PER_SECOND_MAX: u64 = 1_000_000; // Commands a second; apply takes a fifth of that.
+        const COMMANDS_PER_SECOND_MAX: u64 = 1_000_000; // Five times what apply can sustain.
         for seconds in [1, 60, 86_400] {
             let first = predecessor_restored_after(seconds);
             let second = predecessor_restored_after(seconds + 10);
@@ -80,16 +80,16 @@ mod tests {
             );
             assert!(first.skipped.0 + 10 * COMMANDS_PER_SECOND_MAX < second.skipped.0);
         }
-        let wrong = Predecessor::new("abc".to_owned(), Position(100), 0, Stamp::MAX, false);
-        assert!(wrong.skipped.0 < 36_u64.pow(11) / 20, "a wrong clock leaves enough positions");
+        let with_wrong_clock = Predecessor::new("abc".to_owned(), Position(100), 0, Stamp::MAX, false);
+        assert!(with_wrong_clock.skipped.0 < 36_u64.pow(11) / 20, "a wrong clock leaves enough positions");
     }
 
     #[test]
     fn only_skipped_positions_belong_to_a_predecessor() {
-        let before = predecessor_restored_after(0);
-        let first = before.last.0 + 1;
-        let last = before.skipped.0;
-        let given = [first - 1, first, last, last + 1].map(|at| before.may_have_used_position(Position(at)));
-        assert_eq!(given, [false, true, true, false]);
+        let predecessor = predecessor_restored_after(0);
+        let first = predecessor.last.0 + 1;
+        let last = predecessor.skipped.0;
+        let may_be_used = [first - 1, first, last, last + 1].map(|at| predecessor.may_have_used_position(Position(at)));
+        assert_eq!(may_be_used, [false, true, true, false]);
     }
 }

@@ -38,9 +38,9 @@ pub(super) fn position_after(last: Position, time: Stamp, now: Stamp) -> Positio
 impl State {
     /// Position at which a cold start continues.
     pub(crate) fn cold_start_position(&self, now: Stamp) -> Position {
-        // A restore has counted the age of its data already. Counting it again would put the positions ahead of the clock, and
-        // so above those of the next new cluster.
-        let is_restored = self.predecessors.last().is_some_and(|before| before.skipped == self.position);
+        // A restore has already counted the age of its data. Counting it again would put the positions ahead of the
+        // clock, and thus above those of the next new cluster.
+        let is_restored = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == self.position);
         position_after(self.position, if is_restored { now } else { self.time() }, now)
     }
 
@@ -63,7 +63,8 @@ impl State {
         }
         self.skipped.push(self.position..to);
         if self.skipped.len() > SKIPPED_RANGES_MAX {
-            self.skipped[0].start = self.skipped.remove(0).start;
+            let oldest = self.skipped.remove(0);
+            self.skipped[0].start = oldest.start;
         }
         self.position = to;
         self.put_row(keys::meta_row_key("skipped"), &self.skipped.clone());
@@ -78,7 +79,7 @@ impl State {
     /// there.
     pub fn is_skipped_position(&self, position: Position) -> bool {
         self.skipped.iter().any(|range| range.contains(&position))
-            || self.predecessors.iter().any(|before| before.may_have_used_position(position))
+            || self.predecessors.iter().any(|predecessor| predecessor.may_have_used_position(position))
     }
 }
 
@@ -118,24 +119,25 @@ mod tests {
 
     #[test]
     fn a_new_cluster_begins_above_an_earlier_one_that_was_restored() {
-        let found = |level, stamp| {
+        let new_cluster = |level, stamp| {
             let mut state = State::default();
             let commands = vec![Command::Started(Default::default()), level];
             state.apply(&Batch { node: 1, incarnation: 1, sequence: 1, stamp, commands });
             state
         };
         let newest = || Command::SetLevel(crate::level::KNOWN.max);
-        assert_eq!(found(Command::SetLevel(crate::level::PIPELINING), NOW).position(), Position(2));
+        assert_eq!(new_cluster(Command::SetLevel(crate::level::PIPELINING), NOW).position(), Position(2));
 
-        let mut restored = found(newest(), NOW);
+        let mut restored = new_cluster(newest(), NOW);
         let next_day = NOW + 86_400_000;
-        let before = crate::state::Predecessor::new("abc".to_owned(), restored.position(), NOW, next_day, false);
-        restored.outbox = crate::state::Outbox::with_gap_at(before.skipped);
-        (restored.position, restored.predecessors) = (before.skipped, vec![before]);
+        let predecessor = crate::state::Predecessor::new("abc".to_owned(), restored.position(), NOW, next_day, false);
+        restored.outbox = crate::state::Outbox::with_gap_at(predecessor.skipped);
+        restored.position = predecessor.skipped;
+        restored.predecessors = vec![predecessor];
         let [first, ..] = cold_start(&mut restored, next_day + 1);
         assert_eq!(restored.outbox_gap().map(|gap| gap.position), Some(first));
         let [.., last] = cold_start(&mut restored, next_day + 2);
-        let new = found(newest(), next_day + 3);
+        let new = new_cluster(newest(), next_day + 3);
         assert!(new.position() > last && new.is_skipped_position(last));
     }
 

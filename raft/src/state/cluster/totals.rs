@@ -63,8 +63,12 @@ impl NameCount {
             let exists = |table: &u8| kv.has(&row_key(*table, name));
             let has_flipped = |table: &u8| changed_tables.iter().filter(|changed| *changed == table).count() % 2 == 1;
             let existed = |table: &u8| exists(table) != has_flipped(table);
-            self.count += u64::from(tables.iter().any(exists));
-            self.count -= u64::from(tables.iter().any(existed));
+            if tables.iter().any(exists) {
+                self.count += 1;
+            }
+            if tables.iter().any(existed) {
+                self.count -= 1;
+            }
         }
     }
 

@@ -50,17 +50,19 @@ impl State {
     ) -> Result<Option<MidRecord>, Refusal> {
         let Some(mid) = message.mid else { return Ok(None) };
         let find = |mid: &str| {
-            self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)).filter(|it| self.is_in_mid_window(it.at))
+            self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)).filter(|record| self.is_in_mid_window(record.at))
         };
-        let scopes = [Some(scope), alias.filter(|_| self.cluster_supports(level::SCOPED_MIDS))];
-        let is_same =
-            |known: &MidRecord| scopes.iter().flatten().any(|it| self.is_same_message_as_mid(known, ns, it, message));
+        let alias = if self.cluster_supports(level::SCOPED_MIDS) { alias } else { None };
+        let is_same = |record: &MidRecord| {
+            self.is_same_message_as_mid(record, ns, scope, message)
+                || alias.is_some_and(|alias| self.is_same_message_as_mid(record, ns, alias, message))
+        };
         let stored_as = self.mid_in_namespace(ns, mid);
         match find(&stored_as) {
-            Some(known) if !is_same(&known) => Err(Refusal::MidReused),
+            Some(record) if !is_same(&record) => Err(Refusal::MidReused),
             // The first message may have been stored without its namespace, just before an upgrade.
             None if stored_as != mid => Ok(find(mid).filter(is_same)),
-            known => Ok(known),
+            record => Ok(record),
         }
     }
 
@@ -78,11 +80,17 @@ impl State {
         fnv1a_64_hash(ns, scope, message.text, self.cluster_supports(level::MESSAGE_FIELDS).then_some(message.fields))
     }
 
-    /// True if this is the message that was first sent with the `mid`. Fields are not compared if that was below
-    /// level 3, where they were dropped: the client may retry after the upgrade.
-    fn is_same_message_as_mid(&self, known: &MidRecord, ns: &Namespace, scope: &str, message: &MessageContent) -> bool {
-        known.content == self.message_hash(ns, scope, message)
-            || known.content == fnv1a_64_hash(ns, scope, message.text, None)
+    /// True if this is the message that was first sent with the `mid`. Fields are ignored if it was sent below level 3,
+    /// which dropped them, because the client may retry after the upgrade.
+    fn is_same_message_as_mid(
+        &self,
+        record: &MidRecord,
+        ns: &Namespace,
+        scope: &str,
+        message: &MessageContent,
+    ) -> bool {
+        record.content == self.message_hash(ns, scope, message)
+            || record.content == fnv1a_64_hash(ns, scope, message.text, None)
     }
 
     pub(super) fn store_mid(&mut self, user: &User, mid: &str, content: u64) {
@@ -96,7 +104,8 @@ impl State {
             summary.count -= 1;
         }
         if summary.count == 0 {
-            (summary.oldest, summary.oldest_at) = (self.position, self.time());
+            summary.oldest = self.position;
+            summary.oldest_at = self.time();
         }
         summary.count += 1;
         self.put_row(keys::mid_summary_key(user), &summary);
@@ -121,17 +130,17 @@ impl State {
         let mut remaining = MID_EXPIRY_BATCH;
         for user in users {
             let key = keys::mid_summary_key(user);
-            let Some(mut summary) =
-                self.get_row::<MidSummary>(&key).filter(|summary| !self.is_in_mid_window(summary.oldest_at))
-            else {
+            let Some(mut summary) = self.get_row::<MidSummary>(&key) else { continue };
+            if self.is_in_mid_window(summary.oldest_at) {
                 continue;
-            };
+            }
             let before = summary.count;
             self.delete_oldest_mids(user, &mut summary, 0, remaining);
             remaining -= before - summary.count;
-            match summary.count {
-                0 => _ = self.kv.delete(&key),
-                _ => self.put_row(key, &summary),
+            if summary.count == 0 {
+                self.kv.delete(&key);
+            } else {
+                self.put_row(key, &summary);
             }
         }
         Ok(Reply::Done)
@@ -141,10 +150,11 @@ impl State {
     fn delete_oldest_mids(&mut self, user: &User, summary: &mut MidSummary, too_many: u64, max: u64) {
         let mut forgotten = Vec::new();
         for (nth, (order, mid)) in (0..).zip(self.mids_in_arrival_order(user, summary.oldest)) {
-            let known: MidRecord =
+            let record: MidRecord =
                 self.get_row(&keys::mid_row_key(user, &mid)).expect("each row of the order has its `mid`");
-            if nth >= max || (nth >= too_many && self.is_in_mid_window(known.at)) {
-                (summary.oldest, summary.oldest_at) = (known.position, known.at);
+            if nth >= max || (nth >= too_many && self.is_in_mid_window(record.at)) {
+                summary.oldest = record.position;
+                summary.oldest_at = record.at;
                 break;
             }
             forgotten.push((order, mid));
@@ -173,9 +183,9 @@ impl State {
         let from = from.as_deref().map_or(Bound::Included(prefix.as_slice()), Bound::Excluded);
         let mut old = Vec::new();
         let mut last = None;
-        let mut seen = 0;
+        let mut scanned = 0;
         for (key, value) in self.kv.scan_from(&prefix, from).take(limit) {
-            seen += 1;
+            scanned += 1;
             let user = match keys::last_text_in_key(&prefix, &key) {
                 Some("") => Some(User::SERVER),
                 name => name.and_then(User::new),
@@ -186,7 +196,8 @@ impl State {
             }
             last = Some(user);
         }
-        (old, last.filter(|_| seen == limit))
+        let cursor = if scanned == limit { last } else { None };
+        (old, cursor)
     }
 
     /// A user's `mid`s in order of arrival. The scan starts at the oldest one, to skip recently deleted rows that it
@@ -207,11 +218,10 @@ impl State {
 /// 64-bit FNV-1a. It is written here and not taken from a library, because its result is stored and may never change.
 /// A client that makes a collision on purpose loses its own message and no other.
 fn fnv1a_64_hash(ns: &Namespace, scope: &str, text: &str, fields: Option<&str>) -> u64 {
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0000_0100_0000_01b3;
     let parts = [ns.as_str(), "\0", scope, "\0", text];
     let fields = fields.into_iter().flat_map(|fields| ["\0", fields]);
-    parts
-        .into_iter()
-        .chain(fields)
-        .flat_map(str::bytes)
-        .fold(0xcbf2_9ce4_8422_2325, |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3))
+    let bytes = parts.into_iter().chain(fields).flat_map(str::bytes);
+    bytes.fold(OFFSET_BASIS, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(PRIME))
 }

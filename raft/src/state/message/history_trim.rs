@@ -105,8 +105,8 @@ impl HistoryTrimLimits {
 
 impl State {
     pub(in crate::state) fn trim_room_entries(&mut self, ns: &Namespace, room: &Room, list: &mut HistoryTrimCounters) {
-        let mut left = if self.cluster_supports(level::BOUNDED_TRIM) { APPEND_TRIM_ENTRIES_MAX } else { usize::MAX };
-        self.trim_to_limits(ns, room, list, self.history_trim_limits(list.table), &mut left);
+        let mut budget = if self.cluster_supports(level::BOUNDED_TRIM) { APPEND_TRIM_ENTRIES_MAX } else { usize::MAX };
+        self.trim_to_limits(ns, room, list, self.history_trim_limits(list.table), &mut budget);
     }
 
     /// Removes the oldest entries until the list is within `bounds`, up to `left` of them.
@@ -116,13 +116,13 @@ impl State {
         room: &Room,
         list: &mut HistoryTrimCounters,
         bounds: HistoryTrimLimits,
-        left: &mut usize,
+        budget: &mut usize,
     ) {
-        while *left > 0 && !bounds.is_satisfied_by(list) {
-            let Some((oldest, next)) = self.pop_oldest_entry(ns, room, list) else { break };
+        while *budget > 0 && !bounds.is_satisfied_by(list) {
+            let Some((oldest, next_at)) = self.pop_oldest_entry(ns, room, list) else { break };
             self.remove_oldest_entry(ns, room, list, &oldest);
-            *list.oldest = next;
-            *left -= 1;
+            *list.oldest = next_at;
+            *budget -= 1;
         }
     }
 
@@ -132,19 +132,20 @@ impl State {
         ns: &Namespace,
         room: &Room,
         list: &mut HistoryTrimCounters,
-        left: &mut usize,
+        budget: &mut usize,
         is_due: impl Fn(&Self, &EntryTrimInfo) -> bool,
     ) -> bool {
-        let old = untrimmed_room_entries(&self.kv, ns, room, list).take_while(|old| is_due(self, old)).take(*left);
-        let old: Vec<EntryTrimInfo> = old.collect();
-        *left -= old.len();
-        for oldest in &old {
-            self.remove_oldest_entry(ns, room, list, oldest);
+        let entries = untrimmed_room_entries(&self.kv, ns, room, list);
+        let due: Vec<EntryTrimInfo> = entries.take_while(|entry| is_due(self, entry)).take(*budget).collect();
+        if due.is_empty() {
+            return false;
         }
-        if !old.is_empty() {
-            *list.oldest = untrimmed_room_entries(&self.kv, ns, room, list).next().map_or(0, |old| old.at);
+        *budget -= due.len();
+        for entry in &due {
+            self.remove_oldest_entry(ns, room, list, entry);
         }
-        !old.is_empty()
+        *list.oldest = untrimmed_room_entries(&self.kv, ns, room, list).next().map_or(0, |oldest| oldest.at);
+        true
     }
 
     pub(in crate::state) fn history_trim_limits(&self, table: Table) -> HistoryTrimLimits {
@@ -183,7 +184,12 @@ impl State {
         self.oldest_cache.invalidate(&keys::room_entries_key_prefix(list.table, ns, room));
         let after = Position(first.0.saturating_sub(1)).max(*list.floor);
         let oldest = self.room_rows_after::<RoomEntry>(list.table, ns, room, after).next();
-        (*first, *list.oldest) = oldest.map_or((*first, 0), |oldest| (oldest.position, oldest.at));
+        if let Some(oldest) = oldest {
+            *first = oldest.position;
+            *list.oldest = oldest.at;
+        } else {
+            *list.oldest = 0;
+        }
     }
 
     /// Inserts an entry anywhere in a list. Returns false if its position is taken, or was trimmed.
@@ -265,16 +271,16 @@ impl State {
         last: Position,
     ) {
         self.kv.delete(&keys::leave_index_key(ns, room, last));
-        let member = keys::room_member_key(ns, room, user);
-        let left = keys::former_member_key(ns, user, room);
-        let again = self.kv.has(&member);
-        let row = if again { member } else { left };
+        let member_key = keys::room_member_key(ns, room, user);
+        let row = if self.kv.has(&member_key) { member_key } else { keys::former_member_key(ns, user, room) };
         let Some(mut spans) = self.get_row::<MembershipSpans>(&row) else { return };
         let is_past = |span: &MembershipSpan| span.left.is_some_and(|left| from <= left && left <= last);
         // A span that is dropped by its own leave is no gap, because the user's events keep it.
         let is_gap = from != self.position || !self.cluster_supports(level::USER_EVENTS);
-        for span in spans.spans.iter().filter(|span| is_gap && is_past(span)) {
-            spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, span));
+        if is_gap {
+            for span in spans.spans.iter().filter(|span| is_past(span)) {
+                spans.dropped = spans.dropped.max(self.span_replay_floor(ns, room, span));
+            }
         }
         spans.spans.retain(|span| !is_past(span));
         if spans.spans.is_empty() {
@@ -285,7 +291,7 @@ impl State {
                 self.put_row(keys::dropped_spans_key(ns, user), &dropped);
             }
         } else {
-            self.put_row(row, &spans)
+            self.put_row(row, &spans);
         }
     }
 }

@@ -93,7 +93,8 @@ impl State {
             let recognition = known.recognize(self, message, id);
             let Recognition::New { key, is_possible_duplicate } = recognition else {
                 if matches!(recognition, Recognition::Changed) {
-                    conflicts.changed.push((outcome.imported + outcome.skipped) as usize);
+                    let index_in_command = outcome.imported + outcome.skipped;
+                    conflicts.changed.push(index_in_command as usize);
                 }
                 outcome.skipped += 1;
                 return Ok(());
@@ -101,7 +102,8 @@ impl State {
             let position = Position(self.position.0 + 1);
             let what = message.content().into();
             let entry = RoomEntry { position, at: message.at, user: message.user.clone(), what };
-            self.check_retention(&record, &entry, total.saturating_sub(imports.messages).max(1))?;
+            let pending = total.saturating_sub(imports.messages).max(1);
+            self.check_retention(&record, &entry, pending)?;
             if self.position == start {
                 // The room's first join would otherwise read all imported messages.
                 self.migrate_member_events(ns, room, &mut record);
@@ -111,9 +113,14 @@ impl State {
             record.trim_counters_mut().count_appended_entry(&entry);
             known.insert(self, key, id);
             outcome.imported += 1;
-            conflicts.possible_duplicates += u64::from(is_possible_duplicate);
-            outcome.out_of_order += u64::from(entry.at < imports.latest);
-            (imports.messages, imports.latest) = (imports.messages + 1, imports.latest.max(entry.at));
+            if is_possible_duplicate {
+                conflicts.possible_duplicates += 1;
+            }
+            if entry.at < imports.latest {
+                outcome.out_of_order += 1;
+            }
+            imports.messages += 1;
+            imports.latest = imports.latest.max(entry.at);
             Ok(())
         });
         if self.position > start {
@@ -160,7 +167,10 @@ impl State {
     ) -> Vec<(Position, Position)> {
         let mut live = Vec::new();
         for (start, end) in self.import_record(ns, room).ranges.into_iter().chain([(upto, upto)]) {
-            live.extend(Some((after, start.min(upto))).filter(|(after, upto)| after < upto));
+            let live_end = start.min(upto);
+            if after < live_end {
+                live.push((after, live_end));
+            }
             after = after.max(end);
         }
         live

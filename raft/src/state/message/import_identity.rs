@@ -28,7 +28,9 @@ use crate::{
     state::State,
 };
 
-/// Masks for the digest of a content key. They keep its high bits, so that all three keys are in one page.
+/// XOR masks for the three kinds of content key. They keep the digest's high bits, so that all three share a
+/// page.
+const UNCLAIMED: u64 = 0;
 const CLAIMED: u64 = 0x9e37_79b9;
 const CHANGED: u64 = 0x85eb_ca6b;
 /// Bit that puts the keys of ids after the keys of all times.
@@ -73,7 +75,8 @@ impl<'a> KnownMessages<'a> {
     pub fn recognize(&mut self, state: &mut State, message: &ImportedMessage, id: Option<ImportId>) -> Recognition {
         let key = ImportKey { at: message.at, digest: message.digest };
         let Some(ImportId::Given { id, repeat, alias }) = id else {
-            let masks: &[u64] = if state.cluster_supports(level::IMPORT_IDS) { &[0, CLAIMED, CHANGED] } else { &[0] };
+            let masks: &[u64] =
+                if state.cluster_supports(level::IMPORT_IDS) { &[UNCLAIMED, CLAIMED, CHANGED] } else { &[UNCLAIMED] };
             return if self.has_any(state, key, masks) {
                 Recognition::Known
             } else {
@@ -83,16 +86,18 @@ impl<'a> KnownMessages<'a> {
         let key_of = |nth| if nth == repeat { key } else { content_key(message.at, &message.user, &message.text, nth) };
         if !self.ids.contains(&id) {
             let has_other_id = self.has_any(state, key, &[CLAIMED]);
-            if !(has_other_id && alias.is_some_and(|alias| self.ids.contains(&alias))) {
+            let is_known_by_alias = has_other_id && alias.is_some_and(|alias| self.ids.contains(&alias));
+            if !is_known_by_alias {
                 let key = self.next_unclaimed(state, repeat, key_of);
-                if !self.claim(state, key) && !self.keys.contains(state, candidate_key(message.at, id)) {
+                let has_claimed = self.claim(state, key);
+                if !has_claimed && !self.keys.contains(state, candidate_key(message.at, id)) {
                     return Recognition::New { key, is_possible_duplicate: has_other_id };
                 }
             }
             self.ids.insert(id);
         }
-        // A message may have had another number among its equals in an earlier file.
-        if self.has_any(state, key, &[CLAIMED, 0]) || self.has_any(state, key_of(0), &[CLAIMED, 0]) {
+        // Identical messages are numbered, and an earlier file may have given this one another number.
+        if self.has_any(state, key, &[CLAIMED, UNCLAIMED]) || self.has_any(state, key_of(0), &[CLAIMED, UNCLAIMED]) {
             return Recognition::Known;
         }
         self.keys.insert(state, masked(key, CHANGED));
@@ -147,11 +152,16 @@ impl<'a> KnownMessages<'a> {
         let mut low = 0;
         let mut high = 0;
         while high < u64::MAX && is_claimed(high) {
-            (low, high) = (high + 1, high * 2 + 1);
+            low = high + 1;
+            high = high * 2 + 1;
         }
         while low < high {
             let middle = low.midpoint(high);
-            (low, high) = if is_claimed(middle) { (middle + 1, high) } else { (low, middle) };
+            if is_claimed(middle) {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
         }
         key_at(high)
     }

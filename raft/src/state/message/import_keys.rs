@@ -66,7 +66,8 @@ impl<'a> ImportKeys<'a> {
 
     /// Stores the cached page. Must be called after the last insert.
     pub fn flush(&mut self, state: &mut State) {
-        if std::mem::take(&mut self.is_dirty) {
+        if self.is_dirty {
+            self.is_dirty = false;
             self.put_page(state, self.bound, &self.page);
         }
     }
@@ -76,7 +77,7 @@ impl<'a> ImportKeys<'a> {
         if self.lowest.is_none_or(|lowest| key < lowest) || key > self.bound {
             self.flush(state);
             (self.bound, self.page) = state.import_key_page(self.ns, self.room, key);
-            self.lowest = self.page.first().map_or(key, |first| key.min(*first)).into();
+            self.lowest = Some(self.page.first().map_or(key, |first| key.min(*first)));
         }
         self.page.binary_search(&key)
     }
@@ -88,7 +89,8 @@ impl<'a> ImportKeys<'a> {
 
 impl State {
     pub(super) fn has_import_key(&self, ns: &Namespace, room: &Room, key: ImportKey) -> bool {
-        self.import_key_page(ns, room, key).1.contains(&key)
+        let (_, page) = self.import_key_page(ns, room, key);
+        page.contains(&key)
     }
 
     /// The upper bound and the keys of the page that a key belongs to.

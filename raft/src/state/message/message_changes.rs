@@ -61,7 +61,10 @@ impl State {
         let session = self.session_if_allowed(by, room, Action::Write)?;
         let ns = &session.ns;
         let old = self.message(ns, room, message).ok_or(Refusal::NotFound)?;
-        let content = old.what.message().filter(|_| old.user == session.user).ok_or(Refusal::NotAuthor)?;
+        if old.user != session.user {
+            return Err(Refusal::NotAuthor);
+        }
+        let content = old.what.message().ok_or(Refusal::NotAuthor)?;
         if (content.text, content.fields) == (text, fields) {
             return Ok(reply_to_repeated_edit(&old));
         }
@@ -105,12 +108,13 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let message = old.position;
-        let mid = old.what.message().and_then(|content| content.mid);
-        let text = text.to_owned();
-        let fields = fields.to_owned();
-        let mid = mid.map(str::to_owned);
-        let new =
-            RoomEntry { what: RoomEntryBody::Changed { text, fields, mid, edited: Some(self.time()) }, ..old.clone() };
+        let what = RoomEntryBody::Changed {
+            text: text.to_owned(),
+            fields: fields.to_owned(),
+            mid: old.what.message().and_then(|content| content.mid).map(str::to_owned),
+            edited: Some(self.time()),
+        };
+        let new = RoomEntry { what, ..old.clone() };
         let mut record = self.room_record_or_new(ns, room);
         let bytes = record.bytes - history_entry_bytes(&old.what) + history_entry_bytes(&new.what);
         if bytes > record.bytes && bytes > self.limits.history_bytes.saturating_mul(2) {

@@ -42,11 +42,12 @@ impl State {
         });
         let changes = self.change_index_after(ns, room, since).take(limit + 1);
         let mut rows: Vec<(Position, RoomChangeRow)> =
-            entries.chain(changes.map(|(at, of)| (at, RoomChangeRow::Change(of)))).collect();
+            entries.chain(changes.map(|(position, message)| (position, RoomChangeRow::Change(message)))).collect();
         rows.sort_unstable_by_key(|(position, _)| *position);
         if rows.len() > limit {
             rows.truncate(limit);
-            (page.next, page.more) = (rows.last().map_or(since, |(position, _)| *position), true);
+            page.next = rows.last().map_or(since, |(position, _)| *position);
+            page.more = true;
         }
         for (position, row) in rows {
             match row {
@@ -58,8 +59,10 @@ impl State {
                 },
                 RoomChangeRow::Change(message) => {
                     let changes = self.message_changes(ns, room, message);
-                    let is_last = position == changes.edited.max(changes.reacted);
-                    page.messages.extend(is_last.then(|| self.message(ns, room, message)).flatten());
+                    let is_last_change = position == changes.edited.max(changes.reacted);
+                    if is_last_change && let Some(entry) = self.message(ns, room, message) {
+                        page.messages.push(entry);
+                    }
                 }
             }
         }
@@ -70,13 +73,14 @@ impl State {
     fn has_all_changes_since(&self, ns: &Namespace, room: &Room, since: Position) -> bool {
         let changes = self.room_change_counts(ns, room).unwrap_or_default();
         let floor = self.last_trimmed_position(ns, room).max(changes.floor).max(changes.trimmed_edit);
-        // A room of this name may have been deleted since, unless it has an entry from before.
-        let may_be_new = || {
+        // A room of this name may have been deleted and recreated since, unless it has an older entry.
+        let may_be_recreated = || {
             let first = self.room_rows_after::<RoomEntry>(Table::History, ns, room, Position(0)).next();
             since > Position(0) && first.is_none_or(|first| first.position > since)
         };
-        let is_known = floor <= since && since <= self.position && !self.is_cursor_of_lost_history(ns, room, since);
-        is_known && !(self.last_room_deletion_position() > since && may_be_new())
+        let is_in_history =
+            floor <= since && since <= self.position && !self.is_cursor_of_lost_history(ns, room, since);
+        is_in_history && !(self.last_room_deletion_position() > since && may_be_recreated())
     }
 
     /// Positions of the room's changes after a position, each with its message.

@@ -45,7 +45,8 @@ impl State {
         check: impl FnOnce(&Self) -> Result<(), Refusal>,
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
-        let recipient = self.conversation(ns, room).and_then(|it| it.other_user(user).map(recipient_scope));
+        let recipient =
+            self.conversation(ns, room).and_then(|conversation| conversation.other_user(user).map(recipient_scope));
         if let Some(first) = self.find_message_by_mid(ns, room.as_str(), recipient.as_deref(), user, &content)? {
             // The reply is the same if the user has left the room since, because the first message was accepted.
             return Ok(Reply::Published { position: first.position, at: first.at });
@@ -93,22 +94,24 @@ impl State {
         self.put_new_row(keys::room_entry_key(Table::History, ns, room, self.position), &entry);
         self.activity_cache.invalidate(ns, room);
         let bounds = self.history_trim_limits(Table::History);
-        let changed = self.update_row(keys::room_row_key(ns, room), State::new_room_record, |record| {
+        // `Err` returns the record without storing it, because it must be trimmed first.
+        let updated = self.update_row(keys::room_row_key(ns, room), State::new_room_record, |record| {
             change(record);
             let mut messages = record.trim_counters_mut();
             messages.count_appended_entry(&entry);
             if bounds.is_satisfied_by(&messages) { Ok(record.clone()) } else { Err(record.clone()) }
         });
-        let floor_before = changed.as_ref().unwrap_or_else(|record| record).floor;
-        let record = changed.unwrap_or_else(|mut record| {
+        let needs_trim = updated.is_err();
+        let (Ok(mut record) | Err(mut record)) = updated;
+        let floor_before = record.floor;
+        if needs_trim {
             if self.cluster_supports(level::MEMBER_EVENTS) {
                 self.migrate_member_events(ns, room, &mut record);
             }
             self.trim_room_entries(ns, room, &mut record.trim_counters_mut());
             self.put_row(keys::room_row_key(ns, room), &record);
             self.record_deletion();
-            record
-        });
+        }
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
         if record.floor > floor_before {
             effects.push(Effect::Expired { ns: ns.clone(), room: room.clone(), floor: record.floor });

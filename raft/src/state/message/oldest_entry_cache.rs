@@ -36,13 +36,12 @@ pub struct EntryTrimInfo {
 impl EntryTrimInfo {
     pub fn of(entry: &RoomEntry) -> Self {
         let RoomEntry { position, at, user, what } = entry;
-        let left = matches!(what, RoomEntryBody::Left).then(|| user.clone());
         Self {
             position: *position,
             at: *at,
             bytes: history_entry_bytes(what),
-            leaver: left,
-            author: what.message().map(|_| user.clone()),
+            leaver: matches!(what, RoomEntryBody::Left).then(|| user.clone()),
+            author: what.message().is_some().then(|| user.clone()),
             is_changed: what.is_changed(),
         }
     }
@@ -80,8 +79,8 @@ impl OldestEntryCache {
         if cached.len() < 2 {
             *cached = read();
         }
-        let next = cached.get(1)?.at;
-        Some((cached.pop_front()?, next))
+        let next_at = cached.get(1)?.at;
+        Some((cached.pop_front()?, next_at))
     }
 
     /// Invalidates a list whose rows were changed other than at its ends.

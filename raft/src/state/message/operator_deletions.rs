@@ -48,20 +48,16 @@ impl State {
         let mut first_event = Position(0);
         for position in entries {
             if self.delete_message(ns, room, *position, &mut first_message) {
-                // Each entry needs a position of its own, also when one command writes several.
-                self.position.0 += u64::from(messages > 0);
+                // Each tombstone needs a unique position, even if one command writes several.
+                if messages > 0 {
+                    self.position.0 += 1;
+                }
                 messages += 1;
                 if self.cluster_supports(level::DELETIONS) {
-                    self.add_tombstone(ns, room, *position, effects)
+                    self.add_tombstone(ns, room, *position, effects);
                 } else {
-                    _ = self.append_room_entry(
-                        ns,
-                        room,
-                        &User::SERVER,
-                        RoomEntryBody::Deleted { message: *position },
-                        |_| {},
-                        effects,
-                    )
+                    let tombstone = RoomEntryBody::Deleted { message: *position };
+                    self.append_room_entry(ns, room, &User::SERVER, tombstone, |_| {}, effects);
                 }
             } else if self.delete_member_event(ns, room, *position, &mut first_event) {
                 member_events += 1;
@@ -119,13 +115,14 @@ impl State {
             record => record.unwrap_or_default(),
         };
         self.migrate_member_events(ns, room, &mut record);
-        let mut left = DELETE_BATCH_ROWS - rejoinable.len();
+        let mut budget = DELETE_BATCH_ROWS - rejoinable.len();
         for sid in &rejoinable {
             self.remove_rejoin_right(ns, room, sid);
         }
-        let members = self.members(ns, room, None, left);
+        // Members.
+        let members = self.members(ns, room, None, budget);
         for user in members.iter().cloned() {
-            left -= 1;
+            budget -= 1;
             record.members -= 1;
             self.record_room_deletion(ns, &user, room, effects);
             self.kv.delete(&keys::room_member_key(ns, room, &user));
@@ -133,8 +130,8 @@ impl State {
             effects.push(self.room_deleted_effect(ns, room, user));
         }
         let mut notified = BTreeSet::new();
-        for sid in self.sids_under_key_prefix(&keys::entered_sessions_key_prefix(ns, room), left) {
-            left -= 1;
+        for sid in self.sids_under_key_prefix(&keys::entered_sessions_key_prefix(ns, room), budget) {
+            budget -= 1;
             record.entered -= 1;
             self.kv.delete(&keys::entered_session_key(ns, room, &sid));
             let Some(mut session) = self.session(&sid) else { continue };
@@ -147,34 +144,36 @@ impl State {
                 }
             }
         }
-        for sid in self.sids_under_key_prefix(&keys::silenced_sessions_key_prefix(ns, room), left) {
-            left -= 1;
+        for sid in self.sids_under_key_prefix(&keys::silenced_sessions_key_prefix(ns, room), budget) {
+            budget -= 1;
             self.kv.delete(&keys::silenced_session_key(ns, room, &sid));
             let mut silences = self.silenced_ranges(&sid);
             silences.retain(|silence| silence.room != *room);
             self.put_row(keys::session_silences_key(&sid), &silences);
         }
-        let past = keys::room_entries_key_prefix(Table::LeaveIndex, ns, room);
-        let past: Vec<(KeyBytes, User)> = self
+        // Former members.
+        let leave_index = keys::room_entries_key_prefix(Table::LeaveIndex, ns, room);
+        let leaves: Vec<(KeyBytes, User)> = self
             .kv
-            .scan(&past)
-            .take(left)
+            .scan(&leave_index)
+            .take(budget)
             .map(|(key, user)| (KeyBytes::from_slice(&key), decode_state_value_or_panic(&user)))
             .collect();
-        for (row, user) in past {
-            left -= 1;
+        for (row, user) in leaves {
+            budget -= 1;
             self.kv.delete(&row);
             self.kv.delete(&keys::former_member_key(ns, &user, room));
         }
-        self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut left, |_, _| true);
+        // Entries.
+        self.remove_oldest_entries_while(ns, room, &mut record.trim_counters_mut(), &mut budget, |_, _| true);
         let mut events = self.member_event_counts(ns, room).unwrap_or_default();
-        self.remove_oldest_entries_while(ns, room, &mut events.trim_counters_mut(), &mut left, |_, _| true);
+        self.remove_oldest_entries_while(ns, room, &mut events.trim_counters_mut(), &mut budget, |_, _| true);
         if let Some(mut changes) = self.room_change_counts(ns, room) {
-            self.remove_oldest_entries_while(ns, room, &mut changes.trim_counters_mut(), &mut left, |_, _| true);
+            self.remove_oldest_entries_while(ns, room, &mut changes.trim_counters_mut(), &mut budget, |_, _| true);
             self.put_room_change_counts(ns, room, &changes);
         }
-        left -= self.delete_import_keys(ns, room, left);
-        if left == 0 {
+        budget -= self.delete_import_keys(ns, room, budget);
+        if budget == 0 {
             self.put_row(keys::room_row_key(ns, room), &record);
             self.put_row(keys::member_event_counts_key(ns, room), &events);
             return Ok(Reply::Unfinished);
@@ -192,11 +191,12 @@ impl State {
         let room = self.member_room(ns, user, name);
         let joined = self.joined_at(ns, user, name).unwrap_or_default();
         let is_conversation = matches!(room, MemberRoom::Conversation { .. });
-        let left = UserChange::Left { room, joined, last_message: Position(0), is_room_deleted: true };
+        let change = UserChange::Left { room, joined, last_message: Position(0), is_room_deleted: true };
         if !is_conversation {
-            return self.store_user_event(ns, user, left);
+            self.store_user_event(ns, user, change);
+            return;
         }
-        self.publish_user_event(ns, user, left, effects);
+        self.publish_user_event(ns, user, change, effects);
         self.advance_past_user_event();
         self.store_user_event(ns, user, UserChange::Removed { room: name.clone(), sid: None });
     }
@@ -219,33 +219,34 @@ impl State {
     /// Deletes everything that the state stores about a user, except entries of rooms, reactions, a ban and the blocks of others.
     pub(in crate::state) fn delete_user(&mut self, user: &User, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         self.disconnect_user(user, effects)?;
-        let mut left = DELETE_BATCH_ROWS;
-        let mut rooms_left = if self.cluster_supports(level::BOUNDED_WORK) { DELETE_BATCH_ROWS } else { usize::MAX };
+        let mut budget = DELETE_BATCH_ROWS;
+        let mut room_budget = if self.cluster_supports(level::BOUNDED_WORK) { DELETE_BATCH_ROWS } else { usize::MAX };
         for ns in self.namespaces_of_user(user) {
-            self.delete_memberships(&ns, user, &mut rooms_left, effects);
-            if rooms_left == 0 {
+            self.delete_memberships(&ns, user, &mut room_budget, effects);
+            if room_budget == 0 {
                 return Ok(Reply::Unfinished);
             }
             self.kv.delete(&keys::dropped_spans_key(&ns, user));
             self.kv.delete(&keys::per_user_key(Table::Blocks, &ns, user));
-            self.remove_from_conversations(&ns, user, &mut left, effects);
+            self.remove_from_conversations(&ns, user, &mut budget, effects);
         }
         self.delete_all_mids(user);
-        Ok(if left == 0 { Reply::Unfinished } else { Reply::Done })
+        Ok(if budget == 0 { Reply::Unfinished } else { Reply::Done })
     }
 
-    /// Ends a user's memberships, and then deletes their spans. Each of these steps counts against `left`.
-    fn delete_memberships(&mut self, ns: &Namespace, user: &User, left: &mut usize, effects: &mut Vec<Effect>) {
-        for room in self.rooms_of_user(ns, user).into_iter().take(*left) {
-            *left -= 1;
+    /// Ends a user's memberships, and then deletes their spans. Each of these steps is deducted from `budget`.
+    fn delete_memberships(&mut self, ns: &Namespace, user: &User, budget: &mut usize, effects: &mut Vec<Effect>) {
+        for room in self.rooms_of_user(ns, user).into_iter().take(*budget) {
+            *budget -= 1;
             self.position.0 += 1;
             self.remove_member(ns, user, &room, effects);
         }
-        let former: Vec<_> = self.former_memberships(ns, user).take(*left).collect();
-        *left -= former.len();
+        let former: Vec<_> = self.former_memberships(ns, user).take(*budget).collect();
+        *budget -= former.len();
         for (room, MembershipSpans { spans, .. }) in former {
-            let ends = spans.iter().filter_map(|span| span.left);
-            ends.for_each(|end| _ = self.kv.delete(&keys::leave_index_key(ns, &room, end)));
+            for end in spans.iter().filter_map(|span| span.left) {
+                self.kv.delete(&keys::leave_index_key(ns, &room, end));
+            }
             self.kv.delete(&keys::former_member_key(ns, user, &room));
         }
     }
@@ -275,12 +276,16 @@ impl State {
         let from =
             after.map_or(Bound::Included(&first[..]), |UserEntryScanCursor(key)| Bound::Excluded(key.as_slice()));
         let rows = self.kv.scan_from(&[], from).take_while(|(key, _)| key[0] <= last as u8).take(limit);
-        let mut found = Vec::new();
+        let mut items = Vec::new();
         let mut cursor = None;
         for (nth, (key, value)) in (1..).zip(rows) {
-            found.extend(find(&key, &value).and_then(|one| Some((keys::room_from_entry_key(&key)?, one))));
+            if let Some(item) = find(&key, &value)
+                && let Some(room) = keys::room_from_entry_key(&key)
+            {
+                items.push((room, item));
+            }
             cursor = (nth == limit).then(|| UserEntryScanCursor(KeyBytes::from_slice(&key)));
         }
-        (found, cursor)
+        (items, cursor)
     }
 }

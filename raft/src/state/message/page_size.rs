@@ -42,10 +42,12 @@ impl State {
             }
         };
         let mut total = 0;
-        let last = sizes.take(limit).position(|size| {
+        for (index, size) in sizes.take(limit).enumerate() {
             total += size;
-            total > bytes_max
-        });
-        last.map_or(limit, |last| last + 1)
+            if total > bytes_max {
+                return index + 1;
+            }
+        }
+        limit
     }
 }

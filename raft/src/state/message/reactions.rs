@@ -134,7 +134,7 @@ impl MessageChanges {
 
 /// True if two emojis differ at most in the variation selector U+FE0F, which keyboards add or omit as they like.
 fn is_same_emoji(one: &str, other: &str) -> bool {
-    let is_significant = |it: &char| *it != '\u{fe0f}';
+    let is_significant = |c: &char| *c != '\u{fe0f}';
     one.chars().filter(is_significant).eq(other.chars().filter(is_significant))
 }
 

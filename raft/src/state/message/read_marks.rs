@@ -37,15 +37,18 @@ impl State {
     ) -> Result<Reply, Refusal> {
         for mark in marks {
             let ReadMark { ns, user, room, .. } = mark;
-            let Some(newest) = self.newest_message(ns, room).filter(|_| self.is_member(ns, user, room)) else {
+            let Some(newest) = self.newest_message(ns, room) else { continue };
+            if !self.is_member(ns, user, room) {
                 continue;
-            };
+            }
             let message = mark.message.min(newest);
             if self.read_mark(ns, user, room) >= Some(message) {
                 continue;
             }
-            // Each mark needs a position of its own, also when one command sets several.
-            self.position.0 += u64::from(!effects.is_empty());
+            // Each mark needs a unique position, even if one command sets several.
+            if !effects.is_empty() {
+                self.position.0 += 1;
+            }
             self.move_read_mark(ReadMark { message, ..mark.clone() }, effects);
         }
         Ok(Reply::Done)
@@ -100,7 +103,8 @@ impl State {
 
     /// A user's mark, if the other members may see it.
     pub fn visible_read_mark(&self, ns: &Namespace, room: &Room, user: &User) -> Option<StoredReadMark> {
-        self.get_row(&keys::read_mark_key(ns, user, room)).filter(|_| self.is_visible_in(ns, room, user))
+        let mark = self.get_row(&keys::read_mark_key(ns, user, room))?;
+        self.is_visible_in(ns, room, user).then_some(mark)
     }
 
     /// The user's marks that were set in `(after, upto]`.
@@ -113,10 +117,8 @@ impl State {
     ) -> Vec<(Room, StoredReadMark)> {
         let prefix = keys::per_user_key(Table::ReadMarks, ns, user);
         let marks = self.kv.scan(&prefix).filter_map(|(key, mark)| {
-            Some((
-                Room::new(keys::last_text_in_key(&prefix, &key)?)?,
-                decode_state_value_or_panic::<StoredReadMark>(&mark),
-            ))
+            let room = Room::new(keys::last_text_in_key(&prefix, &key)?)?;
+            Some((room, decode_state_value_or_panic::<StoredReadMark>(&mark)))
         });
         marks.filter(|(_, mark)| after < mark.position && mark.position <= upto).collect()
     }
@@ -140,8 +142,8 @@ impl State {
         user: &User,
         room: &Room,
     ) -> impl Iterator<Item = EntryHead> {
-        let read = self.unread_floor(ns, user, room);
-        self.live_messages_newest_first(ns, room, read, self.position).filter(move |head| head.user != *user)
+        let floor = self.unread_floor(ns, user, room);
+        self.live_messages_newest_first(ns, room, floor, self.position).filter(move |head| head.user != *user)
     }
 
     /// The messages in `(after, upto]` that were not imported.

@@ -37,10 +37,13 @@ impl State {
     pub fn reply_to_retry(&self, command: &Command, hashes: &[u64]) -> Option<Reply> {
         let RetryableMessage { room, mid_key, .. } = self.retryable_message(command)?;
         let MidRecord { position, at, content } = self.get_row(&mid_key)?;
-        (hashes.contains(&content) && self.is_in_mid_window(at)).then_some(match command {
-            Command::Direct { .. } => Reply::Direct { room, position, at },
-            _ => Reply::Published { position, at },
-        })
+        if !hashes.contains(&content) || !self.is_in_mid_window(at) {
+            return None;
+        }
+        match command {
+            Command::Direct { .. } => Some(Reply::Direct { room, position, at }),
+            _ => Some(Reply::Published { position, at }),
+        }
     }
 
     pub(in crate::state) fn publish_rewritten(
@@ -54,32 +57,36 @@ impl State {
             return Ok(reply);
         }
         let reply = self.dispatch_command(by, message, effects)?;
-        if let Some((RetryableMessage { mid_key, .. }, &content)) =
-            self.retryable_message(message).zip(original.first())
-            && let Some(new) = self.get_row::<MidRecord>(&mid_key).filter(|record| record.position == self.position)
+        // If this stored a new `mid`, give it the hash of the original.
+        if let Some(RetryableMessage { mid_key, .. }) = self.retryable_message(message)
+            && let Some(&original_hash) = original.first()
+            && let Some(record) = self.get_row::<MidRecord>(&mid_key)
+            && record.position == self.position
         {
-            self.put_row(mid_key, &MidRecord { content, ..new });
+            self.put_row(mid_key, &MidRecord { content: original_hash, ..record });
         }
         Ok(reply)
     }
 
     fn retryable_message<'a>(&self, command: &'a Command) -> Option<RetryableMessage<'a>> {
-        let (by, room, to, text, fields, mid) = match command {
-            Command::Publish { by, room, text, mid } => (by, Some(room), None, text, "", mid),
+        let (by, room, to, content) = match command {
+            Command::Publish { by, room, text, mid } => {
+                (by, Some(room), None, MessageContent { text, fields: "", mid: mid.as_deref() })
+            }
             Command::PublishObject { by, room, text, fields, mid } => {
-                (by, Some(room), None, text, fields.as_str(), mid)
+                (by, Some(room), None, MessageContent { text, fields, mid: mid.as_deref() })
             }
             Command::Direct { by, message } => {
                 let DirectMessage { to, text, fields, mid, .. } = &**message;
-                (by, None, Some(to), text, fields.as_str(), mid)
+                (by, None, Some(to), MessageContent { text, fields, mid: mid.as_deref() })
             }
             _ => return None,
         };
-        let mid = mid.as_deref()?;
+        let mid = content.mid?;
         let session = self.session_at_epoch(by).ok()?;
         let Session { ns, user, .. } = &session;
         Some(RetryableMessage {
-            content: MessageContent { text, fields, mid: Some(mid) },
+            content,
             room: room.cloned().or_else(|| self.conversation_of(ns, user, to?)),
             to: to.cloned().or_else(|| self.conversation(ns, room?)?.other_user(user).cloned()),
             mid_key: keys::mid_row_key(user, &self.mid_in_namespace(ns, mid)),

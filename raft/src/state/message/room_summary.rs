@@ -28,13 +28,17 @@ impl State {
         let mut counts = vec![Some(0); users.len()];
         let mut unfinished: Vec<usize> = (0..users.len()).collect();
         for (scanned, head) in self.live_messages_newest_first(ns, room, lowest, upto).enumerate() {
-            unfinished.retain(|nth| head.position > floors[*nth] && counts[*nth] < Some(UNREAD_MAX));
+            unfinished.retain(|&index| head.position > floors[index] && counts[index] < Some(UNREAD_MAX));
             if unfinished.is_empty() || scanned == UNREAD_SCAN_MESSAGES_MAX {
-                unfinished.iter().for_each(|nth| counts[*nth] = None);
+                for &index in &unfinished {
+                    counts[index] = None;
+                }
                 break;
             }
-            for nth in unfinished.iter().filter(|nth| *users[**nth] != head.user) {
-                counts[*nth] = counts[*nth].map(|count| count + 1);
+            for &index in &unfinished {
+                if *users[index] != head.user {
+                    counts[index] = counts[index].map(|count| count + 1);
+                }
             }
         }
         counts

@@ -1,8 +1,11 @@
 //! Deletion of messages that the history has trimmed. Caches and archives may still have them, so the room is notified.
 //! Added in level 8.
 //!
-//! A client may delete only its own messages. So a room keeps the ids of its last trimmed messages in a ring of rows, each
-//! with a digest of its author. A digest has 8 bytes, and no name that the deletion of a user would have to find.
+//! A client may delete only its own messages, so a room keeps the ids of its last trimmed messages in a ring of rows,
+//! each id with a digest of its author. A digest takes 8 bytes, and contains no name that deleting a user would have to
+//! find.
+
+use std::convert::Infallible;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -57,13 +60,16 @@ impl State {
         }
         let append = |open: &mut AuthorDigests| {
             open.digests.push((message, author_digest(message, author)));
+            if open.digests.len() != DIGESTS_PER_ROW {
+                return Ok::<_, Infallible>(None);
+            }
             let next = AuthorDigests { number: open.number + 1, after: message, digests: Vec::new() };
-            Ok::<_, ()>((open.digests.len() == DIGESTS_PER_ROW).then(|| std::mem::replace(open, next)))
+            Ok(Some(std::mem::replace(open, next)))
         };
-        let open = keys::trimmed_authors_key(ns, room, RING_SLOTS);
-        if let Ok(Some(full)) =
-            self.update_row(open, |_| AuthorDigests { after: previous, ..AuthorDigests::default() }, append)
-        {
+        let open_key = keys::trimmed_authors_key(ns, room, RING_SLOTS);
+        let first_row = |_: &Self| AuthorDigests { after: previous, ..AuthorDigests::default() };
+        let Ok(full_row) = self.update_row(open_key, first_row, append);
+        if let Some(full) = full_row {
             self.put_row(keys::trimmed_authors_key(ns, room, full.number % RING_SLOTS), &full);
         }
     }
@@ -91,7 +97,10 @@ impl State {
             return None;
         }
         let digest = match self.author_digests_around(ns, room, message) {
-            Some(row) => Some(row.into_iter().find(|(id, _)| *id == message)?.1),
+            Some(digests) => {
+                let (_, digest) = digests.into_iter().find(|(id, _)| *id == message)?;
+                Some(digest)
+            }
             None => None,
         };
         let mut deletions = self.room_rows_after::<RoomEntry>(Table::Deletions, ns, room, message);

@@ -74,8 +74,10 @@ impl State {
 
     /// True if the room is from this export, and the user has been its member ever since.
     pub(super) fn is_member_since_import(&self, export: Position, ns: &Namespace, user: &User, room: &Room) -> bool {
-        let facts = self.room_origin(ns, room).zip(self.joined_at(ns, user, room));
-        facts.is_some_and(|(origin, joined)| origin.export == export && Some(joined) <= origin.completed_at)
+        let origin = self.room_origin(ns, room);
+        let joined = self.joined_at(ns, user, room);
+        let Some((origin, joined)) = origin.zip(joined) else { return false };
+        origin.export == export && origin.completed_at.is_some_and(|completed_at| joined <= completed_at)
     }
 
     /// True if a client's cursor is from a history that the room does not have. That is a skipped position which no export has

@@ -97,8 +97,10 @@ impl<'a> RoomWriter<'a> {
 
     /// Adds an item. Returns false if the room has it, or has had it.
     pub fn add(&mut self, item: &RoomItem) -> Result<bool, RecordRefusal> {
+        if self.origin.completed_at.is_some() {
+            return Ok(false);
+        }
         match *item {
-            _ if self.origin.completed_at.is_some() => Ok(false),
             RoomItem::Message(ref message) => self.add_message(message),
             RoomItem::Member { ref user, joined, at } => {
                 let is_added = self.add_member(user, joined)?;
@@ -136,7 +138,8 @@ impl<'a> RoomWriter<'a> {
         }
         state.put_new_row(key, &entry);
         self.has_stale_caches |= record.members + record.entered > 0;
-        (self.record, self.newest) = (record, self.newest.max(message.id));
+        self.record = record;
+        self.newest = self.newest.max(message.id);
         self.origin.extend_to(message.id);
         if entry.what.is_changed() {
             self.add_changes(message);
@@ -217,9 +220,11 @@ impl<'a> RoomWriter<'a> {
         // The keys are deleted together with this row.
         let has_imports = state.kv.has(&keys::per_room_key(Table::Imports, ns, room));
         if has_imports {
-            let mut known = ImportKeys::new(ns, room);
-            new.iter().for_each(|&(at, digest)| known.insert(state, ImportKey { at, digest }));
-            known.flush(state);
+            let mut import_keys = ImportKeys::new(ns, room);
+            for &(at, digest) in new {
+                import_keys.insert(state, ImportKey { at, digest });
+            }
+            import_keys.flush(state);
         }
         has_imports
     }
@@ -254,6 +259,8 @@ fn history_entry(message: &ExportedMessage) -> RoomEntry {
 
 fn tally(ExportedReaction { emoji, count, users }: &ExportedReaction) -> EmojiTally {
     let mut tally = EmojiTally { emoji: emoji.clone(), count: *count, users: Default::default() };
-    users.iter().for_each(|user| tally.users.insert(user.as_str()));
+    for user in users {
+        tally.users.insert(user.as_str());
+    }
     tally
 }

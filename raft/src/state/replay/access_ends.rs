@@ -15,14 +15,14 @@ pub(super) type AccessEnds = BTreeMap<Room, Position>;
 
 /// Finds the ends. The user's events have those of the rooms that keep no spans.
 pub(super) fn access_ends(session: &Session, spans: &[(Room, MembershipSpans)], events: &[UserEvent]) -> AccessEnds {
-    let of_spans = spans.iter().filter_map(|(room, spans)| Some((room, spans.spans.last()?.left?)));
-    let of_events = events.iter().filter_map(|event| match &event.change {
+    let from_spans = spans.iter().filter_map(|(room, spans)| Some((room, spans.spans.last()?.left?)));
+    let from_events = events.iter().filter_map(|event| match &event.change {
         UserChange::Left { room, .. } => Some((room.name(), event.position)),
         _ => None,
     });
-    let of_exits = session.exited.iter().map(|(room, _, exited)| (room, *exited));
+    let from_exits = session.exited.iter().map(|(room, _, exited)| (room, *exited));
     let mut ends = AccessEnds::new();
-    for (room, end) in of_spans.chain(of_events).chain(of_exits) {
+    for (room, end) in from_spans.chain(from_events).chain(from_exits) {
         let last = ends.entry(room.clone()).or_default();
         *last = end.max(*last);
     }

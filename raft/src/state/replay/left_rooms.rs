@@ -17,8 +17,9 @@ const UNLOGGED_LEAVES_ROW: &str = "unlogged leaves";
 impl State {
     /// Records where the events of users begin, if the cluster rises to this level from one that has none.
     pub(in crate::state) fn record_unlogged_leaves(&mut self, raised_to: Level) {
-        let begins = !self.cluster_supports(level::USER_EVENTS) && level::supports(raised_to, level::BOUNDED_WORK);
-        if begins && self.kv.scan(&[Table::FormerMembers as u8]).next().is_some() {
+        let user_events_begin =
+            !self.cluster_supports(level::USER_EVENTS) && level::supports(raised_to, level::BOUNDED_WORK);
+        if user_events_begin && self.kv.scan(&[Table::FormerMembers as u8]).next().is_some() {
             self.put_row(keys::meta_row_key(UNLOGGED_LEAVES_ROW), &self.position.clone());
         }
     }

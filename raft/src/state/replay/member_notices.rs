@@ -69,7 +69,9 @@ impl State {
         });
         let mut rooms: Vec<MissedRoom> = rooms.collect();
         let mut collector = NoticeCollector { state: self, session, seam, notices: Vec::new() };
-        rooms.iter_mut().for_each(|room| _ = collector.add_visibility_change(room));
+        for room in &mut rooms {
+            collector.add_visibility_change(room);
+        }
         let small = rooms.iter().filter(|room| room.members <= self.limits.presence_limit);
         collector.add_presence_changes(&small.map(|room| (room.name.as_str(), *room)).collect());
         if with_receipts {
@@ -81,21 +83,20 @@ impl State {
 }
 
 impl NoticeCollector<'_> {
-    /// Adds the notice that the other user of a conversation became visible or hidden. It replaces all earlier ones.
-    fn add_visibility_change(&mut self, room: &mut MissedRoom) -> Option<()> {
+    /// Adds a notice if the other user of a conversation became visible or hidden. It supersedes all earlier notices.
+    fn add_visibility_change(&mut self, room: &mut MissedRoom) {
         let Session { ns, user, .. } = self.session;
-        let conversation = self.state.conversation(ns, room.name)?;
-        let other =
-            self.state.conversation_user(ns, room.name, conversation.other_user(user).unwrap_or(&DELETED_USER))?;
+        let Some(conversation) = self.state.conversation(ns, room.name) else { return };
+        let other_user = conversation.other_user(user).cloned().unwrap_or(DELETED_USER);
+        let Some(other) = self.state.conversation_user(ns, room.name, &other_user) else { return };
         self.add_if_missed(*room, other.visibility_changed, MemberNotice::Outdated { members: room.members });
         room.since = room.since.max(other.visibility_changed);
-        Some(())
     }
 
     /// Reads the shorter of two lists: the namespace's changes, which are few after a short gap, or the rooms' members.
     fn add_presence_changes(&mut self, rooms: &BTreeMap<&str, MissedRoom>) {
         let state = self.state;
-        let Session { ns, user: own, .. } = self.session;
+        let Session { ns, user: own_user, .. } = self.session;
         let Some(since) = rooms.values().map(|room| room.since).min() else { return };
         let members = rooms.values().map(|room| room.members).sum::<u64>().min(MEMBER_SCAN_ROWS) as usize;
         let changes: Vec<(Position, User)> = state.presence_changes_after(ns, since).take(members + 1).collect();
@@ -106,11 +107,13 @@ impl NoticeCollector<'_> {
                 }
             });
         }
-        for (at, user) in changes.iter().filter(|(_, user)| user != own) {
+        for (at, user) in changes.iter().filter(|(_, user)| user != own_user) {
             let joined = state.joined_rooms(ns, user);
-            let conversation = state.conversation_of(ns, own, user);
+            let conversation = state.conversation_of(ns, own_user, user);
             let names = joined.names().chain(conversation.as_ref().map(Room::as_str));
-            names.filter_map(|name| rooms.get(name)).for_each(|room| self.add_presence(*room, user, *at));
+            for room in names.filter_map(|name| rooms.get(name)) {
+                self.add_presence(*room, user, *at);
+            }
         }
     }
 
@@ -120,7 +123,8 @@ impl NoticeCollector<'_> {
         let was_member = || state.joined_at(ns, user, room.name).is_some_and(|joined| joined < at);
         if at > room.since && was_member() && state.is_visible_in(ns, room.name, user) {
             let online = state.is_online(ns, user);
-            let seen = state.profile(ns, user).and_then(|profile| profile.seen).filter(|_| !online);
+            let last_seen = state.profile(ns, user).and_then(|profile| profile.seen);
+            let seen = if online { None } else { last_seen };
             self.add_if_missed(room, at, MemberNotice::Presence { user: user.clone(), online, seen });
         }
     }
@@ -141,7 +145,7 @@ impl NoticeCollector<'_> {
         rooms: impl Iterator<Item = MissedRoom<'a>>,
         visit: impl Fn(&mut Self, MissedRoom, &User),
     ) {
-        let Session { ns, user: own, .. } = self.session;
+        let Session { ns, user: own_user, .. } = self.session;
         let mut remaining = MEMBER_SCAN_ROWS;
         for room in rooms {
             if room.members > remaining {
@@ -150,7 +154,9 @@ impl NoticeCollector<'_> {
             }
             remaining -= room.members;
             let members = self.state.members(ns, room.name, None, usize::MAX);
-            members.iter().filter(|user| *user != own).for_each(|user| visit(self, room, user));
+            for user in members.iter().filter(|user| *user != own_user) {
+                visit(self, room, user);
+            }
         }
     }
 

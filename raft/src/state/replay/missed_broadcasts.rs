@@ -31,8 +31,9 @@ impl State {
         let mut rooms: BTreeMap<String, Position> = self.socket_rooms(&session.sid);
         rooms.insert(session.sid.to_string(), session.first);
         let mut positions = BTreeSet::new();
-        for (audience, since) in rooms.iter().map(|(room, since)| (Some(room.as_str()), *since)).chain([(None, offset)])
-        {
+        let room_audiences = rooms.iter().map(|(room, since)| (Some(room.as_str()), *since));
+        let whole_namespace = (None, offset);
+        for (audience, since) in room_audiences.chain([whole_namespace]) {
             let Some(record) = self.audience_record(&session.ns, audience) else { continue };
             let from = offset.max(since);
             if record.floor > from {
@@ -54,10 +55,12 @@ impl State {
             let StoredBroadcast { broadcast, .. } =
                 self.get_row(&keys::broadcast_row_key(position)).ok_or(ReplayRefusalReason::Trimmed)?;
             budget.spend(0, broadcast.bytes())?;
-            if broadcast.except.iter().any(|room| rooms.get(room).is_some_and(|since| *since < position)) {
-                replay.skipped = Some(position)
+            let is_excluded =
+                broadcast.except.iter().any(|room| rooms.get(room).is_some_and(|since| *since < position));
+            if is_excluded {
+                replay.skipped = Some(position);
             } else {
-                replay.broadcasts.push((position, broadcast))
+                replay.broadcasts.push((position, broadcast));
             }
         }
         Ok(())

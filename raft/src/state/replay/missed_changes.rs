@@ -23,20 +23,24 @@ impl State {
         if record.trimmed_edit > after {
             return None;
         }
-        let mut found = Vec::new();
+        let mut missed = Vec::new();
         let mut remaining = *budget;
         for (position, message) in self.change_index_after(ns, room, after).filter(|(_, message)| *message <= upto) {
             let changes = self.merged_message_changes(ns, room, message);
             let reactions = changes.reactions_for_reader(Some(reader));
-            let change = match position == changes.edited {
-                true if position > upto => continue,
-                true => MessageChange::Edited { message: self.message(ns, room, message)?, reactions },
-                false => MessageChange::Reacted { message, reactions, cause: None },
+            let is_edit = position == changes.edited;
+            if is_edit && position > upto {
+                continue;
+            }
+            let change = if is_edit {
+                MessageChange::Edited { message: self.message(ns, room, message)?, reactions }
+            } else {
+                MessageChange::Reacted { message, reactions, cause: None }
             };
             remaining.spend(1, change.bytes()).ok()?;
-            found.push((position.min(upto), change));
+            missed.push((position.min(upto), change));
         }
         *budget = remaining;
-        Some(found)
+        Some(missed)
     }
 }

@@ -56,10 +56,12 @@ impl State {
         has_begun: bool,
         listed: Right,
     ) -> AccessFacts {
-        let room = match has_begun {
-            _ if self.is_either_user_blocked(ns, user, to) => RoomKind::Conversation(ConversationStatus::Blocked),
-            true => RoomKind::Conversation(ConversationStatus::Open),
-            false => RoomKind::Reserved,
+        let room = if self.is_either_user_blocked(ns, user, to) {
+            RoomKind::Conversation(ConversationStatus::Blocked)
+        } else if has_begun {
+            RoomKind::Conversation(ConversationStatus::Open)
+        } else {
+            RoomKind::Reserved
         };
         AccessFacts { room, ..AccessFacts::of_token(TokenRights { listed, is_read_only: false }) }
     }
@@ -77,8 +79,10 @@ impl State {
             let was_private = Conversation::is_generated_name(room) && !self.is_member(ns, user, room);
             return if is_strict && (is_unused || was_private) { RoomKind::Reserved } else { RoomKind::Ordinary };
         };
+        if !conversation.has_user(user) {
+            return RoomKind::Reserved;
+        }
         RoomKind::Conversation(match conversation.other_user(user) {
-            _ if !conversation.has_user(user) => return RoomKind::Reserved,
             Some(other) if self.is_either_user_blocked(ns, user, other) => ConversationStatus::Blocked,
             None if is_strict => ConversationStatus::OtherUserDeleted,
             _ => ConversationStatus::Open,

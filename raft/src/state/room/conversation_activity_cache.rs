@@ -28,11 +28,12 @@ impl ActivityCache {
             self.0.clear();
         }
         let members = self.0.entry((ns.clone(), room.clone())).or_insert_with(|| Vec::with_capacity(1));
-        let nth = members.iter().position(|(member, _)| member == user).unwrap_or_else(|| {
+        let index = members.iter().position(|(member, _)| member == user).unwrap_or_else(|| {
             members.push((user.clone(), Activity::default()));
             members.len() - 1
         });
-        &mut members[nth].1
+        let (_, activity) = &mut members[index];
+        activity
     }
 
     pub fn invalidate(&mut self, ns: &Namespace, room: &Room) {

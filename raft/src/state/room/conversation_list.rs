@@ -41,16 +41,18 @@ impl State {
             return 0;
         }
         let mut cache = std::mem::take(&mut self.activity_cache);
-        let last = |room| self.newest_message(ns, room).max(self.joined_at(ns, user, room)).unwrap_or_default();
+        let last_activity =
+            |room| self.newest_message(ns, room).max(self.joined_at(ns, user, room)).unwrap_or_default();
         let has_unread = |room| self.unread_messages(ns, user, room).next().is_some();
         let mut by_activity: Vec<(usize, &Room)> = rooms.iter().enumerate().collect();
-        by_activity
-            .sort_by_cached_key(|(_, room)| *cache.entry(ns, room, user).last.get_or_insert_with(|| last(*room)));
-        let read = by_activity
+        by_activity.sort_by_cached_key(|(_, room)| {
+            *cache.entry(ns, room, user).last.get_or_insert_with(|| last_activity(*room))
+        });
+        let fully_read = by_activity
             .iter()
             .find(|(_, room)| !*cache.entry(ns, room, user).has_unread.get_or_insert_with(|| has_unread(*room)));
         self.activity_cache = cache;
-        read.or(by_activity.first()).map_or(0, |(nth, _)| *nth)
+        fully_read.or(by_activity.first()).map_or(0, |(index, _)| *index)
     }
 
     pub(super) fn remove_user_conversation(&mut self, ns: &Namespace, user: &User, room: &Room) {
@@ -59,9 +61,9 @@ impl State {
         self.activity_cache.invalidate(ns, room);
         rooms.retain(|listed| listed != room);
         if rooms.is_empty() {
-            _ = self.kv.delete(&key);
+            self.kv.delete(&key);
         } else {
-            self.put_row(key, &rooms)
+            self.put_row(key, &rooms);
         }
     }
 

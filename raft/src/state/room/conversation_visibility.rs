@@ -56,7 +56,7 @@ impl State {
         if !self.cluster_supports(level::ACCESS_RULE) {
             return;
         }
-        for user in self.conversation(ns, room).iter().flat_map(|it| &it.users) {
+        for user in self.conversation(ns, room).iter().flat_map(|conversation| &conversation.users) {
             let mut row = self.conversation_user_or_derived(ns, room, user);
             row.has_written |= Some(user) == sender;
             self.put_row(keys::conversation_user_key(ns, room, user), &row);
@@ -79,9 +79,14 @@ impl State {
         effects: &mut Vec<Effect>,
         change: impl FnOnce(&mut Self, &mut Vec<Effect>) -> T,
     ) -> T {
-        let is_tracked = |_: &_| self.cluster_supports(level::PRESENCE_REPLAY) && self.room(ns, room).is_some();
-        let users = self.conversation(ns, room).filter(is_tracked).into_iter().flat_map(|it| it.users);
-        let before: Vec<(bool, User)> = users.map(|user| (self.is_visible_in(ns, room, &user), user)).collect();
+        let users = match self.conversation(ns, room) {
+            Some(conversation) if self.cluster_supports(level::PRESENCE_REPLAY) && self.room(ns, room).is_some() => {
+                conversation.users
+            }
+            _ => Vec::new(),
+        };
+        let before: Vec<(bool, User)> =
+            users.into_iter().map(|user| (self.is_visible_in(ns, room, &user), user)).collect();
         let result = change(self, effects);
         for (was_visible, user) in before {
             if self.is_visible_in(ns, room, &user) != was_visible

@@ -49,8 +49,9 @@ impl Conversation {
     /// True if [`Conversation::random_name`] can have made this name. A capital letter tells it from a chosen name of the
     /// same length, such as `moim:customer-support`.
     pub(in crate::state) fn is_generated_name(room: &Room) -> bool {
-        let is_random =
-            |part: &str| part.len() == 16 && part.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it));
+        let is_random = |part: &str| {
+            part.len() == 16 && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
+        };
         room.as_str()
             .strip_prefix(CONVERSATION_ROOM_PREFIX)
             .is_some_and(|part| is_random(part) && part.contains(char::is_uppercase))
@@ -93,16 +94,16 @@ impl State {
         } else {
             (user.clone(), recipient_scope(to))
         };
-        let known = self.conversation_of(ns, user, to);
+        let existing = self.conversation_of(ns, user, to);
         if let Some(first) =
-            self.find_message_by_mid(ns, &scope, known.as_ref().map(Room::as_str), &sender, &content)?
+            self.find_message_by_mid(ns, &scope, existing.as_ref().map(Room::as_str), &sender, &content)?
         {
-            return Ok(Reply::Direct { room: known, position: first.position, at: first.at });
+            return Ok(Reply::Direct { room: existing, position: first.position, at: first.at });
         }
         // The proposer names a new conversation only if the sender has the right to begin it.
         let listed = if name.is_some() && user != to { Right::Write } else { Right::None };
-        self.contact_facts(ns, [user, to], known.is_some(), listed).check(Action::Contact)?;
-        let room = match known {
+        self.contact_facts(ns, [user, to], existing.is_some(), listed).check(Action::Contact)?;
+        let room = match existing {
             Some(room) => room,
             None => self.begin_conversation(ns, name.as_ref().ok_or(Refusal::Forbidden)?, [user, to])?,
         };
@@ -151,7 +152,7 @@ impl State {
         let has_gone = |user: &User| conversation.guests.contains(user) && !self.has_sessions(ns, user);
         let absent: Vec<&User> =
             conversation.users.iter().filter(|user| !has_gone(user) && !self.is_member(ns, user, room)).collect();
-        if absent.is_empty() && self.conversation_user(ns, room, sender).is_some_and(|it| it.has_written) {
+        if absent.is_empty() && self.conversation_user(ns, room, sender).is_some_and(|row| row.has_written) {
             return Ok(());
         }
         self.with_visibility_notices(ns, room, effects, |state, effects| {
@@ -201,15 +202,16 @@ impl State {
                 self.delete_conversation_lookup(ns, user, other);
             }
             self.event_facts.conversations.push((room.clone(), conversation.users.clone()));
-            conversation.users.retain(|each| each != user);
-            conversation.guests.retain(|each| each != user);
+            conversation.users.retain(|name| name != user);
+            conversation.guests.retain(|name| name != user);
             self.put_row(keys::per_room_key(Table::Conversations, ns, &room), &conversation);
             self.anonymize_conversation_user(ns, &room, user);
             self.kv.delete(&keys::unpaired_user_key(ns, user, &room));
-            if let Some(other) = conversation.other_user(user).filter(|_| self.cluster_supports(level::ACCESS_RULE)) {
+            let Some(other) = conversation.other_user(user) else { continue };
+            if self.cluster_supports(level::ACCESS_RULE) {
                 self.put_row(keys::unpaired_user_key(ns, other, &room), &room);
             }
-            if let Some(other) = conversation.other_user(user).filter(|other| self.is_member(ns, other, &room)) {
+            if self.is_member(ns, other, &room) {
                 self.advance_past_user_event();
                 self.publish_user_event(ns, other, UserChange::OtherUserDeleted(room), effects);
             }
@@ -223,9 +225,10 @@ impl State {
 
     /// The users of a room that is a direct conversation; `None` for any other room.
     pub fn conversation(&self, ns: &Namespace, room: &Room) -> Option<Conversation> {
-        Conversation::has_room_name_prefix(room)
-            .then(|| self.get_row(&keys::per_room_key(Table::Conversations, ns, room)))
-            .flatten()
+        if !Conversation::has_room_name_prefix(room) {
+            return None;
+        }
+        self.get_row(&keys::per_room_key(Table::Conversations, ns, room))
     }
 
     /// The room in which two users talk.

@@ -73,13 +73,13 @@ impl State {
         let ns = &session.ns;
         let user = &session.user;
         let sid = &session.sid;
-        let receives = self.cluster_supports(level::SESSION_ONLY)
+        let must_silence = self.cluster_supports(level::SESSION_ONLY)
             && self.is_member(ns, user, room)
             && !self.is_room_silenced(ns, room, sid);
-        if receives {
+        if must_silence {
             self.silence_room(&session, room, effects)?;
         }
-        if exited || receives { Ok(Reply::Done) } else { Err(Refusal::NotMember) }
+        if exited || must_silence { Ok(Reply::Done) } else { Err(Refusal::NotMember) }
     }
 
     /// Undoes [`State::enter_room_as_session`]. Returns false if the session had not entered.
@@ -89,8 +89,8 @@ impl State {
         room: &Room,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let Some(nth) = session.entered.iter().position(|(entered, _)| entered == room) else { return false };
-        let (_, since) = session.entered.remove(nth);
+        let Some(index) = session.entered.iter().position(|(entered, _)| entered == room) else { return false };
+        let (_, since) = session.entered.remove(index);
         if session.exited.len() == ROOM_EXITS_PER_SESSION_MAX {
             let (room, since, until) = session.exited.remove(0);
             session.forgotten =

@@ -17,23 +17,23 @@ const NEVER_LEFT_CACHE_USERS_MAX: usize = 16_384;
 pub struct NeverLeftCache(HashMap<KeyBytes, bool>);
 
 impl NeverLeftCache {
-    /// True if the user certainly has no row with this prefix, according to the cache or else to `has_no_rows`.
-    pub fn has_never_left(&mut self, rows: KeyBytes, has_no_rows: impl Fn(&KeyBytes) -> bool) -> bool {
-        if let Some(none) = self.0.get(&rows) {
-            debug_assert!(!none || has_no_rows(&rows), "a former member is cached as having left no room");
-            return *none;
+    /// True if there is certainly no row with this prefix. On a cache miss, `has_no_rows` decides.
+    pub fn has_never_left(&mut self, prefix: KeyBytes, has_no_rows: impl Fn(&KeyBytes) -> bool) -> bool {
+        if let Some(never_left) = self.0.get(&prefix) {
+            debug_assert!(!never_left || has_no_rows(&prefix), "a former member is cached as having left no room");
+            return *never_left;
         }
-        let none = has_no_rows(&rows);
+        let never_left = has_no_rows(&prefix);
         if self.0.len() >= NEVER_LEFT_CACHE_USERS_MAX {
             self.0.clear();
         }
-        self.0.insert(rows, none);
-        none
+        self.0.insert(prefix, never_left);
+        never_left
     }
 
-    pub fn record_leave(&mut self, rows: &KeyBytes) {
-        if let Some(none) = self.0.get_mut(rows) {
-            *none = false;
+    pub fn record_leave(&mut self, prefix: &KeyBytes) {
+        if let Some(never_left) = self.0.get_mut(prefix) {
+            *never_left = false;
         }
     }
 }

@@ -9,7 +9,9 @@
 //! - A room with more members than `presence_limit` neither sends nor stores member events: their number would grow
 //!   with the square of its members. Nor does a direct conversation.
 //! - A membership span is known as long as its leave event is stored. A dropped span counts as a gap only if a message
-//!   was sent during it. Since level 8, the user's own events keep the spans of rooms without member events.
+//!   was sent during it. Since level 8, the user's events keep the spans of rooms without member events.
+
+use std::convert::Infallible;
 
 use serde::{Deserialize, Serialize};
 
@@ -55,10 +57,10 @@ impl State {
         let counted = self.update_row(keys::room_row_key(ns, room), State::new_room_record, |record| {
             let before = record.members;
             change(record);
-            Ok::<_, ()>((before.max(record.members), record.clone()))
+            Ok::<_, Infallible>((before.max(record.members), record.clone()))
         });
-        let Ok((peak, record)) = counted else { unreachable!("a count is never refused") };
-        if !self.has_member_events(ns, room, peak) {
+        let Ok((peak_members, record)) = counted;
+        if !self.has_member_events(ns, room, peak_members) {
             if what == RoomEntryBody::Left {
                 self.drop_ended_membership_spans(ns, room, user, self.position, self.position);
                 self.put_room(ns, room, &record);
@@ -102,7 +104,8 @@ impl State {
         let entries: Vec<RoomEntry> =
             self.kv.scan(&history).map(|(_, value)| decode_state_value_or_panic(&value)).collect();
         self.oldest_cache.invalidate(&history);
-        (record.entries, record.bytes) = (0, 0);
+        record.entries = 0;
+        record.bytes = 0;
         for entry in &entries {
             if !entry.what.is_member_event() {
                 record.trim_counters_mut().count_appended_entry(entry);

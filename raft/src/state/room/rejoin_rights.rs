@@ -20,8 +20,9 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let session = self.session_at_epoch(by)?;
-        let stays = self.cluster_supports(level::MEMBER_REJOIN) && self.is_member(&session.ns, &session.user, room);
-        if stays || self.may_rejoin(&session, room) {
+        let is_still_member =
+            self.cluster_supports(level::MEMBER_REJOIN) && self.is_member(&session.ns, &session.user, room);
+        if is_still_member || self.may_rejoin(&session, room) {
             self.join_room_as_member(by, room, effects)
         } else {
             Err(Refusal::Forbidden)
@@ -55,13 +56,13 @@ impl State {
 
     /// Removes a session's right to rejoin a room. Returns false if it had none.
     pub(in crate::state) fn remove_rejoin_right(&mut self, ns: &Namespace, room: &Room, sid: &Sid) -> bool {
-        let had = self.kv.delete(&keys::sid_in_room_key(Table::RejoinRights, ns, room, sid));
-        if had {
+        let had_right = self.kv.delete(&keys::sid_in_room_key(Table::RejoinRights, ns, room, sid));
+        if had_right {
             let mut rooms = self.rejoinable_rooms(sid);
             rooms.remove(room.as_str());
             self.put_set_or_delete_empty(keys::session_rejoins_key(sid), &rooms);
         }
-        had
+        had_right
     }
 
     /// Deletes the rejoin rights of a session that ends.

@@ -7,6 +7,7 @@ use crate::{
     command::{
         Effect, Namespace, Position, Refusal, Reply, Room, RoomEntryBody, SessionEpoch, Stamp, User, UserChange,
     },
+    disk::kv::KeyBytes,
     keys::{self, Table},
     level,
     state::{State, name_set::NameSet},
@@ -135,20 +136,27 @@ impl State {
 
     /// Adds a room to the user's list. Returns false if it was already there.
     fn add_joined_room(&mut self, ns: &Namespace, user: &User, room: &Room) -> Result<bool, Refusal> {
+        enum NotAdded {
+            AlreadyListed,
+            ListFull,
+        }
+
         let rooms_max = self.limits.rooms_per_user;
-        let listed = self.update_row(
-            keys::joined_rooms_key(ns, user),
-            |_| NameSet::default(),
-            |rooms| match rooms.contains(room.as_str()) {
-                true => Err(Ok(false)),
-                false if rooms.len() >= rooms_max => Err(Err(Refusal::TooManyRooms)),
-                false => {
-                    rooms.insert(room.as_str());
-                    Ok(true)
-                }
-            },
-        );
-        listed.or_else(|unchanged| unchanged)
+        let add = |rooms: &mut NameSet| {
+            if rooms.contains(room.as_str()) {
+                return Err(NotAdded::AlreadyListed);
+            }
+            if rooms.len() >= rooms_max {
+                return Err(NotAdded::ListFull);
+            }
+            rooms.insert(room.as_str());
+            Ok(())
+        };
+        match self.update_row(keys::joined_rooms_key(ns, user), |_| NameSet::default(), add) {
+            Ok(()) => Ok(true),
+            Err(NotAdded::AlreadyListed) => Ok(false),
+            Err(NotAdded::ListFull) => Err(Refusal::TooManyRooms),
+        }
     }
 
     /// Deletes the rows of a user that belong to a membership which ends.
@@ -168,11 +176,8 @@ impl State {
 
     /// Removes and returns the record of the user's earlier membership spans in the room.
     fn take_former_membership_spans(&mut self, ns: &Namespace, user: &User, room: &Room) -> MembershipSpans {
-        let kv = &self.kv;
-        if self
-            .never_left_cache
-            .has_never_left(keys::former_member_key_prefix(ns, user), |rows| kv.scan(rows).next().is_none())
-        {
+        let has_no_rows = |prefix: &KeyBytes| self.kv.scan(prefix).next().is_none();
+        if self.never_left_cache.has_never_left(keys::former_member_key_prefix(ns, user), has_no_rows) {
             return MembershipSpans::default();
         }
         let row = keys::former_member_key(ns, user, room);
@@ -248,9 +253,9 @@ impl State {
         let room = self.member_room(ns, user, room);
         let left = UserChange::Left { room, joined: span.joined, last_message, is_room_deleted: false };
         if is_announced {
-            self.store_user_event(ns, user, left)
+            self.store_user_event(ns, user, left);
         } else {
-            self.publish_user_event(ns, user, left, effects)
+            self.publish_user_event(ns, user, left, effects);
         }
     }
 

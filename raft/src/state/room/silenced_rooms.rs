@@ -62,9 +62,11 @@ impl State {
 
     /// Ends the session's silence in a room, if there is one.
     pub(super) fn unsilence_room(&mut self, session: &Session, room: &Room, effects: &mut Vec<Effect>) {
-        if !self.cluster_supports(level::SESSION_ONLY)
-            || !self.kv.delete(&keys::silenced_session_key(&session.ns, room, &session.sid))
-        {
+        if !self.cluster_supports(level::SESSION_ONLY) {
+            return;
+        }
+        let was_silenced = self.kv.delete(&keys::silenced_session_key(&session.ns, room, &session.sid));
+        if !was_silenced {
             return;
         }
         let mut silences = self.silenced_ranges(&session.sid);

@@ -73,11 +73,14 @@ impl Deploy {
     /// Percentile of the gaps of the recovered sessions, by nearest rank. It is exact to one part in 64.
     pub fn gap_ms(&self, percent: u64) -> Option<u64> {
         let rank = (self.gaps.values().sum::<u64>() * percent).div_ceil(100).max(1);
-        let mut seen = 0;
-        self.gaps.iter().find_map(|(ms, count)| {
-            seen += count;
-            (seen >= rank).then_some(*ms)
-        })
+        let mut cumulative = 0;
+        for (ms, count) in &self.gaps {
+            cumulative += count;
+            if cumulative >= rank {
+                return Some(*ms);
+            }
+        }
+        None
     }
 
     /// Number of moved sessions that have neither been resumed nor ended yet.
@@ -86,8 +89,9 @@ impl Deploy {
     }
 
     fn is_continued_by_drain(&self, by: Proposer, now: Stamp) -> bool {
-        let again = self.nodes.iter().any(|drained| drained.node == by.node && drained.incarnation != by.incarnation);
-        !again && now.saturating_sub(self.changed) < DEPLOY_IDLE_TIMEOUT_MS
+        let drains_again =
+            self.nodes.iter().any(|drained| drained.node == by.node && drained.incarnation != by.incarnation);
+        !drains_again && now.saturating_sub(self.changed) < DEPLOY_IDLE_TIMEOUT_MS
     }
 
     /// True if this time is not before the deploy's first drain.
@@ -97,8 +101,9 @@ impl Deploy {
 
     /// True if the session lost its transport while its node was draining.
     fn was_session_drained(&self, session: &Session, lost: Stamp) -> bool {
-        let mut nodes = self.nodes.iter();
-        nodes.any(|at| (at.node, at.incarnation) == (session.node, session.incarnation) && at.since <= lost)
+        self.nodes.iter().any(|drained| {
+            drained.node == session.node && drained.incarnation == session.incarnation && drained.since <= lost
+        })
     }
 
     fn record_recovery(&mut self, gap_ms: Option<u64>) {
@@ -174,7 +179,10 @@ impl State {
 
     /// Marks attached sessions as moving, because the node that proxies them drains.
     pub(in crate::state) fn record_drained_proxy(&mut self, epochs: &[SessionEpoch]) -> Result<Reply, Refusal> {
-        let Some(deploy) = self.drain_token().and_then(|_| self.last_deploy_stats()) else { return Ok(Reply::Done) };
+        if self.drain_token().is_none() {
+            return Ok(Reply::Done);
+        }
+        let Some(deploy) = self.last_deploy_stats() else { return Ok(Reply::Done) };
         for epoch in epochs {
             let is_attached = self.session_at_epoch(epoch).is_ok_and(|session| self.is_attached(&session));
             if is_attached && self.deploy_mark(&deploy, &epoch.sid).is_none() {
@@ -254,9 +262,9 @@ impl State {
         record(&mut deploy);
         // A lost session does not prolong the deploy, because it expires long after the last restart.
         if deploy.lost > lost_before && self.cluster_supports(level::DEPLOY_MARKS) {
-            self.put_row(keys::meta_row_key("deploy"), &deploy)
+            self.put_row(keys::meta_row_key("deploy"), &deploy);
         } else {
-            self.put_deploy(deploy)
+            self.put_deploy(deploy);
         }
     }
 

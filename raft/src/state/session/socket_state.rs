@@ -24,12 +24,18 @@ impl State {
                 if !self.kv.has(&keys::socket_row_key(&sid)) {
                     self.put_row(keys::socket_row_key(&sid), &"{}");
                 }
-                rooms.iter().for_each(|room| self.join_socket_room(&session, room));
+                for room in rooms {
+                    self.join_socket_room(&session, room);
+                }
                 effects.push(Effect::SocketRooms { sid, rooms: rooms.clone(), joined: true });
             }
             SocketChange::Leave(rooms) => {
-                // Broadcasts of a room that was left are not replayed, so the client must have the last one.
-                if let Some(last) = rooms.iter().filter_map(|room| self.leave_socket_room(&session, room)).max() {
+                // A left room's broadcasts are not replayed, so a client can recover only if it has the last one.
+                let mut last_broadcast = None;
+                for room in rooms {
+                    last_broadcast = last_broadcast.max(self.leave_socket_room(&session, room));
+                }
+                if let Some(last) = last_broadcast {
                     session.forgotten = session.forgotten.max(last);
                     self.put_session(&session);
                 }
@@ -60,7 +66,7 @@ impl State {
         let mut record = self.audience_record(&session.ns, Some(room))?;
         record.sockets -= 1;
         self.put_audience(&session.ns, Some(room), &record);
-        Some(record.last).filter(|last| *last > since)
+        (record.last > since).then_some(record.last)
     }
 
     /// Deletes the rows of a session's socket. The session's own rows must be gone already.

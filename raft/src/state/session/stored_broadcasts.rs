@@ -61,7 +61,8 @@ pub struct BroadcastTotals {
 }
 
 fn broadcast_audiences(broadcast: &Broadcast) -> impl Iterator<Item = BroadcastAudience<'_>> {
-    broadcast.rooms.iter().map(|room| Some(room.as_str())).chain(broadcast.rooms.is_empty().then_some(None))
+    let whole_namespace: Option<BroadcastAudience> = broadcast.rooms.is_empty().then_some(None);
+    broadcast.rooms.iter().map(|room| Some(room.as_str())).chain(whole_namespace)
 }
 
 fn stored_broadcast_bytes(broadcast: &Broadcast) -> u64 {
@@ -81,8 +82,11 @@ impl State {
         for audience in broadcast_audiences(broadcast) {
             let record = self.audience_record(ns, audience).unwrap_or_default();
             // A broadcast may name an audience twice.
-            if record.last != position && self.put_audience(ns, audience, &AudienceRecord { last: position, ..record })
-            {
+            if record.last == position {
+                continue;
+            }
+            let has_sessions = self.put_audience(ns, audience, &AudienceRecord { last: position, ..record });
+            if has_sessions {
                 self.put_new_row(keys::audience_index_key(ns, audience, position), &position);
                 is_received = true;
             }
@@ -104,7 +108,7 @@ impl State {
         let mut removed = 0;
         let now = self.clock;
         let is_due = |totals: &BroadcastTotals, removed| {
-            totals.bytes > STORED_BROADCAST_BYTES_MAX || totals.due < now && removed < BROADCAST_EXPIRY_BATCH
+            totals.bytes > STORED_BROADCAST_BYTES_MAX || (totals.due < now && removed < BROADCAST_EXPIRY_BATCH)
         };
         while totals.bytes > 0 && is_due(&totals, removed) {
             let Some(oldest) = self.next_stored_broadcast(totals.floor) else { break };
@@ -138,15 +142,17 @@ impl State {
     /// Deletes the records of audiences whose last session was this one.
     pub(super) fn delete_empty_audiences(&mut self, session: &Session) {
         let totals = self.broadcast_totals();
-        // The record of a whole namespace is made only by a broadcast.
-        let all = totals.is_some().then_some(None);
-        for audience in [Some(session.sid.as_str())].into_iter().chain(all) {
-            if let Some(record) = self.audience_record(&session.ns, audience) {
-                self.put_audience(&session.ns, audience, &record);
-            }
-        }
+        self.delete_audience_if_empty(&session.ns, Some(session.sid.as_str()));
         if let Some(totals) = totals {
+            // Only a broadcast creates the record of a whole namespace.
+            self.delete_audience_if_empty(&session.ns, None);
             self.trim_broadcasts(totals);
+        }
+    }
+
+    fn delete_audience_if_empty(&mut self, ns: &Namespace, audience: BroadcastAudience) {
+        if let Some(record) = self.audience_record(ns, audience) {
+            self.put_audience(ns, audience, &record);
         }
     }
 
@@ -171,9 +177,9 @@ impl State {
     ) -> bool {
         let has_receivers = self.audience_has_sessions(ns, audience, record);
         if has_receivers {
-            self.put_row(keys::audience_row_key(ns, audience), record)
+            self.put_row(keys::audience_row_key(ns, audience), record);
         } else {
-            _ = self.kv.delete(&keys::audience_row_key(ns, audience));
+            self.kv.delete(&keys::audience_row_key(ns, audience));
         }
         has_receivers
     }

@@ -79,8 +79,11 @@ impl State {
     ) -> Result<Reply, Refusal> {
         match operation {
             &WorkerOperation::Open(WorkerSession { ref sid, ref ns, ref pid, node, incarnation }) => {
-                // Only the worker knows who the client is, so each session is a guest that is named after its sid.
-                let user = User::new(sid.as_str()).filter(|_| self.is_live(node, incarnation)).ok_or(Refusal::Moved)?;
+                // Only the worker knows who the client is, so each session is a guest named after its sid.
+                let user = User::new(sid.as_str()).ok_or(Refusal::Moved)?;
+                if !self.is_live(node, incarnation) {
+                    return Err(Refusal::Moved);
+                }
                 self.open_session(Proposer { node, incarnation }, sid, ns, &user, true, pid, effects)
             }
             WorkerOperation::FencedChange { epoch, .. } if self.is_worker_epoch_replaced(epoch) => Err(Refusal::Moved),

@@ -24,7 +24,9 @@ impl State {
         let ns = &session.ns;
         let user = &session.user;
         self.store_block(ns, user, other, remove, effects)?;
-        if let Some(room) = self.conversation_of(ns, user, other).filter(|_| !remove) {
+        if let Some(room) = self.conversation_of(ns, user, other)
+            && !remove
+        {
             self.advance_past_user_event();
             self.remove_member(ns, user, &room, effects);
         }
@@ -41,21 +43,25 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<(), Refusal> {
         let mut blocked = self.blocked_users(ns, user);
-        if blocked.contains(other.as_str()) == remove {
-            match remove {
-                true => blocked.remove(other.as_str()),
-                false if blocked.len() >= BLOCKED_USERS_MAX => return Err(Refusal::TooManyBlocks),
-                false => blocked.insert(other.as_str()),
+        let is_blocked = blocked.contains(other.as_str());
+        if remove && is_blocked {
+            blocked.remove(other.as_str());
+        } else if !remove && !is_blocked {
+            if blocked.len() >= BLOCKED_USERS_MAX {
+                return Err(Refusal::TooManyBlocks);
             }
-            let key = keys::per_user_key(Table::Blocks, ns, user);
-            match &self.conversation_of(ns, user, other) {
-                Some(room) => self.with_visibility_notices(ns, room, effects, |state, _| {
-                    state.put_set_or_delete_empty(key, &blocked)
-                }),
-                None => self.put_set_or_delete_empty(key, &blocked),
-            }
-            self.publish_user_event(ns, user, UserChange::Blocked { user: other.clone(), removed: remove }, effects);
+            blocked.insert(other.as_str());
+        } else {
+            return Ok(());
         }
+        let key = keys::per_user_key(Table::Blocks, ns, user);
+        match &self.conversation_of(ns, user, other) {
+            Some(room) => {
+                self.with_visibility_notices(ns, room, effects, |state, _| state.put_set_or_delete_empty(key, &blocked))
+            }
+            None => self.put_set_or_delete_empty(key, &blocked),
+        }
+        self.publish_user_event(ns, user, UserChange::Blocked { user: other.clone(), removed: remove }, effects);
         Ok(())
     }
 
@@ -70,8 +76,7 @@ impl State {
 
     /// True if the room is a conversation in which one user has blocked the other.
     pub fn is_conversation_blocked(&self, ns: &Namespace, room: &Room) -> bool {
-        let conversation = self.conversation(ns, room);
-        conversation
-            .is_some_and(|it| matches!(&it.users[..], [one, other] if self.is_either_user_blocked(ns, one, other)))
+        let Some(conversation) = self.conversation(ns, room) else { return false };
+        matches!(&conversation.users[..], [one, other] if self.is_either_user_blocked(ns, one, other))
     }
 }

@@ -22,7 +22,10 @@ impl State {
     /// The user that a name refers to in a namespace: the normalized name, unless exactly this name is known there or banned.
     pub fn canonical_user_in(&self, ns: &Namespace, user: User) -> User {
         let is_known = || self.kv.has(&keys::ban_row_key(&user)) || self.is_user_known_in_namespace(ns, &user);
-        user.normalized().filter(|_| !is_known()).unwrap_or(user)
+        match user.normalized() {
+            Some(normalized) if !is_known() => normalized,
+            _ => user,
+        }
     }
 
     /// The same as [`State::canonical_user_in`], for an operator's request about all namespaces.

@@ -66,14 +66,17 @@ impl State {
         let ends = self.kv.scan(&table).filter_map(|(key, _)| keys::parse_ban_expiry_key(&key));
         let now = self.time_of_day_for_expiry(BAN_CLOCK_SHIFT_GRACE_MS);
         let expired: Vec<User> = ends.take_while(|(until, _)| *until <= now).map(|(_, user)| user).collect();
-        expired.iter().for_each(|user| self.delete_ban(user));
+        for user in &expired {
+            self.delete_ban(user);
+        }
     }
 
     /// The user's active ban.
     pub fn active_ban(&self, user: &User) -> Option<Ban> {
-        let ban: Option<Ban> =
-            if self.cluster_supports(level::BANS) { self.get_row(&keys::ban_row_key(user)) } else { None };
-        ban.filter(|ban| self.is_ban_active(ban, self.time()))
+        if !self.cluster_supports(level::BANS) {
+            return None;
+        }
+        self.get_row(&keys::ban_row_key(user)).filter(|ban| self.is_ban_active(ban, self.time()))
     }
 
     /// Active bans in user order, after a user.
@@ -117,7 +120,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         self.refuse_ended_conversation(ns, room)?;
-        let before = effects.len();
+        let first_effect = effects.len();
         let mut granted = self.operator_granted_rooms(ns, user);
         // The marker is stored first, because the event of the join says whether the room is granted.
         if !granted.contains(room.as_str()) && self.conversation(ns, room).is_none() {
@@ -127,10 +130,15 @@ impl State {
                 self.publish_user_event(ns, user, UserChange::Granted(room.clone()), effects);
             }
         }
-        let reply =
-            self.add_member(ns, user, room, effects).inspect_err(|_| self.delete_membership_grant(ns, user, room))?;
+        let reply = match self.add_member(ns, user, room, effects) {
+            Ok(reply) => reply,
+            Err(refusal) => {
+                self.delete_membership_grant(ns, user, room);
+                return Err(refusal);
+            }
+        };
         // This effect comes first, so that the user's sessions receive the join itself.
-        effects.insert(before, Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });
+        effects.insert(first_effect, Effect::Granted { ns: ns.clone(), user: user.clone(), room: room.clone() });
         Ok(reply)
     }
 
@@ -143,20 +151,20 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let is_member = self.is_member(ns, user, room);
-        // The end of a membership notifies all sessions with `left`, except in a conversation.
-        let gets_left = is_member && self.conversation(ns, room).is_none();
-        let mut was_there = is_member;
+        // Ending a membership notifies all sessions with `left`, except in a conversation.
+        let is_notified_by_leave = is_member && self.conversation(ns, room).is_none();
+        let mut had_access = is_member;
         for mut session in self.sessions_of(ns, user) {
             let exited = self.exit_if_entered(&mut session, room, effects);
-            if exited && !gets_left {
+            if exited && !is_notified_by_leave {
                 let removed = UserChange::Removed { room: room.clone(), sid: Some(session.sid.clone()) };
                 self.publish_user_event(ns, user, removed, effects);
                 self.advance_past_user_event();
             }
-            was_there |= exited;
-            was_there |= self.remove_rejoin_right(ns, room, &session.sid);
+            had_access |= exited;
+            had_access |= self.remove_rejoin_right(ns, room, &session.sid);
         }
-        if !was_there {
+        if !had_access {
             return Err(Refusal::NotMember);
         }
         self.remove_member(ns, user, room, effects);

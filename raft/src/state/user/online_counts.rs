@@ -47,8 +47,8 @@ impl State {
     /// The number of a room's online members. Call [`Store::prepare_online_count`](crate::Store::prepare_online_count) first.
     pub(crate) fn count_online_members(&self, ns: &Namespace, room: &Room) -> usize {
         while !self.advance_online_count(ns, room) {}
-        let known = self.online_counts.0.borrow().get(ns).and_then(|rooms| Some(rooms.get(room.as_str())?.online));
-        known.unwrap_or_else(|| self.count_batch_of_members(ns, room, None).online)
+        let cached = self.online_counts.0.borrow().get(ns).and_then(|rooms| Some(rooms.get(room.as_str())?.online));
+        cached.unwrap_or_else(|| self.count_batch_of_members(ns, room, None).online)
     }
 
     /// Counts one more batch of a large room. Returns true if none is left.

@@ -43,11 +43,11 @@ impl State {
 
     /// Rooms whose members are notified when the user comes online or goes offline.
     pub fn rooms_notified_of_presence(&self, ns: &Namespace, user: &User) -> Vec<Room> {
-        let small =
+        let is_small =
             |room: &Room| self.room(ns, room).is_some_and(|record| record.members <= self.limits.presence_limit);
         self.rooms_of_user(ns, user)
             .into_iter()
-            .filter(|room| small(room) && self.is_visible_in(ns, room, user))
+            .filter(|room| is_small(room) && self.is_visible_in(ns, room, user))
             .collect()
     }
 
@@ -56,7 +56,10 @@ impl State {
         let sessions = lost.iter().filter_map(|epoch| self.session_at_epoch(epoch).ok());
         let users: BTreeSet<(Namespace, User)> = sessions.map(|session| (session.ns, session.user)).collect();
         let away = |(ns, user): (Namespace, User)| {
-            let attached = self.last_attach_position(&ns, &user).filter(|_| !self.has_attached_session(&ns, &user))?;
+            let attached = self.last_attach_position(&ns, &user)?;
+            if self.has_attached_session(&ns, &user) {
+                return None;
+            }
             Some(AwayUser { ns, user, attached })
         };
         users.into_iter().filter_map(away).collect()
@@ -99,7 +102,8 @@ impl State {
         for AwayUser { ns, user, attached } in users {
             if self.last_attach_position(ns, user) == Some(*attached)
                 && !self.has_attached_session(ns, user)
-                && let Some(last) = self.sessions_of(ns, user).into_iter().max_by_key(|it| self.lost_since(it))
+                && let Some(last) =
+                    self.sessions_of(ns, user).into_iter().max_by_key(|session| self.lost_since(session))
             {
                 self.set_offline(&last, effects);
             }

@@ -20,7 +20,9 @@ impl State {
         }
         // The change needs a position above the offset of any event before it, or a client that recovers in between misses it.
         let mut recent = effects.iter().rev().take_while(|effect| !matches!(effect, Effect::Presence { .. }));
-        self.position.0 += u64::from(recent.any(|effect| matches!(effect, Effect::Entry { .. })));
+        if recent.any(|effect| matches!(effect, Effect::Entry { .. })) {
+            self.position.0 += 1;
+        }
         let position = self.position;
         self.delete_presence_change(ns, user);
         self.put_row(keys::per_user_key(Table::PresenceChanges, ns, user), &position);

@@ -24,12 +24,13 @@ impl State {
     pub(in crate::state) fn set_profile(&mut self, by: &SessionEpoch, info: Option<&String>) -> Result<Reply, Refusal> {
         let session = self.session_at_epoch(by)?;
         let key = keys::per_user_key(Table::Profiles, &session.ns, &session.user);
-        match info.filter(|_| !session.guest) {
-            Some(info) => {
-                let seen = self.get_row::<Profile>(&key).and_then(|profile| profile.seen);
-                self.put_row(key, &Profile { info: info.clone(), seen });
-            }
-            None => _ = self.kv.delete(&key),
+        if let Some(info) = info
+            && !session.guest
+        {
+            let seen = self.get_row::<Profile>(&key).and_then(|profile| profile.seen);
+            self.put_row(key, &Profile { info: info.clone(), seen });
+        } else {
+            self.kv.delete(&key);
         }
         Ok(Reply::Done)
     }

@@ -20,7 +20,7 @@ impl State {
         after: Option<&User>,
         limit: usize,
     ) -> (Vec<User>, Option<User>) {
-        let mut found = Vec::new();
+        let mut recipients = Vec::new();
         let mut next = None;
         for (nth, (user, value)) in (1..=limit).zip(self.member_rows(ns, room, after)) {
             next = (nth == limit).then(|| user.clone());
@@ -28,10 +28,10 @@ impl State {
             let was_member = spans.last().is_some_and(|span| span.joined <= message);
             let was_offline = || !self.is_online(ns, &user) && self.presence_since(ns, &user) < Some(message);
             if was_member && was_offline() && self.active_ban(&user).is_none() {
-                found.push(user);
+                recipients.push(user);
             }
         }
-        (found, next)
+        (recipients, next)
     }
 
     /// The messages in `(after, upto]` that are above a member's read mark, oldest first. They include the member's own.

@@ -69,7 +69,9 @@ impl State {
 
     /// Moves to the next position, because the command has published a user event and goes on to cause another event.
     pub(in crate::state) fn advance_past_user_event(&mut self) {
-        self.position.0 += u64::from(self.cluster_supports(level::USER_EVENTS));
+        if self.cluster_supports(level::USER_EVENTS) {
+            self.position.0 += 1;
+        }
     }
 
     /// Deletes the log of a user whose last session ends.
@@ -83,7 +85,9 @@ impl State {
     /// Describes a room that the user is a member of.
     pub(in crate::state) fn member_room(&self, ns: &Namespace, user: &User, room: &Room) -> MemberRoom {
         match self.conversation(ns, room) {
-            Some(it) => MemberRoom::Conversation { room: room.clone(), with: it.other_user(user).cloned() },
+            Some(conversation) => {
+                MemberRoom::Conversation { room: room.clone(), with: conversation.other_user(user).cloned() }
+            }
             None => {
                 let is_granted = self.operator_granted_rooms(ns, user).contains(room.as_str());
                 MemberRoom::Ordinary { room: room.clone(), is_granted }
@@ -123,7 +127,10 @@ impl State {
         user: &User,
         offset: Position,
     ) -> Option<Vec<UserEvent>> {
-        let log = Some(self.user_event_log(ns, user)).filter(|log| log.floor <= offset)?;
+        let log = self.user_event_log(ns, user);
+        if log.floor > offset {
+            return None;
+        }
         let stored =
             log.kept_numbers().rev().filter_map(|number| self.get_row(&keys::user_event_key(ns, user, number)));
         Some(stored.take_while(|event: &UserEvent| event.position > offset).collect())

@@ -63,9 +63,9 @@ impl State {
         let UserIndexBackfill::After(cursor) = self.user_index_backfill() else { return };
         let rows_of = |table: &[u8]| self.kv.scan_from(table, Bound::Excluded(table.max(&cursor)));
         let rows = INDEXED_TABLES.chunks(1).flat_map(rows_of).take(BACKFILL_ROWS_PER_BATCH);
-        let found: Vec<KeyBytes> = rows.map(|(key, _)| KeyBytes::from_slice(&key)).collect();
-        self.index_users_of(&found);
-        let last = found.get(BACKFILL_ROWS_PER_BATCH - 1);
+        let row_keys: Vec<KeyBytes> = rows.map(|(key, _)| KeyBytes::from_slice(&key)).collect();
+        self.index_users_of(&row_keys);
+        let last = row_keys.get(BACKFILL_ROWS_PER_BATCH - 1);
         let progress = last.map_or(UserIndexBackfill::Done, |last| UserIndexBackfill::After(last.to_vec()));
         self.put_row(keys::meta_row_key(USER_INDEX_BACKFILL_ROW), &progress);
     }

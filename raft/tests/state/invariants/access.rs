@@ -18,11 +18,8 @@ impl StateTestDriver {
     fn missed_notices(&self, by: &SessionEpoch, offset: Position) -> Result<ReplayNotices, ReplayRefusalReason> {
         let session = self.state.session(&by.sid).unwrap();
         let range = (offset, self.state.position());
-        Ok(self.state.replay_with_notices(&session, range, LARGE_REPLAY_LIMIT, true)?.1)
-    }
-
-    fn rows_in_tables(&self, tables: &[u8]) -> usize {
-        self.state.pairs().filter(|(key, _)| tables.contains(&key[0])).count()
+        let (_, notices) = self.state.replay_with_notices(&session, range, LARGE_REPLAY_LIMIT, true)?;
+        Ok(notices)
     }
 }
 
@@ -50,32 +47,23 @@ fn eviction_is_the_same_with_a_warm_cache_and_after_a_restart() {
     let newest = |nth: usize| s.state.newest_message(&test_ns(), &rooms[nth]).unwrap();
     let publish =
         |by: &SessionEpoch, nth| Command::Publish { by: by.clone(), room: room(nth), text: "x".to_owned(), mid: None };
+    let read_mark = ReadMark { ns: test_ns(), user: test_user("desk"), room: room(50), message: newest(50) };
+    let leave_and_join =
+        vec![Command::Leave { by: desk.clone(), room: room(80) }, Command::Join { by: desk.clone(), room: room(80) }];
+    // The conversation that the next newcomer evicts, and the commands that make it the candidate.
     let changes = [
         (2, vec![publish(&customers[1], 1)]),
-        (
-            50,
-            vec![Command::Read(vec![ReadMark {
-                ns: test_ns(),
-                user: test_user("desk"),
-                room: room(50),
-                message: newest(50),
-            }])],
-        ),
+        (50, vec![Command::Read(vec![read_mark])]),
         (60, vec![Command::Delete { by: customers[60].clone(), room: room(60), message: newest(60) }]),
         (70, vec![publish(&desk, 70)]),
-        (
-            80,
-            vec![
-                Command::Leave { by: desk.clone(), room: room(80) },
-                Command::Join { by: desk.clone(), room: room(80) },
-            ],
-        ),
+        (80, leave_and_join),
     ];
     for ((evicted, commands), newcomer) in changes.into_iter().zip(&customers[1001..]) {
         s.apply_all(commands);
-        let state = State::load(s.state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())));
-        let mut restarted = StateTestDriver { state, ..s };
-        [&mut s, &mut restarted].into_iter().for_each(|it| _ = it.send_direct(newcomer, "desk", "help"));
+        let mut restarted = StateTestDriver { state: reloaded(&s.state), ..s };
+        for driver in [&mut s, &mut restarted] {
+            _ = driver.send_direct(newcomer, "desk", "help");
+        }
         assert!(!s.state.is_member(&test_ns(), &test_user("desk"), &rooms[evicted]), "{evicted}");
         assert_eq!(s.state.hash(), restarted.state.hash());
     }
@@ -95,7 +83,9 @@ fn older_conversation_hides_only_a_user_who_has_not_answered() {
     let visible =
         |s: &StateTestDriver| rooms.each_ref().map(|(room, user)| s.state.is_visible_in(&test_ns(), room, user));
     assert_eq!(visible(&s), [true, false]);
-    rooms.iter().for_each(|(room, _)| _ = s.publish(&eve, room.as_str(), "this trims the answer"));
+    for (room, _) in &rooms {
+        s.publish(&eve, room.as_str(), "this trims the answer");
+    }
     assert_eq!(visible(&s), [true, false]);
 }
 
@@ -133,7 +123,7 @@ fn deleted_user_becomes_hidden_in_a_replay_and_leaves_no_name_in_its_conversatio
     s.apply(Command::DeleteUser { user: test_user("ann") });
     assert_eq!(s.state.conversation(&test_ns(), &room).unwrap().users, []);
     s.apply(Command::DeleteRoom { ns: test_ns(), room });
-    assert_eq!(s.rows_in_tables(&[0x2a, 0x2b, 0x2f]), 0);
+    assert_eq!(s.rows_in_tables(&[table::USER_PAIRS, table::CONVERSATIONS, table::CONVERSATION_USERS]), 0);
 }
 
 #[test]
@@ -142,7 +132,8 @@ fn older_room_with_the_prefix_of_conversations_stays_open_unless_it_was_one() {
     let ann = s.open_session("ann", "ann");
     let bob = s.open_session("bob", "bob");
     let ended = "moim:Y5kdAhZ8bq0xw3Tn";
-    ["moim:customer-support", ended].into_iter().for_each(|room| _ = s.join(&ann, room));
+    s.join(&ann, "moim:customer-support");
+    s.join(&ann, ended);
     s.apply(Command::SetLevel(level::ACCESS_RULE));
     assert_eq!(s.join(&bob, "moim:customer-support").reply, Reply::Joined { count: 2 });
     assert_eq!([&ann, &bob].map(|by| s.enter(by, ended).reply), [Reply::Done, Reply::Refused(Refusal::Forbidden)]);
@@ -159,7 +150,8 @@ fn older_room_with_the_prefix_of_conversations_stays_open_unless_it_was_one() {
 fn stored_forms_of_an_emoji_are_merged() {
     let mut s = StateTestDriver::before_access_rule();
     let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
-    [&ann, &bob].into_iter().for_each(|by| _ = s.join(by, "r"));
+    s.join(&ann, "r");
+    s.join(&bob, "r");
     let room = test_room("r");
     let message = s.publish(&ann, "r", "hello").position;
     let react = |by: &SessionEpoch, emoji: &str, remove| Command::React {
@@ -172,10 +164,8 @@ fn stored_forms_of_an_emoji_are_merged() {
     s.apply_all(vec![react(&ann, "❤\u{fe0f}", false), react(&ann, "❤", false), react(&bob, "❤", false)]);
     s.apply(Command::SetLevel(level::EMOJI_FORMS));
     let hearts = |count| Reply::Reacted(vec![("❤\u{fe0f}".to_owned(), count)]);
-    assert_eq!(
-        [react(&bob, "❤\u{fe0f}", false), react(&ann, "❤", true)].map(|it| s.apply_for_reply(it)),
-        [hearts(2), hearts(1)]
-    );
+    assert_eq!(s.apply_for_reply(react(&bob, "❤\u{fe0f}", false)), hearts(2));
+    assert_eq!(s.apply_for_reply(react(&ann, "❤", true)), hearts(1));
     let filter = Box::new(ReactionFilter { emoji: Some("❤".to_owned()), user: None });
     assert_eq!(
         s.apply_for_reply(Command::RemoveReactions { ns: test_ns(), room, message, filter }),
@@ -205,18 +195,21 @@ fn mid_belongs_to_its_namespace_and_survives_the_upgrade() {
 fn room_proves_the_authors_of_its_last_4000_trimmed_messages() {
     let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = 1);
     let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
-    [&ann, &bob].into_iter().for_each(|by| _ = s.join(by, "r"));
+    s.join(&ann, "r");
+    s.join(&bob, "r");
     let ids: Vec<Position> = (0..4065).map(|_| s.publish(&ann, "r", "x").position).collect();
     let mut delete = |by: &SessionEpoch, nth: usize| {
         let applied = s.apply(Command::Delete { by: by.clone(), room: test_room("r"), message: ids[nth] });
         (applied.reply, applied.effects.len())
     };
     let refused = (Reply::Refused(Refusal::AuthorUnknown), 0);
-    assert_eq!([delete(&ann, 63), delete(&bob, 64)], [refused.clone(), refused]);
-    assert_eq!([delete(&ann, 64), delete(&ann, 64)], [(Reply::Done, 1), (Reply::Done, 0)]);
-    assert_eq!(s.rows_in_tables(&[0x37]), 126);
+    assert_eq!(delete(&ann, 63), refused, "the author is no longer known");
+    assert_eq!(delete(&bob, 64), refused, "bob is not the author");
+    assert_eq!(delete(&ann, 64), (Reply::Done, 1));
+    assert_eq!(delete(&ann, 64), (Reply::Done, 0), "a retry has no effect");
+    assert_eq!(s.rows_in_tables(&[table::TRIMMED_AUTHORS]), 126);
     s.apply(Command::DeleteRoom { ns: test_ns(), room: test_room("r") });
-    assert_eq!(s.rows_in_tables(&[0x37]), 0);
+    assert_eq!(s.rows_in_tables(&[table::TRIMMED_AUTHORS]), 0);
 }
 
 #[test]
@@ -228,16 +221,17 @@ fn user_events_are_bounded_and_end_with_the_last_session() {
     let first = s.apply_all((0..1001).map(block).collect())[0].position;
     assert_eq!(s.missed_notices(&ann, start), Err(ReplayRefusalReason::Trimmed));
     assert_eq!(s.missed_notices(&ann, first).unwrap().user_events.len(), 1000);
-    assert_eq!(s.rows_in_tables(&[0x1c]), 1000);
+    assert_eq!(s.rows_in_tables(&[table::USER_EVENTS]), 1000);
     s.apply(Command::Close(ann));
-    assert_eq!(s.rows_in_tables(&[0x1c, 0x1d]), 0);
+    assert_eq!(s.rows_in_tables(&[table::USER_EVENTS, table::USER_EVENT_LOGS]), 0);
 }
 
 #[test]
 fn replay_finds_a_change_of_presence_among_any_number_of_others() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let [ann, bob] = ["ann", "bob"].map(|name| s.open_session(name, name));
-    [&ann, &bob].into_iter().for_each(|by| _ = s.join(by, "r"));
+    s.join(&ann, "r");
+    s.join(&bob, "r");
     let offset = s.state.position();
     let gone = s.apply(Command::Close(bob)).position;
     let offline =
@@ -250,7 +244,7 @@ fn replay_finds_a_change_of_presence_among_any_number_of_others() {
         s.apply(Command::Close(by));
     }
     s.apply_all(["r", "elsewhere"].map(|room| Command::DeleteRoom { ns: test_ns(), room: test_room(room) }).into());
-    assert_eq!(s.rows_in_tables(&[0x52, 0x53]), 0);
+    assert_eq!(s.rows_in_tables(&[table::PRESENCE_CHANGES, table::PRESENCE_INDEX]), 0);
 }
 
 #[test]
@@ -258,7 +252,9 @@ fn replay_names_the_rooms_whose_members_are_too_many_to_read() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let users: Vec<SessionEpoch> = (0..100).map(|n| s.open_session(&n.to_string(), &n.to_string())).collect();
     for room in 100..201 {
-        users.iter().for_each(|by| _ = s.join(by, &room.to_string()));
+        for by in &users {
+            s.join(by, &room.to_string());
+        }
     }
     let offset = s.state.position();
     let next = s.publish(&users[1], "100", "x").position;

@@ -33,6 +33,12 @@ fn revoke(_: &Sessions) -> Command {
     Command::Revoke { ns: test_ns(), user: test_user("eve"), room: test_room("r") }
 }
 
+struct EvesReplay {
+    texts: Vec<String>,
+    edits_and_reactions: usize,
+    notices: ReplayNotices,
+}
+
 impl StateTestDriver {
     fn open_sessions(&mut self) -> Sessions {
         let away = self.open_session("away", "eve");
@@ -40,13 +46,14 @@ impl StateTestDriver {
         Sessions { away, other, ann: self.open_session_and_join("ann", "ann") }
     }
 
-    /// The texts in Eve's replay, and the number of its edits and reactions.
-    fn replayed_texts(&self, by: &Sessions, offset: Position, seam: Position) -> (Vec<String>, usize, ReplayNotices) {
+    /// Replays Eve's `away` session.
+    fn replay_eve(&self, by: &Sessions, offset: Position, seam: Position) -> EvesReplay {
         let session = self.state.session(&by.away.sid).unwrap();
         let (replay, notices) =
             self.state.replay_with_notices(&session, (offset, seam), LARGE_REPLAY_LIMIT, true).unwrap();
         let messages = replay.entries.iter().filter(|(_, entry)| entry.what.message().is_some());
-        (messages.map(|(_, entry)| summarize_entry(entry)).collect(), replay.changes.len(), notices)
+        let texts = messages.map(|(_, entry)| summarize_entry(entry)).collect();
+        EvesReplay { texts, edits_and_reactions: replay.changes.len(), notices }
     }
 }
 
@@ -69,10 +76,10 @@ fn replay_has_nothing_from_after_the_end_of_access() {
             s.react(&by.ann, "r", early, "+1");
             s.edit_message(&by.ann, "kept", elsewhere, "elsewhere");
             let seam = if is_end_above_seam { before_end } else { s.state.position() };
-            let (texts, changes, _) = s.replayed_texts(&by, offset, seam);
+            let replay = s.replay_eve(&by, offset, seam);
             let case = format!("stay {nth}, limit {presence_limit}, end above the seam: {is_end_above_seam}");
-            assert_eq!(texts, ["before the end", "elsewhere"], "{case}");
-            assert_eq!(changes, usize::from(!is_end_above_seam), "{case}");
+            assert_eq!(replay.texts, ["before the end", "elsewhere"], "{case}");
+            assert_eq!(replay.edits_and_reactions, if is_end_above_seam { 0 } else { 1 }, "{case}");
         }
     }
 }
@@ -87,9 +94,9 @@ fn replay_has_the_later_edit_for_a_session_that_is_back_or_has_only_silenced_the
         s.apply(end(&by));
         s.edit_message(&by.ann, "r", message, "edited");
         s.apply(begin(&by));
-        assert_eq!(s.replayed_texts(&by, offset, s.state.position()).0, ["edited"]);
+        assert_eq!(s.replay_eve(&by, offset, s.state.position()).texts, ["edited"]);
         s.exit(&by.away, "r");
-        assert_eq!(s.replayed_texts(&by, offset, s.state.position()).0, ["edited"]);
+        assert_eq!(s.replay_eve(&by, offset, s.state.position()).texts, ["edited"]);
     }
 }
 
@@ -103,7 +110,7 @@ fn replay_has_no_edit_from_after_a_conversation_was_left() {
     let message = s.state.position();
     s.leave(&by.other, room.as_str());
     s.edit_message(&by.ann, room.as_str(), message, "after the end");
-    assert_eq!(s.replayed_texts(&by, offset, s.state.position()).0, ["1"]);
+    assert_eq!(s.replay_eve(&by, offset, s.state.position()).texts, ["1"]);
 }
 
 #[test]
@@ -117,8 +124,8 @@ fn replay_has_nothing_of_a_new_room_with_the_name_of_a_deleted_one() {
     let message = s.publish(&by.ann, "r", "new").position;
     s.react(&by.ann, "r", message, "+1");
     for seam in [seam, s.state.position()] {
-        let (texts, changes, notices) = s.replayed_texts(&by, offset, seam);
-        assert_eq!((texts.len(), changes, notices.members.len()), (0, 0, 0));
+        let replay = s.replay_eve(&by, offset, seam);
+        assert_eq!((replay.texts.len(), replay.edits_and_reactions, replay.notices.members.len()), (0, 0, 0));
     }
 }
 

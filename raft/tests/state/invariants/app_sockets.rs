@@ -90,12 +90,20 @@ fn a_replay_that_would_lack_an_event_is_refused() {
     let old = s.store_broadcast(&["bob"], &[], "old");
     s.stamp += HOUR_MS + 1;
     let new = s.store_broadcast(&["bob"], &[], "new");
-    assert_eq!(s.replayed_broadcasts(&bob, ZERO_OFFSET), Err(ReplayRefusalReason::Trimmed), "its time is over");
+    assert_eq!(
+        s.replayed_broadcasts(&bob, ZERO_OFFSET),
+        Err(ReplayRefusalReason::Trimmed),
+        "the old broadcast has expired"
+    );
     assert_eq!(s.replayed_broadcasts(&bob, old).unwrap(), ["new"]);
     let large = "x".repeat(1 << 20);
-    (0..9).for_each(|_| _ = s.store_broadcast(&["bob"], &[], &large));
+    for _ in 0..9 {
+        s.store_broadcast(&["bob"], &[], &large);
+    }
     assert_eq!(s.replayed_broadcasts(&bob, new), Err(ReplayRefusalReason::TooLong));
-    (9..64).for_each(|_| _ = s.store_broadcast(&["bob"], &[], &large));
+    for _ in 9..64 {
+        s.store_broadcast(&["bob"], &[], &large);
+    }
     assert_eq!(s.replayed_broadcasts(&bob, new), Err(ReplayRefusalReason::Trimmed), "64 MiB are kept");
 
     assert_eq!(s.replayed_broadcasts(&eve, ZERO_OFFSET), Ok(Vec::new()), "her room has lost nothing");

@@ -20,8 +20,8 @@ fn lobby_with_alice(change: impl FnOnce(&mut Limits)) -> (StateTestDriver, Sessi
 
 fn outbox(s: &StateTestDriver) -> Vec<EventId> {
     let ids: Vec<_> = s.state.outbox_events().map(|(id, _)| id).collect();
-    let reloaded = State::load(s.state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())));
-    assert_eq!((reloaded.outbox(), ids.len() as u64), (s.state.outbox(), s.state.outbox().events));
+    assert_eq!(reloaded(&s.state).outbox(), s.state.outbox());
+    assert_eq!(ids.len() as u64, s.state.outbox().events);
     ids
 }
 
@@ -117,7 +117,8 @@ fn data_keeps_an_empty_room_and_leaves_no_row() {
     };
     let rows = |s: &StateTestDriver| s.state.pairs().filter(|(key, _)| key.ends_with(b"new\0")).count();
     for end in [set(None), Command::DeleteRoom { ns: test_ns(), room: test_room("new") }] {
-        assert_eq!([(); 2].map(|()| s.apply(set(Some("1"))).effects.len()), [1, 0]);
+        assert_eq!(s.apply(set(Some("1"))).effects.len(), 1);
+        assert_eq!(s.apply(set(Some("1"))).effects.len(), 0, "the same data has no effect");
         assert_eq!(rows(&s), 2);
         s.apply(end);
         assert_eq!(rows(&s), 0);
@@ -134,7 +135,8 @@ fn each_unread_message_is_found_by_exactly_one_of_the_push_queries() {
     let before_join = s.publish(&alice, "lobby", "1").position;
     let bob = s.open_session("b", "bob");
     s.join(&bob, "lobby");
-    let [read, unread] = [(); 2].map(|()| s.publish(&alice, "lobby", "1").position);
+    let read = s.publish(&alice, "lobby", "1").position;
+    let unread = s.publish(&alice, "lobby", "1").position;
     s.apply(Command::Read(vec![ReadMark { ns: test_ns(), user: user.clone(), room: room.clone(), message: read }]));
     s.resume_session(&bob, "b", "bob");
     s.apply(Command::Close(epoch_at_generation(&bob, 2)));
@@ -144,8 +146,8 @@ fn each_unread_message_is_found_by_exactly_one_of_the_push_queries() {
     assert_eq!(offline, [vec![], vec![], vec![], vec![user.clone()]]);
     let (_, event) = s.state.outbox_events().next().unwrap();
     let ClusterEventKind::Offline { since, .. } = event.kind else { panic!("{event:?}") };
-    let found = s.state.messages_above_read_mark((&ns, &room), &user, (since, event.position));
-    assert_eq!(found.map(|message| message.position).collect::<Vec<_>>(), [unread]);
+    let missed = s.state.messages_above_read_mark((&ns, &room), &user, (since, event.position));
+    assert_eq!(missed.map(|message| message.position).collect::<Vec<_>>(), [unread]);
 
     s.apply(Command::Ban { user: user.clone(), for_ms: None, reason: String::new() });
     assert_eq!(s.state.offline_recipients((&ns, &room), later, None, 9).0, []);
@@ -168,7 +170,7 @@ fn a_late_edit_of_an_operator_undoes_no_later_one() {
     assert_eq!([edit("3", Some(3)), edit("3", Some(3)), edit("4", None)], [Ok(1), Ok(0), Ok(1)]);
     assert_eq!(edit("3", Some(3)), Err(Refusal::StaleRevision(3)));
     s.publish(&alice, "lobby", "evicts it");
-    assert!(s.state.pairs().all(|(key, _)| key[0] != 0x3a), "the revision ends with its message");
+    assert_eq!(s.rows_in_tables(&[table::EDIT_REVISIONS]), 0, "the revision is deleted with its message");
 }
 
 #[test]

@@ -81,27 +81,25 @@ fn a_node_id_removed_before_its_first_start_is_never_used() {
 }
 
 #[test]
-fn every_command_adds_one_position_also_a_refused_one() {
+fn every_command_takes_one_position_even_if_it_is_refused() {
     let mut s = StateTestDriver::new();
     let alice = s.open_session("a", "alice");
-    let p = s.state.position().0;
-    let done = s.apply_all(vec![
+    let start = s.state.position().0;
+    let applied = s.apply_all(vec![
         Command::Leave { by: alice.clone(), room: test_room("nowhere") },
         Command::Join { by: alice.clone(), room: test_room("lobby") },
         Command::Exit { by: epoch_at_generation(&alice, 7), room: test_room("lobby") },
     ]);
-    assert_eq!(done.iter().map(|a| a.position.0).collect::<Vec<_>>(), [p + 1, p + 2, p + 3]);
-    assert_eq!(done[0].reply, Reply::Refused(Refusal::NotMember));
-    assert_eq!(done[2].reply, Reply::Refused(Refusal::Moved));
+    let positions: Vec<u64> = applied.iter().map(|command| command.position.0).collect();
+    assert_eq!(positions, [start + 1, start + 2, start + 3]);
+    assert_eq!(applied[0].reply, Reply::Refused(Refusal::NotMember));
+    assert_eq!(applied[2].reply, Reply::Refused(Refusal::Moved));
 }
 
 #[test]
-fn without_stored_limits_nothing_is_bounded_whatever_a_versions_defaults_are() {
+fn nothing_is_limited_until_limits_are_stored() {
     assert_eq!(*State::default().limits(), Limits::UNBOUNDED);
-    assert_eq!(
-        *State::load(State::default().pairs().map(|(k, v)| (k.to_vec(), v.to_vec()))).limits(),
-        Limits::UNBOUNDED
-    );
+    assert_eq!(*reloaded(&State::default()).limits(), Limits::UNBOUNDED);
     let mut s = StateTestDriver { state: State::default(), stamp: TEST_START_TIME_MS, nodes: [(0, 0); 4], proposer: 1 };
     s.start_node(1);
     let defaults = Limits::default();
@@ -110,6 +108,5 @@ fn without_stored_limits_nothing_is_bounded_whatever_a_versions_defaults_are() {
     }
     s.apply(Command::SetLimits(defaults.clone()));
     assert_eq!(s.try_open_session("more", "u", false), Err(Refusal::TooManySessions));
-    let pairs = s.state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec()));
-    assert_eq!(*State::load(pairs).limits(), defaults, "limits are stored even if they are the defaults");
+    assert_eq!(*reloaded(&s.state).limits(), defaults, "limits are stored even if they are the defaults");
 }

@@ -28,15 +28,16 @@ fn a_message_costs_its_size_less_what_it_evicts() {
     let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = 1);
     let by = s.open_session("a", "alice");
     s.join(&by, "r");
-    let kilobytes = [1, 10_000, 10_000, 1].map(|bytes| {
+    let rounded_kilobytes = [1, 10_000, 10_000, 1].map(|bytes| {
         let costs =
             s.cost_of(Command::Publish { by: by.clone(), room: test_room("r"), text: "x".repeat(bytes), mid: None });
-        assert_eq!(costs[0].0, test_user("alice"));
-        (costs[0].1.stored + 500).div_euclid(1000)
+        let (payer, cost) = &costs[0];
+        assert_eq!(*payer, test_user("alice"));
+        (cost.stored + 500).div_euclid(1000)
     });
-    assert_eq!(kilobytes, [0, 10, 0, -10]);
+    assert_eq!(rounded_kilobytes, [0, 10, 0, -10]);
     assert_eq!(s.cost_of(Command::DeleteRoom { ns: test_ns(), room: test_room("r") }), [], "an operator has no budget");
-    let rebuilt = State::load(s.state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())));
+    let rebuilt = reloaded(&s.state);
     assert_eq!(s.state.kv().cost().stored, rebuilt.kv().cost().stored, "every change of a row is counted");
 }
 
@@ -46,7 +47,8 @@ fn a_replay_does_not_read_the_rooms_that_were_left_before() {
     let by = s.open_session("a", "alice");
     let [few, many] = [0..1, 1..300].map(|rooms| {
         s.visit_rooms(&by, rooms);
-        s.state.metered(|state| s.replay_session("a", state.position()).unwrap()).1
+        let (_, bytes_read) = s.state.metered(|state| s.replay_session("a", state.position()).unwrap());
+        bytes_read
     });
     assert!(many < 2 * few, "{few} and {many} bytes");
 }
@@ -70,8 +72,8 @@ fn a_user_with_many_former_rooms_is_deleted_in_batches() {
     let by = s.open_session("a", "alice");
     let user = test_user("alice");
     s.visit_rooms(&by, 0..600);
-    let replies = [(); 2].map(|()| s.apply_for_reply(Command::DeleteUser { user: user.clone() }));
-    assert_eq!(replies, [Reply::Unfinished, Reply::Done]);
+    assert_eq!(s.apply_for_reply(Command::DeleteUser { user: user.clone() }), Reply::Unfinished);
+    assert_eq!(s.apply_for_reply(Command::DeleteUser { user: user.clone() }), Reply::Done);
     assert!((0..600).all(|n| s.state.membership_spans(&test_ns(), &user, &test_room(&format!("room{n}"))).is_none()));
 }
 
@@ -80,13 +82,13 @@ fn a_name_is_resolved_without_reading_other_namespaces() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     s.open_session("a", "old ");
     let resolve = |state: &State| ["old ", "new "].map(|name| state.canonical_user_in(&test_ns(), test_user(name)));
-    let alone = s.state.metered(resolve);
+    let (names, bytes_read) = s.state.metered(resolve);
     for n in 0..20 {
         let ns = Namespace::new(format!("/{n}")).unwrap();
         s.apply(Command::Grant { ns, user: test_user("bob"), room: test_room("r") });
     }
-    assert_eq!(alone.0, ["old ", "new"].map(test_user));
-    assert_eq!(s.state.metered(resolve), alone);
+    assert_eq!(names, ["old ", "new"].map(test_user));
+    assert_eq!(s.state.metered(resolve), (names, bytes_read));
 }
 
 #[test]
@@ -112,6 +114,6 @@ fn a_first_join_does_not_read_a_long_history() {
         s.cost_of(Command::Post { ns: test_ns(), room: test_room("r"), user: User::SERVER, text, fields, mid: None });
     }
     let by = s.open_session("a", "alice");
-    let read = s.cost_of(Command::Join { by, room: test_room("r") })[0].1.read;
-    assert!(read < 32 << 10, "{read} bytes");
+    let (_, cost) = s.cost_of(Command::Join { by, room: test_room("r") }).remove(0);
+    assert!(cost.read < 32 << 10, "{} bytes", cost.read);
 }

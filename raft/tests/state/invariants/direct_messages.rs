@@ -32,8 +32,8 @@ fn a_user_can_have_any_number_of_conversations_and_lists_the_newest_thousand() {
 
     assert_eq!(s.apply_for_reply(Command::DeleteUser { user: test_user("desk") }), Reply::Unfinished);
     while s.apply_for_reply(Command::DeleteUser { user: test_user("desk") }) == Reply::Unfinished {}
-    let left = Conversation { users: vec![test_user("1000")], guests: Vec::new() };
-    assert_eq!(s.state.conversation(&test_ns(), &rooms[1000]), Some(left));
+    let remaining = Conversation { users: vec![test_user("1000")], guests: Vec::new() };
+    assert_eq!(s.state.conversation(&test_ns(), &rooms[1000]), Some(remaining));
     assert_ne!(
         s.send_direct(&customers[1000], "desk", "hello?"),
         Ok(rooms[1000].clone()),
@@ -57,8 +57,8 @@ fn a_direct_message_does_not_make_a_departed_guest_a_member_again() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let ann = s.open_session("ann", "ann");
     let guest = s.try_open_session("guest", "guest-1", true).unwrap();
-    let talk = s.send_direct(&ann, "guest-1", "hello").unwrap();
+    let conversation = s.send_direct(&ann, "guest-1", "hello").unwrap();
     s.apply(Command::Close(guest));
-    assert_eq!(s.send_direct(&ann, "guest-1", "still there?"), Ok(talk.clone()));
-    assert_eq!(s.state.members(&test_ns(), &talk, None, 9), [test_user("ann")]);
+    assert_eq!(s.send_direct(&ann, "guest-1", "still there?"), Ok(conversation.clone()));
+    assert_eq!(s.state.members(&test_ns(), &conversation, None, 9), [test_user("ann")]);
 }

@@ -24,7 +24,7 @@ fn a_publish_with_the_same_mid_is_idempotent() {
     }
     assert!(
         matches!(s.publish_with_mid(&bob, "lobby", "mine", Some("m")).reply, Reply::Published { .. }),
-        "another user's `mid` is another one"
+        "each user has separate `mid`s"
     );
     assert_eq!(s.history_texts("lobby"), ["+alice", "+bob", "hello", "mine"]);
     s.leave(&one, "lobby");
@@ -67,19 +67,21 @@ fn one_command_forgets_a_bounded_number_of_mids_and_the_next_continues() {
     let mut s = StateTestDriver::at_level_2();
     let alice = s.open_session("a", "alice");
     let bob = s.open_session("b", "bob");
-    for (by, count) in [(&alice, 700), (&bob, 700)] {
+    for by in [&alice, &bob] {
         s.join(by, "lobby");
-        (0..count).for_each(|n| _ = s.publish_with_mid(by, "lobby", "x", Some(&n.to_string())));
+        for n in 0..700 {
+            s.publish_with_mid(by, "lobby", "x", Some(&n.to_string()));
+        }
     }
     s.stamp += 600_001;
     s.join(&alice, "clock");
-    for left in [[400, 400, 1], [0, 0, 0]] {
+    for remaining in [[400, 400, 1], [0, 0, 0]] {
         s.apply(Command::ForgetMids(vec![test_user("alice"), test_user("bob")]));
-        assert_eq!(mid_row_counts(&s), left);
+        assert_eq!(mid_row_counts(&s), remaining);
     }
 }
 
 /// Number of rows in the tables of `mid`s, of their order, and of users that have some.
 fn mid_row_counts(s: &StateTestDriver) -> [usize; 3] {
-    [0x40, 0x41, 0x42].map(|table| s.state.pairs().filter(|(key, _)| key[0] == table).count())
+    [table::MIDS, table::MID_ORDER, table::MID_SUMMARIES].map(|table| s.rows_in_tables(&[table]))
 }

@@ -36,19 +36,19 @@ fn imported_messages_are_neither_unread_nor_replayed() {
 #[test]
 fn overlapping_imports_in_any_order_add_each_message_once() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
-    let mut known = std::collections::BTreeSet::new();
+    let mut imported_times = std::collections::BTreeSet::new();
     for step in [1, 996, 37, 500, 211, 37, 1] {
         let times = (0..400).map(|n| YESTERDAY + n * step % 997);
-        let new = times.clone().filter(|at| known.insert(*at)).count() as u64;
+        let new = times.clone().filter(|at| imported_times.insert(*at)).count() as u64;
         let outcome = import(&mut s, 400, times);
         assert_eq!((outcome.imported, outcome.skipped), (new, 400 - new));
     }
-    assert_eq!(s.history_texts("r").len(), known.len());
+    assert_eq!(s.history_texts("r").len(), imported_times.len());
 }
 
 #[test]
 fn import_stops_at_what_the_limits_would_delete() {
-    for (total, at, history_size, history_bytes, expected) in [
+    for (total, second_time, history_size, history_bytes, imported_and_refusal) in [
         (2, YESTERDAY - 7 * DAY_MS, 9, 999, (1, ImportRefusal::TooOld)),
         (2, YESTERDAY + 2 * DAY_MS, 9, 999, (1, ImportRefusal::InFuture)),
         (2, YESTERDAY + 1, 1, 999, (0, ImportRefusal::TooManyMessages)),
@@ -57,8 +57,8 @@ fn import_stops_at_what_the_limits_would_delete() {
     ] {
         let mut s =
             StateTestDriver::at_newest_level(|limits| *limits = Limits { history_size, history_bytes, ..*limits });
-        let outcome = import(&mut s, total, [YESTERDAY, at]);
-        assert_eq!((outcome.imported, outcome.refusal.unwrap()), expected);
+        let outcome = import(&mut s, total, [YESTERDAY, second_time]);
+        assert_eq!((outcome.imported, outcome.refusal.unwrap()), imported_and_refusal);
         assert_eq!(s.history_texts("r").len() as u64, outcome.imported);
     }
 }

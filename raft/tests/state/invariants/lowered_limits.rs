@@ -4,13 +4,15 @@ use moim_raft::{command::Limit, level};
 
 use super::*;
 
-/// A room with 2500 messages, whose limits were lowered afterwards.
-fn lowered(level: level::Level, limits: Limits) -> (StateTestDriver, SessionEpoch) {
+/// Fills a room with 2500 messages, and then lowers the limits.
+fn full_room_with_lowered_limits(level: level::Level, limits: Limits) -> (StateTestDriver, SessionEpoch) {
     let mut s = StateTestDriver::with_limits(|limits| limits.history_size = 5000);
     s.apply(Command::SetLevel(level));
     let alice = s.open_session("a", "alice");
     s.join(&alice, "r");
-    (0..2500).for_each(|_| _ = s.publish(&alice, "r", ""));
+    for _ in 0..2500 {
+        s.publish(&alice, "r", "");
+    }
     s.apply(Command::SetLimits(limits));
     (s, alice)
 }
@@ -23,20 +25,20 @@ fn entries(s: &StateTestDriver) -> u64 {
 fn lower_limit_is_reached_in_bounded_steps() {
     for limits in [Limits { history_size: 10, ..Limits::default() }, Limits { history_bytes: 640, ..Limits::default() }]
     {
-        let (mut s, alice) = lowered(level::BOUNDED_TRIM, limits);
+        let (mut s, alice) = full_room_with_lowered_limits(level::BOUNDED_TRIM, limits);
         s.publish(&alice, "r", "");
         assert_eq!(entries(&s), 2401);
-        for left in [1401, 401, 10] {
-            s.apply(Command::Sweep(s.state.stale_rooms(None, 10).0));
-            assert_eq!(entries(&s), left);
+        for remaining in [1401, 401, 10] {
+            s.apply(Command::Sweep(s.stale_rooms()));
+            assert_eq!(entries(&s), remaining);
         }
-        assert_eq!(s.state.stale_rooms(None, 10).0, []);
+        assert_eq!(s.stale_rooms(), []);
     }
 }
 
 #[test]
 fn earlier_level_trims_only_at_an_append() {
-    let (mut s, alice) = lowered(level::BOUNDED_TRIM - 1, Limits::default());
+    let (mut s, alice) = full_room_with_lowered_limits(level::BOUNDED_TRIM - 1, Limits::default());
     s.apply(Command::Sweep(vec![(test_ns(), test_room("r"))]));
     assert_eq!(entries(&s), 2500);
     s.publish(&alice, "r", "");
@@ -51,7 +53,7 @@ fn edit_causes_no_sweep() {
     let [_, message] = ["1", "2"].map(|text| s.publish(&by, "r", text).position);
     let edit = Command::Edit { by, room: test_room("r"), message, text: "x".repeat(200), fields: String::new() };
     assert!(matches!(s.apply_for_reply(edit), Reply::Edited { .. }));
-    assert_eq!(s.state.stale_rooms(None, 10).0, []);
+    assert_eq!(s.stale_rooms(), []);
 }
 
 #[test]

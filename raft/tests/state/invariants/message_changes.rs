@@ -28,8 +28,8 @@ impl StateTestDriver {
     }
 
     /// Opens a session of this user, and joins the room `r`.
-    pub(super) fn open_session_and_join(&mut self, name: &str, who: &str) -> SessionEpoch {
-        let by = self.open_session(name, who);
+    pub(super) fn open_session_and_join(&mut self, name: &str, user: &str) -> SessionEpoch {
+        let by = self.open_session(name, user);
         self.join(&by, "r");
         by
     }
@@ -43,12 +43,12 @@ pub(super) struct ClientRoomCache {
 }
 
 impl ClientRoomCache {
-    /// Returns true if the cache was too old.
-    pub fn catch_up(&mut self, state: &State, of: &Room, limit: usize) -> bool {
+    /// Fetches all changes, in pages of `limit`. Returns true if the cache was too old and had to be replaced.
+    pub fn catch_up(&mut self, state: &State, room: &Room, limit: usize) -> bool {
         let mut was_trimmed = false;
         let mut seen = Vec::new();
         loop {
-            let page = state.room_changes_since(&test_ns(), of, self.since, limit);
+            let page = state.room_changes_since(&test_ns(), room, self.since, limit);
             if page.trimmed {
                 self.messages.clear();
                 was_trimmed = true;
@@ -56,9 +56,11 @@ impl ClientRoomCache {
             for message in &page.messages {
                 assert!(!seen.contains(&message.position), "each message comes once");
                 seen.push(message.position);
-                self.messages.insert(message.position, format_text_and_reactions(state, of, message));
+                self.messages.insert(message.position, format_text_and_reactions(state, room, message));
             }
-            page.deleted.iter().for_each(|id| _ = self.messages.remove(id));
+            for id in &page.deleted {
+                self.messages.remove(id);
+            }
             self.since = page.next;
             if !page.more {
                 return was_trimmed;
@@ -67,9 +69,8 @@ impl ClientRoomCache {
     }
 }
 
-/// Formats a message's text and its reactions.
-pub(super) fn format_text_and_reactions(state: &State, of: &Room, message: &RoomEntry) -> String {
-    format!("{} {:?}", summarize_entry(message), state.reactions(&test_ns(), of, message, None).counts)
+pub(super) fn format_text_and_reactions(state: &State, room: &Room, message: &RoomEntry) -> String {
+    format!("{} {:?}", summarize_entry(message), state.reactions(&test_ns(), room, message, None).counts)
 }
 
 #[test]
@@ -77,13 +78,14 @@ fn a_thousand_reactions_evict_no_message_and_are_replayed_as_one() {
     let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = 2);
     let ann = s.open_session_and_join("ann", "ann");
     let plan = s.publish(&ann, "r", "the plan").position;
-    let rows = |s: &StateTestDriver| s.state.pairs().filter(|(key, _)| (0x33..=0x36).contains(&key[0])).count();
+    let change_tables = [table::MESSAGE_CHANGES, table::CHANGE_INDEX, table::ROOM_CHANGES, table::DELETIONS];
     for n in 0..1000 {
         let by = s.open_session(&n.to_string(), &n.to_string());
         s.enter(&by, "r");
         assert_eq!(s.react(&by, "r", plan, "+1"), Reply::Reacted(vec![("+1".to_owned(), n + 1)]));
     }
-    assert_eq!((s.history_texts("r"), rows(&s)), (vec!["+ann".to_owned(), "the plan".to_owned()], 3));
+    assert_eq!(s.history_texts("r"), ["+ann", "the plan"]);
+    assert_eq!(s.rows_in_tables(&change_tables), 3);
     let session = s.state.session(&ann.sid).unwrap();
     let replay = s.state.replay(&session, plan, s.state.position(), ReplayLimit { entries: 1, bytes: 100 }).unwrap();
     let [(_, _, MessageChange::Reacted { reactions, .. })] = &replay.changes[..] else { panic!("{replay:?}") };
@@ -91,7 +93,7 @@ fn a_thousand_reactions_evict_no_message_and_are_replayed_as_one() {
 }
 
 #[test]
-fn reaction_after_the_seam_does_not_hide_the_readers_own_from_the_replay() {
+fn replay_keeps_the_readers_reaction_despite_another_after_the_seam() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let [ann, bob] = ["ann", "bob"].map(|name| s.open_session_and_join(name, name));
     let plan = s.publish(&ann, "r", "the plan").position;
@@ -126,8 +128,10 @@ fn reactions_are_bounded_for_a_message_and_for_a_room() {
     };
     assert_eq!(reactions(&s, 0).counts, reactions(&s, 1).counts, "the oldest message keeps its counts");
     assert_eq!([0, 1].map(|nth| reactions(&s, nth).mine.is_some()), [false, true]);
-    assert_eq!(s.react(&users[0], "r", messages[0], "0"), too_many, "it does not know who has reacted");
-    (0..20).for_each(|emoji| assert_ne!(s.react(&users[0], "r", messages[17], &emoji.to_string()), too_many));
+    assert_eq!(s.react(&users[0], "r", messages[0], "0"), too_many, "its user names were dropped");
+    for emoji in 0..20 {
+        assert_ne!(s.react(&users[0], "r", messages[17], &emoji.to_string()), too_many);
+    }
     assert_eq!(s.react(&users[0], "r", messages[17], "one more"), too_many);
 }
 
@@ -149,13 +153,15 @@ fn changes_that_cannot_be_replayed_name_their_room() {
     let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = 3);
     let ann = s.open_session_and_join("ann", "ann");
     let [first, second, offset] = ["a", "b", "c"].map(|text| s.publish(&ann, "r", text).position);
-    [first, second].into_iter().for_each(|id| _ = s.edit_message(&ann, "r", id, "edited"));
+    s.edit_message(&ann, "r", first, "edited");
+    s.edit_message(&ann, "r", second, "edited");
     let replay = |s: &StateTestDriver, entries| {
         let session = s.state.session(&ann.sid).unwrap();
         let limit = ReplayLimit { entries, ..LARGE_REPLAY_LIMIT };
-        s.state.replay(&session, offset, s.state.position(), limit).map(|it| (it.changes.len(), it.missed))
+        s.state.replay(&session, offset, s.state.position(), limit).map(|replay| (replay.changes.len(), replay.missed))
     };
-    assert_eq!((replay(&s, 2), replay(&s, 1)), (Ok((2, vec![])), Ok((0, vec![test_room("r")]))));
+    assert_eq!(replay(&s, 2), Ok((2, vec![])));
+    assert_eq!(replay(&s, 1), Ok((0, vec![test_room("r")])), "the edits exceed the limit");
     s.publish(&ann, "r", "d");
     assert_eq!(replay(&s, 9), Ok((0, vec![test_room("r")])), "an edited message was trimmed");
 }
@@ -171,12 +177,15 @@ fn deletions_evict_no_message_and_a_client_that_missed_too_many_is_notified() {
         let id = s.publish(&ann, "r", "gone").position;
         assert_eq!(s.delete_message(&ann, "r", id), Reply::Done);
     };
-    (0..1000).for_each(|_| delete_one(&mut s));
+    for _ in 0..1000 {
+        delete_one(&mut s);
+    }
     assert_eq!(s.replay_session("ann", kept).map(|events| events.len()), Ok(1000));
     assert!(!s.state.room_changes_since(&test_ns(), &test_room("r"), cache.since, 10).trimmed);
     delete_one(&mut s);
     assert_eq!(s.replay_session("ann", kept), Err(ReplayRefusalReason::Trimmed));
-    assert!(cache.catch_up(&s.state, &test_room("r"), 10) && !cache.catch_up(&s.state, &test_room("r"), 10));
+    assert!(cache.catch_up(&s.state, &test_room("r"), 10), "the cache is too old");
+    assert!(!cache.catch_up(&s.state, &test_room("r"), 10), "the cache is current again");
     assert_eq!(cache.messages.into_keys().collect::<Vec<_>>(), [kept]);
 }
 

@@ -13,6 +13,7 @@ use crate::{model::ModelTestRng, test_size::test_size};
 
 const USER_NAMES: [&str; 4] = ["ann", "bob", "cy", "guest"];
 const RANDOM_HISTORY_STEPS: usize = 300;
+const STEPS_PER_CHECK: usize = 15;
 
 struct RandomHistoryRun {
     driver: StateTestDriver,
@@ -23,8 +24,8 @@ struct RandomHistoryRun {
 }
 
 impl RandomHistoryRun {
-    fn pick<T: Clone>(&mut self, all: &[T]) -> T {
-        all[self.rng.below(all.len() as u64) as usize].clone()
+    fn pick<T: Clone>(&mut self, choices: &[T]) -> T {
+        choices[self.rng.below(choices.len() as u64) as usize].clone()
     }
 
     fn open_session(&mut self, nth: usize) -> SessionEpoch {
@@ -33,8 +34,8 @@ impl RandomHistoryRun {
     }
 
     fn rooms(&self) -> Vec<Room> {
-        let known = self.driver.state.rooms_after(&test_ns(), "", None).map(|(room, _)| room).collect::<Vec<_>>();
-        known.into_iter().chain([test_room("r"), test_room("q")]).collect()
+        let existing = self.driver.state.rooms_after(&test_ns(), "", None).map(|(room, _)| room).collect::<Vec<_>>();
+        existing.into_iter().chain([test_room("r"), test_room("q")]).collect()
     }
 
     fn apply_random_command(&mut self) {
@@ -44,35 +45,46 @@ impl RandomHistoryRun {
         }
         let by = self.sessions[nth].clone();
         let other = self.pick(&USER_NAMES);
-        let any = self.pick(&self.rooms());
+        let any_room = self.pick(&self.rooms());
         let recent = self.message_ids[self.message_ids.len().saturating_sub(8)..].to_vec();
-        let (of, message) = self.pick(&recent);
+        let (message_room, message) = self.pick(&recent);
         let text = self.rng.below(1000).to_string();
         let remove = self.rng.below(3) == 0;
         let command = match self.rng.below(40) {
-            0..6 => Command::Join { by, room: any },
-            6 => Command::Leave { by, room: any },
-            7..16 => Command::Publish { by, room: any, text, mid: None },
+            0..6 => Command::Join { by, room: any_room },
+            6 => Command::Leave { by, room: any_room },
+            7..16 => Command::Publish { by, room: any_room, text, mid: None },
             16..19 => {
                 let sent = self.driver.send_direct(&by, other, &text).ok();
-                return self.message_ids.extend(sent.map(|room| (room, self.driver.state.position())));
+                self.message_ids.extend(sent.map(|room| (room, self.driver.state.position())));
+                return;
             }
-            19..24 => Command::Edit { by, room: of, message, text, fields: String::new() },
-            24..30 => Command::React { by, room: of, message, emoji: self.pick(&["a", "b"]).to_owned(), remove },
-            30..32 => Command::Delete { by, room: of, message },
-            32..34 => {
-                Command::Read(vec![ReadMark { ns: test_ns(), user: test_user(USER_NAMES[nth]), room: of, message }])
+            19..24 => Command::Edit { by, room: message_room, message, text, fields: String::new() },
+            24..30 => {
+                Command::React { by, room: message_room, message, emoji: self.pick(&["a", "b"]).to_owned(), remove }
             }
+            30..32 => Command::Delete { by, room: message_room, message },
+            32..34 => Command::Read(vec![ReadMark {
+                ns: test_ns(),
+                user: test_user(USER_NAMES[nth]),
+                room: message_room,
+                message,
+            }]),
             34 => Command::Block { by, user: test_user(other), remove: !remove },
             35 => Command::Describe { by, info: Some(text) },
-            36 => Command::Grant { ns: test_ns(), user: test_user(USER_NAMES[nth]), room: any },
-            37 => Command::DeleteReactions { ns: test_ns(), room: of, messages: vec![message], user: test_user(other) },
-            38 if remove => Command::DeleteRoom { ns: test_ns(), room: any },
+            36 => Command::Grant { ns: test_ns(), user: test_user(USER_NAMES[nth]), room: any_room },
+            37 => Command::DeleteReactions {
+                ns: test_ns(),
+                room: message_room,
+                messages: vec![message],
+                user: test_user(other),
+            },
+            38 if remove => Command::DeleteRoom { ns: test_ns(), room: any_room },
             38 => Command::Close(by),
             _ => {
                 self.driver.stamp += 3 * DAY_MS;
                 self.driver.apply_all(Vec::new());
-                Command::Sweep(self.driver.state.stale_rooms(None, 100).0)
+                Command::Sweep(self.driver.stale_rooms())
             }
         };
         self.apply_and_compare_uncached(command);
@@ -80,36 +92,36 @@ impl RandomHistoryRun {
 
     /// Applies a command to the state, and to a copy of it that has no caches.
     fn apply_and_compare_uncached(&mut self, command: Command) {
-        let mut copy = State::load(self.driver.state.pairs().map(|(key, value)| (key.to_vec(), value.to_vec())));
+        let mut copy = reloaded(&self.driver.state);
         let batch = self.driver.next_batch(1, vec![command.clone()]);
         let outcome = self.driver.state.apply(&batch);
         assert_eq!((&copy.apply(&batch), copy.hash()), (&outcome, self.driver.state.hash()), "{command:?}");
         user_index::assert_user_index_is_exact(&copy);
         totals::assert_totals_are_exact(&copy);
         match (command, outcome) {
-            (Command::Publish { room, .. }, BatchOutcome::Applied(done)) if done[0].is_new_message() => {
-                self.message_ids.push((room, done[0].position));
+            (Command::Publish { room, .. }, BatchOutcome::Applied(applied)) if applied[0].is_new_message() => {
+                self.message_ids.push((room, applied[0].position));
             }
-            (Command::Sweep(_), _) => assert_eq!(self.driver.state.stale_rooms(None, 100).0, []),
+            (Command::Sweep(_), _) => assert_eq!(self.driver.stale_rooms(), []),
             _ => {}
         }
     }
 
-    fn kept_messages(&self, of: &Room) -> BTreeMap<Position, String> {
-        let (messages, _) = self.driver.state.history(&test_ns(), of, None, None, 100, EntryKind::Message);
+    fn kept_messages(&self, room: &Room) -> BTreeMap<Position, String> {
+        let (messages, _) = self.driver.state.history(&test_ns(), room, None, None, 100, EntryKind::Message);
         messages
             .iter()
-            .map(|message| (message.position, format_text_and_reactions(&self.driver.state, of, message)))
+            .map(|message| (message.position, format_text_and_reactions(&self.driver.state, room, message)))
             .collect()
     }
 
-    /// Checks that a cache has exactly the kept messages, from its oldest one on.
-    fn assert_client_cache(&self, of: &Room, cached: &BTreeMap<Position, String>, may_lack_older: bool) {
-        let floor = self.driver.state.room(&test_ns(), of).map_or(Position(u64::MAX), |record| record.floor);
-        let mut kept = self.kept_messages(of);
+    /// Checks that a client's cache holds exactly the room's kept messages, or just the newest if `may_lack_older`.
+    fn assert_client_cache(&self, room: &Room, cached: &BTreeMap<Position, String>, may_lack_older: bool) {
+        let floor = self.driver.state.room(&test_ns(), room).map_or(Position(u64::MAX), |record| record.floor);
+        let mut kept = self.kept_messages(room);
         kept.retain(|id, _| !may_lack_older || cached.keys().next().is_some_and(|first| first <= id));
         let above: BTreeMap<_, _> = cached.clone().into_iter().filter(|(id, _)| *id > floor).collect();
-        assert_eq!(above, kept, "{of}");
+        assert_eq!(above, kept, "{room}");
     }
 
     /// The messages of `r` at a client that had `before` at `offset` and then gets a replay. `None` if the client has
@@ -122,21 +134,23 @@ impl RandomHistoryRun {
     ) -> Option<BTreeMap<Position, String>> {
         let state = &self.driver.state;
         let mut messages = before.clone();
-        let session = state.session(&session.sid).filter(|_| {
-            state.joined_at(&test_ns(), &test_user("ann"), &test_room("r")).is_some_and(|at| at < offset)
-        })?;
-        let replay = state
-            .replay(&session, offset, state.position(), LARGE_REPLAY_LIMIT)
-            .ok()
-            .filter(|replay| replay.missed.is_empty())?;
-        for (_, entry) in replay.entries.iter().filter(|(of, _)| *of == test_room("r")) {
+        let session = state.session(&session.sid)?;
+        let joined = state.joined_at(&test_ns(), &test_user("ann"), &test_room("r"))?;
+        if joined >= offset {
+            return None;
+        }
+        let replay = state.replay(&session, offset, state.position(), LARGE_REPLAY_LIMIT).ok()?;
+        if !replay.missed.is_empty() {
+            return None;
+        }
+        for (_, entry) in replay.entries.iter().filter(|(room, _)| *room == test_room("r")) {
             match entry.what {
                 RoomEntryBody::Deleted { message } => _ = messages.remove(&message),
                 RoomEntryBody::Joined | RoomEntryBody::Left => {}
                 _ => _ = messages.insert(entry.position, format!("{} []", summarize_entry(entry))),
             }
         }
-        for (.., change) in replay.changes.iter().filter(|(of, ..)| *of == test_room("r")) {
+        for (.., change) in replay.changes.iter().filter(|(room, ..)| *room == test_room("r")) {
             let (id, text, reactions) = match change {
                 MessageChange::Edited { message, reactions } => (message.position, summarize_entry(message), reactions),
                 MessageChange::Reacted { message, reactions, .. } => {
@@ -149,47 +163,60 @@ impl RandomHistoryRun {
     }
 }
 
-/// Runs one history. Returns the numbers of caches that were too old, of those that were not, and of replays.
-fn run_random_history(seed: u64) -> [usize; 3] {
+/// How often each case was checked.
+#[derive(Debug, Default)]
+struct Coverage {
+    outdated_caches: usize,
+    updated_caches: usize,
+    replays: usize,
+}
+
+fn run_random_history(seed: u64, coverage: &mut Coverage) {
     let driver = StateTestDriver::at_newest_level(|limits| limits.history_size = 6);
     let rng = ModelTestRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let ids = vec![(test_room("r"), Position(1))];
     let mut run = RandomHistoryRun { driver, rng, sessions: Vec::new(), message_ids: ids };
     run.sessions = (0..USER_NAMES.len()).map(|nth| run.open_session(nth)).collect();
     let mut caches = BTreeMap::<Room, ClientRoomCache>::new();
-    let mut counts = [0; 3];
-    for _ in 0..RANDOM_HISTORY_STEPS / 15 {
+    for _ in 0..RANDOM_HISTORY_STEPS / STEPS_PER_CHECK {
         let session = run.sessions[0].clone();
         let offset = run.driver.state.position();
         let before = run.kept_messages(&test_room("r"));
-        (0..15).for_each(|_| run.apply_random_command());
+        for _ in 0..STEPS_PER_CHECK {
+            run.apply_random_command();
+        }
         if let Some(messages) = run.messages_after_replay(&session, offset, &before) {
             run.assert_client_cache(&test_room("r"), &messages, false);
-            counts[2] += 1;
+            coverage.replays += 1;
         }
-        for of in run.rooms() {
-            let cache = caches.entry(of.clone()).or_default();
+        for room in run.rooms() {
+            let cache = caches.entry(room.clone()).or_default();
             let limit = 1 + run.rng.below(8) as usize;
-            let was_trimmed = cache.catch_up(&run.driver.state, &of, limit);
-            run.assert_client_cache(&of, &cache.messages, was_trimmed);
-            counts[usize::from(!was_trimmed)] += 1;
-            // A client reads older messages with `before`.
-            cache.messages.extend(run.kept_messages(&of));
+            let was_trimmed = cache.catch_up(&run.driver.state, &room, limit);
+            run.assert_client_cache(&room, &cache.messages, was_trimmed);
+            if was_trimmed {
+                coverage.outdated_caches += 1;
+            } else {
+                coverage.updated_caches += 1;
+            }
+            // The client fetches the older messages from the history.
+            cache.messages.extend(run.kept_messages(&room));
         }
     }
-    USER_NAMES
-        .into_iter()
-        .for_each(|name| run.apply_and_compare_uncached(Command::DeleteUser { user: test_user(name) }));
+    for name in USER_NAMES {
+        run.apply_and_compare_uncached(Command::DeleteUser { user: test_user(name) });
+    }
     run.driver.stamp += 8 * DAY_MS;
     run.apply_and_compare_uncached(Command::Sweep(run.rooms().into_iter().map(|room| (test_ns(), room)).collect()));
     let tables: BTreeSet<u8> = run.driver.state.pairs().map(|(key, _)| key[0]).collect();
-    assert_eq!(tables, [0x01, 0x02].into(), "seed {seed}: only single values and nodes are left");
-    counts
+    assert_eq!(tables, [table::META, table::NODES].into(), "seed {seed}: other rows are left");
 }
 
 #[test]
 fn random_changes_reach_caches_and_replays_and_leave_no_rows() {
-    let counts =
-        (1..=test_size(20, 400)).map(run_random_history).reduce(|sum, more| [0, 1, 2].map(|nth| sum[nth] + more[nth]));
-    assert!(counts.is_some_and(|counts| counts.iter().all(|count| *count > 20)), "{counts:?}");
+    let mut coverage = Coverage::default();
+    for seed in 1..=test_size(20, 400) {
+        run_random_history(seed, &mut coverage);
+    }
+    assert!(coverage.outdated_caches > 20 && coverage.updated_caches > 20 && coverage.replays > 20, "{coverage:?}");
 }

@@ -20,7 +20,7 @@ fn message(id: u64) -> RoomItem {
         mid: None,
         edited: id.is_multiple_of(2).then_some(TEST_START_TIME_MS),
         revision: Some(1),
-        reactions: id.is_multiple_of(3).then_some(reaction).into_iter().collect(),
+        reactions: if id.is_multiple_of(3) { vec![reaction] } else { Vec::new() },
     })
 }
 
@@ -65,7 +65,7 @@ fn later_cluster(history_size: u64) -> (StateTestDriver, SessionEpoch) {
 }
 
 #[test]
-fn repeated_commands_add_nothing_and_a_complete_room_gets_nothing_back() {
+fn repeating_an_import_adds_nothing_and_restores_nothing_deleted() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     let first = RecordImport { continues: true, ..export(&[message(101), message(102)]) };
     let second = export(&[message(105), member("bob", 103)]);
@@ -111,7 +111,7 @@ fn room_with_a_history_of_its_own_is_refused_or_skipped() {
 }
 
 #[test]
-fn room_takes_only_the_records_that_it_began_with() {
+fn room_accepts_only_records_of_the_export_that_created_it() {
     let mut s = StateTestDriver::at_newest_level(|_| {});
     import(&mut s, RecordImport { continues: true, ..export(&[message(101)]) });
     let other = export_of("r", ExportedRoom { digest: 7, ..ExportedRoom::default() }, &[message(102)]);
@@ -181,6 +181,6 @@ fn imported_rooms_that_expire_leave_no_rows() {
     s.apply(Command::DeleteUser { user: test_user("ann") });
     s.stamp += 8 * DAY_MS;
     s.apply_all(Vec::new());
-    s.apply(Command::Sweep(s.state.stale_rooms(None, 100).0));
-    assert_eq!(s.state.pairs().map(|(key, _)| key[0]).max(), Some(0x02), "only single values and nodes are left");
+    s.apply(Command::Sweep(s.stale_rooms()));
+    assert_eq!(s.state.pairs().map(|(key, _)| key[0]).max(), Some(table::NODES), "only meta and node rows are left");
 }

@@ -83,16 +83,16 @@ fn replay_is_refused_when_a_span_that_was_due_is_trimmed_away() {
     assert_eq!(
         s.state.membership_spans(&test_ns(), &test_user("me"), &test_room("r")),
         None,
-        "the forgotten stay has no row"
+        "the dropped span has no row"
     );
     assert_eq!(s.replay_session("m", offset), Err(ReplayRefusalReason::Trimmed));
-    assert_eq!(s.replay_session("m", left).unwrap(), [""; 0], "the client has seen the end of the stay");
+    assert_eq!(s.replay_session("m", left).unwrap(), [""; 0], "the client has seen the leave");
     let fresh = s.open_session("n", "me");
     assert_eq!(s.replay_session("n", offset).unwrap(), [""; 0], "a later session misses nothing");
     let pairs = s.state.pairs().count();
     s.apply(Command::Close(me));
     s.apply(Command::Close(fresh));
-    assert!(s.state.pairs().count() < pairs - 2 * 4, "the memory of it is deleted with the user's last session");
+    assert!(s.state.pairs().count() < pairs - 2 * 4, "the dropped span's marker goes with the last session");
 }
 
 #[test]
@@ -100,16 +100,18 @@ fn a_replay_past_its_limit_is_refused() {
     let mut s = StateTestDriver::new();
     let me = s.open_session("m", "me");
     s.join(&me, "r");
-    (0..3).for_each(|_| drop(s.publish(&me, "r", "12345")));
+    for _ in 0..3 {
+        s.publish(&me, "r", "12345");
+    }
     let seam = s.state.position();
-    let with = |entries, bytes| s.replay_up_to_seam("m", Position(0), seam, ReplayLimit { entries, bytes });
-    assert_eq!(with(4, 15).unwrap().len(), 4);
-    assert_eq!(with(3, 15), Err(ReplayRefusalReason::TooLong));
-    assert_eq!(with(4, 14), Err(ReplayRefusalReason::TooLong));
+    let replay_within = |entries, bytes| s.replay_up_to_seam("m", Position(0), seam, ReplayLimit { entries, bytes });
+    assert_eq!(replay_within(4, 15).unwrap().len(), 4);
+    assert_eq!(replay_within(3, 15), Err(ReplayRefusalReason::TooLong));
+    assert_eq!(replay_within(4, 14), Err(ReplayRefusalReason::TooLong));
 }
 
 #[test]
-fn entries_of_an_entered_room_are_replayed_also_if_the_user_joined_later() {
+fn entries_of_an_entered_room_are_replayed_even_if_the_user_joined_later() {
     let mut s = StateTestDriver::new();
     let me = s.open_session("m", "me");
     let tab = s.open_session("t", "me");

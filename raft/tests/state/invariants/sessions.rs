@@ -20,7 +20,7 @@ fn expire_needs_the_generation_and_a_session_without_a_transport() {
 
 #[test]
 fn a_node_start_or_failure_detaches_its_sessions_without_rewriting_them() {
-    for by_start in [true, false] {
+    for is_restart in [true, false] {
         let mut s = StateTestDriver::new();
         for i in 0..50 {
             s.open_session(&format!("s{i}"), &format!("u{i}"));
@@ -28,10 +28,10 @@ fn a_node_start_or_failure_detaches_its_sessions_without_rewriting_them() {
         s.proposer = 2;
         let elsewhere = s.open_session("b", "bob");
         s.state.kv_mut().freeze();
-        if by_start {
-            s.start_node(1)
+        if is_restart {
+            s.start_node(1);
         } else {
-            drop(s.apply(Command::Down { node: 1, incarnation: 1 }))
+            s.apply(Command::Down { node: 1, incarnation: 1 });
         }
         let changed = s.state.kv().changed_keys();
         assert!(changed <= 5, "{changed} pairs were written");
@@ -58,10 +58,10 @@ fn a_sessions_offline_gap_begins_when_its_own_node_incarnation_ends() {
         [_, Effect::Seated(attached)] => attached.gap_ms,
         other => panic!("{other:?}"),
     };
-    let resume = |read: SessionEpoch, name: &str, who: &str| Command::Resume {
+    let resume = |read: SessionEpoch, name: &str, user: &str| Command::Resume {
         read,
         ns: test_ns(),
-        user: test_user(who),
+        user: test_user(user),
         pid: test_pid(name),
     };
     assert_eq!(gap(s.apply(resume(first, "a", "alice"))), Some(9000), "lost with the first restart");
@@ -76,12 +76,14 @@ fn guests_that_expire_together_leave_one_entry_each() {
         ["g1", "g2", "g3"].iter().map(|name| s.try_open_session(name, name, true).unwrap()).collect();
     for room in ["x", "y"] {
         s.join(&watcher, room);
-        guests.iter().for_each(|guest| drop(s.join(guest, room)));
+        for guest in &guests {
+            s.join(guest, room);
+        }
     }
     let offset = s.state.position();
     s.apply(Command::Lost(guests.clone()));
     let expired = s.apply(Command::Expire(guests));
-    assert_eq!(expired.position, s.state.position(), "a seat that follows lies above all of it");
+    assert_eq!(expired.position, s.state.position(), "the command's position is that of its last leave");
     let left = ["x:-g1", "y:-g1", "x:-g2", "y:-g2", "x:-g3", "y:-g3"];
     assert_eq!(s.replay_session("w", offset).unwrap(), left);
     for name in ["x", "y"] {
@@ -121,7 +123,7 @@ fn below_level_2_the_fourth_takeover_within_ten_seconds_is_refused() {
     );
     assert_eq!(s.take_over_session(&read, 6), Reply::Refused(Refusal::Contested), "the second one still counts");
     s.apply(Command::Close(epoch_at_generation(&read, 6)));
-    assert!(s.state.pairs().all(|(key, _)| key[0] != 0x15), "its takeovers are deleted with the session");
+    assert_eq!(s.rows_in_tables(&[table::TAKEOVERS]), 0, "its takeovers are deleted with the session");
 }
 
 /// A stock client reconnects 0.5 to 1.5 s after the server has disconnected it, plus the time that connecting takes.
@@ -176,7 +178,7 @@ fn a_takeover_refused_below_level_2_is_accepted_at_level_2() {
         user: test_user("alice"),
         pid: test_pid("a"),
     };
-    let done = s.apply_all(vec![again.clone(), Command::SetLevel(2), again]);
-    assert_eq!(done[0].reply, Reply::Refused(Refusal::Contested));
-    assert!(matches!(done[2].reply, Reply::Seated { generation: 5, .. }), "{done:?}");
+    let applied = s.apply_all(vec![again.clone(), Command::SetLevel(2), again]);
+    assert_eq!(applied[0].reply, Reply::Refused(Refusal::Contested));
+    assert!(matches!(applied[2].reply, Reply::Seated { generation: 5, .. }), "{applied:?}");
 }

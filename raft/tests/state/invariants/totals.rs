@@ -12,7 +12,8 @@ pub fn assert_totals_are_exact(state: &State) {
         let names = state.pairs().filter(|(key, _)| tables.contains(&key[0])).map(|(key, _)| key[1..].to_vec());
         Some(names.collect::<BTreeSet<_>>().len() as u64)
     };
-    assert_eq!((state.room_total(), state.user_total()), (count(&[0x23]), count(&[0x12, 0x26, 0x2c])));
+    assert_eq!(state.room_total(), count(&[table::ROOMS]));
+    assert_eq!(state.user_total(), count(&[table::USER_SESSIONS, table::JOINED_ROOMS, table::USER_CONVERSATIONS]));
 }
 
 fn add_member(n: usize) -> Command {

@@ -29,7 +29,7 @@ fn an_idle_room_is_swept_when_its_history_expires() {
     let received = s.publish(&tab, "entered", "hello?").position;
     s.stamp += 10_001;
     s.enter(&tab, "clock");
-    s.apply(Command::Sweep(s.state.stale_rooms(None, 100).0));
+    s.apply(Command::Sweep(s.stale_rooms()));
     s.exit(&tab, "entered");
     assert_eq!(s.state.room(&test_ns(), &test_room("entered")), None);
     assert_eq!(s.replay_session("t", Position(received.0 - 1)), Err(ReplayRefusalReason::Trimmed));
@@ -52,7 +52,9 @@ fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
     });
     let me = s.open_session("m", "me");
     s.join(&me, "r");
-    (1..=5).for_each(|i| drop(s.publish(&me, "r", &i.to_string())));
+    for i in 1..=5 {
+        s.publish(&me, "r", &i.to_string());
+    }
     assert_eq!(s.history_texts("r"), ["2", "3", "4", "5"]);
     s.publish(&me, "r", &"x".repeat(90));
     s.publish(&me, "r", &"y".repeat(90));
@@ -85,26 +87,27 @@ fn a_shift_of_the_time_of_day_deletes_nothing_early() {
             s.apply(Command::Shift { seen: s.state.shifts().last().since, ms });
             s.stamp += 1;
         };
-        let published = |s: &mut StateTestDriver, text: &str| {
+        let publish_and_get_shift = |s: &mut StateTestDriver, text: &str| {
             s.stamp += HOUR_MS;
-            (s.publish(&alice, "lobby", text).at as i64 - s.stamp as i64, s.stamp)
+            s.publish(&alice, "lobby", text).at as i64 - s.stamp as i64
         };
-        let (before, _) = published(&mut s, "before");
+        assert_eq!(publish_and_get_shift(&mut s, "before"), 0);
         shift(&mut s, wrong);
-        let (meanwhile, first) = published(&mut s, "meanwhile");
+        assert_eq!(publish_and_get_shift(&mut s, "meanwhile"), wrong);
+        let meanwhile_stamp = s.stamp;
         shift(&mut s, 0);
-        let (after, last) = published(&mut s, "after");
-        assert_eq!([before, meanwhile, after], [0, wrong, 0]);
+        assert_eq!(publish_and_get_shift(&mut s, "after"), 0);
+        let after_stamp = s.stamp;
         let sweep = |s: &mut StateTestDriver, stamp| {
             s.stamp = stamp;
             s.apply(Command::Sweep(vec![(test_ns(), test_room("lobby"))]));
             s.history_texts("lobby").into_iter().filter(|text| text != "+alice").collect::<Vec<_>>()
         };
-        assert_eq!(sweep(&mut s, first + WEEK_MS - 2 * HOUR_MS), ["before", "meanwhile", "after"], "{wrong}");
-        // A message that was stamped with a later time stays longer, and so do those behind it, but not forever.
+        assert_eq!(sweep(&mut s, meanwhile_stamp + WEEK_MS - 2 * HOUR_MS), ["before", "meanwhile", "after"], "{wrong}");
+        // A message stamped with a future time stays longer, as do those after it, but not forever.
         let left: &[&str] = if wrong > 0 { &["meanwhile", "after"] } else { &[] };
-        assert_eq!(sweep(&mut s, last + WEEK_MS + HOUR_MS), left, "{wrong}");
-        assert!(sweep(&mut s, last + WEEK_MS + 31 * DAY_MS).is_empty(), "{wrong}");
+        assert_eq!(sweep(&mut s, after_stamp + WEEK_MS + HOUR_MS), left, "{wrong}");
+        assert!(sweep(&mut s, after_stamp + WEEK_MS + 31 * DAY_MS).is_empty(), "{wrong}");
     }
 }
 

@@ -8,14 +8,30 @@ use super::*;
 
 /// Compares the index with the rows that begin with a namespace and a user.
 pub fn assert_user_index_is_exact(state: &State) {
-    let names_in = |tables: &[u8], order: [usize; 2]| -> BTreeSet<_> {
+    let name_pairs_in = |tables: &[u8]| -> BTreeSet<(Vec<u8>, Vec<u8>)> {
         let rows = state.pairs().filter(|(key, _)| tables.contains(&key[0]));
-        rows.map(|(key, _)| order.map(|nth| key[1..].split(|byte| *byte == 0).nth(nth).unwrap().to_vec())).collect()
+        rows.map(|(key, _)| first_two_names(&key)).collect()
     };
-    assert_eq!(
-        names_in(&[0x54], [1, 0]),
-        names_in(&[0x12, 0x21, 0x25, 0x26, 0x28, 0x29, 0x2a, 0x2c, 0x2d, 0x51], [0, 1])
-    );
+    let indexed: BTreeSet<_> =
+        name_pairs_in(&[table::USER_NAMESPACES]).into_iter().map(|(user, ns)| (ns, user)).collect();
+    let user_tables = [
+        table::USER_SESSIONS,
+        table::FORMER_MEMBERS,
+        table::DROPPED_SPANS,
+        table::JOINED_ROOMS,
+        table::GRANTED_ROOMS,
+        table::READ_MARKS,
+        table::USER_PAIRS,
+        table::USER_CONVERSATIONS,
+        table::BLOCKS,
+        table::PROFILES,
+    ];
+    assert_eq!(indexed, name_pairs_in(&user_tables));
+}
+
+fn first_two_names(key: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    let mut names = key[1..].split(|byte| *byte == 0);
+    (names.next().unwrap().to_vec(), names.next().unwrap().to_vec())
 }
 
 fn tenant(n: usize) -> Namespace {
@@ -51,7 +67,7 @@ fn older_rows_are_backfilled_while_they_change() {
     s.apply(Command::SetLevel(level::USER_INDEX - 1));
     s.open_session("a", "eve");
     s.apply_all((0..600).map(|n| add_member(n, &format!("user{n}"))).collect());
-    assert!(s.state.pairs().all(|(key, _)| key[0] != 0x54), "an older node has the same rows");
+    assert_eq!(s.rows_in_tables(&[table::USER_NAMESPACES]), 0, "there is no index below its level");
     s.apply(Command::SetLevel(level::USER_INDEX));
     let last = test_user("user599");
     assert!(s.state.namespaces_of_user(&last).len() > 1, "one batch indexes only a part");

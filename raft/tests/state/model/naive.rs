@@ -2,6 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use crate::table;
+
 pub const ROOM_HISTORY_SIZE: usize = 8;
 pub const USER_COUNT: u64 = 5;
 pub const ROOM_COUNT: u64 = 4;
@@ -13,21 +15,48 @@ pub const MIDS_PER_USER: usize = 3;
 pub const PRESENCE_MEMBERS_MAX: u64 = 4;
 /// Milliseconds by which a stamp must lie below the clock to set it back at level 3.
 const CLOCK_AHEAD_MAX_MS: u64 = 15_000;
-/// The table of rooms' histories. Member events are counted with it, because the state moves those of an old room
-/// only when it has to.
-pub const HISTORY_TABLE: u8 = 0x30;
-pub const MEMBER_EVENT_TABLE: u8 = 0x31;
-/// The table of single values.
-pub const META_TABLE: u8 = 0x01;
-/// Tables whose rows need a row of another table, each with that table. They hold a session's takeovers and silences,
-/// the end of a dropped span of a user with sessions, and a room's member events.
-pub const TABLE_DEPENDENCIES: [(u8, u8); 4] = [(0x15, 0x10), (0x16, 0x10), (0x25, 0x12), (0x32, 0x23)];
-/// Largest number of takeovers and their period, at level 1 and from level 2 on.
+/// Pairs of tables: every key in the first must also be in the second.
+pub const TABLE_DEPENDENCIES: [(u8, u8); 4] = [
+    (table::TAKEOVERS, table::SESSIONS),
+    (table::SESSION_SILENCES, table::SESSIONS),
+    (table::DROPPED_SPANS, table::USER_SESSIONS),
+    (table::MEMBER_EVENT_COUNTS, table::ROOMS),
+];
+/// Maximum number of takeovers and its window in milliseconds: at level 1, and from level 2 on.
 const TAKEOVER_RATE_LIMITS: [(usize, u64); 2] = [(3, 10_000), (10, 20_000)];
 
 /// The last users are guests.
 pub fn is_guest(n: u64) -> bool {
     n >= USER_COUNT - 2
+}
+
+/// The positions `(after, upto]` in a room.
+#[derive(Clone)]
+pub struct ModelRange {
+    pub room: u64,
+    pub after: u64,
+    pub upto: u64,
+}
+
+impl ModelRange {
+    fn is_open(&self) -> bool {
+        self.upto == u64::MAX
+    }
+
+    fn contains(&self, entry: &ModelRoomEntry) -> bool {
+        self.room == entry.room && self.after < entry.position && entry.position <= self.upto
+    }
+}
+
+pub struct ModelLeave {
+    user: u64,
+    room: u64,
+    position: u64,
+}
+
+pub struct ModelShift {
+    pub since: u64,
+    ms: i64,
 }
 
 #[derive(Clone)]
@@ -36,10 +65,9 @@ pub struct ModelSession {
     pub generation: u64,
     /// Rooms that the session entered, with the position.
     pub entered: BTreeMap<u64, u64>,
-    /// Rooms that the session exited, with the positions of enter and exit.
-    pub exited: Vec<(u64, u64, u64)>,
-    /// Rooms of its user that the session left for itself, with the positions of begin and end.
-    pub silences: Vec<(u64, u64, u64)>,
+    pub exited: Vec<ModelRange>,
+    /// Silences that have not ended run up to `u64::MAX`.
+    pub silences: Vec<ModelRange>,
     pub node: u64,
     pub incarnation: u64,
     pub lost: bool,
@@ -50,18 +78,20 @@ pub struct ModelSession {
 
 impl ModelSession {
     pub fn is_room_silenced(&self, room: u64) -> bool {
-        self.silences.iter().any(|silence| silence.0 == room && silence.2 == u64::MAX)
+        self.silences.iter().any(|silence| silence.room == room && silence.is_open())
     }
 
     fn end_silence(&mut self, room: u64, position: u64) {
-        self.silences.iter_mut().filter(|s| s.0 == room && s.2 == u64::MAX).for_each(|s| s.2 = position);
+        for silence in self.silences.iter_mut().filter(|silence| silence.room == room && silence.is_open()) {
+            silence.upto = position;
+        }
     }
 
     /// Exits a room. Returns true if the session had entered it.
     fn exit_room(&mut self, room: u64, position: u64) -> bool {
-        let since = self.entered.remove(&room);
-        self.exited.extend(since.map(|since| (room, since, position)));
-        since.is_some()
+        let Some(entered) = self.entered.remove(&room) else { return false };
+        self.exited.push(ModelRange { room, after: entered, upto: position });
+        true
     }
 }
 
@@ -109,8 +139,7 @@ pub struct ModelSentMid {
 pub struct NaiveModel {
     pub position: u64,
     pub clock: u64,
-    /// Shifts of the time of day, each with the clock at which it was made.
-    pub shifts: Vec<(u64, i64)>,
+    pub shifts: Vec<ModelShift>,
     pub level: u16,
     pub live_incarnations: BTreeMap<u64, u64>,
     pub sessions: BTreeMap<u64, ModelSession>,
@@ -121,9 +150,8 @@ pub struct NaiveModel {
     lists: BTreeMap<u64, ModelRoomEntryLists>,
     /// Position at which level 3 was set.
     pub split_since: u64,
-    /// Leaves, as user, room and position.
-    pub leaves: Vec<(u64, u64, u64)>,
-    /// Remembered `mid`s, in the order in which they came.
+    pub leaves: Vec<ModelLeave>,
+    /// Remembered `mid`s, in arrival order.
     pub mids: Vec<ModelSentMid>,
     /// Number of `mid`s that the leader found too old and forgot.
     pub forgotten_mids: usize,
@@ -143,7 +171,8 @@ impl NaiveModel {
     pub fn set_level(&mut self, level: u16) {
         if level >= 3 && self.level < 3 {
             self.split_since = self.position;
-            let events: BTreeSet<u64> = self.log.iter().filter(|e| !e.is_message).map(|e| e.position).collect();
+            let events: BTreeSet<u64> =
+                self.log.iter().filter(|entry| !entry.is_message).map(|entry| entry.position).collect();
             for ModelRoomEntryLists { history, events: apart } in self.lists.values_mut() {
                 let is_event = |position: &u64| events.contains(position);
                 apart.kept = history.kept.iter().copied().filter(is_event).collect();
@@ -166,7 +195,7 @@ impl NaiveModel {
 
     /// The time of day.
     fn time_of_day(&self) -> u64 {
-        self.clock.saturating_add_signed(self.shifts.last().map_or(0, |shift| shift.1))
+        self.clock.saturating_add_signed(self.shifts.last().map_or(0, |shift| shift.ms))
     }
 
     fn member_count(&self, room: u64) -> u64 {
@@ -174,30 +203,32 @@ impl NaiveModel {
     }
 
     pub fn session_mut(&mut self, by: &ModelEpoch) -> Option<&mut ModelSession> {
-        self.sessions.get_mut(&by.sid).filter(|seat| seat.generation == by.generation)
+        self.sessions.get_mut(&by.sid).filter(|session| session.generation == by.generation)
     }
 
     /// Returns true if the session was taken over too often. Otherwise records one more takeover.
     pub fn refuse_takeover(&mut self, by: &ModelEpoch) -> bool {
-        let Some(seat) = self.session_mut(by).cloned().filter(|seat| self.is_attached(seat)) else { return false };
+        let Some(session) = self.session_mut(by).cloned().filter(|session| self.is_attached(session)) else {
+            return false;
+        };
         let now = self.clock;
-        let (max, within) = TAKEOVER_RATE_LIMITS[usize::from(self.level >= 2)];
-        let mut taken = seat.takeover_times;
-        taken.retain(|at| now.saturating_sub(*at) < within);
-        if taken.len() >= max {
+        let (max, window_ms) = if self.level >= 2 { TAKEOVER_RATE_LIMITS[1] } else { TAKEOVER_RATE_LIMITS[0] };
+        let mut takeovers = session.takeover_times;
+        takeovers.retain(|at| now.saturating_sub(*at) < window_ms);
+        if takeovers.len() >= max {
             return true;
         }
-        taken.push(now);
-        self.session_mut(by).unwrap().takeover_times = taken;
+        takeovers.push(now);
+        self.session_mut(by).unwrap().takeover_times = takeovers;
         false
     }
 
     pub fn is_mid_expired(&self, mid: &ModelSentMid) -> bool {
-        // The `mid` may have been stored under any shift that was in force within the window.
-        let first = self.shifts.iter().rposition(|(since, _)| since + MID_WINDOW_MS < self.clock);
-        let before = if first.is_none() { Some(0) } else { None };
-        let held = self.shifts.iter().skip(first.unwrap_or(0)).map(|shift| shift.1).chain(before);
-        mid.at + MID_WINDOW_MS < self.clock.saturating_add_signed(held.min().unwrap_or(0))
+        // The `mid` may have been stored under any shift that was in effect within the window.
+        let first = self.shifts.iter().rposition(|shift| shift.since + MID_WINDOW_MS < self.clock);
+        let unshifted = if first.is_none() { Some(0) } else { None };
+        let offsets = self.shifts.iter().skip(first.unwrap_or(0)).map(|shift| shift.ms).chain(unshifted);
+        mid.at + MID_WINDOW_MS < self.clock.saturating_add_signed(offsets.min().unwrap_or(0))
     }
 
     /// Forgets a user's `mid`s in order, as long as the oldest is too old or there are too many. (If the clock was
@@ -214,24 +245,24 @@ impl NaiveModel {
 
     pub fn remember_mid(&mut self, mid: ModelSentMid) {
         self.forget_old_mids(mid.user, MIDS_PER_USER - 1);
-        self.mids.retain(|known| (known.user, known.mid) != (mid.user, mid.mid));
+        self.mids.retain(|sent| (sent.user, sent.mid) != (mid.user, mid.mid));
         self.mids.push(mid);
     }
 
     /// Writes a message, unless it is a retry with the same `mid`.
     pub fn publish(&mut self, by: ModelEpoch, room: u64, mid: Option<u64>) -> bool {
-        let Some(seat) = self.session_mut(&by).cloned() else { return false };
-        let known = self.mids.iter().find(|known| known.user == seat.user && Some(known.mid) == mid);
-        if let Some(known) = known.filter(|known| !self.is_mid_expired(known)) {
-            return known.room == room;
+        let Some(session) = self.session_mut(&by).cloned() else { return false };
+        let sent = self.mids.iter().find(|sent| sent.user == session.user && Some(sent.mid) == mid);
+        if let Some(sent) = sent.filter(|sent| !self.is_mid_expired(sent)) {
+            return sent.room == room;
         }
-        if !self.session_rooms(&seat).contains(&room) {
+        if !self.session_rooms(&session).contains(&room) {
             return false;
         }
         if let Some(mid) = mid {
-            self.remember_mid(ModelSentMid { user: seat.user, mid, room, at: self.time_of_day() });
+            self.remember_mid(ModelSentMid { user: session.user, mid, room, at: self.time_of_day() });
         }
-        self.append_entry(room, format!("{}: hello", seat.user), true);
+        self.append_entry(room, format!("{}: hello", session.user), true);
         true
     }
 
@@ -240,12 +271,16 @@ impl NaiveModel {
             self.append_entry(room, format!("-{user}"), false);
         }
         self.members.remove(&(room, user));
-        self.leaves.push((user, room, self.position));
+        self.leaves.push(ModelLeave { user, room, position: self.position });
+    }
+
+    pub fn leaves_since(&self, user: u64, room: u64, since: u64) -> usize {
+        self.leaves.iter().filter(|leave| leave.user == user && leave.room == room && leave.position > since).count()
     }
 
     pub fn end_session(&mut self, sid: u64) {
         let user = self.sessions.remove(&sid).unwrap().user;
-        if self.sessions.values().any(|seat| seat.user == user) {
+        if self.sessions.values().any(|session| session.user == user) {
             return;
         }
         self.present.remove(&user);
@@ -257,23 +292,23 @@ impl NaiveModel {
         }
     }
 
-    pub fn is_attached(&self, seat: &ModelSession) -> bool {
-        !seat.lost && self.live_incarnations.get(&seat.node) == Some(&seat.incarnation)
+    pub fn is_attached(&self, session: &ModelSession) -> bool {
+        !session.lost && self.live_incarnations.get(&session.node) == Some(&session.incarnation)
     }
 
     pub fn is_user_away(&self, user: u64) -> bool {
         self.present.contains_key(&user)
-            && !self.sessions.values().any(|seat| seat.user == user && self.is_attached(seat))
+            && !self.sessions.values().any(|session| session.user == user && self.is_attached(session))
     }
 
-    pub fn session_rooms(&self, seat: &ModelSession) -> BTreeSet<u64> {
-        let joined = self.members.iter().filter(|(_, user)| *user == seat.user).map(|(room, _)| *room);
-        joined.filter(|room| !seat.is_room_silenced(*room)).chain(seat.entered.keys().copied()).collect()
+    pub fn session_rooms(&self, session: &ModelSession) -> BTreeSet<u64> {
+        let joined = self.members.iter().filter(|(_, user)| *user == session.user).map(|(room, _)| *room);
+        joined.filter(|room| !session.is_room_silenced(*room)).chain(session.entered.keys().copied()).collect()
     }
 
     pub fn kept_entries(&self, room: u64) -> Vec<(u64, String)> {
-        let is_kept = |e: &&ModelRoomEntry| e.room == room && self.is_entry_kept(room, e.position);
-        self.log.iter().filter(is_kept).map(|e| (e.position, e.summary.clone())).collect()
+        let is_kept = |entry: &&ModelRoomEntry| entry.room == room && self.is_entry_kept(room, entry.position);
+        self.log.iter().filter(is_kept).map(|entry| (entry.position, entry.summary.clone())).collect()
     }
 
     fn is_entry_kept(&self, room: u64, position: u64) -> bool {
@@ -293,47 +328,48 @@ impl NaiveModel {
 
     /// Number of rows in each table, by the table's byte.
     pub fn row_counts(&self) -> [(u8, usize); 18] {
-        let seats = || self.sessions.values();
-        let is_kept = |(_, room, left): &&(u64, u64, u64)| self.is_entry_kept(*room, *left);
-        let gone = |(user, room, _): &&(u64, u64, u64)| !self.members.contains(&(*room, *user));
-        let left: BTreeSet<_> =
-            self.leaves.iter().filter(is_kept).filter(gone).map(|(user, room, _)| (user, room)).collect();
-        let entered = seats().flat_map(|seat| seat.entered.keys());
+        let sessions = || self.sessions.values();
+        let is_kept = |leave: &&ModelLeave| self.is_entry_kept(leave.room, leave.position);
+        let is_gone = |leave: &&ModelLeave| !self.members.contains(&(leave.room, leave.user));
+        let former_members: BTreeSet<_> =
+            self.leaves.iter().filter(is_kept).filter(is_gone).map(|leave| (leave.user, leave.room)).collect();
+        let entered = sessions().flat_map(|session| session.entered.keys());
         let members = self.members.iter().map(|(room, _)| room);
         let rooms: BTreeSet<_> = self.log.iter().map(|entry| &entry.room).chain(entered).chain(members).collect();
         [
-            (0x02, NODE_COUNT as usize),
-            (0x10, self.sessions.len()),
-            (0x11, self.sessions.len()),
-            (0x12, seats().map(|seat| seat.user).collect::<BTreeSet<_>>().len()),
-            (0x13, self.sessions.len()),
-            (0x14, seats().filter(|seat| seat.lost).count()),
-            (0x20, self.members.len()),
-            (0x21, left.len()),
-            (0x22, self.leaves.iter().filter(is_kept).count()),
-            (0x23, rooms.len()),
-            (0x24, seats().map(|seat| seat.entered.len()).sum()),
-            (0x27, seats().flat_map(|seat| &seat.silences).filter(|silence| silence.2 == u64::MAX).count()),
-            (0x26, self.members.iter().map(|(_, user)| user).collect::<BTreeSet<_>>().len()),
-            (HISTORY_TABLE, (0..ROOM_COUNT).map(|room| self.kept_entries(room).len()).sum()),
-            (0x40, self.mids.len()),
-            (0x41, self.mids.len()),
-            (0x42, self.mids.iter().map(|mid| mid.user).collect::<BTreeSet<_>>().len()),
-            (0x50, self.present.len()),
+            (table::NODES, NODE_COUNT as usize),
+            (table::SESSIONS, self.sessions.len()),
+            (table::PIDS, self.sessions.len()),
+            (table::USER_SESSIONS, sessions().map(|session| session.user).collect::<BTreeSet<_>>().len()),
+            (table::NODE_SESSIONS, self.sessions.len()),
+            (table::LOST_SESSIONS, sessions().filter(|session| session.lost).count()),
+            (table::MEMBERS, self.members.len()),
+            (table::FORMER_MEMBERS, former_members.len()),
+            (table::LEAVE_INDEX, self.leaves.iter().filter(is_kept).count()),
+            (table::ROOMS, rooms.len()),
+            (table::ENTERED_SESSIONS, sessions().map(|session| session.entered.len()).sum()),
+            (
+                table::SILENCED_SESSIONS,
+                sessions().flat_map(|session| &session.silences).filter(|silence| silence.is_open()).count(),
+            ),
+            (table::JOINED_ROOMS, self.members.iter().map(|(_, user)| user).collect::<BTreeSet<_>>().len()),
+            (table::HISTORY, (0..ROOM_COUNT).map(|room| self.kept_entries(room).len()).sum()),
+            (table::MIDS, self.mids.len()),
+            (table::MID_ORDER, self.mids.len()),
+            (table::MID_SUMMARIES, self.mids.iter().map(|mid| mid.user).collect::<BTreeSet<_>>().len()),
+            (table::PRESENCE, self.present.len()),
         ]
     }
 
-    pub fn entries_to_replay(&self, seat: &ModelSession, offset: u64, seam: u64) -> Vec<&ModelRoomEntry> {
-        let offset = offset.max(seat.first_position);
-        let is_due = |e: &&ModelRoomEntry| {
-            let was_in =
-                |(room, from, to): &(u64, u64, u64)| *room == e.room && *from < e.position && e.position <= *to;
-            let is_silent = seat.silences.iter().any(was_in);
-            e.members.contains(&seat.user) && !is_silent
-                || seat.entered.get(&e.room).is_some_and(|entered| *entered < e.position)
-                || seat.exited.iter().any(was_in)
+    pub fn entries_to_replay(&self, session: &ModelSession, offset: u64, seam: u64) -> Vec<&ModelRoomEntry> {
+        let offset = offset.max(session.first_position);
+        let is_due = |entry: &&ModelRoomEntry| {
+            let is_silenced = session.silences.iter().any(|silence| silence.contains(entry));
+            (entry.members.contains(&session.user) && !is_silenced)
+                || session.entered.get(&entry.room).is_some_and(|entered| *entered < entry.position)
+                || session.exited.iter().any(|exit| exit.contains(entry))
         };
-        self.log.iter().filter(|e| e.position > offset && e.position <= seam).filter(is_due).collect()
+        self.log.iter().filter(|entry| entry.position > offset && entry.position <= seam).filter(is_due).collect()
     }
 
     /// Applies a command to the model. Returns true if it took effect.
@@ -341,48 +377,42 @@ impl NaiveModel {
         self.position += 1;
         let position = self.position;
         match command {
-            ModelCommand::Open(n, user) => {
-                let generation = 1;
-                let entered = BTreeMap::new();
-                let exited = Vec::new();
-                let silences = Vec::new();
-                let lost = false;
-                let first = position;
-                let taken = Vec::new();
-                let seat = ModelSession {
+            ModelCommand::Open(sid, user) => {
+                let session = ModelSession {
                     user,
-                    generation,
-                    entered,
-                    exited,
-                    silences,
+                    generation: 1,
+                    entered: BTreeMap::new(),
+                    exited: Vec::new(),
+                    silences: Vec::new(),
                     node,
                     incarnation,
-                    lost,
-                    first_position: first,
-                    takeover_times: taken,
+                    lost: false,
+                    first_position: position,
+                    takeover_times: Vec::new(),
                 };
-                self.sessions.insert(n, seat);
+                self.sessions.insert(sid, session);
                 self.present.insert(user, position);
             }
             ModelCommand::Resume(by) => {
                 if self.refuse_takeover(&by) {
                     return false;
                 }
-                let Some(seat) = self.session_mut(&by) else { return false };
-                *seat = ModelSession { generation: by.generation + 1, node, incarnation, lost: false, ..seat.clone() };
-                let user = seat.user;
+                let Some(session) = self.session_mut(&by) else { return false };
+                *session =
+                    ModelSession { generation: by.generation + 1, node, incarnation, lost: false, ..session.clone() };
+                let user = session.user;
                 self.present.insert(user, position);
             }
-            ModelCommand::Lost(all) => {
-                for by in all {
-                    if let Some(seat) = self.session_mut(&by) {
-                        seat.lost = true;
+            ModelCommand::Lost(epochs) => {
+                for by in epochs {
+                    if let Some(session) = self.session_mut(&by) {
+                        session.lost = true;
                     }
                 }
             }
-            ModelCommand::Expire(all) => {
-                for by in all {
-                    if self.session_mut(&by).cloned().is_some_and(|seat| !self.is_attached(&seat)) {
+            ModelCommand::Expire(epochs) => {
+                for by in epochs {
+                    if self.session_mut(&by).cloned().is_some_and(|session| !self.is_attached(&session)) {
                         self.end_session(by.sid);
                     }
                 }
@@ -394,49 +424,52 @@ impl NaiveModel {
                 self.end_session(by.sid);
             }
             ModelCommand::Join(by, room) => {
-                let Some(seat) = self.session_mut(&by) else { return false };
-                seat.end_silence(room, position);
-                let user = seat.user;
-                if self.members.insert((room, user))
-                    && (self.level < 3 || self.member_count(room) <= PRESENCE_MEMBERS_MAX)
-                {
+                let Some(session) = self.session_mut(&by) else { return false };
+                session.end_silence(room, position);
+                let user = session.user;
+                let is_new = self.members.insert((room, user));
+                if is_new && (self.level < 3 || self.member_count(room) <= PRESENCE_MEMBERS_MAX) {
                     self.append_entry(room, format!("+{user}"), false);
                 }
             }
             ModelCommand::Leave(by, room) => {
                 let level = self.level;
-                let Some(seat) = self.session_mut(&by) else { return false };
-                let exited = level >= 3 && seat.exit_room(room, position);
-                let user = seat.user;
+                let Some(session) = self.session_mut(&by) else { return false };
+                let exited = level >= 3 && session.exit_room(room, position);
+                let user = session.user;
                 if !self.members.contains(&(room, user)) {
                     return exited;
                 }
                 self.leave(room, user);
             }
             ModelCommand::Enter(by, room) => {
-                let Some(seat) = self.session_mut(&by) else { return false };
-                seat.end_silence(room, position);
-                seat.entered.entry(room).or_insert(position);
+                let Some(session) = self.session_mut(&by) else { return false };
+                session.end_silence(room, position);
+                session.entered.entry(room).or_insert(position);
             }
             ModelCommand::Exit(by, room) => {
-                let Some(user) = self.session_mut(&by).map(|seat| seat.user) else { return false };
+                let Some(user) = self.session_mut(&by).map(|session| session.user) else { return false };
                 let is_member = self.level >= 3 && self.members.contains(&(room, user));
-                let Some(seat) = self.session_mut(&by) else { return false };
-                let exited = seat.exit_room(room, position);
-                let falls_silent = is_member && !seat.is_room_silenced(room);
-                seat.silences.extend(falls_silent.then_some((room, position, u64::MAX)));
+                let Some(session) = self.session_mut(&by) else { return false };
+                let exited = session.exit_room(room, position);
+                let falls_silent = is_member && !session.is_room_silenced(room);
+                if falls_silent {
+                    session.silences.push(ModelRange { room, after: position, upto: u64::MAX });
+                }
                 return exited || falls_silent;
             }
             ModelCommand::Publish(by, room, mid) => return self.publish(by, room, mid),
             ModelCommand::ForgetMids(users) => {
                 let before = self.mids.len();
-                users.into_iter().for_each(|user| self.forget_old_mids(user, usize::MAX));
+                for user in users {
+                    self.forget_old_mids(user, usize::MAX);
+                }
                 self.forgotten_mids += before - self.mids.len();
             }
             ModelCommand::Level(level) => self.set_level(level),
             ModelCommand::Shift(seen, ms) => {
-                if self.shifts.last().map_or(0, |shift| shift.0) == seen {
-                    self.shifts.push((self.clock, ms));
+                if self.shifts.last().map_or(0, |shift| shift.since) == seen {
+                    self.shifts.push(ModelShift { since: self.clock, ms });
                 }
             }
             ModelCommand::Down(node) => _ = self.live_incarnations.remove(&node),

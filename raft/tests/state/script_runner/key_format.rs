@@ -76,7 +76,8 @@ pub fn format_state_key(key: &[u8]) -> String {
             'n' => u64::from_be_bytes(bytes.try_into().expect("eight bytes")).to_string(),
             _ => String::from_utf8_lossy(bytes).trim_matches(['_', '\0']).to_owned(),
         });
-        rest = after.get(usize::from(part == 't')..).unwrap_or_default();
+        let terminator_bytes = if part == 't' { 1 } else { 0 };
+        rest = &after[terminator_bytes..];
     }
     assert!(rest.is_empty(), "{key:?} has more parts than its table");
     words.retain(|word| word != "/");

@@ -85,11 +85,11 @@ pub fn format_effect(effect: &Effect) -> String {
         Effect::Silenced { sid, room, silenced: false, .. } => {
             format!("{} receives in {room} again", sid_as_text(sid))
         }
-        Effect::Entry { room, entry: what, .. } => format!("to {room}: {}", format_room_entry(what)),
-        Effect::RoomDeleted { room, entry: what, .. } => {
-            format!("to {}'s sessions in {room}: {}", what.user, format_room_entry(what))
+        Effect::Entry { room, entry, .. } => format!("to {room}: {}", format_room_entry(entry)),
+        Effect::RoomDeleted { room, entry, .. } => {
+            format!("to {}'s sessions in {room}: {}", entry.user, format_room_entry(entry))
         }
-        Effect::Changed { room, change: what, .. } => format!("to {room}: {}", format_message_change(what)),
+        Effect::Changed { room, change, .. } => format!("to {room}: {}", format_message_change(change)),
         Effect::Marked { mark, .. } => {
             format!("to {}'s sessions: {} is read up to {}", mark.user, mark.room, mark.message.0)
         }
@@ -103,7 +103,7 @@ pub fn format_effect(effect: &Effect) -> String {
         Effect::Presence { user, rooms: notified, online, .. } => {
             format!("to {}: {user} is {}", format_rooms(notified), if *online { "online" } else { "offline" })
         }
-        #[allow(unreachable_patterns, reason = "effects that no script of today has")]
+        #[allow(unreachable_patterns, reason = "for effects that no script produces yet")]
         other => format!("{other:?}"),
     }
 }

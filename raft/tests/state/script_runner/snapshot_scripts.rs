@@ -17,6 +17,8 @@ use moim_raft::{
 use super::{key_format, output_format};
 use crate::disk_state_fixture::DiskStateFixture;
 
+const ENVELOPE_HEAD_BYTES: usize = 10;
+
 pub struct SnapshotScriptRunner {
     memory: State,
     disk: DiskStateFixture,
@@ -77,15 +79,16 @@ fn describe_snapshot_parts(path: &Path) -> ScriptResult<String> {
     let mut rest = &bytes[..];
     while let Some((length, after)) = rest.split_first_chunk() {
         let (envelope, after) = after.split_at(u32::from_be_bytes(*length) as usize);
-        let part = ["header", "rows", "end"][usize::from(envelope[10])];
-        lines.push(format!("{part}: format {}, kind {}, {} bytes", envelope[0], envelope[1], envelope.len() - 10));
+        let (head, body) = envelope.split_at(ENVELOPE_HEAD_BYTES);
+        let part = ["header", "rows", "end"][usize::from(body[0])];
+        lines.push(format!("{part}: format {}, kind {}, {} bytes", head[0], head[1], body.len()));
         rest = after;
     }
-    let reading = SnapshotReader::open(path)?;
-    let index = reading.point().index().unwrap_or(0);
-    let pairs = reading.point().pairs;
-    lines.push(format!("index {index}, {pairs} pairs, hash {:032x}", reading.point().hash));
-    reading.for_each(|key, value| {
+    let reader = SnapshotReader::open(path)?;
+    let index = reader.point().index().unwrap_or(0);
+    let pairs = reader.point().pairs;
+    lines.push(format!("index {index}, {pairs} pairs, hash {:032x}", reader.point().hash));
+    reader.for_each(|key, value| {
         lines.push(format!("  {}: {} bytes", key_format::format_state_key(key), value.len()));
         Ok(())
     })?;
@@ -144,7 +147,7 @@ impl Runner for SnapshotScriptRunner {
                     bytes[at] ^= 1;
                 }
                 fs::write(&copy, bytes)?;
-                let read = SnapshotReader::open(&copy).and_then(|reading| reading.for_each(|_, _| Ok(())));
+                let read = SnapshotReader::open(&copy).and_then(|reader| reader.for_each(|_, _| Ok(())));
                 fs::remove_file(&copy)?;
                 let why = read.err().ok_or("it was read all the same")?.to_string();
                 // The directory is left out, because it has another name in each run.

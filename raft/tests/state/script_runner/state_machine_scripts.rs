@@ -100,8 +100,8 @@ impl StateScriptRunner {
     /// Parses a session, at its current generation or at the one given by `generation=`.
     fn parse_epoch(&self, args: &mut ScriptArguments) -> ScriptResult<SessionEpoch> {
         let sid = parse_sid(&args.next("a session")?)?;
-        let now = self.state.session(&sid).map_or(1, |session| session.generation);
-        let generation: Generation = args.named_value("generation").map_or(Ok(now), |text| text.parse())?;
+        let current = self.state.session(&sid).map_or(1, |session| session.generation);
+        let generation: Generation = args.named_value("generation").map_or(Ok(current), |text| text.parse())?;
         Ok(SessionEpoch { sid, generation })
     }
 
@@ -116,17 +116,17 @@ impl StateScriptRunner {
     /// Parses the command of a line, and returns it with the node that proposes it unless the line names another.
     /// `None` if the line is a query.
     fn parse_command(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<Option<(u64, Command)>> {
-        let held = |by: &SessionEpoch| self.state.session(&by.sid).map_or(1, |session| session.node);
+        let node_of = |by: &SessionEpoch| self.state.session(&by.sid).map_or(1, |session| session.node);
         let in_room =
             |args: &mut ScriptArguments, command: fn(SessionEpoch, Room) -> Command| -> ScriptResult<(u64, Command)> {
                 let by = self.parse_epoch(args)?;
-                Ok((held(&by), command(by, args.next_room()?)))
+                Ok((node_of(&by), command(by, args.next_room()?)))
             };
         Ok(Some(match line {
             "down" => {
                 let node = args.next_node_id()?;
-                let now = self.nodes.get(&node).map_or(0, |(incarnation, _)| *incarnation);
-                let incarnation = args.named_value("incarnation").map_or(Ok(now), |text| text.parse())?;
+                let current = self.nodes.get(&node).map_or(0, |(incarnation, _)| *incarnation);
+                let incarnation = args.named_value("incarnation").map_or(Ok(current), |text| text.parse())?;
                 (1, Command::Down { node, incarnation })
             }
             "remove" => (1, Command::Removed { node: args.next_node_id()? }),
@@ -148,7 +148,7 @@ impl StateScriptRunner {
             }
             "keep" => {
                 let by = self.parse_epoch(args)?;
-                (held(&by), Command::Keep(by))
+                (node_of(&by), Command::Keep(by))
             }
             "lose" => (1, Command::Lost(self.parse_epochs(args)?)),
             "unproxy" => (1, Command::ProxyDrained(self.parse_epochs(args)?)),
@@ -157,7 +157,7 @@ impl StateScriptRunner {
             "expire" => (1, Command::Expire(self.parse_epochs(args)?)),
             "close" => {
                 let by = self.parse_epoch(args)?;
-                (held(&by), Command::Close(by))
+                (node_of(&by), Command::Close(by))
             }
             "join" => in_room(args, |by, room| Command::Join { by, room })?,
             "leave" => in_room(args, |by, room| Command::Leave { by, room })?,
@@ -169,18 +169,18 @@ impl StateScriptRunner {
                 let text = args.next("a text")?;
                 let mid = args.named_value("mid");
                 match args.named_value("fields") {
-                    Some(fields) => (held(&by), Command::PublishObject { by, room, text, fields, mid }),
-                    None => (held(&by), Command::Publish { by, room, text, mid }),
+                    Some(fields) => (node_of(&by), Command::PublishObject { by, room, text, fields, mid }),
+                    None => (node_of(&by), Command::Publish { by, room, text, mid }),
                 }
             }
             "note" => {
                 let by = self.parse_epoch(args)?;
                 let note = args.next("a note")?;
-                (held(&by), Command::Note { by, note: note.into_bytes() })
+                (node_of(&by), Command::Note { by, note: note.into_bytes() })
             }
             "await" => {
                 let by = self.parse_epoch(args)?;
-                (held(&by), Command::AwaitEnd(by))
+                (node_of(&by), Command::AwaitEnd(by))
             }
             "take" => (1, Command::TakeEnds(vec![parse_sid(&args.next("a session")?)?])),
             "handled" => (1, Command::ForgetEnds(vec![parse_sid(&args.next("a session")?)?])),
@@ -241,24 +241,32 @@ impl StateScriptRunner {
     fn apply(&mut self, name: &str, batch: Batch) -> String {
         let before = key_format::state_kv_pairs(&self.state);
         let outcome = self.state.apply(&batch);
-        let mut lines = match outcome {
-            BatchOutcome::Skipped(why) => vec![format!("{name}: skipped, {why:?}")],
-            BatchOutcome::Applied(commands) => commands
-                .iter()
-                .flat_map(|done| {
-                    let reply = format!("{} {name}: {}", done.position.0, output_format::format_reply(&done.reply));
-                    [reply].into_iter().chain(
-                        done.effects.iter().map(|effect| format!("  » {}", output_format::format_effect(effect))),
-                    )
-                })
-                .collect(),
-        };
+        let mut lines = Vec::new();
+        match outcome {
+            BatchOutcome::Skipped(why) => lines.push(format!("{name}: skipped, {why:?}")),
+            BatchOutcome::Applied(commands) => {
+                for applied in commands {
+                    lines.push(format!(
+                        "{} {name}: {}",
+                        applied.position.0,
+                        output_format::format_reply(&applied.reply)
+                    ));
+                    for effect in &applied.effects {
+                        lines.push(format!("  » {}", output_format::format_effect(effect)));
+                    }
+                }
+            }
+        }
         let changes = key_format::changed_keys(&before, &key_format::state_kv_pairs(&self.state));
-        let starts =
+        let is_about_node =
             matches!(batch.commands[..], [Command::Started(_) | Command::Down { .. } | Command::Removed { .. }]);
-        // Every batch changes its node's sequence and the two counters, so these are left out.
-        let of_every_batch = [format!("nodes {}", batch.node), "meta position".to_owned(), "meta clock".to_owned()];
-        let is_shown = |change: &String| !of_every_batch[usize::from(starts)..].iter().any(|key| change.ends_with(key));
+        // Every batch changes the position, the clock and its node's row, so these are omitted. The row is shown for
+        // commands about nodes.
+        let mut omitted_keys = vec!["meta position".to_owned(), "meta clock".to_owned()];
+        if !is_about_node {
+            omitted_keys.push(format!("nodes {}", batch.node));
+        }
+        let is_shown = |change: &String| !omitted_keys.iter().any(|key| change.ends_with(key));
         lines.extend(changes.into_iter().filter(is_shown).map(|change| format!("  {change}")));
         self.last_batch = Some(batch);
         lines.join("\n")
@@ -278,14 +286,14 @@ impl StateScriptRunner {
                 self.state.members(&test_ns(), &args.next_room()?, None, 100).iter().map(ToString::to_string).collect(),
             ),
             "history" => {
-                let (found, _) = self.state.history(&test_ns(), &args.next_room()?, None, None, 100, EntryKind::Any);
-                join_lines_or_none(found.iter().map(output_format::format_room_entry).collect())
+                let (entries, _) = self.state.history(&test_ns(), &args.next_room()?, None, None, 100, EntryKind::Any);
+                join_lines_or_none(entries.iter().map(output_format::format_room_entry).collect())
             }
             "replay" => {
                 let session = self.state.session(&parse_sid(&args.next("a session")?)?).ok_or("no such session")?;
                 let offset = args.next_number("an offset")?;
-                let all = ReplayLimit { entries: 100, bytes: 1 << 20 };
-                match self.state.replay(&session, Position(offset), self.state.position(), all) {
+                let limit = ReplayLimit { entries: 100, bytes: 1 << 20 };
+                match self.state.replay(&session, Position(offset), self.state.position(), limit) {
                     Ok(replay) => {
                         let entry = |(room, entry): &(Room, RoomEntry)| {
                             format!("{room}: {}", output_format::format_room_entry(entry))
@@ -315,9 +323,9 @@ impl StateScriptRunner {
                 join_lines_or_none(self.state.bans_after(None).map(ban).collect())
             }
             "entries_of" => {
-                let (found, _) = self.state.scan_user_entries(&args.next_user()?, None, 100);
+                let (entries, _) = self.state.scan_user_entries(&args.next_user()?, None, 100);
                 join_lines_or_none(
-                    found
+                    entries
                         .iter()
                         .map(|((_, room), entry)| format!("{room}: {}", output_format::format_room_entry(entry)))
                         .collect(),
@@ -368,7 +376,7 @@ fn parse_limits(args: &mut ScriptArguments) -> ScriptResult<Limits> {
     let mut limits = Limits::default();
     for argument in args.0.rest_key() {
         let value = argument.parse()?;
-        *match argument.name() {
+        let limit = match argument.name() {
             "history_size" => &mut limits.history_size,
             "history_ttl" => &mut limits.history_ttl_ms,
             "mid_window" => &mut limits.mid_window_ms,
@@ -377,7 +385,8 @@ fn parse_limits(args: &mut ScriptArguments) -> ScriptResult<Limits> {
             "sessions_per_user" => &mut limits.sessions_per_user,
             "presence_limit" => &mut limits.presence_limit,
             other => return Err(format!("{other} is no limit").into()),
-        } = value;
+        };
+        *limit = value;
     }
     Ok(limits)
 }
@@ -389,7 +398,8 @@ impl Runner for StateScriptRunner {
             "start" => {
                 let node = args.next_node_id()?;
                 let (incarnation, sequence) = self.nodes.entry(node).or_default();
-                (*incarnation, *sequence) = (*incarnation + 1, 0);
+                *incarnation += 1;
+                *sequence = 0;
                 return self.propose("start", node, Command::Started(NodeInfo::default()));
             }
             "wait" => {

@@ -70,7 +70,9 @@ impl StateScriptRunner {
                 join_lines_or_none(
                     profile
                         .iter()
-                        .map(|it| format!("{}, seen at {:?}", it.info, it.seen.map(output_format::format_time)))
+                        .map(|profile| {
+                            format!("{}, seen at {:?}", profile.info, profile.seen.map(output_format::format_time))
+                        })
                         .collect(),
                 )
             }
@@ -85,10 +87,9 @@ pub fn format_replayed_changes(replay: &Replay) -> impl Iterator<Item = String> 
         .changes
         .iter()
         .map(|(room, at, change)| format!("{room}: at {}: {}", at.0, output_format::format_message_change(change)));
-    changes.chain(
-        replay
-            .marks
-            .iter()
-            .map(|(room, mark)| format!("{room}: at {}: read up to {}", mark.position.0, mark.message.0)),
-    )
+    let marks = replay
+        .marks
+        .iter()
+        .map(|(room, mark)| format!("{room}: at {}: read up to {}", mark.position.0, mark.message.0));
+    changes.chain(marks)
 }
