@@ -1,8 +1,8 @@
 //! Replicated commands, with their replies and effects, as plain data.
 //!
-//! A [`Command`] is one intent. A [`Batch`] is what one node proposes at once, and what one log entry holds. Ids,
-//! hashes and times are already inside a command, because `apply` has neither clock nor random numbers. Enums here
-//! are stored in the log, so variants may only be added at their end.
+//! A [`Command`] is one requested change. A [`Batch`] holds the commands that a node proposes together, and becomes one
+//! log entry. Commands carry their ids, hashes and times, because `apply` has neither a clock nor random numbers. These
+//! enums are stored in the log, so new variants must go at the end.
 
 pub(crate) mod availability;
 mod cluster_event;
@@ -56,38 +56,36 @@ pub use crate::raft::NodeId;
 #[doc(hidden)]
 pub use crate::aliases::command::*;
 
-/// Number of one start of a node. It grows with every start, and also when a running node plays a `Down` about itself.
+/// Numbers the lives of a node. It increases at every start, and when a running node plays a `Down` about itself.
 pub type Incarnation = u64;
 
-/// Number of times that a session was attached: 1 when it is opened, one more at each resume.
+/// How often a session has been attached: 1 when it is opened, plus one for each resume.
 pub type Generation = u64;
 
-/// A time of the state's clock, or a time of day, in milliseconds since the Unix epoch
-/// ([`crate::state::clock_shifts`]).
+/// A time on the state's clock or a time of day, in milliseconds since the Unix epoch ([`crate::state::clock_shifts`]).
 pub type Stamp = u64;
 
 /// SHA-256 of a session's secret `pid`. The secret itself is never stored.
 pub type PidHash = [u8; 32];
 
-/// One generation of a session, used as a fencing token: a command that carries it does nothing if the session has been
-/// resumed since.
+/// A fencing token for one generation of a session: a command with it does nothing once the session is resumed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SessionEpoch {
     pub sid: Sid,
     pub generation: Generation,
 }
 
-/// A user that the leader saw online although none of its sessions has a transport. A command that carries this does
-/// nothing if one of the user's sessions has been attached since.
+/// A user who is still online although the leader saw none of its sessions with a transport. A command that carries
+/// this does nothing if one of those sessions has been attached since.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct AwayUser {
     pub ns: Namespace,
     pub user: User,
-    /// Position at which one of its sessions was last attached.
+    /// Position of the user's last session attach.
     pub attached: Position,
 }
 
-/// Description of a node, which it announces when it starts.
+/// What a node announces about itself when it starts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeInfo {
     pub name: String,
@@ -95,11 +93,11 @@ pub struct NodeInfo {
     pub admin: String,
     pub peer: String,
     pub version: String,
-    /// Levels that the node's program supports.
+    /// Levels that the node's binary supports.
     pub levels: Levels,
 }
 
-/// One intent. The [`Batch`] names the node and incarnation that propose it.
+/// One requested change. Its [`Batch`] names the proposing node and incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     /// Registers a new incarnation of the proposing node, as its first command. The incarnation becomes the live one,
@@ -114,16 +112,16 @@ pub enum Command {
     Resume { read: SessionEpoch, ns: Namespace, user: User, pid: PidHash },
     /// Records that these sessions have lost their transport. They expire unless they are resumed.
     Lost(Vec<SessionEpoch>),
-    /// Ends a session, because its client called `disconnect()`, or nobody took the new session.
+    /// Ends a session, because its client called `disconnect()` or nobody claimed the new session.
     Close(SessionEpoch),
-    /// Ends lost sessions that the leader found to have outlived `session.ttl`.
+    /// Ends lost sessions that, according to the leader, have outlived `session.ttl`.
     Expire(Vec<SessionEpoch>),
     /// Makes the session's user a member of the room.
     Join { by: SessionEpoch, room: Room },
     /// Ends the membership of the session's user in the room.
     Leave { by: SessionEpoch, room: Room },
     /// Subscribes only this session to the room, until the session ends. Since level 3, this also undoes an `Exit` from
-    /// a room of the session's user.
+    /// a room that the user is a member of.
     Enter { by: SessionEpoch, room: Room },
     /// Unsubscribes only this session from the room. Since level 3, this also works if its user is a member: the room
     /// is silenced for the session, and the user stays a member.
@@ -134,26 +132,24 @@ pub enum Command {
     SetLimits(Limits),
     /// Acquires the cluster's single drain token for the proposing node. `force` takes it from another node.
     TakeDrain { force: bool },
-    /// Releases the drain token of `node`, whichever incarnation acquired it. Used below level 2, instead of
-    /// [`Command::Undrain`].
+    /// Releases `node`'s drain token, whichever incarnation took it. Since level 2, [`Command::Undrain`] is used.
     EndDrain { node: NodeId },
     /// Removes a node permanently, even if it never started: its id is never used again. The leader also removes it
     /// from Raft's configuration.
     Removed { node: NodeId },
-    /// Sets users offline that the leader found to have had no transport for `presence.grace`.
+    /// Marks users as offline that, according to the leader, have had no transport for `presence.grace`.
     Offline(Vec<AwayUser>),
     /// Raises the cluster's level, because the leader found that every member supports it.
     SetLevel(Level),
-    /// Stores the number of voters that the cluster was formed with. The leader promotes learners automatically up to
-    /// this number.
+    /// Stores the number of voters that the cluster was formed with. The leader promotes learners up to this number.
     SetExpected { voters: u64 },
-    /// Trims these rooms, in which the leader found entries older than `history.ttl`, or since level 10 too many.
+    /// Trims these rooms, because the leader found entries older than `history.ttl` or, since level 10, too many.
     Sweep(Vec<(Namespace, Room)>),
     /// Deletes the `mid`s of these users that have left the deduplication window. The leader proposes it.
     ForgetMids(Vec<User>),
     /// Releases the drain token of `node`, with fencing: only if this incarnation or an earlier one acquired it.
     Undrain { node: NodeId, incarnation: Incarnation },
-    /// Sends a message that has further fields besides its text. Otherwise the same as [`Command::Publish`].
+    /// Like [`Command::Publish`], for a message with extra fields besides its text.
     PublishObject {
         by: SessionEpoch,
         room: Room,
@@ -162,10 +158,9 @@ pub enum Command {
         fields: String,
         mid: Option<String>,
     },
-    /// Stores the server's note on a session: opaque bytes, which replace the previous note and are deleted with the
-    /// session.
+    /// Stores the server's note on a session: opaque bytes that replace any earlier note and end with the session.
     Note { by: SessionEpoch, note: Vec<u8> },
-    /// Ends all sessions of a user, for an operator. None of them can be resumed.
+    /// Ends all sessions of a user, as an operator. None of them can be resumed.
     Disconnect { user: User },
     /// Bans a user: ends its sessions like [`Command::Disconnect`], and refuses new ones until the ban ends. A new ban
     /// replaces the previous one.
@@ -178,9 +173,9 @@ pub enum Command {
     },
     /// Ends a ban.
     Unban { user: User },
-    /// Makes a user a member of a room, for an operator, regardless of the rights of the user's sessions.
+    /// Makes a user a member of a room, as an operator, regardless of the rights of the user's sessions.
     Grant { ns: Namespace, user: User, room: Room },
-    /// Removes a user and all of its sessions from a room, for an operator.
+    /// Removes a user and all of its sessions from a room, as an operator.
     Revoke { ns: Namespace, user: User, room: Room },
     /// Sends a message without a session: from [`User::SERVER`], or on behalf of a user, who need not be a member.
     Post {
@@ -192,17 +187,16 @@ pub enum Command {
         fields: String,
         mid: Option<String>,
     },
-    /// Deletes messages of a room, or the joins and leaves of a deleted user, for an operator.
+    /// Deletes messages of a room, or the joins and leaves of a deleted user, as an operator.
     DeleteEntries { ns: Namespace, room: Room, entries: Vec<Position> },
-    /// Deletes a room with everything in it, for an operator. A large room needs several of these commands: see
-    /// [`Reply::Unfinished`].
+    /// Deletes a room and its contents, as an operator. A large room takes several commands ([`Reply::Unfinished`]).
     DeleteRoom { ns: Namespace, room: Room },
-    /// Deletes a user's sessions, memberships and `mid`s, for an operator. Its entries in rooms are left to
+    /// Deletes a user's sessions, memberships and `mid`s, as an operator. The user's entries in rooms are left to
     /// [`Command::DeleteEntries`].
     DeleteUser { user: User },
     /// Marks a session so that, when it ends, a record of its end is stored until a node has handled it.
     AwaitEnd(SessionEpoch),
-    /// Claims the records of these ended sessions for the proposing node, which is going to handle them.
+    /// Claims the records of these ended sessions for the proposing node to handle.
     TakeEnds(Vec<Sid>),
     /// Deletes the records of these ended sessions, because they have been handled.
     ForgetEnds(Vec<Sid>),
@@ -210,19 +204,19 @@ pub enum Command {
     /// The client has lost nothing.
     Keep(SessionEpoch),
     /// Sets the time of day to `ms` milliseconds ahead of the state's clock, because the leader believes that the wall
-    /// clocks have jumped. `seen` is the time of the last shift that the leader knew, and fences a late command.
+    /// clocks have jumped. `seen`, the time of the last shift that the leader knew of, fences off a late command.
     Shift { seen: Stamp, ms: i64 },
     /// Stores a change that an application handler has made to the rooms or the data of this session's socket.
     ChangeSocket { by: SessionEpoch, change: SocketChange },
-    /// Emits an event of an application handler, and stores it for `keep_ms`.
+    /// Emits an application handler's event, and stores it for `keep_ms`.
     Broadcast { ns: Namespace, broadcast: Box<Broadcast>, keep_ms: u64 },
-    /// Replaces the text and the fields of a message, for its author.
+    /// Replaces the text and fields of a message, as its author.
     Edit { by: SessionEpoch, room: Room, message: Position, text: String, fields: String },
-    /// Deletes a message, for its author.
+    /// Deletes a message, as its author.
     Delete { by: SessionEpoch, room: Room, message: Position },
     /// Adds or removes a reaction of the session's user to a message.
     React { by: SessionEpoch, room: Room, message: Position, emoji: String, remove: bool },
-    /// Deletes all reactions of a user to these messages, for an operator.
+    /// Deletes all of a user's reactions to these messages, as an operator.
     DeleteReactions { ns: Namespace, room: Room, messages: Vec<Position>, user: User },
     /// Sets the read marks that a node has batched. They name no session, because a late mark does no harm.
     Read(Vec<ReadMark>),
@@ -232,80 +226,80 @@ pub enum Command {
     Block { by: SessionEpoch, user: User, remove: bool },
     /// Sets the profile of the session's user: the JSON that other users see. `None` deletes the profile.
     Describe { by: SessionEpoch, info: Option<String> },
-    /// Joins like [`Command::Join`], for a session whose own rights do not cover the room. The session needs a grant, a
-    /// rejoin right, or a user who belongs to the conversation. Since level 15, a membership is enough.
+    /// Like [`Command::Join`], for a session whose rights do not cover the room. It needs a grant, a rejoin right, or a
+    /// user who belongs to the conversation. Since level 15, a membership is enough.
     Rejoin { by: SessionEpoch, room: Room },
-    /// Reports that these sessions are about to lose their transport, because the node that proxies it drains. It changes
-    /// only the [deploy record](crate::state::Deploy).
+    /// Reports that these sessions are about to lose their transport, because the node that proxies them is draining.
+    /// It changes only the [deploy record](crate::state::Deploy).
     ProxyDrained(Vec<SessionEpoch>),
-    /// Reports that this user has connected without resuming a session. If one of its sessions has moved in the last
-    /// deploy, that one counts as recovered. It changes only the [deploy record](crate::state::Deploy).
+    /// Reports that this user has connected without resuming a session. If one of its sessions moved in the last
+    /// deploy, that session counts as recovered. This changes only the [deploy record](crate::state::Deploy).
     Returned { ns: Namespace, user: User },
     /// Ends the last deploy, so that the next drain begins another [deploy record](crate::state::Deploy).
     EndDeploy,
-    /// Undoes [`Command::Enter`]. Unlike [`Command::Exit`], it does not silence a room of the session's user.
+    /// Undoes [`Command::Enter`]. Unlike [`Command::Exit`], it never silences a room that the user is a member of.
     UndoEnter { by: SessionEpoch, room: Room },
-    /// Announces the deletion of a message that the history has trimmed, for an operator.
+    /// Announces the deletion of a message that was already trimmed from the history, as an operator.
     DeleteTrimmed { ns: Namespace, room: Room, message: Position },
-    /// Removes the reactions to a message, for an operator: all, or those with this emoji and of this user.
+    /// Removes the reactions to a message that match `filter`, as an operator.
     RemoveReactions { ns: Namespace, room: Room, message: Position, filter: Box<ReactionFilter> },
     /// Gives the session's user an empty profile, unless it has one.
     EnsureProfile(SessionEpoch),
-    /// The same as [`Command::Started`], of a node that found no other one running. The cluster skips to this position.
+    /// Like [`Command::Started`], from a node that found no other node running. The cluster skips to `position`.
     ColdStarted { info: Box<NodeInfo>, position: Position },
-    /// Makes every node remove the data that was deleted so far from its files.
+    /// Makes every node purge deleted data from its files.
     Compact,
-    /// Does nothing. A leader with a full disk puts it in the place of a command that it refuses.
+    /// Does nothing. A leader with a full disk substitutes it for each command that it refuses.
     DiskFull,
-    /// Stores the limits that the proposing incarnation was given.
+    /// Stores the limits that the proposing incarnation is configured with.
     DeclareLimits(ExplicitLimits),
-    /// The same as [`Command::SetLimits`], with fencing: only if the cluster still has the limits `seen`.
+    /// Like [`Command::SetLimits`], but fenced: it applies only if the cluster's limits are still `seen`.
     ChangeLimits { seen: Box<Limits>, limits: Box<Limits> },
-    /// Appends messages of another system to rooms, for an operator. It is idempotent, and notifies nobody.
+    /// Appends messages from another system to rooms, as an operator. It is idempotent, and notifies nobody.
     Import(Vec<RoomImport>),
-    /// Does nothing. The leader proposes it while a backfill is incomplete, because that advances with each batch.
+    /// Does nothing. The leader proposes it while a backfill is incomplete, because each batch advances the backfill.
     Noop,
     /// Stores the subscription of the proposing node's webhook. `None` if it no longer has one.
     DeclareWebhook(Option<WebhookSubscription>),
     /// Deletes the events up to this one from the outbox, because the webhook has received them.
     AckWebhook(EventId),
-    /// Sends a client's message whose content the application has changed. `original` has the
-    /// [hashes](crate::state::State::mid_hashes) of what the client sent, by which its retry is recognised.
+    /// Sends a client's message whose content the application has changed. `original` holds the
+    /// [hashes](crate::state::State::mid_hashes) of what the client sent, so that a retry is still recognised.
     Rewritten { message: Box<Command>, original: Vec<u64> },
-    /// Sends a message to the conversation of `user` and the recipient, for an operator: as that user, or as the server.
+    /// Sends a message to the conversation of `user` and the recipient, as an operator, from that user or the server.
     PostDirect { ns: Namespace, user: User, as_server: bool, message: Box<DirectMessage> },
-    /// Replaces the JSON that a room stores for its members, for an operator. `None` deletes it.
+    /// Replaces the JSON that a room stores for its members, as an operator. `None` deletes it.
     SetRoomData { ns: Namespace, room: Room, data: Option<String> },
     /// Applies the next operation of a worker.
     Worker(Box<WorkerCommand>),
-    /// Drops this event from the outbox if it is the oldest, for an operator. The webhook gets a gap in its place.
+    /// Drops this event from the outbox if it is the oldest, as an operator. The webhook receives a gap instead.
     SkipWebhookEvent(EventId),
-    /// Replaces the text and the fields of any message, for an operator.
+    /// Replaces the text and fields of any message, as an operator.
     PostEdit { ns: Namespace, room: Room, edit: Box<MessageEdit> },
-    /// The same as [`Command::Import`], for messages that may have an id in their source.
+    /// Like [`Command::Import`], for messages that may have an id in their source system.
     ImportWithIds(Vec<RoomImportWithIds>),
     /// Records the ids of messages that [`Command::Import`] has added. It is idempotent.
     BackfillImportIds(Box<ImportIdBackfill>),
-    /// Adds records of an export, for an operator. It is idempotent.
+    /// Adds records from an export, as an operator. It is idempotent.
     ImportRecords(Box<RecordImport>),
-    /// Stores the grace period that the proposing node was given, in milliseconds. `None` if it no longer has one.
+    /// Stores the proposing node's configured grace period, in milliseconds. `None` if it no longer has one.
     DeclareGrace(Option<u64>),
-    /// Replaces the limits, their grace period and the pending fall, with fencing: only if the cluster still has `seen`.
+    /// Replaces the limits, their grace period and any pending decrease, but only if the schedule is still `seen`.
     ScheduleLimits { seen: Box<LimitSchedule>, next: Box<LimitSchedule> },
     /// Stores whether the proposing incarnation can take or keep a vote.
     DeclareAvailability(Availability),
-    /// Deletes the declarations of a node that has left Raft's configuration, with fencing: only if this was its last
-    /// incarnation. Unlike after [`Command::Removed`], the node may join again.
+    /// Deletes the declarations of a node that has left Raft's configuration, but only if this was its last
+    /// incarnation. Unlike [`Command::Removed`], this lets the node join again.
     Forget { node: NodeId, incarnation: Incarnation },
 }
 
 /// Priority of a command in its node's queue. Commands keep their order only within a lane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandLane {
-    /// Commands that open, describe or end sessions, run the cluster, or carry an operator's moderation. They go first, so
-    /// that a returning client or a ban does not wait behind a flood of messages.
+    /// Commands that open, describe or end sessions, run the cluster, or carry an operator's moderation. They go first,
+    /// so that a returning client or a ban does not wait behind a flood of messages.
     Priority,
-    /// Messages, and every other command that must not overtake an earlier event of its client.
+    /// Messages, and every other command that must not overtake an earlier event from the same client.
     Normal,
 }
 
@@ -315,17 +309,16 @@ pub(crate) const COMMAND_BASE_BYTES: usize = 96;
 struct CommandProperties {
     level: Level,
     lane: CommandLane,
-    /// Size of the parts that have no small bound, such as texts and lists.
+    /// Size of the parts that can be large, such as texts and lists.
     payload_bytes: usize,
 }
 
 impl Command {
-    /// Lowest level of the cluster at which this command may be proposed.
+    /// Lowest cluster level that allows this command.
     pub fn level(&self) -> Level {
         self.properties().level
     }
 
-    /// Lane in which this command waits for a batch.
     pub fn lane(&self) -> CommandLane {
         self.properties().lane
     }
@@ -339,7 +332,7 @@ impl Command {
         self.properties().payload_bytes
     }
 
-    /// The table of commands. It has no wildcard, so a command without a row does not compile.
+    /// The properties of every command. There is no wildcard arm, so a new command does not compile until it is listed.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     fn properties(&self) -> CommandProperties {
         use level::*;
@@ -367,7 +360,7 @@ impl Command {
                 priority(BASE, sum_item_bytes(users, |away| away.ns.as_str().len() + away.user.as_str().len() + 16))
             }
 
-            // Sessions. A client's own `disconnect()` stays behind its messages.
+            // Sessions. `Close` uses the normal lane, so that a client's `disconnect()` stays behind its messages.
             Self::Open { .. } | Self::Resume { .. } => priority(BASE, 0),
             Self::Keep(_) => priority(KEPT_SESSIONS, 0),
             Self::Note { note, .. } => priority(SESSION_NOTES, note.len()),
@@ -380,7 +373,7 @@ impl Command {
             Self::AwaitEnd(_) => priority(SESSION_ENDS, 0),
             Self::TakeEnds(sids) | Self::ForgetEnds(sids) => priority(SESSION_ENDS, sids.len() * 24),
 
-            // Events of clients.
+            // Client events.
             Self::Join { .. } | Self::Leave { .. } | Self::Enter { .. } | Self::Exit { .. } => normal(BASE, 0),
             Self::UndoEnter { .. } => normal(ACCESS_RULE, 0),
             Self::Rejoin { .. } => normal(REJOIN, 0),
@@ -428,14 +421,13 @@ fn sum_item_bytes<T>(items: &[T], bytes: impl Fn(&T) -> usize) -> usize {
     items.iter().map(bytes).sum()
 }
 
-/// Commands that one node proposes at once. `sequence` is 1 for the batch with `Started`, and grows by one within an
-/// incarnation.
+/// Commands that one node proposes at once. `sequence` counts an incarnation's batches, from 1 for its `Started`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Batch {
     pub node: NodeId,
     pub incarnation: Incarnation,
     pub sequence: u64,
-    /// Time at which the leader appended the batch; zero before that.
+    /// When the leader appended the batch; zero until then.
     pub stamp: Stamp,
     pub commands: Vec<Command>,
 }

@@ -1,13 +1,13 @@
 //! Key layout: the tables of the state in one ordered key space.
 //!
-//! A key is the table's byte, followed by its parts. A text ends with a zero byte, which no name contains. So key order
-//! is name order, and no encoded name is a prefix of another. Positions and ids are big-endian, so that key order is
-//! number order. The table bytes are stored, so new ones may be added, but none changed. Zero is not a table; a
-//! checkpoint keeps its point there.
+//! A key is the table's byte, followed by its parts. Texts end with a zero byte, which no name contains, so keys sort
+//! by name and no encoded name is a prefix of another. Positions and ids are big-endian, so they sort by number. The
+//! table bytes are stored: new ones may be added, but none may change. Zero is not a table, because a checkpoint keeps
+//! its log position there.
 //!
 //! | table | key | value |
 //! | --- | --- | --- |
-//! | meta | name | position, clock, [`crate::state::Shifts`] of the time of day, limits, their grace period, that of each node, [`crate::command::PendingFall`], level, each node's [`crate::command::Availability`], drain token, last deploy ([`crate::state::Deploy`]) and whether it was ended, last trimmed entry of all emptied rooms, last deletion of a room, end of the leaves that have no user event, size of all broadcasts, last request for a compaction and first deletion since, backfill of the user namespaces, totals of rooms and users, [`crate::state::Outbox`] |
+//! | meta | name | one cluster-wide value: see below |
 //! | nodes | node | [`crate::state::Node`] |
 //! | declared limits | node | an incarnation and its [`crate::command::ExplicitLimits`] |
 //! | sessions | sid | [`crate::state::Session`] |
@@ -15,9 +15,9 @@
 //! | user sessions | ns, user | [`crate::state::NameSet`]: the sids of the user's sessions |
 //! | node sessions | node, incarnation, sid | generation |
 //! | lost sessions | sid | generation |
-//! | takeovers | sid | times at which the session was taken over while it was attached |
+//! | takeovers | sid | when the session was taken over while it was attached |
 //! | deploy marks | sid | [`crate::state::DeployMark`]: how the session counts in the last deploy |
-//! | session silences | sid | [`crate::state::SilencedRange`]s: the rooms of its user that only this session has exited |
+//! | session silences | sid | [`crate::state::SilencedRange`]s: the user's rooms that only this session has exited |
 //! | session notes | sid | the server's note on the session; opaque to the store |
 //! | awaited ends | sid | marks a session whose end is to be stored |
 //! | ended sessions | sid | [`crate::state::EndedSession`], until a node has handled the end |
@@ -26,17 +26,17 @@
 //! | members | ns, room, user | [`crate::state::MembershipSpans`] of a member |
 //! | joined rooms | ns, user | [`crate::state::NameSet`]: the rooms that the user is a member of |
 //! | dropped spans | ns, user | end of the last span whose row is gone, while the user has a session |
-//! | former members | ns, user, room | [`crate::state::MembershipSpans`] of a former member, as long as the room's history reaches back to it |
+//! | former members | ns, user, room | [`crate::state::MembershipSpans`], while the history still covers them |
 //! | leave index | ns, room, position of the leave | user: finds the spans to delete when the history is trimmed |
 //! | silenced sessions | ns, room, sid | |
 //! | rooms | ns, room | [`crate::state::RoomRecord`] |
 //! | entered sessions | ns, room, sid | |
-//! | history | ns, room, position | [`crate::command::RoomEntry`]: a message, or below level 6 a tombstone; in rooms that have not changed since level 2 also a join or leave |
+//! | history | ns, room, position | [`crate::command::RoomEntry`]: a message (see below for older data) |
 //! | member events | ns, room, position | [`crate::command::RoomEntry`]: a join or leave |
 //! | member event counts | ns, room | [`crate::state::MemberEventCounts`] |
 //! | deleted member events | ns, room | position of the newest join or leave that an operator deleted |
 //! | message changes | ns, room, message | [`crate::state::MessageChanges`]: the last edit and the reactions |
-//! | edit revisions | ns, room, message | highest revision among the edits of operators |
+//! | edit revisions | ns, room, message | highest revision among the edits by operators |
 //! | change index | ns, room, position | the position, and the message that was edited or reacted to there |
 //! | deletions | ns, room, position | [`crate::command::RoomEntry`]: the tombstone of a deleted message |
 //! | room changes | ns, room | [`crate::state::RoomChanges`]: counts of deletions and reactions |
@@ -54,25 +54,36 @@
 //! | profiles | ns, user | [`crate::state::Profile`] |
 //! | rejoin rights | ns, room, sid | marks a session that may rejoin a granted room |
 //! | session rejoins | sid | [`crate::state::NameSet`]: the rooms that the session may rejoin |
-//! | mids | user, mid (since level 8 behind its namespace, unless that is `/`) | [`crate::state::MidRecord`] |
+//! | mids | user, mid (since level 8, prefixed with any namespace but `/`) | [`crate::state::MidRecord`] |
 //! | mid order | user, position | mid |
 //! | mid summaries | user | [`crate::state::MidSummary`] |
 //! | granted rooms | ns, user | [`crate::state::NameSet`]: the rooms that an operator made the user a member of |
-//! | user namespaces | user, ns | finds the namespaces in which a user has rows |
+//! | user namespaces | user, ns | finds the namespaces where a user has rows |
 //! | bans | user | [`crate::state::Ban`] |
 //! | ban expiries | stamp, user | finds the bans that have expired |
-//! | presence | ns, user | position at which one of the user's sessions was last attached |
+//! | presence | ns, user | position of the user's last session attach |
 //! | presence changes | ns, user | position of the user's last `online` or `offline` |
 //! | presence index | ns, position, user | the position and the user of such a change |
-//! | presence since | ns, user | position since which the user is online or offline, whether or not a room was notified |
+//! | presence since | ns, user | position where the user went online or offline, even if no room was notified |
 //! | sockets | sid | the socket's data as JSON; every session that has socket rooms has this row |
-//! | socket rooms | sid, digest of the room | the room's name, and the position at which the session joined it |
+//! | socket rooms | sid, digest of the room | the room's name, and the position of the session's join |
 //! | audiences | ns, digest of the audience | [`crate::state::AudienceRecord`] |
 //! | broadcasts | position | [`crate::state::StoredBroadcast`] |
 //! | audience index | ns, digest of the audience, position | position of a broadcast to this audience |
 //! | workers | worker | sequence number and time of its last operation |
-//! | worker resumes | sid | generation with which the client last resumed this session of a worker |
+//! | worker resumes | sid | generation of the client's last resume of this worker session |
 //! | outbox | position, index | the index, and a [`crate::command::ClusterEvent`] that the webhook has not received |
+//!
+//! The history table also holds tombstones below level 6, and joins and leaves in rooms unchanged since level 2.
+//!
+//! The meta table holds:
+//! - the position, the clock, the [`crate::state::Shifts`] of the time of day, and the level;
+//! - the limits, the cluster's and each node's grace period, and the [`crate::command::PendingFall`];
+//! - each node's [`crate::command::Availability`], the drain token, the last [`crate::state::Deploy`] and its end flag;
+//! - the last trimmed entry of all emptied rooms, the last room deletion, and the end of leaves without a user event;
+//! - the last compaction request, and the first deletion since;
+//! - the size of all broadcasts, the totals of rooms and users, the backfill of the user namespaces, and the
+//!   [`crate::state::Outbox`].
 
 mod parsing;
 
@@ -84,7 +95,6 @@ use crate::{
     disk::kv::KeyBytes,
 };
 
-/// Byte that ends a text.
 const KEY_TEXT_TERMINATOR: u8 = 0;
 
 /// The tables, by the first byte of their keys.
@@ -159,7 +169,6 @@ pub enum Table {
     Outbox = 0x80,
 }
 
-/// Builder of a key.
 pub struct TableKeyBuilder(KeyBytes);
 
 impl TableKeyBuilder {
@@ -180,7 +189,7 @@ impl TableKeyBuilder {
         self
     }
 
-    /// Adds 16 bytes that stand for a socket room, whose name may be long and contain any byte. `None` stands for all sockets.
+    /// Adds a 16-byte digest of a socket room's name, which may be long and contain any byte. `None` means all sockets.
     fn push_room_digest(mut self, room: Option<&str>) -> Self {
         self.0.extend_from_slice(&room.map(Sha256::digest).unwrap_or_default()[..16]);
         self
@@ -424,8 +433,8 @@ pub fn user_pair_key(ns: &Namespace, user: &User, other: &User) -> KeyBytes {
     TableKeyBuilder(per_user_key(Table::UserPairs, ns, user)).push_text(other.as_str()).finish()
 }
 
-/// Stands in for [`user_pair_key`] after the other user was deleted, so that this user's deletion finds the conversation.
-/// The control character keeps the room apart from all names of users.
+/// Replaces [`user_pair_key`] once the other user is deleted, so that deleting this user still finds the conversation.
+/// The control character keeps the room's name from colliding with a user name.
 pub fn unpaired_user_key(ns: &Namespace, user: &User, room: &Room) -> KeyBytes {
     TableKeyBuilder(per_user_key(Table::UserPairs, ns, user)).push_text(&format!("\u{1}{room}")).finish()
 }

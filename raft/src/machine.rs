@@ -1,13 +1,12 @@
-//! The state machine that openraft drives: it decodes committed entries, applies them, and feeds the changes to the
-//! player.
+//! The state machine that openraft drives. It decodes and applies committed entries, and sends the changes through a
+//! queue, the *feed*, to the server's *player*, which writes them to the sockets.
 //!
 //! Invariants:
 //! - The feed loses nothing: it is bounded, and apply waits while it is full (backpressure).
 //! - A change is visible to readers before it is fed, so a player never knows more than the state.
-//! - An entry that does not decode, or holds a command that this version does not know, stops the node. Skipping it
-//!   would fork the state.
+//! - An entry that does not decode or holds an unknown command stops the node, since skipping it would fork the state.
 //! - Installing a snapshot skips entries; the feed reports that with [`Play::Installed`].
-//! - The changes that no checkpoint holds yet are bounded: apply waits while the checkpoints are far behind.
+//! - Changes that are not checkpointed yet are bounded: apply waits while the checkpoints are far behind.
 
 mod applied_state;
 
@@ -41,12 +40,11 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::machine::*;
 
-/// Bytes of changes in memory after which a checkpoint is written at once.
+/// A checkpoint is written immediately once the changes in memory reach this size.
 const CHECKPOINT_AFTER_BYTES: usize = 32 << 20;
-/// Apply waits for the checkpoint that is being written once the changes in memory reach this many times
-/// [`CHECKPOINT_AFTER_BYTES`].
+/// Apply waits for the running checkpoint once the changes in memory reach this multiple of [`CHECKPOINT_AFTER_BYTES`].
 const CHECKPOINT_BACKLOG_FACTOR: usize = 6;
-/// The same for bulk writers. They wait much earlier, so that apply never has to.
+/// The same multiple for bulk writers. They wait much earlier, so that apply never has to.
 const BULK_BACKLOG_FACTOR: usize = 2;
 /// Capacity of the feed, in entries. Apply waits for the player while it is full.
 pub const FEED_ENTRIES: usize = 256;
@@ -55,7 +53,7 @@ pub const FEED_ENTRIES: usize = 256;
 pub enum Play {
     /// Commands of one entry, each with its ticket. Commands of other nodes have a ticket that nobody waits for.
     Commands(Vec<(AppliedCommand, Ticket)>),
-    /// A new leader has made its first entry, in this term.
+    /// The leader of this term has written its first entry.
     Led(u64),
     /// The state was replaced by a snapshot. Everything that was attached to this node must be released.
     Installed,
@@ -68,20 +66,20 @@ pub struct StateMachine {
     snapshots: Snapshots,
     feed: mpsc::Sender<Play>,
     stop: CancellationToken,
-    /// Last log entry covered by the newest checkpoint (requested, or found at the start).
+    /// Last log entry covered by the newest checkpoint, whether requested or loaded at startup.
     checkpointed_id: Option<LogId>,
     checkpointed_level: Option<Level>,
     /// Number of written checkpoints whose overlay was dropped from memory.
     released_overlays: u64,
     /// Set if entries arrive without their batches.
     payloads: Option<PayloadLoader>,
-    /// Dropped after all other fields, so after the last checkpoint of a clean stop was written.
+    /// Dropped after all other fields, and therefore after a clean stop has written its last checkpoint.
     _alive: oneshot::Sender<()>,
 }
 
 impl StateMachine {
-    /// Starts from the state that was `found`; openraft then applies the rest of the log. Once `stop` is cancelled,
-    /// apply does not wait for the player any more. The receiver ends when the machine was dropped and its last
+    /// Starts from the `loaded` state; openraft then applies the rest of the log. Once `stop` is cancelled, apply no
+    /// longer waits for the player. The returned receiver completes when the machine has been dropped and its last
     /// checkpoint is written.
     #[allow(clippy::too_many_arguments, reason = "the machine takes ownership of each part")]
     pub fn open(
@@ -136,8 +134,7 @@ impl StateMachine {
         Ok(())
     }
 
-    /// Waits for the player, unless the node is stopping: a command that is not played then was not acknowledged
-    /// either.
+    /// Waits for the player, unless the node is stopping, which is safe because unplayed commands are not acknowledged.
     async fn send_to_player(&self, play: Play) {
         tokio::select! {
             biased;
@@ -172,7 +169,7 @@ impl StateMachine {
         }
     }
 
-    /// Makes sure that a checkpoint of the present state exists or was requested.
+    /// Ensures that a checkpoint of the current state exists or was requested.
     fn ensure_checkpoint(&mut self) {
         let applied = self.replica.lock().applied;
         if applied != self.checkpointed_id {
@@ -186,7 +183,7 @@ impl StateMachine {
         self.checkpoints.requested_are_written()
     }
 
-    /// Like [`StateMachine::checkpoint`], but only waits if an earlier checkpoint is not written yet.
+    /// Like [`StateMachine::checkpoint`], but if an earlier checkpoint is still being written, only waits for that one.
     pub(crate) fn checkpoint_unless_busy(&mut self) -> impl Future<Output = Result<()>> + use<> {
         self.drop_checkpointed_overlays();
         if !self.checkpoints.is_busy() {
@@ -212,8 +209,8 @@ impl StateMachine {
         receive_checkpoint_result(self.checkpoints.rewrite())
     }
 
-    /// Requests a checkpoint of the present state and then the snapshot, with no other checkpoint in between: so the
-    /// snapshot is of exactly this state.
+    /// Requests a checkpoint of the current state and then the snapshot. No other checkpoint comes in between, so the
+    /// snapshot captures exactly this state.
     fn begin_snapshot(&mut self) -> ResultReceiver<(PathBuf, AppliedPoint)> {
         match self.checkpointed_id {
             // A snapshot needs a checkpoint even if nothing is applied yet.
@@ -241,7 +238,7 @@ impl StateMachine {
         async move { if is_behind { written.await } else { Ok(()) } }
     }
 
-    /// Backpressure: pauses apply while too many changes wait for a slow disk, or memory would grow without a bound.
+    /// Backpressure: pauses apply while too many changes are waiting for a slow disk, to keep memory bounded.
     async fn wait_for_checkpoint_backlog(&mut self) -> Result<()> {
         let waiting = self.replica.lock().state.kv().changed_bytes();
         if waiting >= CHECKPOINT_AFTER_BYTES * CHECKPOINT_BACKLOG_FACTOR && self.checkpoints.is_busy() {
@@ -287,7 +284,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let installed =
             receive_checkpoint_result(self.checkpoints.install(&file.path, meta.last_log_id().copied())).await;
         if installed.is_err() {
-            // The received file belongs to this node, and is not needed any more.
+            // The received file belongs to this node, and is no longer needed.
             _ = std::fs::remove_file(&file.path);
         }
         let LoadedCheckpoint { kv, point } = installed?;
@@ -320,7 +317,7 @@ impl Drop for StateMachine {
     }
 }
 
-/// Waits for the snapshot that was requested when the builder was made.
+/// Waits for the snapshot that was requested when this builder was created.
 pub struct PendingSnapshot {
     requested: Option<ResultReceiver<(PathBuf, AppliedPoint)>>,
     snapshots: Snapshots,
@@ -331,8 +328,8 @@ type ResultReceiver<T> = oneshot::Receiver<Result<T>>;
 impl RaftSnapshotBuilder<TypeConfig> for PendingSnapshot {
     type SnapshotData = SnapshotFile;
 
-    /// An error here would end the node. So when a snapshot merely cannot be written now, openraft gets the newest one
-    /// that exists, or an empty one; it ignores both.
+    /// An error here would stop the node. If the snapshot merely cannot be written right now, this returns the newest
+    /// existing snapshot or an empty one instead, and openraft ignores both.
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, SnapshotFile>> {
         let requested = self.requested.take().ok_or_else(|| Error::fatal("a builder builds one snapshot"))?;
         match receive_checkpoint_result(requested).await {

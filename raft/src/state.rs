@@ -1,47 +1,48 @@
-//! The state machine: the replicated state, and the effect of each command on it.
+//! The state machine: the replicated state, and what each command does to it.
 //!
-//! [`State::apply`] is a function of the state and a batch alone: no clock, no random numbers, no I/O, no hash-map
-//! order. So the same batches give the same bytes on every node, wherever snapshots were taken.
+//! [`State::apply`] depends only on the state and the batch. It uses no clock, randomness, I/O or hash map order, so
+//! the same batches produce the same bytes on every node, no matter when snapshots were taken.
 //!
 //! Invariants:
-//! - Each command advances the position by one, even if it is refused, and by one more for each further entry that it
-//!   writes, such as the leaves of a guest. A skipped batch does not advance it. No two entries have the same position,
-//!   whatever their rooms are. A cold start advances it by many (`skipped_positions`). Only the entries of an export have
-//!   positions that another cluster has assigned (`record_import`).
-//! - A batch takes effect only in its node's live incarnation and in sequence: exactly once, and in the order in which
-//!   its node made it, whatever happened to it in transit.
-//! - A session is *attached* when no loss of it is recorded and its incarnation is live. So a node's start and its death
-//!   are one write each, whatever the number of its sessions.
-//! - A user's membership and a session's own rooms are each stored once. `sids → rooms` and `rooms → sids` are views of
-//!   these ([`read`]), and therefore mutual inverses.
-//! - The caches (the files `*_cache.rs`) agree with the rows, and only save a search.
-//! - The clock is the largest stamp seen, and never measures a session's lifetime. Since level 4, the time of day is
-//!   stored separately ([`clock_shifts`]). At level 3, a stamp far below the clock sets it back, because an earlier
-//!   leader's clock must have been ahead.
+//! - Each command advances the *position* by one, even if it is refused, and by one more for each extra room entry that
+//!   it writes, such as a guest's leaves. A skipped batch does not advance it, and a cold start jumps ahead
+//!   (`skipped_positions`). No two entries share a position, even across rooms. Only entries imported from an export
+//!   have positions that another cluster assigned (`record_import`).
+//! - A batch takes effect only in its node's live *incarnation* (one life of the node) and only in sequence. Each batch
+//!   is therefore applied exactly once and in the order proposed, whatever happened to it in transit.
+//! - A session is *attached* if its incarnation is live and no loss of its transport is recorded. Starting a node or
+//!   declaring it down thus takes one write, however many sessions it has.
+//! - A user's memberships and a session's entered rooms are each stored once. The maps `sids → rooms` and
+//!   `rooms → sids` are views of them ([`read`]), so each is always the inverse of the other.
+//! - The caches (`*_cache.rs`) always agree with the stored rows, and only save lookups.
+//! - The *clock* is the largest batch timestamp so far, and never measures a session's lifetime. Since level 4, the
+//!   time of day is stored separately ([`clock_shifts`]). At level 3, a timestamp far below the clock sets it back,
+//!   because an earlier leader's clock must have been ahead.
 //!
-//! The state leaves two decisions to others: a token's rights (the server checks them before it proposes), and when a lost
-//! session expires and a disconnected user goes offline (the leader's monotonic clock, `crate::cluster::timers`).
+//! Two decisions are made elsewhere. The server checks a token's rights before it proposes a command. The leader
+//! decides by its monotonic clock when a lost session expires and a disconnected user goes offline
+//! (`crate::cluster::timers`).
 //!
 //! # Modules
 //!
-//! The modules are listed from the ground up. Each imports types, constants and functions only from the modules before
-//! it, which `tests/program/layers.rs` checks.
+//! The modules are listed from the lowest layer up. Each imports types, constants and functions only from those listed
+//! before it, which `tests/program/layers.rs` checks.
 //!
 //! | module | subject |
 //! | --- | --- |
 //! | `name_set` | a set of names in one row |
 //! | `cluster` | nodes, time, positions, and other facts of the whole cluster |
 //! | `session` | sessions, with the rooms, data and broadcasts of their sockets |
-//! | `room` | rooms and conversations, and who receives in them |
+//! | `room` | rooms and conversations, and who is subscribed to them |
 //! | [`read`], [`listing`] | lookups and listings of the stored records |
 //! | `message` | the history of a room, and each change to it |
 //! | `user` | presence, profiles, blocks and bans |
-//! | `record_import` | the import of an export |
+//! | `record_import` | importing an export |
 //! | [`replay`] | what a reconnecting client has missed |
-//! | `dispatch`, `command_cost`, `command_events` | the function, the payers and the events of each command |
+//! | `dispatch`, `command_cost`, `command_events` | each command's handler, cost and events |
 //!
-//! The order does not hold for the methods of [`State`], because one command changes the rows of several subjects. For
-//! example, the end of a session makes a guest leave its rooms. Inside a directory, a method is `pub(super)` unless another
+//! The methods of [`State`] are exempt from this order, because one command can span several subjects: ending a
+//! session, for example, makes a guest leave its rooms. Inside a directory, a method is `pub(super)` unless another
 //! subject calls it.
 
 pub(crate) mod cluster;
@@ -122,14 +123,14 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::state::*;
 
-/// Distance by which a stamp must lie below the clock to set it back at level 3. It shows that an earlier leader's clock was
-/// ahead: leaders whose clocks are right differ by less.
+/// At level 3, a timestamp this far below the clock sets the clock back. Correct clocks differ by less, so an earlier
+/// leader's clock must have been ahead.
 const CLOCK_RESET_THRESHOLD_MS: Stamp = 15_000;
 
-/// Tables from whose created and deleted keys the user index and the totals follow.
+/// The user index and the totals are derived from the keys that are created and deleted in these tables.
 const WATCHED_TABLES: [&[u8]; 3] = [&user_index::INDEXED_TABLES, totals::ROOM_TABLES, totals::USER_TABLES];
 
-/// The replicated state and the two counters that every command touches.
+/// The replicated state. All of it lives in `kv`; the other fields are decoded copies of rows, caches and buffers.
 #[derive(Debug)]
 pub struct State {
     kv: Kv,
@@ -147,7 +148,7 @@ pub struct State {
     oldest_cache: OldestEntryCache,
     activity_cache: ActivityCache,
     online_counts: OnlineCounts,
-    /// Buffer in which values are encoded, because their length is not known in advance.
+    /// Reusable buffer for encoding values, whose length is not known in advance.
     scratch: Vec<u8>,
 }
 
@@ -183,14 +184,14 @@ pub enum BatchOutcome {
     Skipped(BatchSkipReason),
 }
 
-/// Reason why a batch did nothing.
+/// Why a batch did nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BatchSkipReason {
     /// The batch is a duplicate: it has already been applied.
     Repeated,
-    /// An earlier batch of its node is still missing; the node sends both again.
+    /// An earlier batch from the same node is still missing, so the node will resend both.
     TooEarly,
-    /// The batch's incarnation is not the live one of its node.
+    /// The batch's incarnation is no longer, or not yet, live.
     NotLive,
 }
 
@@ -218,7 +219,7 @@ struct Proposer {
     incarnation: Incarnation,
 }
 
-/// The cluster's single drain token, with the incarnation that holds it.
+/// The cluster's single drain token, which a node must hold to drain.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainToken {
     pub node: NodeId,
@@ -226,12 +227,12 @@ pub struct DrainToken {
 }
 
 impl State {
-    /// Builds the state from these pairs, all in memory.
+    /// Builds an in-memory state from key-value pairs.
     pub fn load(pairs: impl IntoIterator<Item = (Vec<u8>, Vec<u8>)>) -> Self {
         Self::from_kv(Kv::load(pairs))
     }
 
-    /// Opens the state that a view of the store holds.
+    /// Opens the state stored in `kv`.
     pub fn from_kv(kv: Kv) -> Self {
         let mut state = Self { kv, ..Self::default() };
         state.position = state.get_row(&keys::meta_row_key("position")).unwrap_or_default();
@@ -250,12 +251,12 @@ impl State {
         self.apply_and_charge(batch, |_, _| {})
     }
 
-    /// The same as [`State::apply`]. `charge` gets the cost of each command that a client has requested, with its user.
+    /// Like [`State::apply`], and calls `charge` with the user and cost of each command that a client requested.
     pub fn apply_and_charge(&mut self, batch: &Batch, charge: impl FnMut(User, Cost)) -> BatchOutcome {
         self.apply_with_events(batch, charge, &mut Vec::new())
     }
 
-    /// The same as [`State::apply_and_charge`], and appends the events of the commands to `events`.
+    /// Like [`State::apply_and_charge`], and appends the commands' events to `events`.
     pub fn apply_with_events(
         &mut self,
         batch: &Batch,
@@ -290,7 +291,7 @@ impl State {
         BatchOutcome::Applied(applied)
     }
 
-    /// True if a backfill needs further batches.
+    /// True if a backfill needs more batches to finish.
     pub(crate) fn is_backfill_due(&self) -> bool {
         self.is_user_index_backfill_due() || self.is_totals_backfill_due()
     }
@@ -304,8 +305,7 @@ impl State {
 
     fn apply_command(&mut self, proposer: Proposer, command: &Command) -> AppliedCommand {
         self.position.0 += 1;
-        // Most commands have at most two effects. `Vec`'s default of four slots would be the largest allocation in
-        // `apply`.
+        // Most commands have at most two effects. `Vec`'s default of four would be apply's largest allocation.
         let mut effects = Vec::with_capacity(2);
         let reply = self.dispatch_command(proposer, command, &mut effects).unwrap_or_else(Reply::Refused);
         if command.deletes_content() && !matches!(reply, Reply::Refused(_)) {
@@ -321,7 +321,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Raises the level. A lower one changes nothing, because it may be a late command of a leader.
+    /// Raises the level. A lower level is ignored, because it may come from a leader's late command.
     fn raise_cluster_level(&mut self, level: Level) -> Result<Reply, Refusal> {
         if self.level.is_none_or(|current| current < level) {
             self.record_unlogged_leaves(level);
@@ -344,12 +344,12 @@ impl State {
         self.clock
     }
 
-    /// Limits that the last leader stored; [`Limits::UNBOUNDED`] before the first one did.
+    /// The limits that a leader last stored, or [`Limits::UNBOUNDED`] if none has yet.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
 
-    /// Level that every node understands; `None` before the first leader stored one.
+    /// The level that every node understands; `None` until a leader has stored one.
     pub fn level(&self) -> Option<Level> {
         self.level
     }
@@ -369,19 +369,18 @@ impl State {
         self.kv.iter()
     }
 
-    /// The key-value store below the state, for checkpoints.
+    /// The underlying key-value store, for checkpoints.
     pub fn kv(&self) -> &Kv {
         &self.kv
     }
 
-    /// The same as [`State::kv`], for a checkpoint that moves rows between memory and disk. It must not change any.
+    /// Like [`State::kv`], for a checkpoint that moves rows between memory and disk. No row may be changed through it.
     pub fn kv_mut(&mut self) -> &mut Kv {
         &mut self.kv
     }
 
-    /// Reads the value under a key. Only [`State::put_row`] writes values, and their checksums are verified when they come
-    /// from a disk or a peer. So a value that does not decode is a bug, and this panics: continuing would fork the
-    /// state.
+    /// Reads the value under a key, and panics if it does not decode, because continuing would fork the state. Only a
+    /// bug can cause that: [`State::put_row`] writes all values, and checksums protect those from a disk or a peer.
     fn get_row<T: DeserializeOwned>(&self, key: &[u8]) -> Option<T> {
         self.kv.get(key).map(|value| decode_state_value_or_panic(&value))
     }
@@ -391,14 +390,14 @@ impl State {
         self.kv.put(key, value);
     }
 
-    /// The same as [`State::put_row`], for a key that is known to be absent.
+    /// Like [`State::put_row`], for a key that is known to be absent.
     fn put_new_row<T: Serialize>(&mut self, key: KeyBytes, value: &T) {
         let value = self.encode_reusing_scratch(value);
         self.kv.put_new(key, value);
     }
 
-    /// Changes the value under a key, or `absent` if there is none. If `change` returns an error, nothing is stored.
-    /// This needs one search for a recently changed row, where `get` and `put` need two.
+    /// Changes the value under a key, starting from `absent` if there is none. If `change` fails, nothing is stored.
+    /// For a recently changed row this takes one lookup, whereas `get_row` and `put_row` take two.
     fn update_row<T: Serialize + DeserializeOwned, R, E>(
         &mut self,
         key: KeyBytes,

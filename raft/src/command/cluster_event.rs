@@ -1,6 +1,6 @@
 //! Cluster events: what the application's backend and operators are told about each command.
 //!
-//! They are stored and sent between nodes, so variants may only be added at the end of an enum.
+//! They are stored and sent between nodes, so new enum variants must go at the end.
 
 use serde::{Deserialize, Serialize};
 
@@ -32,7 +32,6 @@ pub fn cluster_event_types() -> Vec<&'static str> {
     [&CHAT_EVENT_TYPES[..], &SESSION_EVENT_TYPES, &NODE_EVENT_TYPES].concat()
 }
 
-/// One event.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterEvent {
     /// Position of the command that caused it.
@@ -45,7 +44,7 @@ pub struct ClusterEvent {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClusterEventKind {
-    /// A session was opened or resumed on `node`. For a resume, `gap_ms` is the time without a transport.
+    /// A session was opened or resumed on `node`. For a resume, `gap_ms` is how long it had no transport.
     Attached {
         ns: Namespace,
         user: User,
@@ -73,7 +72,7 @@ pub enum ClusterEventKind {
         room: Room,
         change: Box<MessageChange>,
     },
-    /// A join or leave that is no entry of its room: in a large room, or in a conversation.
+    /// A join or leave that is not stored as a room entry, because the room is large or a conversation.
     Membership {
         ns: Namespace,
         user: User,
@@ -100,7 +99,7 @@ pub enum ClusterEventKind {
         ns: Namespace,
         user: User,
     },
-    /// `since` is the position at which the user came online.
+    /// The user went offline. `since` is the position where it came online.
     Offline {
         ns: Namespace,
         user: User,
@@ -112,12 +111,12 @@ pub enum ClusterEventKind {
         room: Room,
     },
     UserDeleted(User),
-    /// A message, an edit or a deletion that an operator or the application has made, and no client.
+    /// A message, edit or deletion that came from an operator or the application rather than a client.
     ByOperator(Box<ClusterEventKind>),
 }
 
 impl ClusterEventKind {
-    /// The event for an effect. The match has no wildcard, so a new effect needs a decision here.
+    /// The event for an effect, if any. There is no wildcard arm, so every new effect must be considered here.
     #[deny(clippy::wildcard_enum_match_arm)]
     pub(crate) fn from_effect(effect: &Effect) -> Option<Self> {
         Some(match effect {
@@ -129,12 +128,12 @@ impl ClusterEventKind {
                 resumed: attached.holder.generation > 1,
                 gap_ms: attached.gap_ms,
             },
-            // The session is attached again by the same command.
+            // The same command attaches the session again.
             Effect::Unseated { why: UnseatReason::Resumed, .. } => return None,
             Effect::Unseated { holder: epoch, ns, user, why } => {
                 Self::Detached { ns: ns.clone(), user: user.clone(), sid: epoch.sid.clone(), why: *why }
             }
-            // A deleted room is left by each of its members.
+            // Deleting a room makes each of its members leave.
             Effect::Entry { ns, room, entry } | Effect::RoomDeleted { ns, room, entry } => {
                 Self::Entry { ns: ns.clone(), room: room.clone(), entry: entry.clone() }
             }
@@ -170,7 +169,7 @@ impl ClusterEventKind {
                 Some(Self::Membership { ns, user, room, id, joined: false })
             }
             UserChange::Blocked { user: other, removed } => Some(Self::Blocked { ns, user, other, removed }),
-            // `RoomDeleted` reports the first, and the others change no membership.
+            // `RoomDeleted` already reports this leave, and the other changes affect no membership.
             UserChange::Left { .. }
             | UserChange::Removed { .. }
             | UserChange::Granted(_)
@@ -226,12 +225,12 @@ impl ClusterEventKind {
         }
     }
 
-    /// True for an event of a node, and false for one of a client.
+    /// True if the event is about a node rather than a client.
     pub(crate) fn is_node_event(&self) -> bool {
         matches!(self, Self::Up(_) | Self::Down(_) | Self::Draining(..) | Self::Leader { .. })
     }
 
-    /// Size of what users wrote in this event.
+    /// Size of the user-written content in this event.
     pub fn text_bytes(&self) -> usize {
         match self {
             Self::Entry { entry, .. } => entry.what.message().map_or(0, |message| message.bytes()),

@@ -1,14 +1,14 @@
-//! The effect of each command on the disk: whether it adds data, or deletes what users wrote.
+//! Classifies commands by their effect on the disk: whether they add data, or delete what users wrote.
 
 use super::Command;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DiskUse {
     Adds,
-    /// Adds content, and deletes the previous one.
+    /// Adds content and deletes its previous version.
     Replaces,
     Deletes,
-    /// Runs the cluster, or ends something. Clients cannot repeat it without a command that adds data.
+    /// Runs the cluster or ends something. Clients cannot repeat it without also issuing a command that adds data.
     Neutral,
 }
 
@@ -18,12 +18,12 @@ impl Command {
         matches!(self.disk_use(), DiskUse::Deletes | DiskUse::Neutral)
     }
 
-    /// True if this command leaves content in the files that a compaction must remove.
+    /// True if this command leaves deleted content in the files, for a compaction to remove.
     pub(crate) fn deletes_content(&self) -> bool {
         matches!(self.disk_use(), DiskUse::Deletes | DiskUse::Replaces)
     }
 
-    /// The table has no wildcard, so a command without a row does not compile.
+    /// There is no wildcard arm, so a new command does not compile until it is listed.
     #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
     #[rustfmt::skip]
     fn disk_use(&self) -> DiskUse {

@@ -1,4 +1,4 @@
-//! Effects: the changes that commands cause, and that sockets must be notified of.
+//! Effects: the changes that a command causes and that sockets must be notified of.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::{
     Stamp, User, UserEvent, WorkerId,
 };
 
-/// A session that was attached, with its rooms at that position.
+/// A newly attached session, with its rooms as of that command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AttachedSession {
     pub holder: SessionEpoch,
@@ -21,9 +21,9 @@ pub struct AttachedSession {
     pub rooms: Vec<Room>,
     /// Rooms that only this session has entered.
     pub entered: Vec<Room>,
-    /// Rooms of its user that are silenced for this session, because it has exited them.
+    /// Rooms that the user is a member of, but that this session has silenced by exiting them.
     pub silenced: Vec<Room>,
-    /// Rooms that need no right: those that an operator made its user a member of, and direct conversations.
+    /// Rooms that need no access right: those granted to the user by an operator, and direct conversations.
     pub granted: Vec<Room>,
     /// Milliseconds between the recorded loss and this resume. `None` for a new session, or if no loss was recorded.
     pub gap_ms: Option<u64>,
@@ -34,22 +34,22 @@ pub struct AttachedSession {
 /// A change that sockets must be notified of. Each node plays these, in order, to its own sockets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// A session was opened, resumed or inherited, and needs a seat.
+    /// A session was opened, resumed or inherited, and needs a seat (the ordered queue in front of its socket).
     Seated(AttachedSession),
     /// This generation of the session is no longer attached.
     Unseated { holder: SessionEpoch, ns: Namespace, user: User, why: UnseatReason },
-    /// A user became a member or is no longer one. This concerns all of its sessions in the namespace.
+    /// A user joined or left a room. This affects all of its sessions in the namespace.
     Member { ns: Namespace, user: User, room: Room, joined: bool },
     /// A single session entered or exited a room.
     Entered { sid: Sid, ns: Namespace, room: Room, entered: bool },
-    /// The user's sessions need no right for the room, as long as it is a member, or they have entered this conversation.
+    /// The user's sessions need no access right for the room while the user is a member, or while they have entered
+    /// this conversation.
     Granted { ns: Namespace, user: User, room: Room },
     /// A single session stops or resumes receiving in a room that its user is a member of.
     Silenced { sid: Sid, ns: Namespace, room: Room, silenced: bool },
     /// An entry for every receiver of the room.
     Entry { ns: Namespace, room: Room, entry: RoomEntry },
-    /// The room was deleted while sessions of this user received in it. The entry notifies them, and nobody else, that
-    /// the user has left.
+    /// The room was deleted while this user's sessions were subscribed. Only they receive the entry, which is a leave.
     RoomDeleted { ns: Namespace, room: Room, entry: RoomEntry },
     /// The incarnation is no longer live, and none of its sessions has a transport.
     Down { node: NodeId, incarnation: Incarnation },
@@ -61,28 +61,28 @@ pub enum Effect {
     Presence {
         ns: Namespace,
         user: User,
-        /// Rooms of the user that are small enough to be notified, and in which it is visible.
+        /// The user's rooms that are small enough to be notified and where the user is visible.
         rooms: Vec<Room>,
         online: bool,
-        /// Time at which a user with a profile was last seen, if it goes offline.
+        /// When the user was last seen. Set only if a user with a profile goes offline.
         seen: Option<Stamp>,
     },
-    /// A session has joined or left these socket rooms. A resumed session joins all rooms that it had.
+    /// A session has joined or left these socket rooms. A resumed session rejoins all of its rooms.
     SocketRooms { sid: Sid, rooms: Vec<String>, joined: bool },
-    /// An event of an application handler.
+    /// An application handler's event.
     Broadcast { ns: Namespace, broadcast: Box<Broadcast> },
     /// A message was changed. Every receiver of the room is notified.
     Changed { ns: Namespace, room: Room, position: Position, change: Box<MessageChange> },
     /// A read mark has moved. The sessions of its user are notified.
     Marked { position: Position, mark: ReadMark },
-    /// A read mark has moved that the other receivers of its room may see.
+    /// A read mark has moved, and the room's other receivers may see it.
     Receipt { position: Position, mark: ReadMark },
-    /// A change for the sessions of one user, of which no entry of a room notifies them.
+    /// A change that concerns one user's sessions, and that no room entry tells them about.
     User { ns: Namespace, user: User, event: Box<UserEvent> },
-    /// A user of a conversation became visible or hidden. The other one is notified.
+    /// A user of a conversation became visible or hidden. The other user is notified.
     VisibilityChanged { ns: Namespace, room: Room, user: User, members: u64 },
-    /// An operator has removed reactions. It is like [`Effect::Changed`], but `remaining` has each user that has lost a
-    /// reaction, with the emojis that it still has.
+    /// An operator has removed reactions. Like [`Effect::Changed`], but `remaining` maps each affected user to the
+    /// emojis that it still has.
     ReactionsRemoved { ns: Namespace, room: Room, change: Box<MessageChange>, remaining: BTreeMap<User, Vec<String>> },
     /// The data of a room has changed. Every receiver of the room is notified.
     RoomData { ns: Namespace, room: Room, data: Option<String> },
@@ -90,11 +90,11 @@ pub enum Effect {
     WorkerSequence { worker: WorkerId, sequence: u64 },
     /// The history has dropped its messages up to `floor`, by age or by size.
     Expired { ns: Namespace, room: Room, floor: Position },
-    /// The join or leave of `user` has made the room too large for receipts, or small enough again. The others are notified.
+    /// `user`'s join or leave made the room too large for receipts, or small enough again. The others are notified.
     ReceiptsSwitched { ns: Namespace, room: Room, user: User, members: u64 },
 }
 
-/// Reason why a generation lost its seat. It is stored in the record of an ended session.
+/// Why a generation lost its seat. It is stored in the record of an ended session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum UnseatReason {
     Lost,

@@ -1,15 +1,15 @@
 //! The records of an export, and the command that imports them. Each record is one line of the file.
 //!
-//! Records are stored in the log, so variants may only be added at the end of an enum.
+//! Records are stored in the log, so new enum variants must go at the end.
 
 use serde::{Deserialize, Serialize};
 
 use super::{MessageContent, Namespace, Position, Room, Stamp, User};
 
-/// Highest position of an export that a cluster takes. It leaves enough positions that are exact as JSON numbers.
+/// Highest export position that a cluster accepts. It leaves enough positions above it that are exact as JSON numbers.
 pub const EXPORT_POSITION_MAX: Position = Position(3 << 51);
 
-/// One fact of a chat.
+/// One line of an export.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ExportRecord {
     /// Begins a room. Its items follow directly.
@@ -49,9 +49,9 @@ pub struct ExportedRoom {
     pub changes_floor: Option<Position>,
     /// Newest message that accepts no more reactions.
     pub reactions_closed: Position,
-    /// Number of messages that came from another chat.
+    /// Number of messages imported from another chat system.
     pub imported: u64,
-    /// The ranges `(after, upto]` of those messages, which are never unread.
+    /// The position ranges `(after, upto]` of the imported messages, which never count as unread.
     pub imported_ranges: Vec<(Position, Position)>,
 }
 
@@ -60,21 +60,21 @@ pub struct ExportedConversation {
     /// Two users in name order, or fewer after a deletion.
     pub users: Vec<User>,
     pub guests: Vec<User>,
-    /// Users who have written in it. `None` if the conversation is older than that record.
+    /// Users who have written in it. `None` if the conversation began before writers were recorded.
     pub writers: Option<Vec<User>>,
 }
 
-/// A part of a room. An export has the kinds in this order.
+/// A part of a room. An export lists the kinds in this order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum RoomItem {
-    /// The tombstone of a message, from which a client with a cache learns of the deletion.
+    /// The tombstone of a message, which tells clients with a cache about the deletion.
     Deletion {
         position: Position,
         at: Stamp,
         message: Position,
     },
     Message(ExportedMessage),
-    /// A reaction to a message that is not in the export. Only the export of one user has it, and it is not imported.
+    /// A reaction to a message that is not in the export. It appears only in single-user exports, and is not imported.
     Reaction {
         message: Position,
         user: User,
@@ -86,7 +86,7 @@ pub enum RoomItem {
         joined: Position,
         at: Option<Stamp>,
     },
-    /// Idempotency keys of the messages that came from another chat.
+    /// Idempotency keys of the messages imported from another chat system.
     ImportKeys(Vec<(u64, u64)>),
 }
 
@@ -100,7 +100,7 @@ pub struct ExportedMessage {
     pub mid: Option<String>,
     /// Time of the last edit.
     pub edited: Option<Stamp>,
-    /// Highest revision among the edits of operators.
+    /// Highest revision among the edits by operators.
     pub revision: Option<u64>,
     pub reactions: Vec<ExportedReaction>,
 }
@@ -136,9 +136,9 @@ pub struct RecordImport {
     pub position: Position,
     /// True if a room with a conflict is skipped instead of refused.
     pub skips_conflicts: bool,
-    /// True if the first room has begun in the previous command.
+    /// True if the first room began in the previous command.
     pub resumes: bool,
-    /// True if the last room has further items in the next command.
+    /// True if the last room continues in the next command.
     pub continues: bool,
     pub records: Vec<ExportRecord>,
 }
@@ -146,36 +146,36 @@ pub struct RecordImport {
 /// Result of [`Command::ImportRecords`](super::Command::ImportRecords).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecordImportOutcome {
-    /// One flag for each record before the refusal: true if it was added, and false if the cluster has or had it.
+    /// One flag for each record before the refusal: true if it was added, false if the cluster already has or had it.
     pub added: Vec<bool>,
     pub refusal: Option<RecordRefusal>,
 }
 
-/// Reason why a record is not imported.
+/// Why a record is not imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordRefusal {
     /// The item does not follow its room.
     NoRoom,
-    /// The cluster has this room, or a conversation of these users, with another history.
+    /// The cluster already has this room, or a conversation of these users, with a different history.
     Conflict,
     /// The room was deleted after the previous command.
     Deleted,
-    /// The id is that of another message, or is not above the room's floor.
+    /// The id belongs to another message, or is not above the room's floor.
     BadId,
-    /// The room would exceed its number of messages or bytes.
+    /// The room would exceed its limit on messages or bytes.
     RoomFull,
     TooManyRooms,
     TooManyBlocks,
 }
 
 impl ExportedMessage {
-    /// Removes the content of an edited message from the export of a user.
+    /// Blanks the content of an edited message, for a single-user export.
     pub(crate) fn withhold_content(&mut self) {
         self.text = "null".to_owned();
         self.fields = String::new();
     }
 
-    /// Also true for a message that was edited to `null`, which looks the same.
+    /// True after `withhold_content`, but also for a message that was edited to `null`, which looks the same.
     pub fn is_content_withheld(&self) -> bool {
         self.edited.is_some() && self.text == "null" && self.fields.is_empty()
     }

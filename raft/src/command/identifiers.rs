@@ -7,15 +7,15 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 
-/// Number of a command in the total order of all commands. Zero is before the first.
+/// Number of a command in the total order of all commands. Zero precedes the first command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Position(pub u64);
 
-/// Digits of a position as text: enough for 131 quadrillion commands.
+/// Length of a position as text: enough for 131 quadrillion commands.
 const POSITION_TEXT_DIGITS: usize = 11;
 
 impl fmt::Display for Position {
-    /// 11 base-36 digits with leading zeros, so that text order is number order.
+    /// Writes 11 base-36 digits with leading zeros, so that the texts sort like the numbers.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut digits = [b'0'; POSITION_TEXT_DIGITS];
         let mut rest = self.0;
@@ -39,7 +39,7 @@ impl FromStr for Position {
     }
 }
 
-/// Declares a validated name type. It has no other constructor, so bad input cannot reach `apply`.
+/// Declares a name type whose only constructor validates it, so that bad input cannot reach `apply`.
 macro_rules! name_type {
     ($(#[$doc:meta])* $type:ident) => {
         $(#[$doc])*
@@ -47,7 +47,7 @@ macro_rules! name_type {
         pub struct $type(SmolStr);
 
         impl $type {
-            /// A name of 1 to 128 bytes of UTF-8 without control characters; `None` for anything else.
+            /// Accepts 1 to 128 bytes of UTF-8 without control characters, and returns `None` for anything else.
             pub fn new(text: impl AsRef<str>) -> Option<Self> {
                 let text = text.as_ref();
                 let is_name = (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.chars().any(char::is_control);
@@ -58,8 +58,8 @@ macro_rules! name_type {
                 &self.0
             }
 
-            /// The normalized form of this name, see [`State::canonical_room`](crate::state::State::canonical_room). `None`
-            /// if the name is already normalized.
+            /// The normalized form of this name; `None` if it is already normalized. See
+            /// [`State::canonical_room`](crate::state::State::canonical_room).
             pub fn normalized(&self) -> Option<Self> {
                 normalize_name(&self.0).and_then(Self::new)
             }
@@ -73,8 +73,7 @@ macro_rules! name_type {
     };
 }
 
-/// Normalizes a name, or a pattern for names: Unicode NFC, without whitespace at the ends. `None` if the text is
-/// already normalized.
+/// Converts a name or name pattern to Unicode NFC and trims its whitespace. `None` if the text is already normalized.
 pub fn normalize_name(text: &str) -> Option<String> {
     let trimmed = text.trim();
     let normalized =
@@ -101,7 +100,7 @@ name_type!(
 );
 
 impl User {
-    /// Sender of messages that no user has written. Its name is empty, so no client can impersonate it.
+    /// Sender of messages that no user wrote. Its name is empty, so no client can impersonate it.
     pub const SERVER: Self = Self(SmolStr::new_static(""));
 
     /// The user's name; `None` for the server.
@@ -120,7 +119,7 @@ impl Sid {
         Self(bytes_to_url_safe_chars(&bytes).into())
     }
 
-    /// Reads a sid that a client or operator wrote; `None` if it cannot be one.
+    /// Parses a sid from a client or operator; `None` if it is malformed.
     pub fn parse(text: &str) -> Option<Self> {
         let is_url_safe = |b: u8| b.is_ascii_alphanumeric() || b == b'-' || b == b'_';
         // Earlier versions made sids of 20 characters.
@@ -138,7 +137,7 @@ impl fmt::Display for Sid {
     }
 }
 
-/// Makes one URL-safe character of each byte, from its low 6 bits.
+/// Maps the low 6 bits of each byte to one URL-safe character.
 pub fn bytes_to_url_safe_chars(bytes: &[u8]) -> String {
     const BASE64_URL_ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
     bytes.iter().map(|b| char::from(BASE64_URL_ALPHABET[usize::from(b & 63)])).collect()

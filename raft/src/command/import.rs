@@ -1,18 +1,18 @@
-//! Messages that an operator imports, and the result of that.
+//! Messages that an operator imports from another chat system, and the outcome of the import.
 
 use serde::{Deserialize, Serialize};
 
 use super::{MessageContent, Namespace, Room, Stamp, User};
 
-/// Approximate size of the numbers and lengths of a room or a message in a batch.
+/// Approximate size of the fixed fields of a room or message in a batch.
 const ITEM_BASE_BYTES: usize = 32;
 
-/// Messages for one room, in the order in which they are appended.
+/// Messages to append to one room, in order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomImport {
     pub ns: Namespace,
     pub room: Room,
-    /// Number of the room's messages in all commands of this import. A room that cannot hold them takes none.
+    /// Number of this room's messages in the whole import. A room that cannot hold them all accepts none.
     pub total: u64,
     pub messages: Vec<ImportedMessage>,
 }
@@ -20,7 +20,7 @@ pub struct RoomImport {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ImportedMessage {
     pub at: Stamp,
-    /// Idempotency key among the room's messages of the same time.
+    /// Idempotency key, among the room's messages with the same time.
     pub digest: u64,
     pub user: User,
     pub text: String,
@@ -47,21 +47,21 @@ impl ImportedMessage {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ImportOutcome {
     pub imported: u64,
-    /// Number of messages that were imported before.
+    /// Number of messages that had already been imported.
     pub skipped: u64,
     /// Number of imported messages that come after a newer one in their room.
     pub out_of_order: u64,
-    /// Reason why the command stopped at the message after those that are counted.
+    /// Why the command stopped. It refers to the first message that is not counted above.
     pub refusal: Option<ImportRefusal>,
 }
 
-/// Reason why a message is not imported.
+/// Why a message is not imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ImportRefusal {
     TooOld,
     InFuture,
     TooManyMessages,
     TooManyBytes,
-    /// The room's name is that of a direct conversation.
+    /// The room's name belongs to a direct conversation.
     Conversation,
 }

@@ -1,4 +1,5 @@
-//! The cluster's limits together with their grace period, and the falls that wait for its end. Added in level 19.
+//! The cluster's limits, their grace period, and any *fall*: a decrease that takes effect only after that period. Added
+//! in level 19.
 
 use std::collections::BTreeMap;
 
@@ -6,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ExplicitLimits, Limit, Limits, Stamp};
 
-/// Name of a value on which the voters agree. It is stored, so variants may only be added at the end.
+/// Names a value that the voters must agree on. It is stored, so new variants must go at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum LimitKey {
     Limit(Limit),
@@ -14,8 +15,8 @@ pub enum LimitKey {
 }
 
 impl LimitKey {
-    /// The values whose fall waits for the grace period. That includes the period itself, or else one wrong file could
-    /// remove both the protection and the messages.
+    /// The values that fall only after the grace period. They include the period itself, because otherwise one wrong
+    /// configuration file could remove both the protection and the messages.
     pub const DELAYED: [Self; 4] = [
         Self::Limit(Limit::HistorySize),
         Self::Limit(Limit::HistoryTtl),
@@ -24,7 +25,7 @@ impl LimitKey {
     ];
 }
 
-/// The values that an operator has given to one node.
+/// The values that an operator has configured on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LimitSettings {
     pub limits: ExplicitLimits,
@@ -40,7 +41,7 @@ impl LimitSettings {
     }
 }
 
-/// The values in force, and those that follow after the grace period.
+/// The values in force, and the lower ones that take effect after the grace period.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LimitSchedule {
     pub limits: Limits,
@@ -48,7 +49,7 @@ pub struct LimitSchedule {
     pub pending: Option<PendingFall>,
 }
 
-/// Lower values on which all voters have agreed. They share one grace period, because one may be derived from another.
+/// Lower values that all voters agree on. They share one grace period, because one may be derived from another.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PendingFall {
     pub values: BTreeMap<LimitKey, u64>,
@@ -75,7 +76,7 @@ impl LimitSchedule {
         self.pending.as_ref()?.values.get(&key).copied()
     }
 
-    /// The state's clock at which the pending fall is due.
+    /// When the pending fall is due, on the state's clock.
     pub fn deadline(&self) -> Option<Stamp> {
         Some(self.pending.as_ref()?.since.saturating_add(self.grace_ms))
     }

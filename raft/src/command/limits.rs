@@ -7,23 +7,23 @@ use serde::{Deserialize, Serialize};
 /// Limits that `apply` needs. They are part of the state, because nodes with different settings must still agree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
-    /// Largest number of messages that each room keeps.
+    /// Maximum number of messages that each room keeps.
     pub history_size: u64,
-    /// Age at which an entry is deleted, in milliseconds.
+    /// Maximum age of an entry, in milliseconds.
     pub history_ttl_ms: u64,
-    /// Largest number of bytes that a room's messages may take.
+    /// Maximum total size of a room's messages, in bytes.
     pub history_bytes: u64,
-    /// Deduplication window: the time in which a repeated `mid` is recognised, in milliseconds.
+    /// Deduplication window: how long a repeated `mid` is recognised, in milliseconds.
     pub mid_window_ms: u64,
-    /// Largest number of `mid`s that are stored for one user.
+    /// Maximum number of `mid`s stored for one user.
     pub mids_per_user: u64,
     pub rooms_per_user: u64,
     pub sessions_per_user: u64,
-    /// Largest number of members at which a room is still notified of joins, leaves and presence.
+    /// A room with more members than this is not notified of joins, leaves and presence.
     pub presence_limit: u64,
 }
 
-/// Name of a field of [`Limits`]. It is stored, so variants may only be added at the end.
+/// Names a field of [`Limits`]. It is stored, so new variants must go at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Limit {
     HistorySize,
@@ -36,12 +36,12 @@ pub enum Limit {
     PresenceLimit,
 }
 
-/// The limits that an operator has given to one node. The node accepts the cluster's value of each other limit.
+/// The limits that an operator has configured on one node. For all others, the node accepts the cluster's value.
 pub type ExplicitLimits = BTreeMap<Limit, u64>;
 
 impl Limits {
-    /// No limits. This applies until a leader has stored the cluster's limits. Defaults must not be used here: two
-    /// versions may have different ones, and then their states would differ.
+    /// No limits, which applies until a leader has stored the cluster's limits. The defaults cannot serve here: two
+    /// versions may have different ones, and their states would diverge.
     pub const UNBOUNDED: Self = Self {
         history_size: u64::MAX,
         history_ttl_ms: u64::MAX,
@@ -53,7 +53,6 @@ impl Limits {
         presence_limit: u64::MAX,
     };
 
-    /// Builds limits from the value of each.
     pub fn from_fn(value: impl Fn(Limit) -> u64) -> Self {
         Self {
             history_size: value(Limit::HistorySize),
@@ -80,14 +79,14 @@ impl Limits {
         }
     }
 
-    /// The `history_bytes` that follows from a `history_size`: 4 MiB for each 1000 messages, rounded up.
+    /// The `history_bytes` derived from a `history_size`: 4 MiB per 1000 messages, rounded up.
     pub fn history_bytes_for(history_size: u64) -> u64 {
         let default = Self::default();
         history_size.div_ceil(default.history_size).saturating_mul(default.history_bytes)
     }
 }
 
-/// The limits of a new cluster whose settings name no others.
+/// The limits of a new cluster, unless its settings override them.
 impl Default for Limits {
     fn default() -> Self {
         Self {

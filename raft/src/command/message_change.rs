@@ -1,13 +1,13 @@
-//! Changes of a message after it was sent, and read marks. They are stored, as part of commands and events.
+//! Edits, reactions and read marks. These types are stored as part of commands and events.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Namespace, Position, Room, RoomEntry, User};
 
-/// Longest emoji, in bytes. The emoji of a family has 25.
+/// Longest emoji, in bytes. The family emoji takes 25.
 pub const EMOJI_BYTES_MAX: usize = 64;
 
-/// A change of a message. It holds the result, not a delta, so it is idempotent: a client may get it twice.
+/// A change to a message. It holds the result rather than a delta, so a client can safely receive it twice.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MessageChange {
     Edited {
@@ -39,7 +39,7 @@ pub struct MessageEdit {
     pub message: Position,
     pub text: String,
     pub fields: String,
-    /// Fencing token: the edit is refused if the message has had one with the same or a higher revision.
+    /// Fencing token: the edit is refused if an earlier edit had the same or a higher revision.
     pub revision: Option<u64>,
 }
 
@@ -48,8 +48,7 @@ pub struct MessageEdit {
 pub struct Reactions {
     /// Each emoji with its number of users, in the order of their first use.
     pub counts: Vec<(String, u64)>,
-    /// Emojis of the user for whom the reactions were read. `None` if there is no such user, or the user names are no
-    /// longer stored.
+    /// The emojis of the user who is reading. `None` if there is no such user, or the user names are no longer stored.
     pub mine: Option<Vec<String>>,
 }
 

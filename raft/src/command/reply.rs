@@ -2,12 +2,12 @@
 
 use super::{Generation, ImportOutcome, NodeId, Position, RecordImportOutcome, Room, Stamp};
 
-/// Result of a command, for its proposer. Every node computes it, and the proposer uses the one from its own node.
+/// Result of a command. Every node computes it, so the proposer uses its local copy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Done,
     Refused(Refusal),
-    /// A session was opened or resumed. [`Effect::Seated`](super::Effect::Seated) of the same command has the details.
+    /// A session was opened or resumed. The details are in the command's [`Effect::Seated`](super::Effect::Seated).
     Seated {
         generation: Generation,
         first: Position,
@@ -16,21 +16,20 @@ pub enum Reply {
     Joined {
         count: u64,
     },
-    /// Position and time of the message, or of the first one with this `mid`.
+    /// Position and time of the message. For a retry, they are those of the first message with this `mid`.
     Published {
         position: Position,
         at: Stamp,
     },
     /// The command has done part of its work, and must be proposed again for the remainder.
     Unfinished,
-    /// The same as [`Reply::Published`] for a direct message. `room` is `None` if the message is a retry, and its conversation
-    /// was deleted since.
+    /// Like [`Reply::Published`], for a direct message. `room` is `None` for a retry whose conversation was deleted.
     Direct {
         room: Option<Room>,
         position: Position,
         at: Stamp,
     },
-    /// The message has the new text. `at` is the time since which it has had it.
+    /// The message now has the new text, since the time `at`.
     Edited {
         message: Position,
         at: Stamp,
@@ -40,17 +39,17 @@ pub enum Reply {
     /// Number of reactions that were removed.
     ReactionsRemoved(u64),
     Imported(ImportOutcome),
-    /// `changed` has the index in the command of each message that was skipped because of its id, although its content is new.
+    /// `changed` holds the command's indexes of the messages that were skipped for their id despite new content.
     ImportedWithIds {
         outcome: ImportOutcome,
         changed: Vec<usize>,
-        /// Number of imported messages whose content the room had under another id.
+        /// Number of imported messages whose content was already in the room under another id.
         possible_duplicates: u64,
     },
     RecordsImported(Box<RecordImportOutcome>),
 }
 
-/// Reason why a command did nothing. It is the same on every node.
+/// Why a command did nothing. It is the same on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// The session was resumed elsewhere, or has ended.
@@ -63,9 +62,9 @@ pub enum Refusal {
     TooManyRooms,
     TooManySessions,
     MidReused,
-    /// This node holds the drain token.
+    /// The given node holds the drain token.
     DrainHeld(NodeId),
-    /// The session was taken over too often: two clients keep taking it from each other. The current one keeps it.
+    /// Two clients have taken the session from each other too often. The current one keeps it.
     Contested,
     /// An operator has banned the user.
     Banned,
@@ -85,6 +84,6 @@ pub enum Refusal {
     RecipientDeleted,
     /// The message was trimmed, and the room cannot prove that this user wrote it.
     AuthorUnknown,
-    /// The message has had an edit with this revision, and the new one is not higher.
+    /// An earlier edit had this revision, and the new edit's is not higher.
     StaleRevision(u64),
 }

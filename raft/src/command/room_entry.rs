@@ -1,10 +1,9 @@
-//! Entries of a room's history. They are stored, so variants may only be added at the end of an enum.
+//! Entries of a room's history. They are stored, so new enum variants must go at the end.
 
 use serde::{Deserialize, Serialize};
 
 use super::{Position, Room, Stamp, User};
 
-/// An entry of a room's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomEntry {
     pub position: Position,
@@ -22,18 +21,17 @@ pub enum RoomEntryBody {
     },
     Joined,
     Left,
-    /// A message with further fields besides its text, as in [`super::Command::PublishObject`].
+    /// A message with extra fields besides its text, as in [`super::Command::PublishObject`].
     Object {
         text: String,
         fields: String,
         mid: Option<String>,
     },
-    /// Tombstone of a deleted message. Clients that show the message must be notified, including those that are
-    /// disconnected now.
+    /// Tombstone of a deleted message. Clients that show the message must be told, even if they are disconnected.
     Deleted {
         message: Position,
     },
-    /// A message that was edited or has had a reaction.
+    /// A message that was edited or reacted to.
     Changed {
         text: String,
         fields: String,
@@ -73,8 +71,7 @@ impl EntryHead {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DirectMessage {
     pub to: User,
-    /// Name for the room, if the two users have none yet. `None` if the sender may not start a conversation with this
-    /// user.
+    /// Name for the room, if the two users have none yet. `None` if the sender may not start this conversation.
     pub name: Option<Room>,
     pub text: String,
     pub fields: String,

@@ -1,8 +1,8 @@
-//! Sockets of application handlers, as commands describe them. These types are stored, so variants may only be added at
-//! the end of an enum.
+//! What application handlers do with sockets: room and data changes, and broadcasts. These types are stored, so new
+//! enum variants must go at the end.
 //!
-//! A *socket room* is a room that a handler has put a socket into. Its name is any text. It has nothing to do with a room of the
-//! chat that has the same name.
+//! A *socket room* is a room that a handler has put a socket into. Its name can be any text, and it is unrelated to any
+//! chat room of the same name.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -18,12 +18,12 @@ pub enum SocketChange {
     Overflow,
 }
 
-/// An event of an application handler that is stored for disconnected clients.
+/// An application handler's event, stored for disconnected clients.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Broadcast {
-    /// Socket rooms and sids that get the event. Empty: all sessions of the namespace.
+    /// Socket rooms and sids that receive the event. If empty, all sessions of the namespace do.
     pub rooms: Vec<String>,
-    /// Socket rooms and sids that do not get it.
+    /// Socket rooms and sids to exclude.
     pub except: Vec<String>,
     /// `["name", args…]`.
     pub json: String,

@@ -1,5 +1,5 @@
-//! User events: changes of one user's memberships, conversations and blocks. They are stored, so variants may only be
-//! added at the end of an enum.
+//! User events: changes to one user's memberships, conversations and blocks. They are stored, so new enum variants must
+//! go at the end.
 
 use serde::{Deserialize, Serialize};
 
@@ -18,18 +18,18 @@ pub enum UserChange {
     Joined(MemberRoom),
     Left {
         room: MemberRoom,
-        /// Position at which the membership began.
+        /// Position where the membership began.
         joined: Position,
-        /// Position of the last message of the membership, if the room does not keep its span. Otherwise zero.
+        /// Position of the last message during the membership, or zero if the room keeps the membership's span.
         last_message: Position,
         is_room_deleted: bool,
     },
-    /// An operator has removed one session from a room that it had entered, or all sessions from a deleted conversation.
+    /// An operator removed one session from a room that it had entered, or all sessions from a deleted conversation.
     Removed {
         room: Room,
         sid: Option<Sid>,
     },
-    /// An operator has granted a room that the user was a member of already. It is new to sessions without a right for it.
+    /// An operator granted a room that the user was already a member of. It is new to sessions without a right to it.
     Granted(Room),
     /// An operator has deleted the other user of this conversation.
     OtherUserDeleted(Room),
@@ -39,7 +39,7 @@ pub enum UserChange {
     },
 }
 
-/// The room of a membership, with the facts that are gone when the membership has ended.
+/// The room of a membership, with the facts that cannot be looked up once the membership has ended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberRoom {
     Ordinary {

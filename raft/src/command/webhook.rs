@@ -9,13 +9,13 @@ use super::Position;
 /// The events that the cluster keeps until a webhook has received them.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WebhookSubscription {
-    /// [Names](super::ClusterEventKind::name) of event types.
+    /// [Names](super::ClusterEventKind::name) of the subscribed event types.
     pub types: BTreeSet<String>,
-    /// Size of the backlog above which the oldest events are dropped.
+    /// The oldest events are dropped when the backlog exceeds this size.
     pub bytes_max: u64,
 }
 
-/// Identifies an event, and orders it among all others. Its text has the same order.
+/// Identifies and orders events. The text form sorts the same way.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct EventId {
     pub position: Position,
@@ -35,7 +35,7 @@ impl FromStr for EventId {
     fn from_str(text: &str) -> Result<Self, ()> {
         let (position, index) = text.split_once('-').ok_or(())?;
         let id = Self { position: position.parse()?, index: u64::from_str_radix(index, 16).map_err(|_| ())? };
-        // A text that was cut short would name another event.
+        // Accept only the exact form, because a truncated id would name another event.
         if id.to_string() == text { Ok(id) } else { Err(()) }
     }
 }

@@ -1,5 +1,5 @@
-//! Operations of workers, which are the application's own Socket.IO processes. These types are stored, so variants may only be
-//! added at the end of an enum.
+//! Operations of workers, which are the application's Socket.IO processes. These types are stored, so new enum variants
+//! must go at the end.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,13 +9,13 @@ use crate::level::{self, Level};
 /// Random number that identifies one worker process.
 pub type WorkerId = u64;
 
-/// One operation in the order of its worker. It is idempotent, so the worker may send it again through any node.
+/// One numbered operation of a worker. It is idempotent, so the worker may resend it through any node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerCommand {
     pub worker: WorkerId,
-    /// 1 for the worker's first operation, and one more for each further one.
+    /// Counts the worker's operations, starting at 1.
     pub sequence: u64,
-    /// Highest sequence number that the worker knows to be applied. It replaces a record that has expired.
+    /// Highest sequence number that the worker knows to be applied. It stands in if the state's record has expired.
     pub confirmed: u64,
     pub operation: WorkerOperation,
 }
@@ -23,7 +23,7 @@ pub struct WorkerCommand {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WorkerOperation {
     Open(WorkerSession),
-    /// Changes a session whatever its generation is, for a worker or a cluster without [`Self::FencedChange`].
+    /// Changes a session regardless of its generation. Used if the worker or cluster lacks [`Self::FencedChange`].
     ChangeSocket {
         sid: Sid,
         change: SocketChange,
@@ -33,10 +33,10 @@ pub enum WorkerOperation {
         broadcast: Broadcast,
         keep_ms: u64,
     },
-    /// Takes the sequence number of an operation that can have no effect.
+    /// Uses up the sequence number of an operation that can have no effect.
     Noop,
-    /// Changes a session, unless its client has resumed it since this epoch. An upgrade in place begins a generation too, but
-    /// keeps the connection, so a change that is in flight survives it.
+    /// Changes a session, unless its client has resumed it since this epoch. An upgrade in place also starts a new
+    /// generation, but it keeps the connection, so a change in flight still applies.
     FencedChange {
         epoch: SessionEpoch,
         change: SocketChange,

@@ -1,4 +1,5 @@
-//! The rings of one node, shared between apply, the readers and the other nodes.
+//! A node's buffer of recent events: `apply` appends to it, readers follow it with cursors, and other nodes copy from
+//! it to backfill theirs.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -19,10 +20,10 @@ use crate::{
     error::Result,
 };
 
-/// File in the data directory of a node that has stopped cleanly.
+/// File in the data directory that holds the events after a clean stop.
 const EVENTS_FILE: &str = "events";
 
-/// Selects the events that a reader gets: all, or only node events.
+/// Selects which events a reader receives: all, or only node events.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventScope {
     All,
@@ -30,29 +31,29 @@ pub enum EventScope {
 }
 
 impl EventScope {
-    /// The scope that has all events of these types. An empty list means all types.
+    /// The narrowest scope that covers these event types. An empty list means all types.
     pub fn for_types(types: &[String]) -> Self {
         let is_node_event = |name: &String| NODE_EVENT_TYPES.contains(&name.as_str());
         if !types.is_empty() && types.iter().all(is_node_event) { Self::Nodes } else { Self::All }
     }
 }
 
-/// The newest events.
+/// The newest events, in one ring per [`EventScope`].
 pub struct EventBuffer {
     rings: Mutex<EventRings>,
     changes: watch::Sender<()>,
-    /// Position at which the rings last began anew, until their backfill is complete.
+    /// Position where the rings last started empty; `None` once their backfill is complete.
     backfill: watch::Sender<Option<Position>>,
 }
 
 #[derive(Serialize, Deserialize)]
 struct EventRings {
     by_scope: [EventRing; 2],
-    /// Position of the last compaction whose texts were erased here too.
+    /// Position of the last compaction that has also been applied to these events.
     erased: Position,
 }
 
-/// Older events for another node.
+/// Older events, sent to a node that is backfilling.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct BackfillPage {
     ring: EventRing,
@@ -98,14 +99,15 @@ impl EventBuffer {
         self.rings.lock().by_scope[scope as usize].cursor_at_end()
     }
 
-    /// Reads about `count` events, and advances the cursor. `None` if the reader would miss events that another node may have.
+    /// Reads about `count` events and advances the cursor. `None` if the reader would miss events that a pending
+    /// backfill may still bring.
     pub fn read(&self, scope: EventScope, cursor: &mut EventCursor, count: usize) -> Option<EventBatch> {
         let ring = &self.rings.lock().by_scope[scope as usize];
         let awaits_backfill = cursor.after < ring.since && !ring.is_full && self.backfill.borrow().is_some();
         if awaits_backfill { None } else { Some(ring.read(cursor, count)) }
     }
 
-    /// Number of starts of each node after this time.
+    /// How often each node has started since this time.
     pub fn node_starts_since(&self, since: Stamp) -> BTreeMap<NodeId, usize> {
         let mut starts = BTreeMap::new();
         let ring = &self.rings.lock().by_scope[EventScope::Nodes as usize];
@@ -125,27 +127,27 @@ impl EventBuffer {
     }
 }
 
-/// The backfill.
+/// Backfilling from other nodes.
 impl EventBuffer {
-    /// The backfill that is due, as it changes. Its value is a fencing token for [`EventBuffer::complete_backfill`].
+    /// Watches the pending backfill. The value is a fencing token for [`EventBuffer::complete_backfill`].
     pub fn due_backfill(&self) -> watch::Receiver<Option<Position>> {
         self.backfill.subscribe()
     }
 
-    /// Position up to which events are missing, unless there is no capacity for them.
+    /// Events up to this position are missing. `None` if there are none, or the ring has no capacity for them.
     pub fn missing_up_to(&self, scope: EventScope) -> Option<Position> {
         let ring = &self.rings.lock().by_scope[scope as usize];
         (ring.since > Position(0) && !ring.is_full).then_some(ring.since)
     }
 
-    /// The newest events up to a position. `None` if this node has not applied it.
+    /// The newest events up to a position. `None` if this node has not applied that position yet.
     pub fn backfill_page(&self, scope: EventScope, upto: Position) -> Option<BackfillPage> {
         let rings = self.rings.lock();
         let ring = rings.by_scope[scope as usize].page_up_to(upto)?;
         Some(BackfillPage { ring, erased: rings.erased, is_backfilled: self.backfill.borrow().is_none() })
     }
 
-    /// Adds the page of another node. Returns false if it has nothing that is missing here.
+    /// Adds a page from another node. Returns false if it contains nothing that is missing here.
     pub fn prepend(&self, scope: EventScope, page: BackfillPage) -> bool {
         let mut rings = self.rings.lock();
         let is_added = rings.by_scope[scope as usize].prepend(page.ring);
@@ -161,9 +163,9 @@ impl EventBuffer {
     }
 }
 
-/// The erasure of deleted texts.
+/// Erasing deleted texts.
 impl EventBuffer {
-    /// Position of the last compaction whose texts were erased here too.
+    /// Position of the last compaction that has also been applied to these events.
     pub fn erased_position(&self) -> Position {
         self.rings.lock().erased
     }
@@ -196,21 +198,21 @@ impl EventBuffer {
     }
 }
 
-/// The file between a clean stop and the next start.
+/// Saving the events across a clean restart.
 impl EventBuffer {
-    /// Writes the events, with the hash of the state that they lead to. The file is not synced, because clients wait during an
-    /// upgrade in place, and a damaged file only loses what a crash loses too.
+    /// Writes the events, with the hash of the matching state. The file is not synced, because clients are waiting
+    /// during an upgrade in place, and a damaged file loses no more than a crash does.
     pub(crate) fn save(&self, data: &Path, state_hash: u128) {
         let path = data.join(EVENTS_FILE);
         let bytes = codec::encode_with_envelope(EnvelopeKind::Events, &(state_hash, &*self.rings.lock()));
         if let Err(why) = bytes.map_err(io::Error::other).and_then(|bytes| fs::write(&path, bytes)) {
             tracing::warn!("the recent events were not saved, so the next start requests them from other nodes: {why}");
-            // A part of the file would take the space that a start on a full disk needs.
+            // A partial file would use up space that a start on a full disk needs.
             _ = fs::remove_file(&path);
         }
     }
 
-    /// Takes over the saved events if they lead to this state. The file is removed, so that it outlives no compaction.
+    /// Adopts the saved events if they match this state. Removes the file, so that it cannot outlive a compaction.
     pub(crate) fn load(&self, saved: SavedEvents, data: &Path, state_hash: u128) -> Result<()> {
         if let Some((hash, rings)) = saved.0
             && hash == state_hash
@@ -222,7 +224,7 @@ impl EventBuffer {
     }
 }
 
-/// The contents of that file, unless it is missing or damaged.
+/// The state hash and rings from the events file, unless it is missing or damaged.
 #[derive(Default)]
 pub(crate) struct SavedEvents(Option<(u128, EventRings)>);
 

@@ -1,20 +1,20 @@
-//! Decides what remains of a kept event after a compaction: no text that the state does not have any more.
+//! Decides how a compaction changes a buffered event, so that no event keeps text that the state has deleted.
 
 use crate::{
     command::{ClusterEventKind, MessageChange, Reactions, RoomEntry},
     state::State,
 };
 
-/// The action that removes deleted text from an event.
+/// How to remove deleted text from an event.
 pub(crate) enum Erasure {
     Replace(Box<ClusterEventKind>),
     Remove,
-    /// No `deleted` event explains the missing message, so a reader that has not seen it needs a gap.
+    /// No `deleted` event explains the missing message, so a reader that has not seen it must be told of a gap.
     RemoveWithGap,
 }
 
 impl ClusterEventKind {
-    /// `None` if the event stays as it is. One with an earlier text or a removed emoji gets the present text and reactions.
+    /// `None` if the event can stay. One with outdated text or a removed emoji is given the current text and reactions.
     pub(crate) fn erasure(&self, state: &State) -> Option<Erasure> {
         let (ns, room, id, change) = match self {
             Self::Entry { ns, room, entry } if entry.what.message().is_some() => (ns, room, entry.position, None),
@@ -22,7 +22,7 @@ impl ClusterEventKind {
                 MessageChange::Edited { message, .. } => (ns, room, message.position, Some(&**change)),
                 MessageChange::Reacted { message, .. } => (ns, room, *message, Some(&**change)),
             },
-            // A backend edits one message hundreds of times. Each of these events would become a copy of the last one.
+            // A backend may edit one message hundreds of times, and each event would become a copy of the last.
             Self::ByOperator(kind) if kind.is_superseded_edit(state) => return Some(Erasure::Remove),
             Self::ByOperator(kind) => {
                 return kind.erasure(state).map(|erasure| match erasure {
@@ -55,7 +55,7 @@ impl ClusterEventKind {
     }
 }
 
-/// The change with the present text and reactions; `None` if it holds nothing that is gone.
+/// The change with the current text and reactions; `None` if it contains nothing that was deleted.
 fn updated_change(change: &MessageChange, reactions: Reactions, stored: RoomEntry) -> Option<MessageChange> {
     let is_gone = |emoji: &String| reactions.counts.iter().all(|(present, _)| present != emoji);
     let has_lost_emoji = |kept: &Reactions| kept.counts.iter().any(|(emoji, _)| is_gone(emoji));

@@ -6,10 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{ClusterEvent, ClusterEventKind, Position};
 
-/// Largest number of events, and of the bytes of their texts.
+/// Capacity of a ring, in events and in bytes of text.
 pub(super) const RING_EVENTS_MAX: usize = 50_000;
 const RING_BYTES_MAX: usize = 16 << 20;
-/// The same for a part that is sent to another node.
+/// Capacity of a page that is sent to another node.
 const PAGE_EVENTS_MAX: usize = 2000;
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
@@ -20,7 +20,7 @@ pub(super) struct EventRing {
     pub since: Position,
     pub upto: Position,
     bytes: usize,
-    /// Position of the newest event whose erasure is a gap.
+    /// Position of the newest event whose erasure left a gap.
     pub gap: Position,
     /// True if older events were evicted, as they were on all other nodes.
     pub is_full: bool,
@@ -31,19 +31,19 @@ pub(super) struct EventRing {
 pub struct EventCursor {
     /// Everything up to this command has been read.
     pub after: Position,
-    /// Term of the last change of the leader that was read after this command, or zero.
+    /// Term of the last leader change that was read after this command, or zero.
     term: u64,
-    /// The ring's `gap` that the reader knows of.
+    /// The value of the ring's `gap` that the reader has already seen.
     gap: Position,
 }
 
 impl EventCursor {
-    /// The cursor after a command. A change of the leader that followed it is repeated, because the reader may have missed it.
+    /// The cursor after a command. A leader change right after it is repeated, in case the reader missed it.
     pub fn after(position: Position) -> Self {
         Self { after: position, term: 0, gap: position }
     }
 
-    /// The same cursor for a reader of these types. An erasure is no gap unless they include events with a text.
+    /// Adapts the cursor to a reader of these event types. Erasures are gaps only if one of the types carries text.
     pub fn for_types(self, types: &[String]) -> Self {
         let has_texts =
             types.is_empty() || types.iter().any(|name| ["message", "edited", "reacted"].contains(&name.as_str()));
@@ -55,7 +55,7 @@ impl EventCursor {
 #[derive(Debug, Default)]
 pub struct EventBatch {
     pub events: Vec<Arc<ClusterEvent>>,
-    /// True if some unread events are not kept any more.
+    /// True if some unread events are no longer kept.
     pub missed: bool,
 }
 
@@ -88,7 +88,7 @@ impl EventRing {
         }
     }
 
-    /// Changes the events in place, and removes those for which `keep` returns false.
+    /// Lets `keep` change each event in place, and removes the event if it returns false.
     pub fn retain(&mut self, keep: impl FnMut(&mut Arc<ClusterEvent>) -> bool) {
         self.events.retain_mut(keep);
         self.bytes = self.events.iter().map(|event| event.kind.text_bytes()).sum();
@@ -118,7 +118,7 @@ impl EventRing {
         EventBatch { events, missed: missed_evicted || missed_erased }
     }
 
-    /// The newest events up to a position, for another node. `None` if this ring has not got there.
+    /// The newest events up to a position, for another node. `None` if this ring has not reached that position.
     pub fn page_up_to(&self, upto: Position) -> Option<Self> {
         let mut page = Self { since: self.since.min(upto), gap: self.gap.min(upto), ..Self::empty_at(upto) };
         let end = self.events.partition_point(|event| event.position <= upto);

@@ -30,7 +30,7 @@ fn after(position: u64) -> EventCursor {
     EventCursor::after(Position(position))
 }
 
-/// The positions that one read returns. A gap is a zero.
+/// The positions that one read returns, preceded by 0 if it reports a gap.
 fn read(buffer: &EventBuffer, cursor: &mut EventCursor, count: usize) -> Vec<u64> {
     let batch = buffer.read(All, cursor, count).unwrap();
     let mut positions = if batch.missed { vec![0] } else { Vec::new() };

@@ -45,7 +45,7 @@ pub fn first_text_in_key<'a>(prefix: &[u8], key: &'a [u8]) -> Option<&'a str> {
     Some(text)
 }
 
-/// The two texts that a key, or its part after a prefix, consists of.
+/// Splits a key, or its remainder after a prefix, that consists of exactly two texts.
 pub fn split_key_into_two_texts(key: &[u8]) -> Option<(&str, &str)> {
     let (first, rest) = split_first_text_of_key(key)?;
     Some((first, last_text_in_key(&[], rest)?))

@@ -1,8 +1,7 @@
-//! The applied state as this node reads it, and how one entry changes it.
+//! This node's copy of the applied state: how it is read, and how one log entry changes it.
 //!
-//! Invariants: state, index and hash change together under one lock, so readers never see them apart. An entry that
-//! does not decode, or holds a command that this version does not know, is a fatal error: skipping it would fork the
-//! state.
+//! Invariants: the state, index and hash change together under one lock, so readers always see them agree. An entry
+//! that does not decode or holds an unknown command is a fatal error, because skipping it would fork the state.
 
 use std::{
     collections::VecDeque,
@@ -37,7 +36,7 @@ use crate::{
 const STATE_HASHES_KEPT: usize = 1024;
 
 type CostObserver = Box<dyn Fn(&User, Cost) + Send + Sync>;
-/// Returns the leader of a term and the time of day, if that term is the current one. The log has neither.
+/// Returns a term's leader and the time of day, if the term is the current one. The log contains neither.
 type LeaderLookup = Box<dyn Fn(u64) -> Option<(NodeId, Stamp)> + Send + Sync>;
 
 /// The applied state of this node. Many read it; only [`super::StateMachine`] changes it.
@@ -46,11 +45,11 @@ pub struct Replica {
     inner: Mutex<ReplicaInner>,
     applied: watch::Sender<u64>,
     proposals: Arc<Proposals>,
-    /// Levels that this program knows.
+    /// Levels that this binary supports.
     levels: Levels,
-    /// Reason why apply has stopped permanently.
+    /// Why apply has stopped permanently.
     failed: watch::Sender<Option<Error>>,
-    /// False while a start applies entries that an earlier start had already applied: they are not played again.
+    /// False while the node reapplies entries from before its start, which must not be played again.
     playing: AtomicBool,
     refuses_gaps: AtomicBool,
     pub(crate) cost_observer: OnceLock<CostObserver>,
@@ -86,9 +85,7 @@ impl ReplicaInner {
 }
 
 impl Replica {
-    /// Starts from the state that was `found`. Nothing of it is played.
-    ///
-    /// Refused if the state is of a level that this version does not know.
+    /// Starts from the `loaded` state, without playing any of it. Fails if this version does not know its level.
     pub(super) fn open(
         node: NodeId,
         levels: Levels,
@@ -129,24 +126,24 @@ impl Replica {
         read(&self.lock().state)
     }
 
-    /// The same as [`Replica::read`], unless the state is locked. Apply may hold the lock while it reads a disk that hangs.
+    /// Like [`Replica::read`], but `None` if the state is locked. Apply may hold the lock while it reads a hung disk.
     pub(crate) fn try_read<T>(&self, read: impl FnOnce(&State) -> T) -> Option<T> {
         self.inner.try_lock().map(|inner| read(&inner.state))
     }
 
-    /// The same as [`Replica::read`], with the index up to which the state is current.
+    /// Like [`Replica::read`], and also passes the last applied index.
     pub fn read_at<T>(&self, read: impl FnOnce(&State, u64) -> T) -> T {
         let inner = self.lock();
         read(&inner.state, inner.applied.as_ref().map_or(0, |id| id.index))
     }
 
-    /// Index up to which the state is current, as it changes.
+    /// Watches the last applied index.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// State hash at an applied index (`None`: the newest). If that one is not remembered, the error holds the oldest
-    /// and the newest index that are.
+    /// The state hash at an applied index, or at the newest if `index` is `None`. If that hash is not remembered, the
+    /// error holds the oldest and newest remembered index.
     pub fn hash_at(&self, index: Option<u64>) -> std::result::Result<(u64, u128), (u64, u64)> {
         let inner = self.lock();
         let oldest = inner.hashes.front().map_or(0, |(index, _)| *index);
@@ -163,7 +160,7 @@ impl Replica {
         self.lock().hashes.iter().copied().collect()
     }
 
-    /// Usable even after a panic: a panic inside apply ends the node, and readers change nothing.
+    /// Usable even after a panic: a panic inside apply stops the node, and readers change nothing.
     pub(super) fn lock(&self) -> MutexGuard<'_, ReplicaInner> {
         self.inner.lock()
     }
@@ -238,8 +235,8 @@ impl Replica {
         ClusterEvent { position: state.position(), at: now.unwrap_or(state.time()), kind, direct: None }
     }
 
-    /// Replaces the state by that of a snapshot taken at `point`, and returns the old pairs. Fatal if the snapshot is
-    /// of a level that this version does not know.
+    /// Replaces the state with that of a snapshot taken at `point`, and returns the old pairs. Fatal if this version
+    /// does not know the snapshot's level.
     pub(super) fn install_snapshot(&self, kv: Kv, point: AppliedPoint) -> Result<Kv> {
         let state = State::from_kv(kv);
         if let Some(level) = state.level() {
@@ -269,8 +266,8 @@ impl Replica {
         self.applied.send_replace(index);
     }
 
-    /// Refuses from now on an entry that does not follow the last applied one. openraft checks that in debug builds
-    /// only. It is not the default, because openraft's test suite for storage applies entries with gaps.
+    /// From now on, refuses any entry that does not follow the last applied one, which openraft checks only in debug
+    /// builds. This is not the default, because openraft's storage test suite applies entries with gaps.
     pub(crate) fn refuse_gaps(&self) {
         self.refuses_gaps.store(true, Ordering::Relaxed);
     }
@@ -298,7 +295,7 @@ impl Replica {
         self.levels.check(level, "this node").map_err(|e| Error::Fatal(e.why().to_owned()))
     }
 
-    /// Ends this node if the log shows that another process has started as the same node.
+    /// Stops this node if the log shows that another process has started as the same node.
     fn check_no_duplicate_node(&self, batch: &Batch) -> Result<()> {
         if batch.node != self.node || !self.proposals.is_superseded_by(batch.incarnation) {
             return Ok(());
@@ -315,7 +312,7 @@ impl Replica {
         self.failed.send_replace(Some(why.clone()));
     }
 
-    /// Reason why apply has stopped permanently; `None` while it works.
+    /// Watches why apply has stopped permanently; `None` while it works.
     pub fn failed(&self) -> watch::Receiver<Option<Error>> {
         self.failed.subscribe()
     }

@@ -1,4 +1,4 @@
-//! Cases of the state machine that openraft's own test suite does not cover.
+//! Tests of the state machine for cases that openraft's test suite does not cover.
 
 use std::{
     panic::{AssertUnwindSafe, catch_unwind, resume_unwind},

@@ -1,8 +1,8 @@
-//! Facts of the whole cluster, which belong to no session, room or user.
+//! Cluster-wide state, which belongs to no session, room or user.
 //!
-//! Nodes and their incarnations fence the batches. Clock shifts give the time of day. Skipped positions and predecessors
-//! keep a position from being used twice after a restore. The declared limits and availabilities, the requests
-//! for a compaction, the webhook's outbox and the totals are replicated so that every node can act on them.
+//! Nodes and their incarnations fence batches. Clock shifts give the time of day. Skipped positions and predecessors
+//! keep a position from being reused after a restore. The rest is replicated so that every node can act on it: declared
+//! limits and availabilities, compaction requests, the webhook's outbox and the totals.
 
 pub(crate) mod availability;
 pub mod clock_shifts;

@@ -1,4 +1,4 @@
-//! The cost of commands: which users are charged for one, and whether it can make the state grow.
+//! The cost of a command: which users are charged for it, and whether it can make the state grow.
 
 use smallvec::{SmallVec, smallvec};
 
@@ -13,10 +13,10 @@ use crate::{
 pub enum Growth {
     /// The command adds rows.
     Adds,
-    /// The command usually frees as much as it stores, now or soon: it evicts or replaces a message, or opens or mutes a room.
-    /// A block counts too, because a user who has written much must still be able to stop another one.
+    /// The command usually frees as much as it stores, now or soon: it evicts or replaces a message, or opens or mutes
+    /// a room. Blocks count as this too, because a user who has written a lot must still be able to block someone.
     Replaces,
-    /// The command undoes an earlier one, or repeats it. What it stores is bounded by what the earlier ones have stored.
+    /// The command undoes or repeats an earlier one, so it stores no more than a bound set by the earlier commands.
     Bounded,
 }
 
@@ -24,7 +24,7 @@ pub enum Growth {
 pub(super) struct Payers(SmallVec<[User; 1]>);
 
 impl Payers {
-    /// Charges each user an equal part.
+    /// Charges each user an equal share.
     pub(super) fn split(self, cost: Cost, mut charge: impl FnMut(User, Cost)) {
         let count = self.0.len();
         for user in self.0 {
@@ -34,14 +34,14 @@ impl Payers {
 }
 
 impl State {
-    /// Runs a read, and returns the number of bytes that it has read too.
+    /// Runs `read`, and also returns how many bytes it read.
     pub fn metered<T>(&self, read: impl FnOnce(&Self) -> T) -> (T, u64) {
         let before = self.kv.cost();
         let output = read(self);
         (output, (self.kv.cost() - before).read)
     }
 
-    /// The expected effect of a client's command. A command that is not named here counts as one that adds rows.
+    /// How a client's command is expected to change the state's size. Commands not listed here count as adding rows.
     pub fn expected_growth(&self, command: &Command) -> Growth {
         let Some(session) = requesting_session(command).and_then(|by| self.session(&by.sid)) else {
             return Growth::Bounded;
@@ -84,9 +84,9 @@ impl State {
     }
 }
 
-/// The session whose client has requested a command. Commands of the cluster, of operators and of the application have none.
-/// Nor have those that open and end sessions, because sessions have limits of their own.
-/// The table has no wildcard, so a command without a row does not compile.
+/// The session whose client requested a command. Commands of the cluster, operators and the application have none.
+/// Neither do commands that open or end sessions, because sessions have separate limits. There is no wildcard arm, so a
+/// new command does not compile until it is listed.
 #[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 #[rustfmt::skip]
 fn requesting_session(command: &Command) -> Option<&SessionEpoch> {

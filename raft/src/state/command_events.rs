@@ -1,6 +1,6 @@
-//! Derives the [`ClusterEvent`]s of a command, right after it was applied. So every node has the same events.
+//! Derives a command's [`ClusterEvent`]s right after it is applied, so that every node has the same events.
 //!
-//! The outbox makes events part of the state. So other events for an existing command need a new level.
+//! The outbox makes events part of the state, so changing the events of an existing command needs a new level.
 
 use super::{AppliedCommand, State, session::worker_commands::is_worker_session};
 use crate::{
@@ -8,12 +8,12 @@ use crate::{
     level,
 };
 
-/// Facts of the current command that neither its effects nor the state show afterwards. Empty between commands.
+/// Facts about the current command that neither its effects nor the state show afterwards. Empty between commands.
 #[derive(Debug, Default)]
 pub(super) struct EventFacts {
-    /// Changes of presence. They have an effect only if a room is notified.
+    /// Presence changes, which produce an effect only if a room is notified.
     pub presence: Vec<ClusterEventKind>,
-    /// Conversations that were deleted or have lost a user, with the users that they had.
+    /// Conversations that were deleted or lost a user, with their former users.
     pub conversations: Vec<(Room, Vec<User>)>,
 }
 
@@ -30,7 +30,7 @@ impl State {
         events: &mut Vec<ClusterEvent>,
     ) {
         let EventFacts { presence, conversations } = std::mem::take(&mut self.event_facts);
-        // A room that ends by age is not reported as deleted, because an archive would delete it too.
+        // A room that expires is not reported as deleted, because an archive would then delete it too.
         let deletion = match (command, &applied.reply) {
             (Command::DeleteRoom { ns, room }, Reply::Done) => {
                 Some(ClusterEventKind::RoomDeleted { ns: ns.clone(), room: room.clone() })
@@ -38,7 +38,7 @@ impl State {
             (Command::DeleteUser { user }, Reply::Done) => Some(ClusterEventKind::UserDeleted(user.clone())),
             _ => None,
         };
-        // Imported records are no news for the backend, but the sessions that an imported ban ends are.
+        // The backend is not told about imported records, only about the sessions that an imported ban ends.
         let is_import = matches!(command, Command::ImportRecords(_));
         let effects = applied.effects.iter().filter(|effect| !is_import || matches!(effect, Effect::Unseated { .. }));
         for kind in effects.filter_map(ClusterEventKind::from_effect).chain(presence).chain(deletion) {
@@ -58,7 +58,7 @@ impl State {
     }
 }
 
-/// True for the event of an operator's post, edit or deletion. The joins that begin a conversation are not marked.
+/// True if the event is an operator's post, edit or deletion. The joins that begin a conversation do not count.
 fn is_by_operator(command: &Command, kind: &ClusterEventKind) -> bool {
     match command {
         Command::Post { .. } | Command::PostDirect { .. } => kind.name() == "message",

@@ -1,6 +1,6 @@
-//! Listings for operators: names in order, the maps of Socket.IO, and counts.
+//! Listings for operators: sorted names, Socket.IO's maps of sids and rooms, and counts.
 //!
-//! Invariants: nothing here reads the whole state while apply waits. Lists are lazy, and long lists are paginated.
+//! Apply waits while the state is read, so nothing here reads all of it: lists are lazy, and long ones are paginated.
 
 use std::{collections::HashMap, ops::Bound};
 
@@ -16,14 +16,14 @@ use crate::{
 /// One page of a list, and a cursor (the name to continue after) if there may be more.
 pub type ListPage<T, Name> = (Vec<T>, Option<Name>);
 
-/// Makes a page of these names. It has a cursor only if it is full, with `limit` names.
+/// Turns these names into a page. Only a full page, with `limit` names, has a cursor.
 pub fn page_of_names<Name: Clone>(names: Vec<Name>, limit: usize) -> ListPage<Name, Name> {
     let next = if names.len() == limit { names.last().cloned() } else { None };
     (names, next)
 }
 
 impl State {
-    /// Rooms of a namespace whose names begin with `prefix`, in name order, after a name.
+    /// Rooms of a namespace whose names begin with `prefix` and sort after `after`, in name order.
     pub fn rooms_after(
         &self,
         ns: &Namespace,
@@ -37,15 +37,15 @@ impl State {
         })
     }
 
-    /// Users that have a session in the namespace, or were a member of one of its rooms as far as that is still
-    /// known. Their names begin with `prefix`, and come in order, after a name.
+    /// Users that have a session in the namespace, or are still known as current or former members of one of its rooms.
+    /// Lists the names that begin with `prefix` and sort after `after`, in order.
     pub fn users_after(&self, ns: &Namespace, prefix: &str, after: Option<&User>) -> impl Iterator<Item = User> {
         let tables = [Table::UserSessions, Table::JoinedRooms, Table::UserConversations, Table::FormerMembers]
             .map(|table| keys::namespace_key_prefix(table, ns));
         self.distinct_names(tables, prefix, after.map(User::as_str)).filter_map(User::new)
     }
 
-    /// Merges the names with which the keys of these tables continue. Each name takes one search in each table that has it.
+    /// Merges the names that follow these key prefixes, in order. Each costs one lookup per table that contains it.
     pub(super) fn distinct_names(
         &self,
         tables: impl IntoIterator<Item = KeyBytes>,
@@ -81,7 +81,7 @@ impl State {
         rows.take(max.saturating_add(1)).count() <= max
     }
 
-    /// Sessions of the next `limit` users, in sid order, each with the rooms in which it receives.
+    /// Sessions of the next `limit` users, in sid order, each with the rooms that it is subscribed to.
     pub fn rooms_of_sids(
         &self,
         ns: &Namespace,
@@ -105,7 +105,7 @@ impl State {
         (sessions, next)
     }
 
-    /// Sessions of the next `limit` members that receive in the room.
+    /// The subscribed sessions of the room's next `limit` members.
     pub fn sids_of_members(
         &self,
         ns: &Namespace,
@@ -123,20 +123,20 @@ impl State {
         self.user_sid_set(ns, user).names().filter_map(Sid::parse).collect()
     }
 
-    /// Up to `limit` sessions that entered the room individually, in sid order, after a sid.
+    /// The next `limit` sessions that entered the room individually, in sid order.
     pub fn sids_entered(&self, ns: &Namespace, room: &Room, after: Option<&Sid>, limit: usize) -> Vec<Sid> {
         let table = keys::entered_sessions_key_prefix(ns, room);
         let rows = self.rows_after_name(&table, "", after.map(Sid::as_str));
         rows.filter_map(|(key, _)| Sid::parse(keys::last_text_in_key(&table, &key)?)).take(limit).collect()
     }
 
-    /// Counts up to `limit` rooms after a name. Returns the number, and a cursor if there may be more. All counts here
-    /// are paginated like this, so that apply never waits for a whole count.
+    /// Counts the next `limit` rooms. Returns the number, and a cursor if there may be more. All counts here are
+    /// paginated like this, so that apply never waits for a whole count.
     pub fn count_rooms(&self, ns: &Namespace, after: Option<&str>, limit: usize) -> (usize, Option<String>) {
         self.sum_over_row_page(&keys::rooms_key_prefix(ns), after, limit, |_, _| 1)
     }
 
-    /// Counts users that have a session. `on_user` gets the number of sessions of each.
+    /// Counts users that have a session, and calls `on_user` with each one's number of sessions.
     pub fn count_users(
         &self,
         ns: &Namespace,
@@ -173,7 +173,7 @@ impl State {
         })
     }
 
-    /// The same count as [`State::count_members_sids`]. It reads the users that have a session, instead of the members.
+    /// Like [`State::count_members_sids`], but scans the users that have a session instead of the members.
     pub fn count_members_sids_by_session(
         &self,
         ns: &Namespace,
@@ -199,8 +199,8 @@ impl State {
         self.count_matching_sessions(&keys::silenced_sessions_key_prefix(ns, room), after, limit, is_counted)
     }
 
-    /// Counts sessions that receive in the room only because they entered it. Members' sessions plus these, minus the
-    /// silenced ones, are as many as [`State::sids_in_room`] returns.
+    /// Counts sessions that are subscribed to the room only because they entered it. These plus the members' sessions,
+    /// minus the silenced ones, add up to the length of [`State::sids_in_room`].
     pub fn count_entered_sids(
         &self,
         ns: &Namespace,
@@ -212,7 +212,7 @@ impl State {
         self.count_matching_sessions(&keys::entered_sessions_key_prefix(ns, room), after, limit, is_counted)
     }
 
-    /// Counts the sessions for which `is_counted` holds, in rows whose keys have a sid after the prefix.
+    /// Counts the sessions that satisfy `is_counted`, among rows whose keys have a sid after the prefix.
     fn count_matching_sessions(
         &self,
         prefix: &[u8],
@@ -246,11 +246,11 @@ impl State {
     }
 }
 
-/// Cache of the number of sessions per user of a namespace, for some of the users that were counted before.
+/// Caches the number of sessions of some of a namespace's users, between counts.
 #[derive(Default)]
 pub struct SessionCounts(HashMap<String, usize>);
 
-/// Largest number of users in [`SessionCounts`], a few megabytes.
+/// Capacity of [`SessionCounts`], which takes a few megabytes when full.
 const SESSION_COUNT_CACHE_MAX: usize = 50_000;
 
 #[cfg(test)]
@@ -291,8 +291,8 @@ mod tests {
         count
     }
 
-    /// Two sessions of ann, one of bo, and one in another namespace; joins, a leave, and a room that only one session
-    /// entered.
+    /// A state with two sessions of ann, one of bo, and one in another namespace. It includes joins, a leave, and a
+    /// room that only one session entered.
     fn sample_state_with_sessions() -> State {
         let other = Namespace::new("/other").expect("a name");
         let commands = vec![

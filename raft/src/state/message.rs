@@ -1,7 +1,7 @@
-//! Messages: the history of a room, and each change to it.
+//! Messages: a room's history, and every change to it.
 //!
-//! A message is published or imported, and a retry is deduplicated. Edits, reactions and read marks refer to the message by
-//! its position. It stays until it is deleted, or trimmed by age or size. `operator_deletions` also deletes whole rooms and
+//! A message is published or imported, and retries are deduplicated. Edits, reactions and read marks refer to it by its
+//! position. It stays until it is deleted, or trimmed by age or size. `operator_deletions` also deletes whole rooms and
 //! users, with their messages.
 
 pub(super) mod deduplication;

@@ -1,13 +1,12 @@
-//! A short set of names in one row: the rooms that a user is a member of, the sessions that it has.
+//! A small set of names that fits in one row, such as a user's rooms or sessions.
 //!
-//! All names are in one string, in order, each followed by a zero byte, which no name contains. A join reads and writes
-//! its user's whole set, and a separate string for each name took most of a join's time.
+//! The names are sorted and stored in one string, each followed by a zero byte, which no name contains. A join reads
+//! and writes its user's whole set, and allocating a string per name took most of a join's time.
 
 use std::cmp::Ordering;
 
 use serde::{Deserialize, Serialize};
 
-/// Byte that ends a name.
 const NAME_SET_TERMINATOR: u8 = 0;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,7 +22,7 @@ impl NameSet {
         self.0.bytes().filter(|byte| *byte == NAME_SET_TERMINATOR).count() as u64
     }
 
-    /// Size of all names, with one byte more for each.
+    /// Size of all names, including their terminators.
     pub fn bytes(&self) -> u64 {
         self.0.len() as u64
     }
@@ -58,7 +57,7 @@ impl NameSet {
         }
     }
 
-    /// Byte offset at which the name begins or would be inserted, and whether it is there. Names sort by their bytes.
+    /// The byte offset where the name begins or would be inserted, and whether it is present. Names sort bytewise.
     fn binary_search(&self, name: &str) -> (usize, bool) {
         let bytes = self.0.as_bytes();
         // Both always point to the beginning of a name, or past the last one.

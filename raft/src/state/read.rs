@@ -1,7 +1,7 @@
-//! Reading the state: the records, and the views that are derived from them.
+//! Reads the state: the stored records, and the views derived from them.
 //!
-//! `rooms_of_session` and `sids_in_room` are the two sides of one relation. A session receives in the rooms of its
-//! user, except those that it has silenced, and in the rooms that it has entered individually.
+//! `rooms_of_session` and `sids_in_room` are the two sides of one relation. A session is subscribed to its user's
+//! rooms, except those that it has silenced, and to the rooms that it has entered individually.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -19,7 +19,7 @@ use crate::{
     keys::{self, Table, TableKeyBuilder},
 };
 
-/// Kinds of a room's entries to read.
+/// Which of a room's entries to read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryKind {
     Message,
@@ -66,7 +66,7 @@ impl State {
         self.get_row::<Sid>(&keys::pid_row_key(pid)).and_then(|sid| self.session(&sid))
     }
 
-    /// Sessions in sid order, after a sid, of any namespace.
+    /// The sessions of all namespaces after a sid, in sid order.
     pub fn sessions_after(&self, after: Option<&Sid>) -> impl Iterator<Item = Session> {
         const TABLE_PREFIX: &[u8] = &[Table::Sessions as u8];
         let from = after.map(keys::session_row_key);
@@ -110,8 +110,7 @@ impl State {
         self.kv.scan(prefix).filter_map(move |(key, value)| parse_epoch(&key, &value))
     }
 
-    /// Incarnations that have sessions. The search skips from one to the next, so its cost does not grow with the
-    /// number of sessions.
+    /// Incarnations that have sessions. The scan jumps from one to the next, without reading their sessions.
     fn incarnations_with_sessions(&self) -> Vec<(NodeId, u64)> {
         const TABLE_PREFIX: &[u8] = &[Table::NodeSessions as u8];
         let mut incarnations = Vec::new();
@@ -135,7 +134,7 @@ impl State {
             .or_else(|| self.get_row(&keys::former_member_key(ns, user, room)))
     }
 
-    /// Rooms that the user is a member of, with its direct conversations, in name order.
+    /// Rooms that the user is a member of, including its direct conversations, in name order.
     pub fn rooms_of_user(&self, ns: &Namespace, user: &User) -> Vec<Room> {
         let mut rooms: Vec<Room> = self.joined_rooms(ns, user).names().filter_map(Room::new).collect();
         rooms.extend(self.conversations_of(ns, user));
@@ -147,7 +146,7 @@ impl State {
         self.get_row(&keys::joined_rooms_key(ns, user)).unwrap_or_default()
     }
 
-    /// Rooms in which the session receives, in name order.
+    /// Rooms that the session is subscribed to, in name order.
     pub fn rooms_of_session(&self, session: &Session) -> Vec<Room> {
         let mut rooms = self.rooms_of_user(&session.ns, &session.user);
         let silenced = self.silenced_rooms(&session.sid);
@@ -158,7 +157,7 @@ impl State {
         rooms
     }
 
-    /// Sessions that receive in the room, in sid order.
+    /// Sessions that are subscribed to the room, in sid order.
     pub fn sids_in_room(&self, ns: &Namespace, room: &Room) -> Vec<Sid> {
         let members = self.members(ns, room, None, usize::MAX);
         let mut sids: Vec<Sid> = members
@@ -173,7 +172,7 @@ impl State {
         sids
     }
 
-    /// Up to `limit` members in name order, after a name.
+    /// The next `limit` members, in name order.
     pub fn members(&self, ns: &Namespace, room: &Room, after: Option<&User>, limit: usize) -> Vec<User> {
         self.member_rows(ns, room, after).map(|(user, _)| user).take(limit).collect()
     }
@@ -196,16 +195,15 @@ impl State {
         self.get_row(&keys::room_row_key(ns, room))
     }
 
-    /// True if the room's history has capacity for one more message of this many bytes. Otherwise older ones are
-    /// evicted.
+    /// True if the room's history can take one more message of this size without evicting older ones.
     pub fn has_history_capacity(&self, ns: &Namespace, room: &Room, bytes: usize) -> bool {
         let limits = self.limits();
         let record = self.room(ns, room).unwrap_or_default();
         record.entries < limits.history_size && record.bytes + bytes as u64 <= limits.history_bytes
     }
 
-    /// Up to `limit` entries of the room between two positions (both excluded), oldest first, and whether there are
-    /// more beyond. The oldest of them are taken if `after` is given, else the newest.
+    /// Up to `limit` of the room's entries strictly between two positions, oldest first, and whether there are more.
+    /// Takes the oldest entries if `after` is given, and otherwise the newest.
     pub fn history(
         &self,
         ns: &Namespace,
@@ -249,7 +247,7 @@ impl State {
         (entries, more)
     }
 
-    /// The message with this id; `None` if there is none, or if the id is that of another entry.
+    /// The message with this id; `None` if there is none, or the id belongs to another kind of entry.
     pub fn message(&self, ns: &Namespace, room: &Room, id: Position) -> Option<RoomEntry> {
         let entry: Option<RoomEntry> = self.get_row(&keys::room_entry_key(Table::History, ns, room, id));
         entry.filter(|entry| entry.what.message().is_some())
@@ -279,17 +277,17 @@ impl State {
         })
     }
 
-    /// End of the user's latest membership span, in any room, whose row was deleted.
+    /// End of the user's latest dropped membership span, in any room.
     pub(super) fn last_dropped_membership_end(&self, ns: &Namespace, user: &User) -> Position {
         self.get_row(&keys::dropped_spans_key(ns, user)).unwrap_or_default()
     }
 
-    /// Namespaces in which there is a room or a session.
+    /// Namespaces that have a room or a session.
     pub fn namespaces(&self) -> Vec<Namespace> {
         self.namespaces_after(None).collect()
     }
 
-    /// The same as [`State::namespaces`], lazily and after a name.
+    /// Like [`State::namespaces`], but lazy and starting after a name.
     pub fn namespaces_after(&self, after: Option<&Namespace>) -> impl Iterator<Item = Namespace> {
         self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions], after)
     }

@@ -1,12 +1,12 @@
-//! Import of the records of an export. Added in level 18.
+//! Imports the records of another moim cluster's export. Added in level 18.
 //!
 //! Invariants:
-//! - Messages, deletions and joins keep their positions. So ids in fields stay valid, and so do unread counts and the order
-//!   of rooms. The cluster first skips beyond the export's position, so it assigns none of them again.
+//! - Messages, deletions and joins keep their positions, so ids in fields, unread counts and the order of rooms stay
+//!   valid. The cluster first skips past the export's position, so that it never assigns those positions again.
 //! - Edits, reactions, read marks and room data get new positions, so every cache receives them.
 //! - An import is idempotent, and deletes no message.
-//! - A room has the history of one export, and does not get back a message or a member that it has lost (`origin`).
-//! - Users with a session learn of their own new rooms, read marks and blocks. The backend gets no events of them.
+//! - A room takes its history from only one export, and never regains a message or member that it has lost (`origin`).
+//! - Users with a session are told of their new rooms, read marks and blocks. The backend receives no events for them.
 
 pub(crate) mod origin;
 mod room_writer;
@@ -35,7 +35,7 @@ impl State {
         outcome
     }
 
-    /// Imports a room with its items, or one other record. `is_whole` is true if the room has no further items.
+    /// Imports a room with its items, or one other record. `is_whole` is false if the next command has more items.
     fn import_group(
         &mut self,
         import: &RecordImport,
@@ -44,7 +44,7 @@ impl State {
         outcome: &mut RecordImportOutcome,
         effects: &mut Vec<Effect>,
     ) -> Result<(), RecordRefusal> {
-        // Each event needs a position of its own.
+        // Each event needs a unique position.
         self.position.0 += 1;
         match group {
             [ExportRecord::Room { ns, room, about }, ..] if self.conflicting_room(ns, room, about).is_some() => {
@@ -82,7 +82,7 @@ impl State {
         Ok(())
     }
 
-    /// Returns false if the user has the item already, or lacks the membership that it belongs to.
+    /// Returns false if the user already has the item, or lacks the membership that it belongs to.
     fn import_user_item(
         &mut self,
         export: Position,
@@ -107,7 +107,7 @@ impl State {
             }
             UserItem::Block(other) if !self.blocked_users(ns, user).contains(other.as_str()) => {
                 self.store_block(ns, user, other, false, effects).map_err(|_| RecordRefusal::TooManyBlocks)?;
-                // The blocking user leaves a conversation of this cluster. An imported one has the right members already.
+                // The blocker leaves a conversation begun in this cluster. An imported one has the right members.
                 if let Some(room) = self.conversation_of(ns, user, other)
                     && !self.is_member_since_import(export, ns, user, &room)
                 {
@@ -128,7 +128,7 @@ impl State {
         Ok(true)
     }
 
-    /// Returns false if the ban has ended, or the user has a ban that lasts as long.
+    /// Returns false if the ban has ended, or the user already has one that lasts at least as long.
     fn import_ban(&mut self, user: &User, until: Option<Stamp>, reason: &str, effects: &mut Vec<Effect>) -> bool {
         let banned_until = self.active_ban(user).map_or(0, |ban| ban.until.unwrap_or(Stamp::MAX));
         if until.unwrap_or(Stamp::MAX) <= banned_until.max(self.time()) {

@@ -1,17 +1,17 @@
-//! The replay: everything that a reconnecting client missed, or the reason why it cannot be complete.
+//! The replay: everything that a reconnecting client missed, or the reason why that is no longer available.
 //!
-//! A replay has, for each room in which the user was a member since the offset, the room's entries in `(offset, seam]`
-//! that lie between a join and a leave, merged by position. Rooms that the session entered individually are added, and
-//! ranges in which it had silenced a room are excluded. A replay has every message or is refused: one trimmed message,
-//! one dropped membership span or one exceeded limit refuses all of it.
+//! A replay covers `(offset, seam]`, from the client's last position to the command that resumed its session. For each
+//! room, it contains the entries from while the user was a member or the session had entered the room, minus the ranges
+//! where the session had silenced it. The rooms are merged by position. A replay is all or nothing: one trimmed
+//! message, dropped membership span or exceeded limit refuses it.
 //!
-//! Missing member events do not refuse a replay (from level 3 on). If some of a room's are missing or would exceed a
-//! limit, the replay names the room and contains none of its member events. The same holds for edits and reactions,
-//! which are replayed for the rooms in which the session still receives. A deletion counts as a message, because a
-//! client must not keep showing the deleted text.
+//! Since level 3, missing member events do not refuse a replay. If some of a room's are missing or would exceed a
+//! limit, the replay omits them all and names the room. The same goes for edits and reactions, which are replayed only
+//! for rooms that the session is still subscribed to. A deletion counts as a message, because a client must not keep
+//! showing the deleted text.
 //!
-//! A replay shows nothing from after the end of access to a room (`access_ends`), although it reads current rows.
-//! So it has only the entries of such a room, and leaves out a message that was edited later, like a deleted one.
+//! A replay reads current rows, but must show nothing from after the session lost access to a room (`access_ends`). For
+//! such a room it contains only entries, and omits any message that was edited later, as if it were deleted.
 
 mod access_ends;
 mod left_rooms;
@@ -61,29 +61,29 @@ pub struct Replay {
     pub changes: Vec<(Room, Position, MessageChange)>,
     /// Rooms whose edits and reactions are omitted. The client has to reload their history.
     pub missed: Vec<Room>,
-    /// Read marks of the user that have moved.
+    /// The user's read marks that have moved.
     pub marks: Vec<(Room, StoredReadMark)>,
-    /// Events of application handlers, in order of position.
+    /// Application handlers' events, in order of position.
     pub broadcasts: Vec<(Position, Broadcast)>,
-    /// Position of the last broadcast that went to a room of the session, but excluded the session.
+    /// Position of the last broadcast that went to one of the session's rooms, but excluded the session.
     pub skipped: Option<Position>,
 }
 
-/// The part of a replay that does not come from the entries of rooms. It is empty below level 8.
+/// The part of a replay that does not come from room entries. It is empty below level 8.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplayNotices {
-    /// Events of the session's user. [`Replay::entries`] may have the same joins and leaves.
+    /// Events of the session's user. [`Replay::entries`] may contain the same joins and leaves.
     pub user_events: Vec<UserEvent>,
     pub members: Vec<(Position, Room, MemberNotice)>,
-    /// Data that has changed, of the rooms in which the session still receives.
+    /// Changed data of the rooms that the session is still subscribed to.
     pub room_data: Vec<(Room, RoomData)>,
 }
 
-/// Reason for which a replay is refused.
+/// Why a replay is refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplayRefusalReason {
-    /// The offset lies above the seam or was skipped, so it is from another history.
+    /// The offset is above the seam or was skipped, so it comes from another history.
     Future,
     /// Some of the entries were trimmed.
     Trimmed,
@@ -113,7 +113,7 @@ impl State {
         self.replay_with_notices(session, (offset, seam), limit, false).map(|(replay, _)| replay)
     }
 
-    /// The same as [`State::replay`], with the notices that the session has missed.
+    /// Like [`State::replay`], and also returns the notices that the session has missed.
     pub fn replay_with_notices(
         &self,
         session: &Session,
@@ -145,12 +145,12 @@ impl State {
         Ok((replay, ReplayNotices { user_events, members, room_data }))
     }
 
-    /// Lowest offset from which a room's member events can be replayed; `None` if it has no list of them.
+    /// Lowest offset that a room's member events can be replayed from; `None` if it has no list of them.
     pub fn member_events_floor(&self, ns: &Namespace, room: &Room) -> Option<Position> {
         Some(self.member_event_counts(ns, room)?.floor.max(self.last_deleted_member_event(ns, room)))
     }
 
-    /// Lowest offset from which a room's edits and reactions can be replayed; `None` if no message has changed.
+    /// Lowest offset that a room's edits and reactions can be replayed from; `None` if no message has changed.
     pub fn changes_floor(&self, ns: &Namespace, room: &Room) -> Option<Position> {
         Some(self.room_change_counts(ns, room)?.trimmed_edit)
     }
@@ -216,7 +216,7 @@ impl State {
         Ok(replay)
     }
 
-    /// The ranges of positions in which the session was a receiver, for each room.
+    /// For each room, the position ranges where the session was subscribed.
     fn session_receiving_ranges(
         &self,
         session: &Session,
@@ -230,7 +230,7 @@ impl State {
             if spans.dropped > offset {
                 return Err(ReplayRefusalReason::Trimmed);
             }
-            // The entry of the join is included, because it notifies the user's other sessions of the room.
+            // The join itself is included, because it tells the user's other sessions about the room.
             let range = |span: &MembershipSpan| PositionRange {
                 after: Position(span.joined.0.saturating_sub(1)),
                 upto: span.left.unwrap_or(seam),
@@ -285,7 +285,7 @@ impl State {
         let events = self.room_entries_in_range(Table::MemberEvents, &session.ns, room, offset, seam);
         let (due, others): (Vec<RoomEntry>, Vec<RoomEntry>) = events.partition(|entry| is_due(entry.position));
         // An event of this user outside its known membership spans shows that a span was dropped. The ranges alone
-        // cannot show that, because they also exclude the times at which the session had silenced the room.
+        // cannot show that, because they also exclude the periods when the session had silenced the room.
         let is_known =
             |at| self.membership_spans(&session.ns, &session.user, room).is_some_and(|spans| spans.contains(at));
         let is_forgotten = others.iter().any(|entry| entry.user == session.user && !is_known(entry.position));
@@ -308,7 +308,7 @@ fn receives_since(ranges: &[PositionRange], seam: Position) -> Option<Position> 
     ranges.last().filter(|range| range.upto == seam).map(|range| range.after)
 }
 
-/// Merges overlapping ranges, so that no position is in two: a session can enter a room that its user has joined.
+/// Merges overlapping ranges, which arise because a session can enter a room that its user has joined.
 fn merge_ranges(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
     ranges.retain(|range| range.after < range.upto);
     ranges.sort_unstable();
@@ -322,7 +322,7 @@ fn merge_ranges(mut ranges: Vec<PositionRange>) -> Vec<PositionRange> {
     ranges
 }
 
-/// A range without the positions at which the session had silenced the room.
+/// Removes a silenced period from a range, which may split it in two.
 fn subtract_silenced_range(
     PositionRange { after, upto }: PositionRange,
     silence: &SilencedRange,
@@ -350,7 +350,7 @@ impl ReplayBudget {
         }
     }
 
-    /// Counts this many entries without text if they fit. Returns false otherwise.
+    /// Counts this many entries without text if they fit, and returns whether they did.
     fn try_spend(&mut self, entries: usize) -> bool {
         let fits = self.entries + entries <= self.limit.entries;
         if fits {

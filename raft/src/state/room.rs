@@ -1,8 +1,8 @@
-//! Rooms, and who receives in them.
+//! Rooms, and which sessions are subscribed to them.
 //!
-//! A membership belongs to a user, and holds for all of its sessions (`room_membership`). A single session can differ from
-//! its user: it can enter a further room, or silence one. A conversation is a room that the log creates for two users
-//! (`direct_messages`). `access_facts` collects what the access rule needs to know about all of these.
+//! A membership belongs to a user, and applies to all of its sessions (`room_membership`). A single session can deviate
+//! from that, by entering another room or silencing one. A conversation is a room that the state machine creates for
+//! two users (`direct_messages`). `access_facts` collects what the access rule needs to know about all of these.
 
 mod access_facts;
 pub(super) mod conversation_activity_cache;

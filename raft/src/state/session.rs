@@ -1,8 +1,8 @@
-//! Sessions: opened at the first CONNECT, attached by the log, lost, resumed, ended.
+//! Sessions: a session is opened at a client's first CONNECT, and can then be lost, resumed and ended.
 //!
-//! This file has a session's record and its life cycle. The modules have what the session needs to continue on another
-//! node: its note, its socket's rooms and data, and the broadcasts of handlers and workers. They also record the ends of
-//! sessions, and the reconnects during a deploy.
+//! This file holds a session's record and life cycle. The submodules store what it needs to continue on another node:
+//! its note, its socket's rooms and data, and broadcasts from handlers and workers. They also record ended sessions,
+//! and the reconnects during a deploy.
 
 pub(super) mod deploy_stats;
 pub(super) mod ended_session_records;
@@ -25,7 +25,7 @@ use crate::{
     level,
 };
 
-/// A session's record. It does not contain its user's rooms: they belong to the user.
+/// A session's record. Memberships are not in it, because they belong to the user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Session {
     pub sid: Sid,
@@ -33,38 +33,37 @@ pub struct Session {
     pub user: User,
     pub guest: bool,
     pub pid: PidHash,
-    /// Rooms that the session entered individually, each with the position at which it did.
+    /// Rooms that the session entered individually, each with the position of the `Enter`.
     pub entered: Vec<(Room, Position)>,
-    /// Rooms that the session exited, with the positions of enter and exit, in order of the exits. The session still
-    /// gets the messages that it missed there.
+    /// Rooms that the session exited, as `(room, entered, exited)` in exit order. A replay still includes the messages
+    /// that it missed there.
     pub exited: Vec<(Room, Position, Position)>,
-    /// A replay from an offset below this would be incomplete, because an exit was dropped from `exited`, or a socket
-    /// room was left.
+    /// Replays from below this would be incomplete, because `exited` dropped an exit or a socket room was left.
     pub forgotten: Position,
     pub node: NodeId,
     pub incarnation: Incarnation,
     pub generation: Generation,
-    /// Position at which the session was opened. Nothing before it is replayed.
+    /// Position where the session was opened. Nothing before it is replayed.
     pub first: Position,
-    /// Time at which the loss of its transport was recorded.
+    /// When the loss of its transport was recorded.
     pub lost_at: Option<Stamp>,
 }
 
-/// Rate limit for taking over a session while it is attached. A client that exceeds it has to open a new session.
+/// Rate limit for taking over a session while it is attached. A client that exceeds it must open a new session.
 /// Otherwise two clients with one secret (a duplicated tab) would take the session from each other forever.
 struct TakeoverLimit {
     max: usize,
-    /// Length of the window, on the state's clock. That clock may stand still after a leader's clock was ahead. A
-    /// takeover may then be refused needlessly: that client gets a new session, and no message is lost.
+    /// Length of the window on the state's clock, which may stand still after a leader's clock was ahead. A takeover
+    /// may then be refused needlessly, but the client gets a new session and no message is lost.
     window_ms: Stamp,
 }
 
 /// Limit below level 2.
 const LEGACY_TAKEOVER_LIMIT: TakeoverLimit = TakeoverLimit { max: 3, window_ms: 10_000 };
-/// Limit from level 2 on. A client that returns from a killed node takes its own session over, as long as that node
-/// is not declared down. It does so again for each poll that a balancer still sends to the dead node: about three
-/// times a kill. Ten allow for three kills in a row. Two stock clients with one secret reconnect 0.5 to 1.5 s after
-/// each loss, so they reach the limit well within the 20 s.
+/// Limit from level 2 on. A client that returns from a killed node takes over its own session until that node is
+/// declared down, and again for each poll that a balancer still sends to the dead node. That is about three takeovers
+/// per kill, so ten allow for three kills in a row. Two stock clients with one secret reconnect 0.5 to 1.5 s after each
+/// loss, so they reach the limit well within the 20 s.
 const SESSION_TAKEOVER_RATE_LIMIT: TakeoverLimit = TakeoverLimit { max: 10, window_ms: 20_000 };
 
 impl Session {
@@ -90,8 +89,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         if self.kv.has(&keys::session_row_key(sid)) || self.kv.has(&keys::pid_row_key(pid)) {
-            // 96 random bits do not repeat, so the proposer has sent the same command twice. It must not get two
-            // sessions.
+            // 96 random bits do not repeat, so this is a duplicate command, which must not open a second session.
             return Err(Refusal::Moved);
         }
         if self.active_ban(user).is_some() {
@@ -173,8 +171,8 @@ impl State {
         Ok(self.reseat_session(by, session, gap, false, effects))
     }
 
-    /// Continues a session in the successor process of its node, after an upgrade in place. The client does not notice,
-    /// so this counts neither as a takeover nor in the deploy.
+    /// Continues a session in its node's successor process, after an upgrade in place. The client notices nothing, so
+    /// this counts neither as a takeover nor in the deploy statistics.
     pub(super) fn inherit_session(
         &mut self,
         by: Proposer,
@@ -312,7 +310,7 @@ impl State {
         if session.guest {
             self.kv.delete(&keys::per_user_key(Table::Blocks, &session.ns, &session.user));
             for room in self.rooms_of_user(&session.ns, &session.user) {
-                // Each entry needs a position of its own, also when one command writes several.
+                // Each leave needs a unique position, even if one command writes several.
                 self.position.0 += 1;
                 self.remove_member(&session.ns, &session.user, &room, effects);
             }
@@ -352,7 +350,7 @@ impl State {
         self.put_row(keys::session_row_key(&session.sid), session);
     }
 
-    /// The session, unless it has been resumed since this epoch. This is the fencing check for commands of a session.
+    /// The fencing check for a session's commands: returns the session unless it ended or was resumed since this epoch.
     pub(super) fn session_at_epoch(&self, epoch: &SessionEpoch) -> Result<Session, Refusal> {
         let session = self.session(&epoch.sid).filter(|session| session.generation == epoch.generation);
         session.ok_or(Refusal::Moved)
@@ -363,8 +361,7 @@ impl State {
         session.lost_at.is_none() && self.is_live(session.node, session.incarnation)
     }
 
-    /// Time at which the session lost its transport, as far as the log knows: its own loss, or the end of its node's
-    /// incarnation.
+    /// When the session lost its transport, according to the log: its recorded loss, or the end of its incarnation.
     pub fn lost_since(&self, session: &Session) -> Option<Stamp> {
         session.lost_at.or_else(|| self.node(session.node)?.ended_at(session.incarnation))
     }

@@ -1,7 +1,7 @@
 //! Users: what is stored about a person across its sessions and rooms.
 //!
-//! Other members see a user's presence and profile. Blocks and bans restrict a user. `user_events` logs the changes that
-//! the user's own sessions must learn of, and `user_index` finds the namespaces in which a user has rows.
+//! Other members see a user's presence and profile. Blocks and bans restrict a user. `user_events` logs the changes
+//! that the user's sessions must learn of, and `user_index` finds the namespaces where a user has rows.
 
 mod blocks;
 mod canonical_names;

@@ -1,4 +1,4 @@
-//! A state in its own directory, with the log from which it was made.
+//! Test fixture: a state with checkpoints and snapshots in a directory, and the log of batches that produced it.
 
 use std::{
     path::{Path, PathBuf},
@@ -29,7 +29,7 @@ pub struct DiskStateFixture {
     log: Vec<(Batch, BatchOutcome)>,
     applied: usize,
     timeouts: SledTimeouts,
-    /// Deleted after everything that uses it.
+    /// Declared last, so that it is deleted after everything that uses it.
     _temporary: Option<TempDir>,
 }
 
@@ -104,7 +104,7 @@ impl DiskStateFixture {
         }
     }
 
-    /// Writes a snapshot, and checks that it is of the current state.
+    /// Writes a snapshot, and checks that it captures the current state.
     pub fn write_snapshot(&mut self) -> PathBuf {
         self.begin_checkpoint();
         let (path, point) = self.checkpoints().snapshot().blocking_recv().unwrap().unwrap();
@@ -132,7 +132,7 @@ impl DiskStateFixture {
         self.reopen();
     }
 
-    /// Loses all changes for which no checkpoint was begun.
+    /// Restarts without a final checkpoint, which loses all changes since the last one.
     pub fn lose_unsaved_changes(&mut self) {
         self.reopen();
     }
@@ -161,7 +161,7 @@ impl DiskStateFixture {
         assert_eq!(self.wait_for_verification(), None);
     }
 
-    /// Waits until the checkpoint is verified or has failed. Returns the message with which a node would exit, if any.
+    /// Waits until the checkpoint is verified or has failed. Returns the error that a node would exit with, if any.
     pub fn wait_for_verification(&mut self) -> Option<String> {
         let health = self.checkpoints().health();
         while !health.is_verified() && health.failed().is_none() {

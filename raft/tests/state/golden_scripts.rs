@@ -1,5 +1,5 @@
-//! Golden scripts: commands with their output, which shows what each command does to the state, and what a snapshot
-//! consists of.
+//! Runs the golden scripts, which list commands with their expected output. They show what each command does to the
+//! state, and what a snapshot contains.
 
 use crate::script_directory::run_golden_scripts;
 use crate::script_runner::{snapshot_scripts::SnapshotScriptRunner, state_machine_scripts::StateScriptRunner};

@@ -1,5 +1,5 @@
-//! Invariants of the state machine that need arithmetic or many sessions. The golden scripts test all others
-//! (`golden_scripts.rs`).
+//! Tests of state machine invariants that need arithmetic or many sessions; `golden_scripts.rs` covers the others. This
+//! file holds the shared test driver.
 
 mod access;
 mod access_ends;
@@ -64,7 +64,7 @@ fn test_pid(name: &str) -> [u8; 32] {
     hash
 }
 
-/// A state, and the nodes that propose to it.
+/// A state, and simulated nodes that propose commands to it.
 struct StateTestDriver {
     state: State,
     stamp: u64,
@@ -92,7 +92,6 @@ impl StateTestDriver {
         driver
     }
 
-    /// A state at the newest level.
     fn at_newest_level(change: impl FnOnce(&mut Limits)) -> Self {
         let mut driver = Self::with_limits(change);
         driver.apply(Command::SetLevel(moim_raft::level::KNOWN.max));
@@ -114,7 +113,7 @@ impl StateTestDriver {
         self.apply(Command::Started(NodeInfo::default()));
     }
 
-    /// Makes the next batch of a node, without applying it.
+    /// Builds a node's next batch without applying it.
     fn next_batch(&mut self, node: u64, commands: Vec<Command>) -> Batch {
         let (incarnation, sequence) = &mut self.nodes[node as usize];
         *sequence += 1;
@@ -160,7 +159,7 @@ impl StateTestDriver {
         })
     }
 
-    /// Resumes alice's session, read at that generation.
+    /// Resumes alice's session "a", as read at this generation.
     fn take_over_session(&mut self, read: &SessionEpoch, generation: Generation) -> Reply {
         self.resume_session(&epoch_at_generation(read, generation), "a", "alice")
     }

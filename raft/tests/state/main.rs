@@ -1,4 +1,4 @@
-//! Tests of the state machine, and of its state on disk.
+//! Tests of the state machine, both in memory and with its checkpoints and snapshots on disk.
 
 mod disk_state_fixture;
 #[path = "../common/open_file_limit.rs"]

@@ -1,5 +1,5 @@
-//! Random histories, compared with a model of sets and vectors. The state must agree with the model. Checkpoints,
-//! snapshots, installations and restarts on the way must not change a reply or a byte.
+//! Model-based test: applies random histories to the state and to a naive model, which must agree. Checkpoints,
+//! snapshots, installations and restarts along the way must not change any reply or byte.
 //!
 //! `MOIM_TEST_NIGHTLY=1 cargo test --test state model` tries ten times as many histories.
 
@@ -25,12 +25,11 @@ use naive::{
 
 use crate::{disk_state_fixture::DiskStateFixture, table, test_size::test_size};
 
-/// Number of histories and their length. Long ones reach every limit, short ones try many beginnings.
+/// Number and length of the histories. Long ones reach every limit, and short ones try many beginnings.
 const LONG_RUNS_COUNT_AND_LENGTH: (u64, u64) = (24, 220);
 const SHORT_RUNS_COUNT_AND_LENGTH: (u64, u64) = (400, 20);
-/// Number of threads that share the histories.
 const THREAD_COUNT: u64 = 4;
-/// The same limit as in the state.
+/// Must match `ROOM_EXITS_PER_SESSION_MAX` in the state.
 const ROOM_EXITS_MAX: usize = 16;
 
 /// A random number generator (xorshift64*): small, and the same on every platform.
@@ -67,6 +66,7 @@ struct ModelComparisonRun {
     state: State,
     /// The same log, applied to a state on disk.
     disk: DiskStateFixture,
+    /// Incarnation and last sequence number of each node.
     incarnations: BTreeMap<u64, (u64, u64)>,
     last_sid: u64,
     high_churn: bool,
@@ -103,7 +103,7 @@ impl ModelComparisonRun {
     fn random_command(&mut self) -> ModelCommand {
         let by = self.random_epoch();
         let room = self.rng.below(ROOM_COUNT);
-        // Half of the histories have a high rate of joins and leaves, so that these reach their limit.
+        // Half of the histories join and leave often, so that member events reach their limit.
         let high_churn = self.high_churn && self.rng.below(2) == 0;
         let choice = if high_churn { 12 + self.rng.below(8) } else { self.rng.below(48) };
         match choice {
@@ -206,8 +206,7 @@ impl ModelComparisonRun {
         assert!(matches!(self.apply(&batch), BatchOutcome::Applied(_)));
     }
 
-    /// Applies a batch of a few commands from some node. Each command is chosen after the model has applied those
-    /// before it.
+    /// Applies a batch of a few commands from a random node. Each is chosen after the model has applied the last.
     fn apply_random_batch(&mut self) {
         let node = 1 + self.rng.below(NODE_COUNT);
         if self.rng.below(60) == 0 {
@@ -293,7 +292,7 @@ impl ModelComparisonRun {
         self.compare_replays();
     }
 
-    /// Compares the number of rows in each table with the model, so that no row is left that nothing refers to.
+    /// Compares each table's row count with the model, to find orphaned rows.
     fn compare_row_counts(&self) {
         let mut tables = BTreeMap::<u8, BTreeSet<Vec<u8>>>::new();
         for (key, _) in self.state.pairs() {
@@ -323,7 +322,7 @@ impl ModelComparisonRun {
             let offset = self.rng.below(model.position + 1);
             let replay_in =
                 |state: &State| state.replay(&session, Position(offset), Position(model.position), NO_REPLAY_LIMIT);
-            // The state on disk skips sled if it has nothing after the offset.
+            // The state on disk takes another path: it skips sled if sled has nothing after the offset.
             assert_eq!(replay_in(&self.disk.state), replay_in(state), "{n} from {offset}");
             match replay_in(state) {
                 Ok(replay) => {
@@ -436,7 +435,7 @@ fn run_model_comparison(seed: u64, commands: u64) -> Coverage {
     };
     let node = 1;
     let sequence = 2;
-    // Some histories begin at a level, others reach it on the way.
+    // Some histories begin at a level, and others reach it along the way.
     let level = 1 + (seed % 4) as u16;
     let first = vec![Command::SetLimits(limits), Command::SetLevel(level)];
     run.apply(&Batch { node, incarnation: 1, sequence, stamp: 0, commands: first });

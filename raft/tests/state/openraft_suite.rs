@@ -1,5 +1,4 @@
-//! openraft's storage test suite, run on our log and our state machine: once as they are, and once reopened before each
-//! step.
+//! Runs openraft's storage test suite on our log and state machine, both as they are and reopened before each step.
 
 use std::{
     io,
@@ -47,7 +46,7 @@ fn open_state_machine(dir: &Path) -> (StateMachine, oneshot::Receiver<()>) {
         .expect("the machine opens")
 }
 
-/// Builds the log and the state machine as a node has them.
+/// Builds the log and the state machine the way a node does.
 struct SuiteStorageBuilder(WalOptions);
 
 impl StoreBuilder<TypeConfig, Log, StateMachine, TempDir> for SuiteStorageBuilder {

@@ -1,4 +1,4 @@
-//! Runners of the golden scripts, one for each script language.
+//! Runners for the golden scripts, one per script language, and the formatting of their output.
 
 pub mod key_format;
 pub mod output_format;

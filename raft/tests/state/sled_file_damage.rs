@@ -1,6 +1,6 @@
-//! Damage to sled's files: the node detects it, reports it, and has its state back after at most one more start.
+//! Tests that a node detects and reports damage to sled's files, and recovers its state after at most one more start.
 //!
-//! Each start runs in its own process, because sled may search forever in damaged files.
+//! Each start runs in a child process, because sled may loop forever on damaged files.
 
 use std::{
     fs,
@@ -40,7 +40,7 @@ fn join_room_command(user: u8, room: u8) -> Command {
     Command::Join { by, room: Room::new(format!("room {room}")).unwrap() }
 }
 
-/// Batches with some thousand pairs, and the resulting state.
+/// Batches that write a few thousand pairs, and the resulting state.
 fn sample_batches() -> (Vec<(Batch, BatchOutcome)>, State) {
     let mut commands = vec![vec![Command::Started(NodeInfo::default())], vec![Command::SetLimits(Limits::default())]];
     let users = test_size(48, 120);
@@ -125,14 +125,14 @@ fn list_files_recursively(dir: &Path) -> Vec<PathBuf> {
 
 const STATE_DIRECTORY_VAR: &str = "MOIM_TEST_DIRECTORY";
 
-/// Makes one start in its own process, and prints the sum of the state once all of it was read and found intact.
+/// Runs one start as a child process. Writes the state's checksum to the file `sum` if all of it is intact.
 #[test]
 #[ignore = "a child of other tests"]
 fn one_start() {
     let Some(dir) = std::env::var_os(STATE_DIRECTORY_VAR).map(PathBuf::from) else { return };
     let (batches, _) = sample_batches();
     let timeouts = SledTimeouts { read: Duration::from_millis(400), write: Duration::from_secs(2) };
-    // A read of damaged data ends the reader with a panic.
+    // Reading damaged data makes the reader panic.
     let started = catch_unwind(|| {
         let mut disk = DiskStateFixture::open(&dir, batches, timeouts);
         let failed = disk.wait_for_verification();
@@ -144,7 +144,7 @@ fn one_start() {
     }
 }
 
-/// Retries the start until it succeeds. Returns the number of starts and the sum of the state.
+/// Starts up to twice, until a start succeeds. Returns the number of starts and the state's checksum.
 fn start_until_recovered(dir: &Path) -> (usize, String) {
     let mut errors = Vec::new();
     for nth in 1..=2 {
@@ -180,7 +180,7 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
     let mut damages = 0;
     let mut starts = 0;
     for file in list_files_recursively(&state) {
-        // Most of sled's files are empty, so they can only be missing.
+        // Most of sled's files are empty, so deleting them is the only possible damage.
         let empty = fs::metadata(&file).unwrap().len() == 0;
         let file = file.strip_prefix(&state).unwrap();
         for damage in FileDamage::ALL.into_iter().take(if empty { 1 } else { usize::MAX }) {
@@ -201,7 +201,7 @@ fn the_state_is_recovered_after_any_damage_to_any_checkpoint_file() {
     assert!(damages > 40 && starts > damages, "some damage must be found by reading rather than on opening");
 }
 
-/// A slot of sled with a valid checksum and an empty leaf, whose low key is that of no other leaf.
+/// A sled slot with a valid checksum and an empty leaf, whose low key matches no other leaf.
 fn slot_with_unrelated_leaf(slot_bytes: usize) -> Vec<u8> {
     let leaf = [&1u64.to_le_bytes()[..], &[0xff], &[0; 33]].concat();
     let mut slot = zstd::encode_all(leaf.as_slice(), 1).unwrap();
@@ -214,7 +214,7 @@ fn slot_with_unrelated_leaf(slot_bytes: usize) -> Vec<u8> {
     slot
 }
 
-/// sled reads a slot again and again if it holds another leaf. That happens when damage has cut off the newest metadata.
+/// sled rereads a slot forever if it holds the wrong leaf, which happens when damage has cut off the newest metadata.
 #[test]
 fn a_start_that_hangs_in_its_first_read_ends_and_the_next_one_recovers() {
     let dir = directory_with_checkpoints();

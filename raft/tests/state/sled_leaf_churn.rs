@@ -1,8 +1,8 @@
-//! Checkpoints that empty sled's leaves again and again, during reads.
+//! Tests checkpoints that repeatedly empty sled's leaves while reads continue.
 //!
-//! sled's batches were seen to leave empty leaves behind, and later versions fix a deadlock between two batches that
-//! merge such leaves. Therefore one thread does all writes, and keys are removed one by one. If sled still hangs, the
-//! watchdog ends the process, and with it this test.
+//! sled's batches have left empty leaves behind, and later versions fix a deadlock between two batches that merge such
+//! leaves. moim therefore writes from one thread, and removes keys one by one. If sled still hangs, the watchdog kills
+//! the process, which fails this test.
 
 use std::time::Duration;
 
@@ -17,9 +17,8 @@ use moim_raft::{
 
 use crate::{table, temp_directory, test_size::test_size};
 
-/// Number of pairs that are added, and deleted, in a round. They fill a dozen leaves.
+/// Number of pairs that each round adds and deletes. They fill a dozen leaves.
 const KV_PAIRS_PER_ROUND: u64 = 1500;
-/// Number of rounds for which a pair stays.
 const KV_PAIR_LIFETIME_ROUNDS: u64 = 3;
 
 fn churn_key(round: u64, n: u64) -> Vec<u8> {
@@ -50,7 +49,7 @@ fn repeatedly_emptied_sled_leaves_block_neither_writers_nor_readers() {
         }
         let point = checkpoint_point(&kv, round + 1);
         checkpoints.checkpoint(kv.freeze(), point);
-        // Reads through the changes that are being written, as apply and all readers do.
+        // Read through the changes while they are being written, as apply and all readers do.
         loop {
             let n = reads % KV_PAIRS_PER_ROUND;
             assert!(kv.has(&churn_key(round, n)));

@@ -1,4 +1,5 @@
-//! sled's memory does not grow with what is written or read. Each step runs in its own process, whose peak is measured.
+//! Tests that sled's memory does not grow with the amount written or read. Each step runs in a child process, which
+//! measures its peak.
 
 use std::{env, ops::Bound, path::Path, process::Command};
 
@@ -17,7 +18,7 @@ fn key_of(n: u64) -> Vec<u8> {
     [&[table::HISTORY][..], &n.to_be_bytes()].concat()
 }
 
-/// Runs one step in the current directory.
+/// Runs one step in the current directory. `STEP_VAR` holds the step's name and the size of each value.
 #[test]
 #[ignore = "a child of other tests"]
 fn one_step() {
@@ -38,7 +39,7 @@ fn one_step() {
             }
         }
         "pages" => {
-            // The verification ends, because its scan would make the leaves known to the cache.
+            // Stop the verification, because its scan would make the leaves known to the cache.
             checkpoints.close();
             for page in 0..rows / PAGE_ROWS {
                 let scan = match page % 2 {

@@ -1,4 +1,5 @@
-//! sled is reopened and rewritten while checkpoints and reads continue. The pairs must stay those of a map in memory.
+//! Tests that no pair changes when sled is reopened or rewritten while checkpoints and reads continue. An in-memory map
+//! serves as the model.
 
 use std::{collections::BTreeMap, fs, path::Path};
 
@@ -52,7 +53,7 @@ impl ModelledState {
         assert!(self.kv.iter().map(|(key, value)| (key.to_vec(), value.to_vec())).eq(self.model.clone()));
     }
 
-    /// Checks that the first directory was replaced, and that a start finds the same pairs.
+    /// Checks that the first directory was replaced, and that a restart finds the same pairs.
     fn check_after_restart(self, dir: &Path) {
         drop((self.checkpoints, self.kv));
         assert!(!dir.join("state/1").exists());

@@ -1,7 +1,7 @@
-//! Memory that a large snapshot takes: a fraction of its size, both when it is built and when it is installed.
+//! Tests that building or installing a large snapshot takes only a fraction of its size in memory.
 //!
-//! Each step runs in its own process, which does nothing else. Only the growth counts: sled's memory from before the
-//! snapshot is not the snapshot's.
+//! Each step runs in a dedicated child process. Only the growth counts, because the memory that sled used beforehand is
+//! not due to the snapshot.
 
 use std::{
     fs,
@@ -30,7 +30,6 @@ const INSTALL_MEMORY_MAX: u64 = 192 * MIB;
 const STATE_DIRECTORY_VAR: &str = "MOIM_TEST_DIRECTORY";
 const CHILD_STEP_VAR: &str = "MOIM_TEST_STEP";
 
-/// Size of the state.
 fn test_state_size_bytes() -> u64 {
     test_size(208, 512) * MIB
 }
@@ -93,7 +92,7 @@ fn build_snapshot(dir: &Path) {
     let point = checkpoint_point(&kv, index);
     checkpoints.checkpoint(kv.freeze(), point);
     block_on(checkpoints.wait_idle()).unwrap();
-    // The close waits for a reopening of sled, which would be measured too.
+    // Closing waits for any reopening of sled, which would otherwise be measured too.
     checkpoints.close();
     // Read the pairs first, because a scan grows sled's cache, which is not the snapshot's memory.
     let pairs: Vec<_> = kv.iter().collect();
@@ -123,7 +122,7 @@ fn write_memory_measurement(dir: &Path, before: u64, grown: u64) {
     fs::write(dir.join("measurement"), format!("{before} {grown}")).unwrap();
 }
 
-/// Runs one step in its own process.
+/// Runs one step as a child process.
 #[test]
 #[ignore = "a child of other tests"]
 fn one_step() {

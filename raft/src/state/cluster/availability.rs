@@ -1,4 +1,4 @@
-//! The availability that each node has declared, and the clean-up after a node that has left. Added in level 20.
+//! Stores whether each node can take or keep a vote, and cleans up after a node that has left. Added in level 20.
 
 use std::collections::BTreeMap;
 
@@ -31,7 +31,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Deletes a node's availability. The row is not created, because older commands call this below its level too.
+    /// Deletes a node's availability. This must not create the row, because older commands also call it below level 20.
     pub(super) fn clear_availability(&mut self, node: NodeId) {
         let mut declared = self.availabilities();
         if declared.remove(&node).is_some() {
@@ -39,13 +39,13 @@ impl State {
         }
     }
 
-    /// The nodes that have a grace period, a webhook or an availability. Each of them would outlast its node otherwise.
+    /// The nodes that have declared a grace period, a webhook or an availability. These outlive a node unless cleared.
     pub(crate) fn nodes_with_declarations(&self) -> impl Iterator<Item = NodeId> {
         let with_webhook = self.outbox().subscriptions.keys().copied();
         self.declared_grace().into_keys().chain(with_webhook).chain(self.availabilities().into_keys())
     }
 
-    /// Deletes the declarations of a node that has left the configuration, unless it has started again since.
+    /// Deletes the declarations of a node that has left Raft's configuration, unless it has restarted since.
     pub(in crate::state) fn forget_node(&mut self, id: NodeId, incarnation: Incarnation) -> Result<Reply, Refusal> {
         if self.node(id).is_some_and(|node| node.incarnation == incarnation && !node.live) {
             self.clear_declarations(id)?;

@@ -1,15 +1,15 @@
 //! Clock shifts: the offset between the state's clock and the time of day.
 //!
 //! The state's clock never jumps: it advances with the leader's monotonic clock, and only while the cluster runs. Wall
-//! clocks do jump: a time server is wrong for some seconds, a machine starts in the year 1970, or the whole cluster was
-//! off for a night. When the leader believes such a jump ([`cluster::clock`](crate::cluster::clock)), it proposes a
-//! [`Command::Shift`]. Added in level 4; below it, the clock is the time of day.
+//! clocks do jump: a time server is briefly wrong, a machine boots in 1970, or the whole cluster was off overnight.
+//! When the leader accepts such a jump ([`cluster::clock`](crate::cluster::clock)), it proposes a [`Command::Shift`].
+//! Added in level 4; below it, the clock is the time of day.
 //!
 //! | time | made of | used for |
 //! | --- | --- | --- |
 //! | clock | the stamps of batches | durations: gaps, takeovers, deploys |
 //! | time of day | clock and current shift | the time of a message, and every time that is shown |
-//! | time for expiry | clock and the lowest shift within the maximum age | deleting old entries, expiring `mid`s, ending bans |
+//! | time for expiry | clock and lowest shift within the maximum age | expiring entries, `mid`s and bans |
 //!
 //! Invariant: before the cluster deletes something because of its age, it has run for at least that long, whatever the
 //! wall clocks showed meanwhile.
@@ -24,17 +24,17 @@ use crate::{
     state::State,
 };
 
-/// Largest number of stored shifts. A further one merges the two oldest, and the lower of the two counts for both.
+/// Maximum number of stored shifts. Beyond it, the two oldest are merged into one with the lower offset.
 const CLOCK_SHIFTS_MAX: usize = 32;
 
 /// Shifts of the time of day, oldest first.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shifts(Vec<Shift>);
 
-/// An offset between time of day and clock, in milliseconds, that applies from one moment on.
+/// An offset between time of day and clock, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Shift {
-    /// The state's clock at that moment.
+    /// When the offset took effect, on the state's clock.
     pub since: Stamp,
     pub ms: i64,
 }
@@ -65,8 +65,8 @@ impl Shifts {
 }
 
 impl State {
-    /// Changes the offset between time of day and clock. `seen` is the time of the last shift that the leader knew. It
-    /// is a fencing token: a late command changes nothing.
+    /// Changes the offset between time of day and clock. `seen`, the time of the last shift that the leader knew of, is
+    /// a fencing token: a late command changes nothing.
     pub(in crate::state) fn apply_clock_shift(&mut self, seen: Stamp, ms: i64) -> Result<Reply, Refusal> {
         if self.shifts.last().since == seen {
             self.shifts.add(Shift { since: self.clock, ms });
@@ -84,17 +84,17 @@ impl State {
         self.time_of_day_at(self.clock)
     }
 
-    /// Time of day for a time of the state's clock.
+    /// Converts a time on the state's clock to a time of day.
     pub fn time_of_day_at(&self, clock: Stamp) -> Stamp {
         clock.saturating_add_signed(self.shifts.last().ms)
     }
 
-    /// Time against which an entry's time of day is compared to decide whether the entry has reached this age.
+    /// The current time of day to use when deciding whether an entry has reached this age.
     pub(in crate::state) fn time_of_day_for_expiry(&self, age: u64) -> Stamp {
         self.time_of_day_for_expiry_at(self.clock, age)
     }
 
-    /// The same as [`State::time_of_day_for_expiry`], for a time of the state's clock.
+    /// Like [`State::time_of_day_for_expiry`], at a given time on the state's clock.
     pub(in crate::state) fn time_of_day_for_expiry_at(&self, clock: Stamp, age: u64) -> Stamp {
         clock.saturating_add_signed(self.shifts.lowest_within(clock, age))
     }

@@ -1,5 +1,5 @@
-//! Requests for a compaction, and the deletions that wait for one. They are replicated, so that a node which was away
-//! compacts when it returns, and a restart forgets no deletion.
+//! Compaction requests, and the deletions that are waiting for one. They are replicated, so that a node that was down
+//! compacts when it returns, and no restart forgets a deletion.
 
 use crate::{
     command::{Position, Refusal, Reply, Stamp},
@@ -8,7 +8,7 @@ use crate::{
 };
 
 impl State {
-    /// Position of the last request for a compaction; zero before the first.
+    /// Position of the last compaction request; zero before the first.
     pub fn requested_compaction(&self) -> Position {
         self.get_row(&keys::meta_row_key("compaction")).unwrap_or_default()
     }

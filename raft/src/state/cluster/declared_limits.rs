@@ -1,4 +1,4 @@
-//! The limits that each node was given, from which the leader derives those of the cluster. Added in level 10.
+//! The limits configured on each node. The leader derives the cluster's limits from them. Added in level 10.
 
 use crate::{
     command::{ExplicitLimits, Incarnation, Limits, NodeId, Refusal, Reply},
@@ -12,12 +12,12 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Replaces the limits, unless the leader has decided on an outdated state.
+    /// Replaces the limits, unless they have changed since the leader read them as `seen`.
     pub(in crate::state) fn change_limits(&mut self, seen: &Limits, limits: &Limits) -> Result<Reply, Refusal> {
         if self.limits == *seen { self.set_limits(limits) } else { Ok(Reply::Done) }
     }
 
-    /// The limits that a node has declared since its last start. Earlier ones are void, because a start may change settings.
+    /// The limits that a node has declared since its last start. Earlier ones are void, as settings may have changed.
     pub fn declared_limits(&self, node: NodeId) -> Option<ExplicitLimits> {
         let (incarnation, limits): (Incarnation, _) = self.get_row(&keys::declared_limits_key(node))?;
         (self.node(node)?.incarnation == incarnation).then_some(limits)

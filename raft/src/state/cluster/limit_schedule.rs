@@ -1,4 +1,4 @@
-//! The grace period of the history's limits, and the fall that waits for its end. Added in level 19.
+//! Stores the grace period of the history limits, and any decrease (*fall*) that is waiting it out. Added in level 19.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::{
 };
 
 const GRACE_ROW: &str = "grace";
-/// A backup leaves this row out, so that a restored cluster gets a whole grace period.
+/// A backup omits this row, so that a restored cluster starts with a full grace period.
 pub(crate) const PENDING_FALL_ROW: &str = "pending_fall";
 pub(crate) const DECLARED_GRACE_ROW: &str = "declared_grace";
 
@@ -22,7 +22,7 @@ impl State {
         }
     }
 
-    /// The settings that a node has declared since its last start. It declares its grace period before its limits.
+    /// The settings that a node has declared since its last start. A node declares its grace period before its limits.
     pub(crate) fn declared_settings(&self, node: NodeId) -> Option<LimitSettings> {
         Some(LimitSettings { limits: self.declared_limits(node)?, grace_ms: self.declared_grace().remove(&node) })
     }
@@ -37,14 +37,14 @@ impl State {
             Some(grace_ms) => declared.insert(node, grace_ms),
             None => declared.remove(&node),
         };
-        // The removal of a node must not create the row below its level.
+        // Write only on a change, because removing a node must not create the row below level 19.
         if before != grace_ms {
             self.put_row(keys::meta_row_key(DECLARED_GRACE_ROW), &declared);
         }
         Ok(Reply::Done)
     }
 
-    /// Replaces the schedule, unless the proposer has decided on an outdated state.
+    /// Replaces the schedule, unless it has changed since the proposer read it as `seen`.
     pub(in crate::state) fn schedule_limits(
         &mut self,
         seen: &LimitSchedule,

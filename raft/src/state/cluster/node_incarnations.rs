@@ -1,4 +1,4 @@
-//! Nodes: their live incarnations, the fencing and ordering of their batches, and the drain token.
+//! Each node's live *incarnation* (one life of the node), which fences and orders its batches, and the drain token.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,18 +19,17 @@ pub struct Node {
     pub live: bool,
     /// Number of the last applied batch of this incarnation.
     pub sequence: u64,
-    /// The last incarnations that ended, each with the time at which that was detected, oldest first.
+    /// The most recently ended incarnations, oldest first, each with the time when its end was detected.
     pub ended: Vec<(Incarnation, Stamp)>,
     /// True once the node was removed permanently. Its id can never be used again.
     pub removed: bool,
 }
 
-/// Number of ended incarnations that are kept. A session of an earlier one counts as lost at the oldest time that is
-/// kept: its gap is then reported too short, and nothing else depends on it.
+/// Number of ended incarnations that are kept. A session of an earlier incarnation counts as lost at the oldest kept
+/// time. That only makes its reported gap too short.
 const ENDED_INCARNATIONS_MAX: usize = 8;
 
 impl Node {
-    /// Record for a node that never started.
     fn never_started(id: NodeId) -> Self {
         Self {
             id,
@@ -49,7 +48,7 @@ impl Node {
         self.ended.drain(..self.ended.len().saturating_sub(ENDED_INCARNATIONS_MAX));
     }
 
-    /// Time at which the incarnation was found to be over; `None` if it is not.
+    /// When the incarnation's end was detected; `None` if it has not ended.
     pub fn ended_at(&self, incarnation: Incarnation) -> Option<Stamp> {
         self.ended.iter().find(|(ended, _)| *ended >= incarnation).map(|(_, at)| *at)
     }
@@ -138,7 +137,7 @@ impl State {
         }
         self.release_drain_token(id, Incarnation::MAX, effects)?;
         self.clear_declarations(id)?;
-        // A node that never started has no record yet. It gets one, so that its id stays refused.
+        // Create a record even for a node that never started, so that its id stays refused.
         let node = self.node(id).unwrap_or_else(|| Node::never_started(id));
         self.put_node(&Node { removed: true, ..node });
         Ok(Reply::Done)

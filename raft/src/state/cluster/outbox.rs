@@ -1,11 +1,11 @@
 //! The outbox: the events that the webhook has not received yet. Added in level 12.
 //!
 //! Invariants:
-//! - An event is stored by the command that causes it. So it is as durable as the acknowledged change itself.
+//! - An event is stored by the command that causes it, so it is as durable as the acknowledged change itself.
 //! - Events leave in order: when they are acknowledged, dropped because the outbox is full, or skipped by an operator.
 //!   A drop or a skip is remembered as a gap until the webhook has been told of it.
-//! - A restored or recovered cluster begins with a gap, because it lacks the outbox of its predecessor.
-//! - An event is stored if any node subscribes to its type. So a rollout of other settings loses nothing.
+//! - A restored or recovered cluster begins with a gap, because it lacks its predecessor's outbox.
+//! - An event is stored if any node subscribes to its type, so that rolling out new settings loses nothing.
 //! - One command deletes a bounded number of events. A cluster that never had a webhook or a predecessor has no row.
 
 use std::{collections::BTreeMap, ops::Bound};
@@ -18,9 +18,9 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
-/// Largest number of events that one command deletes, besides as many as it adds.
+/// Maximum number of events that one command deletes, on top of the number that it adds.
 const OUTBOX_DELETE_BATCH: usize = 1000;
-/// Bytes that an event counts besides its value.
+/// Bytes charged to each event on top of its value.
 const OUTBOX_ROW_OVERHEAD_BYTES: u64 = 64;
 
 /// The subscriptions, the cursors and the size of the outbox.
@@ -34,11 +34,11 @@ pub struct Outbox {
     pub acked: EventId,
     /// The last event that was acknowledged, dropped or skipped.
     pub deleted: EventId,
-    /// Number of all events that were dropped.
+    /// Total number of dropped events.
     pub dropped: u64,
-    /// Position of the last deletion or edit at which the outbox had events. Those may have the deleted text.
+    /// Position of the last deletion or edit while the outbox had events. Those events may contain the deleted text.
     pub last_deletion: Position,
-    /// True if such events were still here at the last compaction.
+    /// True if such events were still in the outbox at the last compaction.
     pub has_deferred_compaction: bool,
 }
 
@@ -53,7 +53,7 @@ impl Outbox {
         (self.deleted > self.acked).then_some(self.deleted)
     }
 
-    /// Size above which events are dropped. It is zero without a subscription.
+    /// Events are dropped above this size. It is zero without a subscription.
     pub fn bytes_max(&self) -> u64 {
         self.subscriptions.values().map(|subscription| subscription.bytes_max).max().unwrap_or_default()
     }
@@ -64,9 +64,9 @@ impl State {
         &self.outbox
     }
 
-    /// The id with which the webhook gets the outbox's [gap](Outbox::gap). That of a restore is the position of the cluster's first
-    /// start, because the predecessor may have given ids until then. The stored gap keeps the position of the restore: if the
-    /// first start moved it, nodes of level 14 would apply that command differently.
+    /// The id that the webhook receives for the outbox's [gap](Outbox::gap). After a restore, it is the position of the
+    /// cluster's first start, because the predecessor may have assigned ids until then. The stored gap keeps the
+    /// restore's position: if the first start moved it, nodes of level 14 would apply that command differently.
     pub fn outbox_gap(&self) -> Option<EventId> {
         let gap = self.outbox.gap()?;
         let is_restore = self.predecessors.last().is_some_and(|predecessor| predecessor.skipped == gap.position);
@@ -126,7 +126,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Drops the oldest event, if it has this id. So a late or repeated command drops no other event.
+    /// Drops the oldest event, but only if it has this id, so that a late or repeated command drops nothing else.
     pub(in crate::state) fn skip_webhook_event(&mut self, id: EventId) -> Result<Reply, Refusal> {
         if self.delete_oldest_events(1, |oldest, _| oldest == id) == 0 {
             return Err(Refusal::NotFound);
@@ -135,7 +135,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Stores the subscribed ones among the events of a command, and drops the oldest if the outbox is too large.
+    /// Stores a command's events that have a subscriber, and drops the oldest events if the outbox is too large.
     pub(in crate::state) fn append_to_outbox(&mut self, events: &[ClusterEvent]) {
         let before = (self.outbox.events, self.outbox.dropped);
         for (index, event) in (0..).zip(events) {
@@ -156,7 +156,7 @@ impl State {
         }
     }
 
-    /// Deletes up to `limit` events while `is_due` accepts the oldest one and the size of the outbox. Returns their number.
+    /// Deletes up to `limit` events while `is_due` accepts the oldest id and the outbox's size. Returns how many.
     fn delete_oldest_events(&mut self, limit: usize, is_due: impl Fn(EventId, u64) -> bool) -> u64 {
         let mut due = Vec::new();
         let mut bytes = self.outbox.bytes;
@@ -179,7 +179,7 @@ impl State {
         due.len() as u64
     }
 
-    /// The events with their sizes. The scan begins behind the deleted rows, which it would otherwise have to step over.
+    /// The events with their sizes. The scan starts after the deleted rows, to avoid stepping over them.
     fn outbox_rows(&self) -> impl Iterator<Item = (EventId, ClusterEvent, u64)> {
         let rows = self.kv.scan_from(&[Table::Outbox as u8], Bound::Excluded(&keys::outbox_key(self.outbox.deleted)));
         rows.map(|(_, value)| {

@@ -1,7 +1,8 @@
 //! Predecessors: clusters whose data this one started from, through a backup or their last surviving node.
 //!
-//! A predecessor may have kept running after the data was taken, and its clients may still hold ids of messages that
-//! are not here. So a new cluster skips a range of positions before it assigns its first one, and records that range.
+//! A predecessor may have kept running after its data was copied, so its clients may hold ids of messages that are
+//! missing here. A new cluster therefore skips a range of positions before it assigns its first one, and records that
+//! range.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +13,7 @@ use crate::{
     state::State,
 };
 
-/// Number of positions that a new cluster skips if the wall clock is behind its data, and so does not show the data's age.
+/// Number of positions that a new cluster skips if the data's age is unknown, because the wall clock is behind it.
 const SKIPPED_POSITIONS_WITHOUT_CLOCK: u64 = 1 << 32;
 
 /// A cluster whose data this one started from.
@@ -23,15 +24,15 @@ pub struct Predecessor {
     pub last: Position,
     /// Last position that was skipped.
     pub skipped: Position,
-    /// True if an operator declared that the cluster has lost its majority permanently.
+    /// True if an operator declared that the predecessor has permanently lost its majority.
     pub is_over: bool,
 }
 
 impl Predecessor {
     /// `time` is the time of day of the last command, and `now` the wall clock.
     pub fn new(cluster: ClusterId, last: Position, time: Stamp, now: Stamp, is_over: bool) -> Self {
-        // Positions follow the clock. So the ids of two clusters that started from the same backup differ, and those of a later
-        // new cluster are higher.
+        // Positions follow the clock, so that two clusters restored from the same backup assign different ids, and a
+        // later new cluster assigns higher ones.
         let skipped = if now > time {
             position_after(last, time, now)
         } else {

@@ -1,9 +1,9 @@
-//! Positions that a cluster skips when it is new, and at each cold start, when all of its nodes start at once.
+//! Positions that a cluster skips when it is new, and at each *cold start*, when all of its nodes start at once.
 //!
-//! All nodes may have lost their disks or gone back to a snapshot of them, and none of them can tell. Clients and backends
-//! may hold ids of messages that are lost. So the cluster continues at a position that follows from the wall clock, which
-//! did not go back, and records the range in between. No id is assigned twice, and a cursor in such a range is known to be
-//! invalid.
+//! Every node may have lost its disk or been rolled back to a disk snapshot without being able to tell, while clients
+//! and backends still hold ids of the lost messages. The cluster therefore continues at a position derived from the
+//! wall clock, which was not rolled back, and records the range in between. No id is assigned twice, and a cursor in
+//! such a range is known to be invalid.
 
 use std::ops::Range;
 
@@ -13,30 +13,30 @@ use crate::{
     state::State,
 };
 
-/// Positions for each millisecond of the wall clock. No cluster assigns that many.
+/// Positions per millisecond of the wall clock. No cluster assigns that many.
 const POSITIONS_PER_MS: u64 = 1 << 10;
 /// Time of position 0: the beginning of 2026.
 const POSITION_EPOCH: Stamp = 1_767_225_600_000;
-/// A skip never goes beyond this, whatever the clock says, so that positions stay exact as JSON numbers. A right clock
-/// gets there after 139 years.
+/// A skip never goes beyond this, whatever the clock says, so that positions stay exact as JSON numbers. A correct
+/// clock reaches it after 139 years.
 const SKIP_TARGET_MAX: u64 = 1 << 52;
-/// Number of ranges that are kept. The oldest two are merged, so that a cursor between them counts as invalid too.
+/// Number of ranges that are kept. Beyond it, the oldest two are merged, so a cursor between them becomes invalid too.
 const SKIPPED_RANGES_MAX: usize = 256;
 
-/// A position above all that any cluster with a right clock has assigned before `now`.
+/// A position higher than any that a cluster with a correct clock has assigned before `now`.
 fn position_at(now: Stamp) -> Position {
     Position(now.saturating_sub(POSITION_EPOCH).saturating_mul(POSITIONS_PER_MS).min(SKIP_TARGET_MAX))
 }
 
-/// A position above all that a cluster can have assigned by `now`, if it was at the position `last` at `time`. The time in
-/// between counts as well, because positions are ahead of a clock that was once wrong.
+/// A position higher than any that a cluster can have assigned by `now`, if it was at `last` at `time`. The elapsed
+/// time is counted too, because a clock that was once wrong leaves the positions ahead of the current clock.
 pub(super) fn position_after(last: Position, time: Stamp, now: Stamp) -> Position {
     let elapsed = now.saturating_sub(time).saturating_mul(POSITIONS_PER_MS);
     Position(last.0.saturating_add(elapsed).min(SKIP_TARGET_MAX)).max(position_at(now)).max(last)
 }
 
 impl State {
-    /// Position at which a cold start continues.
+    /// The position that a cold start skips to.
     pub(crate) fn cold_start_position(&self, now: Stamp) -> Position {
         // A restore has already counted the age of its data. Counting it again would put the positions ahead of the
         // clock, and thus above those of the next new cluster.
@@ -44,19 +44,19 @@ impl State {
         position_after(self.position, if is_restored { now } else { self.time() }, now)
     }
 
-    /// Moves a new cluster above the ids that any earlier one has given to the same backend.
+    /// Moves a new cluster above all ids that an earlier cluster has given to the same backend.
     pub(in crate::state) fn skip_positions_of_earlier_clusters(&mut self) {
         self.skip_to_position(position_at(self.time()));
     }
 
-    /// Moves the cluster above the last position of an export, and above those that its cluster has assigned since.
+    /// Moves the cluster above an export's last position, and above any that the exporting cluster has assigned since.
     pub(in crate::state) fn skip_beyond_position(&mut self, last: Position) {
         if last >= self.position {
             self.skip_to_position(position_at(self.time()).max(Position(last.0 + 1)));
         }
     }
 
-    /// Moves the command that is being applied to the position `to`, and skips all before it.
+    /// Moves the current command to the position `to`, and records the range in between as skipped.
     pub(in crate::state) fn skip_to_position(&mut self, to: Position) {
         if to <= self.position {
             return;
@@ -75,8 +75,7 @@ impl State {
         self.skipped[self.skipped.len().saturating_sub(count)..].to_vec()
     }
 
-    /// True if this cluster skipped the position, so that only a predecessor or a lost history can have had a message
-    /// there.
+    /// True if this cluster skipped the position, so only a predecessor or a lost history can have used it.
     pub fn is_skipped_position(&self, position: Position) -> bool {
         self.skipped.iter().any(|range| range.contains(&position))
             || self.predecessors.iter().any(|predecessor| predecessor.may_have_used_position(position))
@@ -90,7 +89,7 @@ mod tests {
 
     const NOW: Stamp = POSITION_EPOCH + 1_000_000;
 
-    /// Makes a cold start and two more commands. Returns the positions of all three.
+    /// Applies a cold start and two more commands, and returns the positions of all three.
     fn cold_start(state: &mut State, stamp: Stamp) -> [Position; 3] {
         let start = Command::ColdStarted { info: Box::default(), position: state.cold_start_position(stamp) };
         let commands = vec![start, Command::EndDeploy, Command::EndDeploy];

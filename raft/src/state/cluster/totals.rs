@@ -1,8 +1,8 @@
-//! The numbers of all rooms and users, so that a metric needs no scan. Added in level 17.
+//! Running totals of rooms and users, so that the metrics need no scan. Added in level 17.
 //!
 //! Invariants:
-//! - No command updates a total. It follows from the keys that a batch has created and deleted.
-//! - Rows from before the level, or from a backup, are backfilled in steps, one with each batch. Until the last step, a total
+//! - No command updates a total directly. Totals are derived from the keys that each batch creates and deletes.
+//! - Rows from before the level or from a backup are backfilled, one step per batch. Until the last step, a total
 //!   covers only the names up to its cursor, and is not reported.
 
 use std::{
@@ -32,7 +32,7 @@ pub(crate) struct Totals {
     pub users: NameCount,
 }
 
-/// Number of the names that have a row in at least one of some tables. A name is a key without its table.
+/// Counts the names that have a row in any of a set of tables. A name is a key without its table byte.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NameCount {
     pub count: u64,
@@ -51,7 +51,7 @@ impl NameCount {
         self.cursor.is_none().then_some(self.count)
     }
 
-    /// Counts the names that have appeared or disappeared. `changed` has a key once for each creation and each deletion.
+    /// Counts the names that appeared or disappeared. `changed` lists a key once per creation and once per deletion.
     fn update(&mut self, kv: &Kv, tables: &[u8], changed: &[KeyBytes]) {
         let mut changes: BTreeMap<&[u8], Vec<u8>> = BTreeMap::new();
         for (table, name) in changed.iter().filter_map(|key| key.split_first()) {
@@ -94,12 +94,12 @@ impl State {
         self.totals().rooms.total()
     }
 
-    /// Number of users that have a session or a room, once for each namespace. `None` until the cluster has counted them.
+    /// Number of users with a session or a room, counted once per namespace. `None` until the cluster has counted them.
     pub fn user_total(&self) -> Option<u64> {
         self.totals().users.total()
     }
 
-    /// Updates the totals after a batch that has created and deleted these keys, and makes the next step of their backfill.
+    /// Updates the totals after a batch has created or deleted these keys, and advances their backfill by one step.
     pub(in crate::state) fn update_totals(&mut self, changed: &[KeyBytes]) {
         if !self.cluster_supports(level::TOTALS) {
             return;

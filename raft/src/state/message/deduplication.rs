@@ -1,9 +1,9 @@
-//! Deduplication by `mid`, which makes sending a message idempotent: a retry with the same `mid` gets the position and
-//! time of the first message.
+//! Deduplication by `mid`, the id that a sender gives its message. It makes sending idempotent: a retry with the same
+//! `mid` returns the position and time of the first message.
 //!
-//! Invariants: a user's `mid`s are deleted in order of arrival, when they are older than the window or too many. Each
-//! row of that order has its `mid`, and each `mid` its row. Old ones are deleted when the user's next `mid` arrives.
-//! Since level 2, the leader also scans for those of users who no longer write.
+//! Invariants: a user's `mid`s are deleted in arrival order, once they are older than the window or too many. The
+//! `Mids` and `MidOrder` tables always hold the same `mid`s. Old ones are deleted when the user's next `mid` arrives.
+//! Since level 2, the leader also scans for those of inactive users.
 
 use std::{borrow::Cow, ops::Bound};
 
@@ -16,7 +16,7 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
-/// Largest number of `mid`s that one `ForgetMids` deletes.
+/// Maximum number of `mid`s that one `ForgetMids` deletes.
 const MID_EXPIRY_BATCH: u64 = 1000;
 
 /// Record of the first message that was sent with a `mid`.
@@ -24,7 +24,7 @@ const MID_EXPIRY_BATCH: u64 = 1000;
 pub struct MidRecord {
     pub position: Position,
     pub at: Stamp,
-    /// Hash of namespace, room or receiver, text and fields. The same `mid` with other content is a mistake, not a retry.
+    /// Hash of namespace, scope, text and fields. The same `mid` with different content is a mistake, not a retry.
     pub content: u64,
 }
 
@@ -38,8 +38,8 @@ pub struct MidSummary {
 }
 
 impl State {
-    /// Returns the first message with the same `mid`, if there was one within the window. `scope` identifies its
-    /// receivers. A conversation has two scopes, its room and its recipient: `alias` is the other one.
+    /// Returns the first message with the same `mid`, if there was one within the window. `scope` identifies the
+    /// receivers. A conversation has two scopes, its room and its recipient, and `alias` is the second.
     pub(in crate::state) fn find_message_by_mid(
         &self,
         ns: &Namespace,
@@ -66,7 +66,7 @@ impl State {
         }
     }
 
-    /// The form in which a `mid` is stored. Equal names in two namespaces may be different people.
+    /// The stored form of a `mid`. It includes the namespace, because one name in two namespaces may be two people.
     pub(super) fn mid_in_namespace<'a>(&self, ns: &Namespace, mid: &'a str) -> Cow<'a, str> {
         if ns.as_str() != "/" && self.cluster_supports(level::SCOPED_MIDS) {
             format!("{ns}\0{mid}").into()
@@ -96,8 +96,8 @@ impl State {
     pub(super) fn store_mid(&mut self, user: &User, mid: &str, content: u64) {
         let mut summary = self.get_row::<MidSummary>(&keys::mid_summary_key(user)).unwrap_or_default();
         self.evict_mids(user, &mut summary);
-        // The same `mid` may still be stored although it is past the window: if the time of day was set back, it can
-        // come after a younger one in the order.
+        // The same `mid` may still be stored although it has expired: if the time of day was set back, it can follow a
+        // younger one in arrival order.
         if let Some(old) = self.get_row::<MidRecord>(&keys::mid_row_key(user, mid)) {
             self.kv.delete(&keys::mid_row_key(user, mid));
             self.kv.delete(&keys::mid_order_key(user, old.position));
@@ -124,8 +124,8 @@ impl State {
         }
     }
 
-    /// Deletes expired `mid`s of users who no longer write. It stops at [`MID_EXPIRY_BATCH`]; the next command deletes the
-    /// remainder. Age is checked here, so a late command deletes nothing that is still within the window.
+    /// Deletes the expired `mid`s of inactive users, up to [`MID_EXPIRY_BATCH`]; the next command deletes the rest. Age
+    /// is checked here, so a late command deletes nothing that is still within the window.
     pub(in crate::state) fn expire_mids(&mut self, users: &[User]) -> Result<Reply, Refusal> {
         let mut remaining = MID_EXPIRY_BATCH;
         for user in users {
@@ -146,7 +146,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Deletes the first `too_many` `mid`s, and then those older than the window, but no more than `max`.
+    /// Deletes the first `too_many` `mid`s and then any expired ones, but at most `max` in total.
     fn delete_oldest_mids(&mut self, user: &User, summary: &mut MidSummary, too_many: u64, max: u64) {
         let mut forgotten = Vec::new();
         for (nth, (order, mid)) in (0..).zip(self.mids_in_arrival_order(user, summary.oldest)) {
@@ -166,7 +166,6 @@ impl State {
         }
     }
 
-    /// Deletes all `mid`s of a user.
     pub(super) fn delete_all_mids(&mut self, user: &User) {
         let key = keys::mid_summary_key(user);
         if let Some(mut summary) = self.get_row::<MidSummary>(&key) {
@@ -175,8 +174,7 @@ impl State {
         }
     }
 
-    /// Scans the next `limit` users after a name. Returns those with `mid`s older than the window, and a cursor if
-    /// there may be more.
+    /// Scans the next `limit` users. Returns those with expired `mid`s, and a cursor if there may be more.
     pub fn users_with_old_mids(&self, after: Option<&User>, limit: usize) -> (Vec<User>, Option<User>) {
         let prefix = TableKeyBuilder::new(Table::MidSummaries).finish();
         let from = after.map(keys::mid_summary_key);
@@ -200,8 +198,8 @@ impl State {
         (old, cursor)
     }
 
-    /// A user's `mid`s in order of arrival. The scan starts at the oldest one, to skip recently deleted rows that it
-    /// would otherwise have to step over.
+    /// A user's `mid`s in arrival order, each with its key in that table. The scan starts at the oldest, to avoid
+    /// stepping over deleted rows.
     fn mids_in_arrival_order(&self, user: &User, oldest: Position) -> impl Iterator<Item = (Vec<u8>, String)> {
         let prefix = keys::mid_order_key_prefix(user);
         let from = keys::mid_order_key(user, oldest);
@@ -215,8 +213,8 @@ impl State {
     }
 }
 
-/// 64-bit FNV-1a. It is written here and not taken from a library, because its result is stored and may never change.
-/// A client that makes a collision on purpose loses its own message and no other.
+/// 64-bit FNV-1a. It is implemented here rather than taken from a library, because its result is stored and must never
+/// change. A client that forces a collision loses only its own message.
 fn fnv1a_64_hash(ns: &Namespace, scope: &str, text: &str, fields: Option<&str>) -> u64 {
     const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
     const PRIME: u64 = 0x0000_0100_0000_01b3;

@@ -1,7 +1,8 @@
-//! Trimming: keeps the lists of a room's entries within their limits.
+//! Trimming keeps each of a room's three *lists* (history, member events and deletions) within its limits.
 //!
-//! Invariants: a list is complete above its floor. An append trims what exceeds the limits, but never the new entry
-//! itself, and since level 10 only a bounded number. A sweep (`history_sweep`) trims the remainder, and idle rooms.
+//! Invariants: a list is complete above its *floor*, the position of its last trimmed entry. An append trims what
+//! exceeds the limits, but never the new entry, and since level 10 only a bounded number of entries. A sweep
+//! (`history_sweep`) trims the rest, and idle rooms.
 
 use std::ops::Bound;
 
@@ -23,14 +24,14 @@ use crate::{
     },
 };
 
-/// Largest number of member events that a room keeps. `history_size` applies too if it is smaller.
+/// Maximum number of member events that a room keeps, unless `history_size` is smaller.
 const MEMBER_EVENTS_PER_ROOM_MAX: u64 = 1000;
-/// Number of deletions that a room keeps. `history_size` applies instead if it is larger.
+/// Maximum number of deletions that a room keeps, unless `history_size` is larger.
 const TOMBSTONES_PER_ROOM_MAX: u64 = 1000;
-/// Largest number of entries that one append trims, because a lowered limit may leave millions.
+/// Maximum number of entries that one append trims, because a lowered limit may leave millions to trim.
 const APPEND_TRIM_ENTRIES_MAX: usize = 100;
 
-/// Counters of one of the room's lists: its history, its member events or its deletions.
+/// The counters of one of a room's lists.
 pub(in crate::state) struct HistoryTrimCounters<'a> {
     table: Table,
     entries: &'a mut u64,
@@ -61,7 +62,6 @@ impl RoomChanges {
 }
 
 impl HistoryTrimCounters<'_> {
-    /// Counts an entry that was added at the end.
     pub(in crate::state) fn count_appended_entry(&mut self, entry: &RoomEntry) {
         if *self.entries == 0 {
             *self.oldest = entry.at;
@@ -77,18 +77,18 @@ pub(in crate::state) struct HistoryTrimLimits {
     entries: u64,
     bytes: u64,
     ttl_ms: u64,
-    /// Time against which the age of an entry is measured.
+    /// The time that entries' ages are measured against.
     now: Stamp,
 }
 
 impl HistoryTrimLimits {
     pub(in crate::state) fn is_satisfied_by(&self, list: &HistoryTrimCounters) -> bool {
         let too_many = *list.entries > self.entries || *list.bytes > self.bytes;
-        // The newest entry stays, whatever its size: its sender gets an ack that it is stored.
+        // The newest entry stays, whatever its size, because its sender is told that it was stored.
         *list.entries <= 1 || !(too_many || self.is_too_old(*list.oldest))
     }
 
-    /// The same limits without an age, and with `factor` times the bytes.
+    /// The same limits without an age limit, and with `factor` times the bytes.
     pub(super) fn by_size(self, factor: u64) -> Self {
         Self { bytes: self.bytes.saturating_mul(factor), ttl_ms: u64::MAX, ..self }
     }
@@ -109,7 +109,7 @@ impl State {
         self.trim_to_limits(ns, room, list, self.history_trim_limits(list.table), &mut budget);
     }
 
-    /// Removes the oldest entries until the list is within `bounds`, up to `left` of them.
+    /// Removes the oldest entries until the list is within `bounds`. Each one is deducted from `budget`.
     pub(super) fn trim_to_limits(
         &mut self,
         ns: &Namespace,
@@ -126,7 +126,7 @@ impl State {
         }
     }
 
-    /// Removes the oldest entries as long as they are due, up to `left` of them. Returns whether there were any.
+    /// Removes the oldest entries while they are due and `budget` lasts. Returns whether it removed any.
     pub(super) fn remove_oldest_entries_while(
         &mut self,
         ns: &Namespace,
@@ -163,9 +163,10 @@ impl State {
         }
     }
 
-    /// Removes any entry. The floor stays, so a replay does not count the entry as missing.
+    /// Removes an entry from anywhere in a list. The floor stays, so a replay does not count the entry as missing.
     ///
-    /// The list has no entry below `first`, which is advanced. So a series of calls steps over each deleted row only once.
+    /// `first` is a lower bound on the list's positions. It is advanced, so that a series of calls steps over each
+    /// deleted row only once.
     pub(super) fn remove_room_entry(
         &mut self,
         ns: &Namespace,
@@ -247,7 +248,7 @@ impl State {
         }
     }
 
-    /// The oldest entry, and the time of the next one; `None` if there are fewer than two.
+    /// Takes the oldest entry from the cache, with the time of the next one; `None` if there are fewer than two.
     fn pop_oldest_entry(
         &mut self,
         ns: &Namespace,
@@ -261,7 +262,7 @@ impl State {
         })
     }
 
-    /// Drops the user's membership spans that ended from `from` to `last`, both included. One of them ended at `last`.
+    /// Drops the user's membership spans that ended in `from..=last`. One of them ended at `last`.
     pub(in crate::state) fn drop_ended_membership_spans(
         &mut self,
         ns: &Namespace,
@@ -275,7 +276,7 @@ impl State {
         let row = if self.kv.has(&member_key) { member_key } else { keys::former_member_key(ns, user, room) };
         let Some(mut spans) = self.get_row::<MembershipSpans>(&row) else { return };
         let is_past = |span: &MembershipSpan| span.left.is_some_and(|left| from <= left && left <= last);
-        // A span that is dropped by its own leave is no gap, because the user's events keep it.
+        // A span dropped by the leave that ends it is not a gap, because the user's events still record it.
         let is_gap = from != self.position || !self.cluster_supports(level::USER_EVENTS);
         if is_gap {
             for span in spans.spans.iter().filter(|span| is_past(span)) {
@@ -285,7 +286,7 @@ impl State {
         spans.spans.retain(|span| !is_past(span));
         if spans.spans.is_empty() {
             self.kv.delete(&row);
-            // The user's sessions must still learn that a replay would not be complete.
+            // The user's sessions must still learn that a replay would be incomplete.
             if self.has_sessions(ns, user) && spans.dropped > Position(0) {
                 let dropped = self.last_dropped_membership_end(ns, user).max(spans.dropped);
                 self.put_row(keys::dropped_spans_key(ns, user), &dropped);
@@ -296,8 +297,7 @@ impl State {
     }
 }
 
-/// The entries of a list, oldest first. The scan starts at the floor, to skip recently deleted rows that it would
-/// otherwise have to step over.
+/// The entries of a list, oldest first. The scan starts at the floor, to avoid stepping over deleted rows.
 fn untrimmed_room_entries<'a>(
     kv: &'a Kv,
     ns: &Namespace,

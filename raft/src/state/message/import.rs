@@ -1,10 +1,10 @@
-//! Import of messages from another system. Added in level 10.
+//! Imports messages from another chat system. Added in level 10.
 //!
 //! Invariants:
-//! - An imported message is an ordinary entry of the history, with a new position and its original time.
-//! - It is not *live*: it has no effect, is in no replay, and is never unread. A room records the ranges of such
+//! - An imported message is an ordinary history entry, with a new position and its original time.
+//! - It is not *live*: it causes no effect, is never replayed, and is never unread. A room records the ranges of such
 //!   positions, so that reads skip millions of them in one step.
-//! - An import deletes nothing, and adds nothing that the limits would delete. It stops at such a message.
+//! - An import deletes nothing, and stops at the first message that the limits would delete.
 //! - An import is idempotent (`import_identity`).
 
 use serde::{Deserialize, Serialize};
@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// Time by which the other system's clock may be ahead. A later message would keep all after it from expiring.
+/// How far the other system's clock may be ahead. A message dated later would keep all that follow it from expiring.
 pub const FUTURE_LEEWAY_MS: Stamp = 3_600_000;
 
 /// Summary of all imports into a room.
@@ -34,7 +34,7 @@ pub struct ImportRecord {
     pub messages: u64,
     /// Latest time of a message that an import has added or found at the end of the history.
     pub latest: Stamp,
-    /// Ascending ranges `(after, upto]` in which all messages of the room are imported.
+    /// Ascending position ranges `(after, upto]` where all of the room's messages are imported.
     pub ranges: Vec<(Position, Position)>,
 }
 
@@ -86,7 +86,7 @@ impl State {
         let newest = self.entry_heads_newest_first(ns, room).next();
         imports.latest = imports.latest.max(newest.as_ref().map_or(0, |newest| newest.at));
         let mut known = KnownMessages::load(self, ns, room, ids.iter().flatten().copied());
-        // `Command::Import` has no items in `ids`, and leaves the ids of its messages to a backfill.
+        // `Command::Import` passes no `ids`, and leaves them to a later backfill.
         let has_all_ids = imports.messages == 0 && !ids.is_empty();
         let result = messages.iter().enumerate().try_for_each(|(index, message)| {
             let id = ids.get(index).copied().flatten();
@@ -105,7 +105,7 @@ impl State {
             let pending = total.saturating_sub(imports.messages).max(1);
             self.check_retention(&record, &entry, pending)?;
             if self.position == start {
-                // The room's first join would otherwise read all imported messages.
+                // Otherwise the room's first join would read all imported messages.
                 self.migrate_member_events(ns, room, &mut record);
             }
             self.position = position;
@@ -138,7 +138,8 @@ impl State {
         result
     }
 
-    /// Checks that the room would keep an entry and all that it has. The import adds at least `pending` more, with this one.
+    /// Checks that the room can keep this entry without trimming anything. The import will add at least `pending`
+    /// entries, including this one.
     fn check_retention(&self, record: &RoomRecord, entry: &RoomEntry, pending: u64) -> Result<(), ImportRefusal> {
         if entry.at.saturating_add(self.limits.history_ttl_ms) < self.time() {
             Err(ImportRefusal::TooOld)
@@ -157,7 +158,7 @@ impl State {
         self.get_row(&keys::per_room_key(Table::Imports, ns, room)).unwrap_or_default()
     }
 
-    /// The parts of `(after, upto]` that have no imported message of the room, in ascending order.
+    /// The parts of `(after, upto]` that contain none of the room's imported messages, in ascending order.
     pub(in crate::state) fn live_ranges(
         &self,
         ns: &Namespace,
@@ -176,7 +177,7 @@ impl State {
         live
     }
 
-    /// Deletes what imports have recorded of a room that is gone.
+    /// Deletes the import records of a room that is gone.
     pub(in crate::state) fn delete_import_rows(&mut self, ns: &Namespace, room: &Room) {
         let record = keys::per_room_key(Table::Imports, ns, room);
         if self.kv.has(&record) {

@@ -1,19 +1,19 @@
-//! Decides whether a room has imported a message before: by its id, or else by its content (time, user and text).
+//! Decides whether a message was already imported into a room: by its id in the source system, or else by its content
+//! (time, user and text).
 //!
-//! All facts are keys in the room's [`ImportKeys`]. No key has a position, so they stay valid in another cluster. Level 18
-//! has added all but the first kind:
+//! Each fact is a key in the room's [`ImportKeys`]. No key contains a position, so the keys stay valid in another
+//! cluster. All but the first kind were added in level 18:
 //!
-//! | key | meaning |
-//! | --- | --- |
-//! | content | A message without an id had this content. The first unknown id with this content *claims* that message |
-//! | claimed content | A message with an id had this content, so another id is another message, unless its alias is known |
-//! | changed content | A known id came again with this content, so a file without ids does not add it either |
-//! | id | A message had this id |
-//! | time and id | A message of this time had an [`ImportId::Candidate`] |
-//! | [`IDS_COMPLETE`] | The room needs no backfill |
+//! - **Content:** a message without an id had this content. The first unknown id with this content *claims* it.
+//! - **Claimed content:** a message with an id had this content, so a different id means a different message, unless
+//!   its alias is known.
+//! - **Changed content:** a known id came again with this content, so a file without ids does not add it either.
+//! - **Id:** a message had this id.
+//! - **Time and id:** a message with this time had an [`ImportId::Candidate`].
+//! - [`IDS_COMPLETE`]: the room needs no backfill.
 //!
-//! Below level 18, an id was stored only in the message's fields. Before the first import with ids into such a room, the
-//! proposer reads the ids from the history, and *backfills* them in steps.
+//! Below level 18, an id was stored only in the message's fields. Before the first import with ids into such a room,
+//! the proposer reads the ids from the history and *backfills* them in steps.
 
 use std::collections::BTreeSet;
 
@@ -33,26 +33,26 @@ use crate::{
 const UNCLAIMED: u64 = 0;
 const CLAIMED: u64 = 0x9e37_79b9;
 const CHANGED: u64 = 0x85eb_ca6b;
-/// Bit that puts the keys of ids after the keys of all times.
+/// Bit that sorts id keys after all keys that begin with a time.
 const ID_BIT: u64 = 1 << 62;
 const IDS_COMPLETE: ImportKey = ImportKey { at: ID_BIT - 1, digest: 0 };
 
 pub(super) enum Recognition {
-    /// The room does not have the message. It gets this content key. A possible duplicate has the content of another id.
+    /// The message is new, and `key` is its content key. It is a possible duplicate if another id had the same content.
     New {
         key: ImportKey,
         is_possible_duplicate: bool,
     },
     Known,
-    /// The room has imported the message's id with another content.
+    /// The message's id was imported before, with different content.
     Changed,
 }
 
-/// The messages that a room has imported, during one command.
+/// The messages already imported into a room, as seen during one command.
 pub(super) struct KnownMessages<'a> {
     keys: ImportKeys<'a>,
-    /// The command's ids that the room has. Ids are read at the start and written at the end, both in sorted order, so that
-    /// each of their pages is written once.
+    /// The command's ids that the room already has. Ids are read at the start and written at the end, in sorted order,
+    /// so that each page is written once.
     ids: BTreeSet<SourceId>,
 }
 
@@ -71,7 +71,7 @@ impl<'a> KnownMessages<'a> {
         Self { keys, ids }
     }
 
-    /// Looks a message up. If the room has it, its id and its content are both known from now on.
+    /// Looks up a message. If the room has it, both its id and its content are recorded as known.
     pub fn recognize(&mut self, state: &mut State, message: &ImportedMessage, id: Option<ImportId>) -> Recognition {
         let key = ImportKey { at: message.at, digest: message.digest };
         let Some(ImportId::Given { id, repeat, alias }) = id else {
@@ -121,9 +121,9 @@ impl<'a> KnownMessages<'a> {
         self.keys.flush(state);
     }
 
-    /// Records the id of a message of the history.
+    /// Records the id of a message that is already in the history.
     fn backfill(&mut self, state: &mut State, entry: &RoomEntry, id: ImportId) {
-        // A client's message may have the same field, but its time has no key.
+        // A client's message may have the same field, but no key has its time.
         if let Some(content) = entry.what.message()
             && self.keys.contains_time(state, entry.at)
             && self.insert_id(state, entry.at, id)
@@ -144,8 +144,8 @@ impl<'a> KnownMessages<'a> {
         }
     }
 
-    /// The key after the claimed keys of equal messages, from the number `repeat` on. Ids claim these keys in order, so an
-    /// exponential search finds it. The search may pass over a gap in the claims, which loses no message.
+    /// The first unclaimed key among identical messages, starting at number `repeat`. Ids claim these keys in order, so
+    /// an exponential search finds it. The search may skip a gap in the claims, which loses no message.
     fn next_unclaimed(&mut self, state: &mut State, repeat: u64, key_of: impl Fn(u64) -> ImportKey) -> ImportKey {
         let key_at = |offset| key_of(repeat.wrapping_add(offset));
         let mut is_claimed = |offset| self.has_any(state, key_at(offset), &[CLAIMED]);

@@ -1,8 +1,8 @@
-//! The idempotency keys of a room's imported messages. They last as long as the room, so that a repeated import does not
-//! bring back a message that was edited, deleted or trimmed since.
+//! The idempotency keys of a room's imported messages. They last as long as the room, so that repeating an import
+//! cannot bring back a message that has since been edited, deleted or trimmed.
 //!
-//! A row for each key would double the rows of a history. So the keys are packed into sorted pages, like the leaves of a
-//! B-tree. A page's row is named after its upper bound. Keys begin with the time, so a sorted import touches few pages.
+//! One row per key would double the rows of a history, so the keys are packed into sorted pages, like B-tree leaves.
+//! Each page is stored under its upper bound. Keys begin with the time, so a sorted import touches few pages.
 
 use std::ops::Bound;
 
@@ -15,14 +15,14 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
-/// The key of one message. It is stored, and sorted, in the order of its fields.
+/// The key of one message. The field order determines both its encoding and its sort order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(in crate::state) struct ImportKey {
     pub at: Stamp,
     pub digest: u64,
 }
 
-/// Number of keys that are split off a page when it has twice as many.
+/// A page with twice this many keys is split in half.
 const KEYS_PER_PAGE: usize = 32;
 /// Upper bound of a room's last page.
 const LAST_BOUND: ImportKey = ImportKey { at: Stamp::MAX, digest: u64::MAX };
@@ -101,7 +101,7 @@ impl State {
         row.map_or((LAST_BOUND, Vec::new()), |(_, row)| decode_state_value_or_panic(&row))
     }
 
-    /// Deletes up to `limit` pages of a room. Returns their number.
+    /// Deletes up to `limit` of a room's pages, and returns how many.
     pub(super) fn delete_import_keys(&mut self, ns: &Namespace, room: &Room, limit: usize) -> usize {
         let pages = keys::per_room_key(Table::ImportKeys, ns, room);
         let rows: Vec<KeyBytes> = self.kv.scan(&pages).take(limit).map(|(key, _)| KeyBytes::from_slice(&key)).collect();

@@ -1,10 +1,10 @@
-//! Edits and deletions of messages, and the rows from which a reconnecting client learns of them. Added in level 6.
+//! Edits and deletions of messages, and the rows that let a reconnecting client learn of them. Added in level 6.
 //!
 //! Invariants:
 //! - A changed message keeps its position in the history, as [`RoomEntryBody::Changed`]. Only such an entry has a
-//!   [`MessageChanges`] row, so other messages cost no further read.
-//! - The change index has one row for the last edit of a stored message, and one for its last reaction. A further
-//!   change moves the row forward.
+//!   [`MessageChanges`] row, so other messages cost no extra read.
+//! - The change index has one row for a stored message's last edit, and one for its last reaction. Each new change
+//!   moves the row forward.
 //! - Deletions are in a separate list, so they never evict a message.
 //! - A change never trims the history.
 
@@ -21,7 +21,7 @@ use crate::{
     state::State,
 };
 
-/// Changes of one message.
+/// The edit and reaction state of one message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MessageChanges {
     /// Position of the last edit; zero if there was none.
@@ -71,7 +71,7 @@ impl State {
         self.replace_content(ns, room, &old, text, fields, effects)
     }
 
-    /// Edits a message for an operator. This is idempotent: the same content with the same revision changes nothing.
+    /// Edits a message as an operator. This is idempotent: the same content with the same revision changes nothing.
     pub(in crate::state) fn post_edit(
         &mut self,
         ns: &Namespace,
@@ -131,8 +131,8 @@ impl State {
         Ok(Reply::Edited { message, at: self.time() })
     }
 
-    /// Deletes a message of the session's user. This is idempotent, because the client may retry its request: a message
-    /// that is gone counts as deleted, unless it was trimmed.
+    /// Deletes a message that the session's user wrote. Because the client may retry, a message that is already gone
+    /// counts as deleted, unless it was trimmed.
     pub(in crate::state) fn delete_own_message(
         &mut self,
         by: &SessionEpoch,
@@ -167,7 +167,6 @@ impl State {
         effects.push(Effect::Entry { ns: ns.clone(), room: room.clone(), entry });
     }
 
-    /// Replaces an entry of the history.
     pub(super) fn replace_history_entry(&mut self, ns: &Namespace, room: &Room, entry: &RoomEntry) {
         self.put_row(keys::room_entry_key(Table::History, ns, room, entry.position), entry);
         self.oldest_cache.invalidate(&keys::room_entries_key_prefix(Table::History, ns, room));
@@ -189,7 +188,7 @@ impl State {
         self.put_new_row(keys::room_entry_key(Table::ChangeIndex, ns, room, *last), &(*last, message));
     }
 
-    /// Deletes the rows of a changed message that leaves the history.
+    /// Deletes the rows of a changed message that is being removed from the history.
     pub(super) fn delete_message_change_rows(
         &mut self,
         ns: &Namespace,

@@ -1,4 +1,4 @@
-//! All changes to a room's messages since a position: for the replay, and for a client with a cache.
+//! Reads all changes to a room's messages since a position, for a replay or for a client that updates its cache.
 
 use std::ops::Bound;
 
@@ -11,7 +11,7 @@ use crate::{
 /// One page of a room's changes since a position.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoomChangesPage {
-    /// New and changed messages, in the order of their last change. All pages together have each of them once.
+    /// New and changed messages, ordered by their last change. Each appears once across all pages.
     pub messages: Vec<RoomEntry>,
     pub deleted: Vec<Position>,
     /// Cursor: the position for the next request.
@@ -54,7 +54,7 @@ impl State {
                 RoomChangeRow::Entry(entry) => match entry.what {
                     RoomEntryBody::Message { .. } | RoomEntryBody::Object { .. } => page.messages.push(entry),
                     RoomEntryBody::Deleted { message } => page.deleted.push(message),
-                    // A changed message is returned at its last change.
+                    // A changed message is returned at the position of its last change instead.
                     RoomEntryBody::Changed { .. } | RoomEntryBody::Joined | RoomEntryBody::Left => {}
                 },
                 RoomChangeRow::Change(message) => {
@@ -69,7 +69,7 @@ impl State {
         page
     }
 
-    /// True if all messages, edits and deletions of the room after this position are kept.
+    /// True if the room still has all its messages, edits and deletions after this position.
     fn has_all_changes_since(&self, ns: &Namespace, room: &Room, since: Position) -> bool {
         let changes = self.room_change_counts(ns, room).unwrap_or_default();
         let floor = self.last_trimmed_position(ns, room).max(changes.floor).max(changes.trimmed_edit);
@@ -83,7 +83,7 @@ impl State {
         is_in_history && !(self.last_room_deletion_position() > since && may_be_recreated())
     }
 
-    /// Positions of the room's changes after a position, each with its message.
+    /// The room's changes after a position, as pairs of the change's position and the message's.
     pub(in crate::state) fn change_index_after(
         &self,
         ns: &Namespace,
@@ -93,7 +93,7 @@ impl State {
         self.room_rows_after(Table::ChangeIndex, ns, room, after)
     }
 
-    /// Values of a room's rows after a position, for tables whose keys end in one.
+    /// Values of a room's rows after a position, for tables whose keys end in a position.
     pub(in crate::state) fn room_rows_after<T: serde::de::DeserializeOwned>(
         &self,
         table: Table,
@@ -103,7 +103,8 @@ impl State {
     ) -> impl Iterator<Item = T> + use<'_, T> {
         let rows = keys::room_entries_key_prefix(table, ns, room);
         let start = keys::room_entry_key(table, ns, room, after);
-        // sled has no row above its own position. So most replays read no leaf, however many rooms their sessions have.
+        // sled has no rows above the position that it was last merged at. Skipping it lets most replays read no leaf,
+        // however many rooms their sessions have.
         let merged = self.kv.merged_position(&keys::meta_row_key("position"));
         let scan = if merged.is_some_and(|merged| after >= decode_state_value_or_panic::<Position>(merged)) {
             self.kv.scan_unmerged_from(&rows, Bound::Excluded(&start))

@@ -1,4 +1,4 @@
-//! Messages: appending entries to a room's history.
+//! Publishes messages, by appending entries to a room's history.
 
 use crate::{
     access::{Action, TokenRights},
@@ -11,8 +11,8 @@ use crate::{
     },
 };
 
-/// Size at which a room that nobody has joined gets its record of member events. Making that record reads the whole history,
-/// which would otherwise stall apply at the first join or deletion.
+/// A room that nobody has joined gets its member event record at this size. Creating that record reads the whole
+/// history, so waiting for the first join or deletion could stall apply.
 const UNMIGRATED_ENTRIES_MAX: u64 = 255;
 
 impl State {
@@ -34,8 +34,8 @@ impl State {
         )
     }
 
-    /// Adds a message to a room unless `check` refuses it. This is idempotent: a retry with the same `mid` gets the reply
-    /// of the first message.
+    /// Adds a message to a room unless `check` refuses it. This is idempotent: a retry with the same `mid` returns the
+    /// first message's reply.
     pub(in crate::state) fn publish_deduplicated(
         &mut self,
         ns: &Namespace,
@@ -48,7 +48,7 @@ impl State {
         let recipient =
             self.conversation(ns, room).and_then(|conversation| conversation.other_user(user).map(recipient_scope));
         if let Some(first) = self.find_message_by_mid(ns, room.as_str(), recipient.as_deref(), user, &content)? {
-            // The reply is the same if the user has left the room since, because the first message was accepted.
+            // The reply is the same even if the user has since left the room, because the first message was accepted.
             return Ok(Reply::Published { position: first.position, at: first.at });
         }
         check(self)?;
@@ -78,8 +78,7 @@ impl State {
         Ok(())
     }
 
-    /// Adds an entry at the current position, applies `change` to the room's record, and trims the history to its
-    /// limits.
+    /// Adds an entry at the current position, applies `change` to the room's record, and trims the history.
     pub(in crate::state) fn append_room_entry(
         &mut self,
         ns: &Namespace,
@@ -90,7 +89,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> RoomRecord {
         let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
-        // The row is new, as no two entries have the same position.
+        // The row is new, because no two entries share a position.
         self.put_new_row(keys::room_entry_key(Table::History, ns, room, self.position), &entry);
         self.activity_cache.invalidate(ns, room);
         let bounds = self.history_trim_limits(Table::History);

@@ -1,9 +1,8 @@
-//! Cache of the oldest entries of rooms' lists.
+//! Caches the oldest entries of each room list (history, member events or deletions), to speed up trimming.
 //!
-//! A new entry in a room whose history is full evicts the oldest one. Searching for that one took as long as all other
-//! work for an entry. Invariants: the cached entries above a list's floor are the first ones of the list. Entries are
-//! only removed at the beginning, which moves the floor, and only added at the end. So a list has to be invalidated
-//! only when it is rewritten.
+//! In a full room, each new entry evicts the oldest, and searching for it took as long as all other work on the entry.
+//! Invariant: the cached entries above a list's floor are the first ones of the list. Trimming only moves the floor and
+//! appending only changes the end, so a list must be invalidated only when it is rewritten.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -14,12 +13,12 @@ use crate::{
 
 /// Number of entries that are read at once: about as many as a scan loads anyway.
 pub const OLDEST_ENTRY_PREFETCH_COUNT: usize = 16;
-/// Largest number of cached lists, about 22 MB. The cache is cleared at this size; full lists soon refill it.
+/// Maximum number of cached lists, about 22 MB. The cache is cleared at this size; full lists soon refill it.
 const OLDEST_ENTRY_CACHE_LISTS_MAX: usize = 16_384;
 /// Bytes counted for an entry in addition to its text.
 pub const HISTORY_ENTRY_OVERHEAD_BYTES: u64 = 64;
 
-/// The part of an entry that is needed to remove it.
+/// What trimming needs to know about an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntryTrimInfo {
     pub position: Position,
@@ -29,7 +28,7 @@ pub struct EntryTrimInfo {
     pub leaver: Option<User>,
     /// User who wrote this entry, if it is a message.
     pub author: Option<User>,
-    /// True for a message that has rows in the tables of message changes.
+    /// True for a message that has rows in the message change tables.
     pub is_changed: bool,
 }
 
@@ -52,7 +51,7 @@ pub fn history_entry_bytes(what: &RoomEntryBody) -> u64 {
     HISTORY_ENTRY_OVERHEAD_BYTES + what.message().map_or(0, |content| content.bytes() as u64)
 }
 
-/// First entries of each list, by the prefix of its keys.
+/// The first entries of each list, by the list's key prefix.
 #[derive(Debug, Default)]
 pub struct OldestEntryCache(HashMap<KeyBytes, VecDeque<EntryTrimInfo>>);
 
@@ -83,7 +82,7 @@ impl OldestEntryCache {
         Some((cached.pop_front()?, next_at))
     }
 
-    /// Invalidates a list whose rows were changed other than at its ends.
+    /// Invalidates a list that was changed anywhere but at its ends.
     pub fn invalidate(&mut self, rows: &KeyBytes) {
         self.0.remove(rows);
     }

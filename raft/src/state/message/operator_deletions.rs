@@ -1,11 +1,11 @@
-//! Deletions by operators: of messages, of rooms, and of everything that names a user. Added in level 3.
+//! Deletions by operators: of messages, of rooms, and of everything that mentions a user. Added in level 3.
 //!
 //! Invariants:
 //! - A deleted message leaves a tombstone: an entry with only its id. The tombstone is replayed like a message, so
-//!   clients that were disconnected learn of the deletion too. It is in the history below level 6, and in a separate
-//!   list since.
+//!   clients that were disconnected learn of the deletion too. Below level 6 it is in the history, and since then in a
+//!   separate list.
 //! - A deletion does not count as a loss: it never makes a replay incomplete.
-//! - One command deletes a bounded number of rows of a room or a user, because apply waits for it.
+//! - One command deletes only a bounded number of a room's or user's rows, because apply waits for it.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// Largest number of rows that one command deletes of a room, or of a user's memberships or conversations.
+/// Maximum number of rows that one command deletes from a room, or from a user's memberships or conversations.
 const DELETE_BATCH_ROWS: usize = 500;
 
 /// Cursor of a scan for a user's entries or reactions.
@@ -30,7 +30,7 @@ const DELETE_BATCH_ROWS: usize = 500;
 pub struct UserEntryScanCursor(KeyBytes);
 
 impl State {
-    /// Deletes messages, and notifies the room of each. Deletes joins and leaves without a notification.
+    /// Deletes entries. The room is notified of each deleted message, but not of deleted joins and leaves.
     pub(in crate::state) fn delete_room_entries(
         &mut self,
         ns: &Namespace,
@@ -96,7 +96,7 @@ impl State {
         true
     }
 
-    /// Position of the room's newest join or leave that was deleted. A client that has missed it would keep showing the user.
+    /// Position of the room's newest deleted join or leave. A client that missed it would keep showing the user.
     pub(in crate::state) fn last_deleted_member_event(&self, ns: &Namespace, room: &Room) -> Position {
         self.get_row(&keys::per_room_key(Table::DeletedMemberEvents, ns, room)).unwrap_or_default()
     }
@@ -129,6 +129,7 @@ impl State {
             self.delete_membership_rows(ns, &user, room);
             effects.push(self.room_deleted_effect(ns, room, user));
         }
+        // Sessions that entered or silenced the room.
         let mut notified = BTreeSet::new();
         for sid in self.sids_under_key_prefix(&keys::entered_sessions_key_prefix(ns, room), budget) {
             budget -= 1;
@@ -178,7 +179,7 @@ impl State {
             self.put_row(keys::member_event_counts_key(ns, room), &events);
             return Ok(Reply::Unfinished);
         }
-        // The floor is not recorded, unlike that of an emptied room, because it would then count as a loss.
+        // Unlike for an emptied room, the floor is not recorded, because the deletion would then count as a loss.
         self.delete_room_records(ns, room);
         if self.cluster_supports(level::DELETIONS) {
             self.put_row(keys::meta_row_key("room deleted"), &self.position.clone());
@@ -186,7 +187,8 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Adds the deletion of a room to the events of a member. A conversation causes two: it leaves the list, and it is gone.
+    /// Records a room's deletion in a member's user events. A conversation takes two events: it leaves the user's list,
+    /// and it is gone.
     fn record_room_deletion(&mut self, ns: &Namespace, user: &User, name: &Room, effects: &mut Vec<Effect>) {
         let room = self.member_room(ns, user, name);
         let joined = self.joined_at(ns, user, name).unwrap_or_default();
@@ -201,7 +203,7 @@ impl State {
         self.store_user_event(ns, user, UserChange::Removed { room: name.clone(), sid: None });
     }
 
-    /// Position at which a room was last deleted.
+    /// Position of the last deletion of any room.
     pub(super) fn last_room_deletion_position(&self) -> Position {
         self.get_row(&keys::meta_row_key("room deleted")).unwrap_or_default()
     }
@@ -216,7 +218,7 @@ impl State {
         rows.filter_map(|(key, _)| Sid::parse(keys::last_text_in_key(prefix, &key)?)).collect()
     }
 
-    /// Deletes everything that the state stores about a user, except entries of rooms, reactions, a ban and the blocks of others.
+    /// Deletes all that the state stores about a user, except room entries, reactions, a ban and other users' blocks.
     pub(in crate::state) fn delete_user(&mut self, user: &User, effects: &mut Vec<Effect>) -> Result<Reply, Refusal> {
         self.disconnect_user(user, effects)?;
         let mut budget = DELETE_BATCH_ROWS;
@@ -264,7 +266,7 @@ impl State {
         })
     }
 
-    /// Passes the next `limit` rows of a range of tables to `find`. Their keys must begin with a room.
+    /// Passes the next `limit` rows of a range of tables to `find`. Their keys must begin with a namespace and a room.
     pub(super) fn scan_room_rows<T>(
         &self,
         [first, last]: [Table; 2],

@@ -1,4 +1,4 @@
-//! Bounds a page of history by its bytes, because apply waits while the page is read.
+//! Limits the size of a history page in bytes, because apply waits while the page is read.
 
 use std::ops::Bound;
 
@@ -8,7 +8,7 @@ use crate::{
     state::State,
 };
 
-/// The messages with which a page begins.
+/// Where a page begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PageStart {
     Before(Position),
@@ -18,7 +18,7 @@ pub enum PageStart {
 }
 
 impl State {
-    /// Lowers the `limit` of a page, so that it ends with the message that exceeds `bytes_max`. No text is copied.
+    /// Lowers a page's `limit`, so that it ends with the message that takes it above `bytes_max`. No text is copied.
     pub fn page_size_within(
         &self,
         (ns, room): (&Namespace, &Room),

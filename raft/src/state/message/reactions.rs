@@ -2,9 +2,9 @@
 //!
 //! Invariants:
 //! - All reactions to a message are in one row, whose size is bounded.
-//! - The user names in a room's reactions are bounded too. The oldest messages lose theirs and are *closed*: their
-//!   counts stay, and only an operator can remove them.
-//! - Since level 8, the forms of an emoji are one reaction. Older rows may have several, and are merged when they are read.
+//! - The user names in a room's reactions are bounded too. Beyond that bound, the oldest messages lose their names and
+//!   are *closed*: their counts stay, and only an operator can remove them.
+//! - Since level 8, all forms of an emoji count as one. Older rows may list several, which are merged on reading.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -22,11 +22,11 @@ use crate::{
     state::{State, decode_state_value_or_panic, name_set::NameSet, room::room_membership::RoomName},
 };
 
-/// Largest number of different emojis on one message.
+/// Maximum number of different emojis on one message.
 const EMOJIS_PER_MESSAGE_MAX: usize = 20;
-/// Largest size of the user names in the reactions to one message: 1700 UUIDs.
+/// Maximum size of the user names in one message's reactions: 1700 UUIDs.
 const REACTOR_BYTES_PER_MESSAGE_MAX: u64 = 64 << 10;
-/// Largest size of the user names in all reactions of a room.
+/// Maximum size of the user names in all of a room's reactions.
 const REACTOR_BYTES_PER_ROOM_MAX: u64 = 1 << 20;
 
 /// One emoji on a message, with the users who reacted with it.
@@ -132,7 +132,7 @@ impl MessageChanges {
     }
 }
 
-/// True if two emojis differ at most in the variation selector U+FE0F, which keyboards add or omit as they like.
+/// True if two emojis differ at most in the variation selector U+FE0F, which keyboards add or omit inconsistently.
 fn is_same_emoji(one: &str, other: &str) -> bool {
     let is_significant = |c: &char| *c != '\u{fe0f}';
     one.chars().filter(is_significant).eq(other.chars().filter(is_significant))
@@ -177,7 +177,7 @@ impl State {
         } else if !removed && !has_reacted {
             changes.add_reaction(user, &emoji)?;
         } else {
-            // The request is idempotent.
+            // Nothing changes, so that a retry is harmless.
             return Ok(Reply::Reacted(changes.reactions_for_reader(None).counts));
         }
         self.mark_message_changed(ns, room, entry);
@@ -189,7 +189,7 @@ impl State {
         Ok(reply)
     }
 
-    /// The form under which an emoji is counted: the one that the message already has, if any.
+    /// The form to count an emoji under: the one that the message already has, if any.
     fn stored_emoji_form(&self, changes: &MessageChanges, emoji: &str) -> String {
         match changes.emojis.iter().find(|tally| is_same_emoji(&tally.emoji, emoji)) {
             Some(tally) if self.cluster_supports(level::EMOJI_FORMS) => tally.emoji.clone(),
@@ -228,7 +228,7 @@ impl State {
             if removed.count == 0 {
                 continue;
             }
-            // Each change needs a position of its own, also when one command makes several.
+            // Each change needs a unique position, even if one command makes several.
             if !effects.is_empty() {
                 self.position.0 += 1;
             }
@@ -239,7 +239,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Removes reactions to a message, for an operator.
+    /// Removes reactions to a message, as an operator.
     pub(in crate::state) fn remove_reactions(
         &mut self,
         ns: &Namespace,
@@ -265,7 +265,7 @@ impl State {
         Ok(Reply::ReactionsRemoved(removed.count))
     }
 
-    /// Stores changed reactions.
+    /// Stores changed reactions, and closes the oldest messages if the room now holds too many names.
     pub(in crate::state) fn put_reactions(
         &mut self,
         ns: &Namespace,

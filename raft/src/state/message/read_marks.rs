@@ -1,10 +1,9 @@
-//! Read marks, and the unread messages above them. Added in level 6.
+//! Read marks, which record how far each member has read, and the unread counts derived from them. Added in level 6.
 //!
 //! Invariants:
 //! - A mark belongs to a membership, and ends with it.
-//! - A mark only moves forward, and never beyond the room's newest message. So late commands do no harm, and marking is
-//!   idempotent.
-//! - Unread messages are counted on demand. So a message writes nothing for its readers, and the count stays right
+//! - A mark only moves forward, and never past the newest message, so marking is idempotent and late marks do no harm.
+//! - Unread messages are counted on demand, so a message writes nothing for its readers, and the count stays correct
 //!   after deletions and trimming.
 
 use serde::{Deserialize, Serialize};
@@ -18,14 +17,14 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
-/// Number at which the count of unread messages stops.
+/// Unread counts are capped at this number.
 pub const UNREAD_MAX: usize = 100;
 
 /// A member's read mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredReadMark {
     pub message: Position,
-    /// Position at which the mark was set.
+    /// Position of the command that set the mark.
     pub position: Position,
 }
 
@@ -54,7 +53,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Stores a member's mark at the current position, and notifies those who see it.
+    /// Stores a member's mark at the current position, and notifies everyone who can see it.
     pub(in crate::state) fn move_read_mark(&mut self, mark: ReadMark, effects: &mut Vec<Effect>) {
         let ReadMark { ns, user, room, message } = &mark;
         let position = self.position;
@@ -66,7 +65,7 @@ impl State {
         effects.push(Effect::Marked { position, mark });
     }
 
-    /// The message up to which a member has read.
+    /// The last message that a member has read.
     pub fn read_mark(&self, ns: &Namespace, user: &User, room: &Room) -> Option<Position> {
         self.get_row::<StoredReadMark>(&keys::read_mark_key(ns, user, room)).map(|mark| mark.message)
     }
@@ -81,7 +80,7 @@ impl State {
         RECEIPT_MEMBERS_MAX.min(self.limits.presence_limit)
     }
 
-    /// The notice for a room whose number of members has crossed the limit of receipts, by the join or leave of `user`.
+    /// The effect to emit if `user`'s join or leave has taken the room across the member limit for receipts.
     pub(in crate::state) fn receipts_switch(
         &self,
         ns: &Namespace,
@@ -123,15 +122,14 @@ impl State {
         marks.filter(|(_, mark)| after < mark.position && mark.position <= upto).collect()
     }
 
-    /// Number of other users' live messages after both the user's mark and its join; at most [`UNREAD_MAX`]. Zero for a user who
-    /// is not a member.
+    /// Number of others' live messages after the user's mark and its join, up to [`UNREAD_MAX`]. Zero for a non-member.
     pub fn unread_count(&self, ns: &Namespace, user: &User, room: &Room) -> usize {
         self.unread_messages(ns, user, room).take(UNREAD_MAX).count()
     }
 
-    /// Position after which the messages of a room are unread. It is beyond all messages for a user who is not a member.
+    /// Messages after this position are unread. For a non-member, it is beyond all messages.
     pub(in crate::state) fn unread_floor(&self, ns: &Namespace, user: &User, room: &Room) -> Position {
-        // Below level 8, the first message of a direct conversation has the position of both joins.
+        // Below level 8, the first message of a direct conversation shares its position with both joins.
         let before_join = self.joined_at(ns, user, room).map_or(Position(u64::MAX), |joined| Position(joined.0 - 1));
         self.read_mark(ns, user, room).unwrap_or_default().max(before_join)
     }
@@ -160,7 +158,7 @@ impl State {
         heads.filter(EntryHead::is_message)
     }
 
-    /// Position at which a member joined.
+    /// Position of a current member's join.
     pub fn joined_at(&self, ns: &Namespace, user: &User, room: &Room) -> Option<Position> {
         self.membership_spans(ns, user, room)?.spans.last().filter(|span| span.left.is_none()).map(|span| span.joined)
     }

@@ -1,7 +1,7 @@
-//! Deduplication of messages that the application changes before they are stored. Added in level 12.
+//! Deduplicates messages that the application rewrites before they are stored. Added in level 12.
 //!
-//! The application may change each attempt differently. So the record of the `mid` has the hash of what the client sent.
-//! The log has only that hash, because the original may be a text that must not be stored.
+//! The application may rewrite each attempt differently, so the `mid`'s record holds the hash of what the client sent.
+//! Only that hash enters the log, because the original may be a text that must not be stored.
 
 use super::deduplication::MidRecord;
 use crate::{
@@ -23,8 +23,8 @@ struct RetryableMessage<'a> {
 }
 
 impl State {
-    /// The hashes that the `mid` of this message may be stored with: one for its recipient, and one for its room. Empty if
-    /// the command is no message with a `mid`.
+    /// The hashes that this message's `mid` may be stored with: one for its recipient, and one for its room. Empty
+    /// unless the command is a message with a `mid`.
     pub fn mid_hashes(&self, command: &Command) -> Vec<u64> {
         let Some(RetryableMessage { session, content, room, to, .. }) = self.retryable_message(command) else {
             return Vec::new();
@@ -33,7 +33,7 @@ impl State {
         scopes.map(|scope| self.message_hash(&session.ns, &scope, &content)).collect()
     }
 
-    /// The reply to the first attempt, if this message is a retry of one with these hashes.
+    /// The reply to the first attempt, if this message is a retry of a message with one of these hashes.
     pub fn reply_to_retry(&self, command: &Command, hashes: &[u64]) -> Option<Reply> {
         let RetryableMessage { room, mid_key, .. } = self.retryable_message(command)?;
         let MidRecord { position, at, content } = self.get_row(&mid_key)?;

@@ -1,7 +1,7 @@
-//! The last message and the unread counts of a room at an earlier position, for the event that has this position.
+//! Reads a room's summary (its last message and unread counts) as of the position of the event that will carry it.
 //!
-//! Later messages are left out, because a client counts them when they arrive. Later deletions and read marks are included.
-//! That does no harm, because their own events bring a new summary.
+//! Later messages are left out, because a client counts them as they arrive. Later deletions and read marks are
+//! included, which is harmless because their events bring a new summary.
 
 use super::read_marks::UNREAD_MAX;
 use crate::{
@@ -10,18 +10,18 @@ use crate::{
     state::State,
 };
 
-/// Largest number of messages that are read for the counts of one call.
+/// Maximum number of messages that one call reads for the counts.
 const UNREAD_SCAN_MESSAGES_MAX: usize = 1000;
 
 impl State {
-    /// The room's newest message up to a position, in its present form.
+    /// The room's newest message up to a position, in its current form.
     pub fn last_message_at(&self, ns: &Namespace, room: &Room, upto: Position) -> Option<RoomEntry> {
         let head = self.entry_heads_before(ns, room, Position(upto.0 + 1)).find(EntryHead::is_message)?;
         self.message(ns, room, head.position)
     }
 
-    /// The [unread count](State::unread_count) of each user up to a position. All users share one scan of the history. A count
-    /// is `None` if the user has sent so many messages after its read mark that the scan has ended too early.
+    /// Each user's [unread count](State::unread_count) up to a position, from one shared scan of the history. A count
+    /// is `None` if the user sent so many messages after its read mark that the scan hit its limit first.
     pub fn unread_counts_at(&self, ns: &Namespace, room: &Room, upto: Position, users: &[&User]) -> Vec<Option<usize>> {
         let floors: Vec<Position> = users.iter().map(|user| self.unread_floor(ns, user, room)).collect();
         let lowest = floors.iter().copied().min().unwrap_or(upto);

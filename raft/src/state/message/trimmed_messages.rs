@@ -1,5 +1,5 @@
-//! Deletion of messages that the history has trimmed. Caches and archives may still have them, so the room is notified.
-//! Added in level 8.
+//! Deletes messages that were already trimmed from the history. Caches and archives may still have them, so the room is
+//! notified. Added in level 8.
 //!
 //! A client may delete only its own messages, so a room keeps the ids of its last trimmed messages in a ring of rows,
 //! each id with a digest of its author. A digest takes 8 bytes, and contains no name that deleting a user would have to
@@ -17,7 +17,7 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
-/// Number of digests in a full row. Each trimmed message rewrites the open row, so rows are short.
+/// Number of digests in a full row. Rows are short, because each trimmed message rewrites the open (unfilled) one.
 const DIGESTS_PER_ROW: usize = 32;
 /// Number of full rows in the ring. The open row has the slot after them.
 const RING_SLOTS: u64 = 125;
@@ -27,15 +27,15 @@ const RING_SLOTS: u64 = 125;
 pub struct AuthorDigests {
     /// Number of rows that the room has filled before this one.
     pub number: u64,
-    /// The row has all messages that were trimmed after this position, up to its last one.
+    /// The row covers all messages that were trimmed after this position, up to its last digest.
     pub after: Position,
     pub digests: Vec<(Position, u64)>,
 }
 
-/// A trimmed message of which no deletion is known.
+/// A trimmed message that is not known to be deleted.
 pub(super) struct TrimmedMessage {
     id: Position,
-    /// Digest of the author. `None` if the id is older than all that the room remembers.
+    /// Digest of the author. `None` if the id is older than the ring.
     digest: Option<u64>,
 }
 
@@ -46,7 +46,7 @@ impl TrimmedMessage {
 }
 
 impl State {
-    /// Records the author of a message that is being trimmed. `previous` is the position of the entry that was trimmed before it.
+    /// Records the author of a message that is being trimmed. `previous` is the position of the last trimmed entry.
     pub(super) fn record_trimmed_author(
         &mut self,
         ns: &Namespace,
@@ -84,7 +84,7 @@ impl State {
         }
     }
 
-    /// True if the id is that of a trimmed message, or older than all that the room remembers, and no deletion of it is known.
+    /// True if the id belongs to a trimmed message or is older than the ring, and is not known to be deleted.
     pub fn is_trimmed_message(&self, ns: &Namespace, room: &Room, message: Position) -> bool {
         self.trimmed_message(ns, room, message).is_some()
     }
@@ -108,14 +108,14 @@ impl State {
         (!is_deleted).then_some(TrimmedMessage { id: message, digest })
     }
 
-    /// The row that has this id, if it is that of a trimmed message. `None` if the ring does not reach back to it.
+    /// The digests of the row that covers this id. `None` if the ring does not reach back that far.
     fn author_digests_around(&self, ns: &Namespace, room: &Room, message: Position) -> Option<Vec<(Position, u64)>> {
         let rows = self.kv.scan(&keys::per_room_key(Table::TrimmedAuthors, ns, room));
         let rows = rows.map(|(_, row)| decode_state_value_or_panic::<AuthorDigests>(&row));
         rows.filter(|row| row.after < message).max_by_key(|row| row.after).map(|row| row.digests)
     }
 
-    /// Notifies the room that a trimmed message is deleted, for an operator.
+    /// Notifies the room that an operator has deleted a trimmed message.
     pub(in crate::state) fn delete_trimmed_message(
         &mut self,
         ns: &Namespace,
@@ -131,8 +131,8 @@ impl State {
     }
 }
 
-/// Digest of a message and its author. The hash is cryptographic, because
-/// users choose their names, and a collision would delete another's message.
+/// Digest of a message id and its author. The hash is cryptographic, because users choose their names, and a collision
+/// would let one delete another user's message.
 fn author_digest(message: Position, author: &User) -> u64 {
     let hash = Sha256::new().chain_update(message.0.to_be_bytes()).chain_update(author.as_str()).finalize();
     hash[..8].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))

@@ -1,8 +1,8 @@
-//! The origin of a room: the records that it was imported from. It decides whether the room takes further records.
+//! A room's *origin* identifies the export that it was imported from, and decides whether it accepts more records.
 //!
-//! Two histories are never merged, not even two exports of one room. The ids of two clusters are not in the order of time, so
-//! read marks and trimming would be wrong. A merge would also bring back what one cluster has deleted, and open each
-//! history to the members of the other.
+//! Two histories are never merged, not even two exports of one room. Ids from two clusters do not sort by time, so read
+//! marks and trimming would go wrong. A merge would also bring back what one cluster has deleted, and show each history
+//! to the other's members.
 
 use serde::{Deserialize, Serialize};
 
@@ -20,9 +20,10 @@ pub(crate) struct RoomOrigin {
     pub export: Position,
     /// Position of the oldest imported message or deletion.
     pub first: Option<Position>,
-    /// Position at which the import of the room began.
+    /// Position where the room's import began.
     pub begun_at: Position,
-    /// Position at which the room had all of its records. It takes none after that, because it may have lost some on purpose.
+    /// Position where the import was completed. The room accepts no records after that, because some may have been
+    /// deleted on purpose.
     pub completed_at: Option<Position>,
 }
 
@@ -41,7 +42,7 @@ impl State {
         self.get_row(&keys::per_room_key(Table::RoomOrigins, ns, room))
     }
 
-    /// The room of this cluster that keeps an exported room from being imported.
+    /// The existing room, if any, that prevents an exported room from being imported.
     #[doc(hidden)]
     pub fn conflicting_room(&self, ns: &Namespace, room: &Room, about: &ExportedRoom) -> Option<Room> {
         // Two users have only one conversation.
@@ -65,14 +66,14 @@ impl State {
         self.room_origin(ns, room).is_some_and(|origin| origin.completed_at.is_none())
     }
 
-    /// True for a room that clients have only joined, as they do when they connect.
+    /// True for a room that clients have done nothing with but join, as they do when they connect.
     fn has_only_joins(&self, ns: &Namespace, room: &Room) -> bool {
         [Table::History, Table::TrimmedAuthors, Table::RoomChanges, Table::RoomData, Table::LeaveIndex]
             .into_iter()
             .all(|table| self.kv.scan(&keys::per_room_key(table, ns, room)).next().is_none())
     }
 
-    /// True if the room is from this export, and the user has been its member ever since.
+    /// True if the room came from this export, and the user has been a member ever since.
     pub(super) fn is_member_since_import(&self, export: Position, ns: &Namespace, user: &User, room: &Room) -> bool {
         let origin = self.room_origin(ns, room);
         let joined = self.joined_at(ns, user, room);
@@ -80,8 +81,9 @@ impl State {
         origin.export == export && origin.completed_at.is_some_and(|completed_at| joined <= completed_at)
     }
 
-    /// True if a client's cursor is from a history that the room does not have. That is a skipped position which no export has
-    /// filled, or one between the export and its import, such as a cursor of a room that the import has replaced.
+    /// True if a client's cursor is from a history that the room does not have. Such a cursor is a skipped position
+    /// that no export has filled, or lies between the export and its import, like one from a room that the import
+    /// replaced.
     #[doc(hidden)]
     pub fn is_cursor_of_lost_history(&self, ns: &Namespace, room: &Room, cursor: Position) -> bool {
         match self.room_origin(ns, room) {

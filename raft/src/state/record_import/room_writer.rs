@@ -1,4 +1,4 @@
-//! Writes the records of one room.
+//! Writes one room's records from an export into the state.
 
 use super::origin::RoomOrigin;
 use crate::{
@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// A room that takes items. [`RoomWriter::finish`] stores its counts.
+/// Adds items to one room. [`RoomWriter::finish`] stores the room's counts.
 pub(super) struct RoomWriter<'a> {
     state: &'a mut State,
     effects: &'a mut Vec<Effect>,
@@ -32,7 +32,7 @@ pub(super) struct RoomWriter<'a> {
     room: &'a Room,
     record: RoomRecord,
     origin: RoomOrigin,
-    /// Highest position in the history. A higher one needs no search for a duplicate.
+    /// Highest position in the history. A message above it cannot be a duplicate, which saves a lookup.
     newest: Position,
     /// True if a message was inserted while clients could read the room.
     has_stale_caches: bool,
@@ -65,7 +65,7 @@ impl<'a> RoomWriter<'a> {
     fn initialize(&mut self, about: &ExportedRoom) {
         let Self { state, effects, ns, room, record, origin, .. } = self;
         origin.begun_at = state.position;
-        // The floor so far is that of deleted rooms, which may be above the exported messages.
+        // Replace the floor inherited from deleted rooms, which may be above the exported messages.
         record.floor = about.floor;
         if let Some(trimmed_edit) = about.changes_floor {
             let changes = RoomChanges { trimmed_edit, closed: about.reactions_closed, ..RoomChanges::default() };
@@ -95,7 +95,7 @@ impl<'a> RoomWriter<'a> {
         }
     }
 
-    /// Adds an item. Returns false if the room has it, or has had it.
+    /// Adds an item. Returns false if the room already has it, or once had it.
     pub fn add(&mut self, item: &RoomItem) -> Result<bool, RecordRefusal> {
         if self.origin.completed_at.is_some() {
             return Ok(false);
@@ -189,25 +189,25 @@ impl<'a> RoomWriter<'a> {
         state.position.0 += 1;
         match state.add_membership_rows(ns, user, room, joined, effects) {
             Ok(true) => record.members += 1,
-            // The user has joined here already. The exported join counts, because unread messages begin there.
+            // The user has already joined in this cluster. The exported join wins, because unread messages begin there.
             Ok(false) => {
                 let spans =
                     MembershipSpans { spans: vec![MembershipSpan { joined, left: None }], dropped: Position(0) };
                 state.put_row(keys::room_member_key(ns, room, user), &spans);
             }
             Err(Refusal::TooManyRooms) => return Err(RecordRefusal::TooManyRooms),
-            // The other refusal is for a user who was deleted from this conversation.
+            // The only other refusal is for a user who was deleted from this conversation.
             Err(_) => return Ok(false),
         }
         if state.has_sessions(ns, user) {
             state.publish_user_event(ns, user, UserChange::Joined(state.member_room(ns, user, room)), effects);
-            // A replay would lack this join, because its position is old. So a client that is away must not recover.
+            // A replay would miss this join, because its position is old, so a disconnected client must not recover.
             state.put_row(keys::dropped_spans_key(ns, user), &state.position.clone());
         }
         Ok(true)
     }
 
-    /// Stores the event of a member's join, because a room without messages is listed by its time.
+    /// Stores a member's join event, because a room without messages is listed by the time of that event.
     fn add_join_event(&mut self, entry: &RoomEntry) {
         let Self { state, ns, room, .. } = self;
         let mut events = state.member_event_counts(ns, room).unwrap_or_default();
@@ -217,7 +217,7 @@ impl<'a> RoomWriter<'a> {
 
     fn add_import_keys(&mut self, new: &[(u64, u64)]) -> bool {
         let Self { state, ns, room, .. } = self;
-        // The keys are deleted together with this row.
+        // The keys are deleted together with this row, so they must not exist without it.
         let has_imports = state.kv.has(&keys::per_room_key(Table::Imports, ns, room));
         if has_imports {
             let mut import_keys = ImportKeys::new(ns, room);
@@ -229,7 +229,7 @@ impl<'a> RoomWriter<'a> {
         has_imports
     }
 
-    /// `is_complete` is true if the room has now had all of its items.
+    /// `is_complete` is true if the room has now received all of its items.
     pub fn finish(self, is_complete: bool) {
         let Self { state, ns, room, mut record, mut origin, has_stale_caches, .. } = self;
         if is_complete {

@@ -1,4 +1,4 @@
-//! Finds the position at which a session's access to each room has ended, for a replay.
+//! Finds where a session lost access to each room, so that its replay shows nothing from after that.
 //!
 //! Access lasts while the user is a member, or the session has entered the room. Silencing a room does not end it. The
 //! end may lie above the seam, because the state can be ahead of it.
@@ -10,10 +10,10 @@ use crate::{
     state::{room::room_membership::MembershipSpans, session::Session},
 };
 
-/// The end of the last membership or entry in each room that a session no longer has.
+/// For each room that a session no longer has access to, the position of its last leave or exit.
 pub(super) type AccessEnds = BTreeMap<Room, Position>;
 
-/// Finds the ends. The user's events have those of the rooms that keep no spans.
+/// Finds the ends. For rooms that keep no membership spans, they come from the user's events.
 pub(super) fn access_ends(session: &Session, spans: &[(Room, MembershipSpans)], events: &[UserEvent]) -> AccessEnds {
     let from_spans = spans.iter().filter_map(|(room, spans)| Some((room, spans.spans.last()?.left?)));
     let from_events = events.iter().filter_map(|event| match &event.change {

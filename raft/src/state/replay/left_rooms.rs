@@ -1,6 +1,7 @@
 //! Finds the rooms that a user has left since an offset, for a replay.
 //!
-//! A user may have left any number of rooms. Its [events](crate::state::UserEventLog) name the recent ones, so only those are read.
+//! A user may have left any number of rooms, so only the recent ones are read. The user's
+//! [events](crate::state::UserEventLog) name them.
 
 use std::collections::BTreeSet;
 
@@ -11,11 +12,11 @@ use crate::{
     state::{State, room::room_membership::MembershipSpans, session::Session},
 };
 
-/// Name of the row with the position up to which leaves may be missing from the events of users.
+/// Name of the row that holds a position. Leaves up to it may be missing from the user events.
 const UNLOGGED_LEAVES_ROW: &str = "unlogged leaves";
 
 impl State {
-    /// Records where the events of users begin, if the cluster rises to this level from one that has none.
+    /// Records where user events begin, if the cluster is rising from a level without them.
     pub(in crate::state) fn record_unlogged_leaves(&mut self, raised_to: Level) {
         let user_events_begin =
             !self.cluster_supports(level::USER_EVENTS) && level::supports(raised_to, level::BOUNDED_WORK);
@@ -24,8 +25,8 @@ impl State {
         }
     }
 
-    /// The membership spans of a session's user, at least in each room of which it was a member after the offset. `None` if
-    /// the user's events do not reach back that far.
+    /// The user's membership spans, in at least every room that it belonged to after the offset. `None` if the user's
+    /// events do not reach back that far.
     pub(super) fn membership_spans_since(
         &self,
         Session { ns, user, .. }: &Session,

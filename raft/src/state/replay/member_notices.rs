@@ -1,10 +1,9 @@
-//! The part of a replay that is about other members: their presence, their visibility and their read marks. Added in
-//! level 8.
+//! The part of a replay that is about other members: their presence, visibility and read marks. Added in level 8.
 //!
 //! Invariants:
-//! - Only the last change of each kind is replayed, and only in rooms in which the session still receives. A change
-//!   above the seam is left to the player.
-//! - The rows that are read are bounded. A room that would exceed the bound gets [`MemberNotice::Outdated`] instead.
+//! - Only the last change of each kind is replayed, and only for rooms that the session is still subscribed to. A
+//!   change above the seam is delivered live instead.
+//! - The number of rows read is bounded. A room that would exceed the bound gets [`MemberNotice::Outdated`] instead.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +13,7 @@ use crate::{
     state::{State, room::conversation_visibility::DELETED_USER, session::Session},
 };
 
-/// Largest number of members whose rows one replay reads: once for presence, and once for receipts.
+/// Maximum number of member rows that one replay reads: once for presence, and once for receipts.
 const MEMBER_SCAN_ROWS: u64 = 10_000;
 
 /// News about the members of a room.
@@ -30,13 +29,13 @@ pub enum MemberNotice {
         user: User,
         message: Position,
     },
-    /// The client has to request the members again, of which there are this many.
+    /// The client must request the room's members again. `members` is their number.
     Outdated {
         members: u64,
     },
 }
 
-/// A room in which the session has missed everything after `since`.
+/// A room where the session has missed everything after `since`.
 #[derive(Clone, Copy)]
 struct MissedRoom<'a> {
     name: &'a Room,
@@ -53,7 +52,7 @@ struct NoticeCollector<'a> {
 }
 
 impl State {
-    /// The notices that a session has missed in these rooms, each after the given position and up to the seam.
+    /// The notices that a session has missed in these rooms, between each room's given position and the seam.
     pub(super) fn member_notices<'a>(
         &self,
         session: &Session,
@@ -93,7 +92,7 @@ impl NoticeCollector<'_> {
         room.since = room.since.max(other.visibility_changed);
     }
 
-    /// Reads the shorter of two lists: the namespace's changes, which are few after a short gap, or the rooms' members.
+    /// Scans the shorter list: the namespace's presence changes (few after a short gap), or the rooms' members.
     fn add_presence_changes(&mut self, rooms: &BTreeMap<&str, MissedRoom>) {
         let state = self.state;
         let Session { ns, user: own_user, .. } = self.session;

@@ -1,4 +1,4 @@
-//! The part of a replay that consists of stored broadcasts.
+//! Replays the [stored broadcasts](crate::state::StoredBroadcast) that a session has missed.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -16,7 +16,7 @@ use crate::{
 };
 
 impl State {
-    /// Adds the broadcasts in `(offset, seam]` that are addressed to a session to its replay.
+    /// Adds the broadcasts in `(offset, seam]` that were addressed to the session.
     pub(super) fn replay_broadcasts(
         &self,
         session: &Session,

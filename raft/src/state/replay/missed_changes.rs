@@ -1,4 +1,4 @@
-//! The part of a replay that consists of edits and reactions.
+//! Replays the edits and reactions that a session has missed.
 
 use super::{PositionRange, ReplayBudget};
 use crate::{
@@ -7,10 +7,10 @@ use crate::{
 };
 
 impl State {
-    /// The edits and reactions in `(after, upto]`, as `reader` gets them; `None` if some are missing or exceed the budget.
+    /// The edits and reactions in `(after, upto]` as `reader` sees them; `None` if any are missing or over budget.
     ///
-    /// A reaction after `upto` has replaced the index row of the earlier ones, and its live event has `mine` only for its own
-    /// user. So such a message is included too, at `upto`.
+    /// A message with a reaction after `upto` is included too, at `upto`. That reaction has replaced the index row of
+    /// the earlier ones, and its live event carries `mine` only for the user who reacted.
     pub(super) fn replay_edits_and_reactions(
         &self,
         ns: &Namespace,

@@ -1,4 +1,4 @@
-//! Collects the facts for the [access rule](crate::access) from the state.
+//! Reads the facts that the [access rule](crate::access) needs from the state.
 
 use super::direct_messages::Conversation;
 use crate::{
@@ -9,10 +9,10 @@ use crate::{
 };
 
 impl State {
-    /// The facts about a session with this token in a room.
+    /// The facts about a session in a room, given its token's rights.
     pub fn access_facts(&self, session: &Session, room: &Room, token: TokenRights) -> AccessFacts {
         let Session { ns, user, sid, entered, .. } = session;
-        // Grants count only for a room that the token does not list, so most requests save these reads.
+        // Grants matter only if the token does not list the room, so most requests skip these reads.
         let needs_grant = token.listed == Right::None;
         let membership = Membership {
             is_member: self.is_member(ns, user, room),
@@ -24,7 +24,7 @@ impl State {
         AccessFacts { token, membership, room: self.room_kind(ns, room, user) }
     }
 
-    /// The session of a command, if it may do this in the room.
+    /// The command's session, if it may perform this action in the room.
     pub(in crate::state) fn session_if_allowed(
         &self,
         by: &SessionEpoch,
@@ -33,22 +33,22 @@ impl State {
     ) -> Result<Session, Refusal> {
         let session = self.session_at_epoch(by)?;
         let facts = match action {
-            // These two do not depend on the membership if the token lists the room, and reading it would slow joins down.
+            // If the token lists the room, these two do not depend on the membership, and reading it would slow joins.
             Action::Join | Action::Enter => self.room_facts(&session.ns, room, &session.user),
             _ => self.access_facts(&session, room, TokenRights::ALL),
         };
         facts.check(action).map(|()| session)
     }
 
-    /// True if the other users who may read the room see this user's presence, profile and read mark.
+    /// True if the room's other readers can see this user's presence, profile and read mark.
     pub fn is_visible_in(&self, ns: &Namespace, room: &Room, user: &User) -> bool {
         let other =
             OtherUser { is_member: self.is_member(ns, user, room), is_stranger: self.is_stranger(ns, room, user) };
-        // A room is of the same kind for all who may read it.
+        // The room's kind is the same for all who may read it, so `user` can stand in for them.
         self.room_facts(ns, room, user).allows(Action::See(other))
     }
 
-    /// The facts about a message from `user` to the user `to`. `listed` is the sender's right to begin their conversation.
+    /// The facts about a direct message from `user` to `to`. `listed` is the sender's right to begin a conversation.
     pub(super) fn contact_facts(
         &self,
         ns: &Namespace,
@@ -73,9 +73,9 @@ impl State {
     fn room_kind(&self, ns: &Namespace, room: &Room, user: &User) -> RoomKind {
         let is_strict = self.cluster_supports(level::ACCESS_RULE);
         let Some(conversation) = self.conversation(ns, room) else {
-            // Operators and earlier versions make ordinary rooms with this prefix too.
+            // Operators and earlier versions can create ordinary rooms with this prefix too.
             let is_unused = Conversation::has_room_name_prefix(room) && self.room(ns, room).is_none();
-            // Earlier versions turned an ended conversation into such a room when it was opened. Only its members keep it.
+            // Earlier versions reopened an ended conversation as an ordinary room. Only its members keep access.
             let was_private = Conversation::is_generated_name(room) && !self.is_member(ns, user, room);
             return if is_strict && (is_unused || was_private) { RoomKind::Reserved } else { RoomKind::Ordinary };
         };

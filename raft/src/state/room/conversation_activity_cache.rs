@@ -1,14 +1,14 @@
-//! Cache of the activity in conversations, for users whose list is full.
+//! Caches each conversation's last activity, for choosing which one to evict from a user's full list.
 //!
 //! Each new conversation of such a user compares a thousand others, and reading them all would stall apply. Invariant:
-//! code that changes a room's messages, moves a read mark or ends a membership calls [`ActivityCache::invalidate`].
+//! code that changes a room's messages, moves a read mark or ends a membership must call [`ActivityCache::invalidate`].
 
 use std::collections::HashMap;
 
 use super::{direct_messages::Conversation, room_membership::RoomName};
 use crate::command::{Namespace, Position, Room, User};
 
-/// Largest number of cached conversations, about 16 MB. The cache is cleared at this size.
+/// Maximum number of cached conversations, about 16 MB. The cache is cleared at this size.
 const ACTIVITY_CACHE_ROOMS_MAX: usize = 65_536;
 
 /// The activity in a conversation, for one of its members. Each field is `None` until it is first read.

@@ -1,4 +1,4 @@
-//! The list of a user's conversations. It is separate from its other rooms, and does not count towards `rooms_per_user`.
+//! Each user's list of conversations. It is separate from the user's other rooms, and exempt from `rooms_per_user`.
 
 use crate::{
     command::{Effect, Namespace, Room, User},
@@ -7,7 +7,7 @@ use crate::{
     state::State,
 };
 
-/// Largest number of conversations that one user is a member of. A further one evicts another.
+/// Maximum number of conversations that one user is a member of. Each further one evicts another.
 pub(super) const CONVERSATIONS_PER_USER_MAX: usize = 1000;
 
 impl State {
@@ -34,8 +34,8 @@ impl State {
         true
     }
 
-    /// Index of the conversation that has been idle for longest, among those without unread messages if there are any.
-    /// `rooms` are in the order of joining. Below level 8, the first one is evicted.
+    /// Index of the longest-idle conversation, preferring those without unread messages. `rooms` is in join order.
+    /// Below level 8, the first one is evicted.
     fn conversation_to_evict(&mut self, ns: &Namespace, user: &User, rooms: &[Room]) -> usize {
         if !self.cluster_supports(level::IDLE_EVICTION) {
             return 0;
@@ -67,7 +67,7 @@ impl State {
         }
     }
 
-    /// The conversations that a user is a member of, in the order of joining.
+    /// The conversations that a user is a member of, in join order.
     pub(in crate::state) fn conversations_of(&self, ns: &Namespace, user: &User) -> Vec<Room> {
         self.get_row(&keys::per_user_key(Table::UserConversations, ns, user)).unwrap_or_default()
     }

@@ -1,8 +1,10 @@
-//! Records which users of a conversation have written in it, and when each became visible or hidden. Added in level 8.
+//! Records which users of a conversation have written in it, and when each became visible to or hidden from the other.
+//! Added in level 8.
 //!
 //! Invariants:
 //! - Having written is permanent: it outlives the message.
-//! - A conversation older than level 8 gets its rows before its history changes. Until then, the history stands in for them.
+//! - A conversation from before level 8 gets its rows before its history next changes. Until then, they are derived
+//!   from the history.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,22 +14,22 @@ use crate::{
     state::State,
 };
 
-/// Number of messages of an older conversation that are searched for one of a user.
+/// Number of messages that are searched for an author, in a conversation without rows.
 const AUTHOR_SCAN_ENTRIES: usize = 1000;
 
-/// Name under which a conversation keeps the row of a deleted user. No user has it.
+/// A conversation keeps a deleted user's row under this name, which no real user can have.
 pub(in crate::state) const DELETED_USER: User = User::SERVER;
 
 /// One of the two users of a conversation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConversationUser {
     pub has_written: bool,
-    /// Position at which the user last became visible or hidden.
+    /// Position where the user last became visible or hidden.
     pub visibility_changed: Position,
 }
 
 impl State {
-    /// True if the room is a conversation in which this user has not written, and whose users share no room.
+    /// True if the room is a conversation where this user has not written, and whose users share no other room.
     pub(super) fn is_stranger(&self, ns: &Namespace, room: &Room, user: &User) -> bool {
         let Some(conversation) = self.conversation(ns, room) else { return false };
         let shares_room = |other| self.joined_rooms(ns, user).intersects(&self.joined_rooms(ns, other));
@@ -51,7 +53,7 @@ impl State {
         })
     }
 
-    /// Stores the rows of a conversation, before `sender` adds a message or before messages are removed.
+    /// Stores a conversation's rows. Call this before `sender` adds a message, or before messages are removed.
     pub(in crate::state) fn store_conversation_users(&mut self, ns: &Namespace, room: &Room, sender: Option<&User>) {
         if !self.cluster_supports(level::ACCESS_RULE) {
             return;
@@ -63,7 +65,7 @@ impl State {
         }
     }
 
-    /// Takes a deleted user's name off its row. A replay still needs the position at which it became hidden.
+    /// Removes a deleted user's name from its row. A replay still needs the row, to know when the user became hidden.
     pub(super) fn anonymize_conversation_user(&mut self, ns: &Namespace, room: &Room, user: &User) {
         if let Some(row) = self.conversation_user(ns, room, user) {
             self.kv.delete(&keys::conversation_user_key(ns, room, user));
@@ -71,7 +73,7 @@ impl State {
         }
     }
 
-    /// Runs `change`, and notifies an existing conversation of each user that becomes visible or hidden by it.
+    /// Runs `change`. If the room is an existing conversation, notifies it of each user whose visibility has changed.
     pub(in crate::state) fn with_visibility_notices<T>(
         &mut self,
         ns: &Namespace,

@@ -1,10 +1,10 @@
-//! Direct conversations: rooms that the log creates for two users. Added in level 6.
+//! Direct conversations: rooms that the state machine creates for two users. Added in level 6.
 //!
 //! Invariants:
-//! - A room is a conversation if it has a [`Conversation`] row. The prefix of its name only saves the search for that row.
-//! - Nobody but its two users is ever a member or receives in it. They need no right for it.
-//! - Each message makes both users members. So a user who leaves only hides the conversation until the next one.
-//! - The name of a conversation that has ended is never used again (since level 8).
+//! - A room is a conversation if it has a [`Conversation`] row. The name prefix only saves lookups of that row.
+//! - Only its two users can ever join it or receive its messages. They need no access right for it.
+//! - Each message makes both users members, so leaving only hides the conversation until the next message.
+//! - The name of an ended conversation is never reused (since level 8).
 
 use serde::{Deserialize, Serialize};
 
@@ -20,34 +20,32 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
-/// Prefix of the names of all conversations.
 const CONVERSATION_ROOM_PREFIX: &str = "moim:";
 
 /// The users of a direct conversation: two, or fewer after an operator has deleted one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Conversation {
     pub users: Vec<User>,
-    /// Users that were guests when the conversation began. They are not made members again after their session has
-    /// ended.
+    /// Users that were guests when the conversation began. They are not made members again once their session ends.
     pub guests: Vec<User>,
 }
 
 impl Conversation {
-    /// Makes the name of a new conversation. It is random, because anybody could join a room with a known name beforehand.
+    /// Names a new conversation. The name is random, because anybody could join a predictable room beforehand.
     pub fn random_name(mut random: [u8; 16]) -> Room {
-        // The first character is a capital letter: see `is_generated_name`.
+        // Make the first character a capital letter: see `is_generated_name`.
         random[0] %= 26;
         Room::new(format!("{CONVERSATION_ROOM_PREFIX}{}", bytes_to_url_safe_chars(&random)))
             .expect("it is short, and has no control characters")
     }
 
-    /// True if the name has the prefix of conversations. This rules out most other rooms without reading the state.
+    /// True if the name has the conversation prefix. This rules out most other rooms without reading the state.
     pub fn has_room_name_prefix(room: &Room) -> bool {
         room.as_str().starts_with(CONVERSATION_ROOM_PREFIX)
     }
 
-    /// True if [`Conversation::random_name`] can have made this name. A capital letter tells it from a chosen name of the
-    /// same length, such as `moim:customer-support`.
+    /// True if [`Conversation::random_name`] could have produced this name. The capital letter distinguishes it from a
+    /// chosen name of the same length, such as `moim:customer-support`.
     pub(in crate::state) fn is_generated_name(room: &Room) -> bool {
         let is_random = |part: &str| {
             part.len() == 16 && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
@@ -61,7 +59,6 @@ impl Conversation {
         self.users.contains(user)
     }
 
-    /// The user with whom `user` talks.
     pub fn other_user(&self, user: &User) -> Option<&User> {
         self.users.iter().find(|other| *other != user)
     }
@@ -78,7 +75,7 @@ impl State {
         self.post_direct_message(&session.ns, &session.user, false, message, effects)
     }
 
-    /// Adds a message to the conversation of `user` and the recipient, and begins it if there is none.
+    /// Adds a message to the conversation between `user` and the recipient, beginning one if necessary.
     pub(in crate::state) fn post_direct_message(
         &mut self,
         ns: &Namespace,
@@ -113,7 +110,7 @@ impl State {
 
     fn begin_conversation(&mut self, ns: &Namespace, room: &Room, [one, other]: [&User; 2]) -> Result<Room, Refusal> {
         if !Conversation::has_room_name_prefix(room) || self.room(ns, room).is_some() {
-            // 94 random bits do not repeat, so the proposer has sent the same name twice.
+            // 94 random bits do not repeat, so the proposer must have sent the same name twice.
             return Err(Refusal::Moved);
         }
         let mut users = vec![one.clone(), other.clone()];
@@ -124,7 +121,7 @@ impl State {
         Ok(room.clone())
     }
 
-    /// Stores a new conversation, with the rows by which its users find it.
+    /// Stores a new conversation, with the rows that let its users find it.
     pub(in crate::state) fn put_conversation(&mut self, ns: &Namespace, room: &Room, conversation: &Conversation) {
         self.put_row(keys::per_room_key(Table::Conversations, ns, room), conversation);
         for user in &conversation.users {
@@ -146,7 +143,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let Some(conversation) = self.conversation(ns, room) else { return Ok(()) };
         if self.is_conversation_blocked(ns, room) {
-            // The server may still write there, but its message brings nobody back.
+            // The server may still write there, but its message makes nobody a member again.
             return self.room_facts(ns, room, sender).check(Action::Contact);
         }
         let has_gone = |user: &User| conversation.guests.contains(user) && !self.has_sessions(ns, user);
@@ -165,7 +162,7 @@ impl State {
         })
     }
 
-    /// Refuses an operator's change that would turn the name of an ended conversation into a room that anybody can join.
+    /// Refuses an operator's change that would turn an ended conversation's name into a room that anybody can join.
     pub(in crate::state) fn refuse_ended_conversation(&self, ns: &Namespace, room: &Room) -> Result<(), Refusal> {
         let has_ended = Conversation::is_generated_name(room) && self.room(ns, room).is_none();
         if has_ended && self.cluster_supports(level::ACCESS_RULE) { Err(Refusal::NotFound) } else { Ok(()) }
@@ -231,13 +228,14 @@ impl State {
         self.get_row(&keys::per_room_key(Table::Conversations, ns, room))
     }
 
-    /// The room in which two users talk.
+    /// The room of the conversation between two users.
     pub fn conversation_of(&self, ns: &Namespace, one: &User, other: &User) -> Option<Room> {
         self.get_row(&keys::user_pair_key(ns, one, other))
     }
 }
 
-/// Scope of the `mid` of a message to a user, whose room may differ at a retry. No room has this name.
+/// The deduplication scope of a direct message. It names the recipient, because the room may differ on a retry. No room
+/// can have this name.
 pub(in crate::state) fn recipient_scope(to: &User) -> String {
     format!("\u{1}{to}")
 }

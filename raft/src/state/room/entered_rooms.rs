@@ -1,4 +1,5 @@
-//! Entered rooms: rooms that a single session has joined. Since level 8, entering never changes a membership.
+//! Entered rooms: rooms that a single session subscribes to, independently of its user's memberships. Since level 8,
+//! entering never changes a membership.
 
 use super::conversation_list::CONVERSATIONS_PER_USER_MAX;
 use crate::{
@@ -8,7 +9,7 @@ use crate::{
     state::{State, session::Session},
 };
 
-/// Number of exits that a session's record keeps. A client whose offset lies before a dropped exit cannot be recovered.
+/// Number of exits that a session's record keeps. A client whose offset precedes a dropped exit cannot recover.
 const ROOM_EXITS_PER_SESSION_MAX: usize = 16;
 
 impl State {

@@ -1,18 +1,18 @@
-//! Negative cache for the table of former members: which users have no row in it.
+//! Negative cache for the table of former members: remembers which users have no row in it.
 //!
-//! A join checks whether its user was in that room before. There is nearly never such a row, and each search for one
-//! went through the whole checkpoint. Invariants: a user is cached as having left no room only while the table has no
-//! row of that user. Code that writes one must call [`NeverLeftCache::record_leave`]. The opposite may be stale, which
-//! only costs a search.
+//! A join checks whether the user has been in the room before. There is almost never such a row, and each lookup
+//! searched the whole checkpoint. Invariant: a user is cached as never having left only while the table has no row for
+//! it, so code that writes one must call [`NeverLeftCache::record_leave`]. A cached `false` may be stale, which only
+//! costs a lookup.
 
 use std::collections::HashMap;
 
 use crate::disk::kv::KeyBytes;
 
-/// Largest number of cached users. The cache is cleared at this size; joining users soon refill it.
+/// Maximum number of cached users. The cache is cleared at this size; joining users soon refill it.
 const NEVER_LEFT_CACHE_USERS_MAX: usize = 16_384;
 
-/// True for users who have left no room. The key is the prefix of the user's rows.
+/// Maps the key prefix of a user's rows to true if the user has never left a room.
 #[derive(Debug, Default)]
 pub struct NeverLeftCache(HashMap<KeyBytes, bool>);
 

@@ -1,13 +1,13 @@
 //! Member events: the entries that record a join or a leave.
 //!
-//! Since level 3, member events are stored separately from the room's messages, so that they never evict a message from
-//! the history. Below level 3, they are entries of the history like messages.
+//! Since level 3, they are stored separately from the room's messages, so that they never evict a message. Below level
+//! 3, they are ordinary history entries.
 //!
 //! Invariants from level 3 on:
-//! - A room has a [`MemberEventCounts`] record from its first join on. A room older than level 3 gets it when a member
-//!   joins or leaves, or when its history has to be trimmed. Its history then holds no member events any more.
-//! - A room with more members than `presence_limit` neither sends nor stores member events: their number would grow
-//!   with the square of its members. Nor does a direct conversation.
+//! - A room has a [`MemberEventCounts`] record from its first join on. An older room gets one when a member joins or
+//!   leaves, or when its history must be trimmed. From then on, its history holds no member events.
+//! - A room with more members than `presence_limit` neither sends nor stores member events, because their number would
+//!   grow with the square of its size. Neither does a direct conversation.
 //! - A membership span is known as long as its leave event is stored. A dropped span counts as a gap only if a message
 //!   was sent during it. Since level 8, the user's events keep the spans of rooms without member events.
 
@@ -70,6 +70,7 @@ impl State {
         let entry = RoomEntry { position: self.position, at: self.time(), user: user.clone(), what };
         self.put_new_row(keys::room_entry_key(Table::MemberEvents, ns, room, self.position), &entry);
         let bounds = self.history_trim_limits(Table::MemberEvents);
+        // `Err` returns the counts without storing them, because the list must be trimmed first.
         let added = self.update_row(
             counts_key.clone(),
             |_| MemberEventCounts::default(),
@@ -92,8 +93,8 @@ impl State {
         members <= self.limits.presence_limit && self.conversation(ns, room).is_none()
     }
 
-    /// Moves the member events out of a history that is older than level 3, unless that was done before. Afterwards
-    /// `record` counts messages alone; the caller stores it.
+    /// Moves the member events out of a history from before level 3, unless that was already done. Afterwards `record`
+    /// counts only messages; the caller must store it.
     pub(in crate::state) fn migrate_member_events(&mut self, ns: &Namespace, room: &Room, record: &mut RoomRecord) {
         let counts_key = keys::member_event_counts_key(ns, room);
         if self.kv.has(&counts_key) {
@@ -135,8 +136,8 @@ impl State {
         record.entries + deletions + self.member_event_counts(ns, room).map_or(0, |events| events.entries)
     }
 
-    /// Smallest offset from which a replay is still complete when this span in a room is dropped: the position of the
-    /// span's last message, even a trimmed one. Below level 3, it is the end of the span.
+    /// Lowest offset that still gives a complete replay once this span is dropped: the position of the span's last
+    /// message, even if that was trimmed. Below level 3, it is the end of the span.
     pub(super) fn replay_floor_after_span_drop(
         &self,
         ns: &Namespace,
@@ -156,7 +157,7 @@ impl State {
         if last > since { last } else { Position(0) }
     }
 
-    /// The same as [`State::replay_floor_after_span_drop`], for a [`MembershipSpan`].
+    /// Like [`State::replay_floor_after_span_drop`], for a [`MembershipSpan`].
     pub(in crate::state) fn span_replay_floor(&self, ns: &Namespace, room: &Room, span: &MembershipSpan) -> Position {
         self.replay_floor_after_span_drop(ns, room, span.joined, span.left.unwrap_or_default())
     }

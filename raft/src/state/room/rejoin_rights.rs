@@ -1,7 +1,8 @@
-//! Rejoin rights: a session that made its user leave a granted room may join it again, which restores the grant. A
-//! component that joins, leaves and joins would otherwise lock its user out of a private room. Added in level 6.
+//! Rejoin rights: a session that made its user leave a room granted by an operator may join it again, which restores
+//! the grant. Otherwise a UI component that joins, leaves and joins would lock its user out of a private room. Added in
+//! level 6.
 //!
-//! The right ends with the session, when an operator removes the user from the room, and when the room is deleted.
+//! The right ends when the session ends, an operator removes the user from the room, or the room is deleted.
 
 use crate::{
     access::{Action, Right, TokenRights},
@@ -12,7 +13,7 @@ use crate::{
 };
 
 impl State {
-    /// Joins a room that the session's own rights do not cover, or cover only as long as its user is a member.
+    /// Joins a room that the session's token does not cover, or covers only while its user is a member.
     pub(in crate::state) fn rejoin_granted_room(
         &mut self,
         by: &SessionEpoch,
@@ -29,7 +30,7 @@ impl State {
         }
     }
 
-    /// True if the session needs no right of its own to join the room.
+    /// True if the session may join the room even though its token does not list it.
     pub fn may_rejoin(&self, session: &Session, room: &Room) -> bool {
         self.access_facts(session, room, TokenRights { listed: Right::None, is_read_only: false }).allows(Action::Join)
     }
@@ -65,7 +66,6 @@ impl State {
         had_right
     }
 
-    /// Deletes the rejoin rights of a session that ends.
     pub(in crate::state) fn delete_rejoin_rights(&mut self, session: &Session) {
         for room in self.rejoinable_rooms(&session.sid).names().filter_map(Room::new) {
             self.remove_rejoin_right(&session.ns, &room, &session.sid);

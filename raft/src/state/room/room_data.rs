@@ -1,8 +1,8 @@
 //! Room data: one JSON value that the application stores with a room, such as its title. Added in level 12.
 //!
 //! Invariants:
-//! - A room with data is kept although it is empty. The row ends with its room.
-//! - Deleted data leaves its row, so that a replay has the deletion.
+//! - A room with data is kept even if it is empty. The row is deleted with its room.
+//! - Deleting the data keeps the row, so that a replay includes the deletion.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +12,6 @@ use crate::{
     state::State,
 };
 
-/// The data of a room.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomData {
     /// Position of the last change; zero if there was none.
@@ -36,7 +35,7 @@ impl State {
         if self.room_data(ns, room).json.as_deref() != json {
             let data = RoomData { changed: self.position, json: json.map(str::to_owned) };
             self.put_row(keys::per_room_key(Table::RoomData, ns, room), &data);
-            // This creates the room, or deletes one that only its data has kept.
+            // This creates the room, or deletes it if only its data was keeping it.
             self.update_room(ns, room, |_| {});
             effects.push(Effect::RoomData { ns: ns.clone(), room: room.clone(), data: data.json });
         }

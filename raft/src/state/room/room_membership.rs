@@ -13,14 +13,14 @@ use crate::{
     state::{State, name_set::NameSet},
 };
 
-/// Counts of a room, and the start of its history.
+/// A room's counters, and the start of its history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RoomRecord {
     pub members: u64,
     /// Number of sessions that entered the room individually.
     pub entered: u64,
-    /// Number of entries in the history: messages, tombstones below level 6, and also joins and leaves as long as the
-    /// room has no record of its member events.
+    /// Number of entries in the history. Besides messages, these are tombstones below level 6, and joins and leaves
+    /// until the room has a member event record.
     pub entries: u64,
     pub bytes: u64,
     /// Position of the last entry that was trimmed. All later ones are kept, except those that an operator deleted.
@@ -32,14 +32,14 @@ pub struct RoomRecord {
 /// A room and its namespace.
 pub type RoomName = (Namespace, Room);
 
-/// Positions of a join and of the leave after it, both included.
+/// One membership, from the position of its join to that of its leave, inclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipSpan {
     pub joined: Position,
     pub left: Option<Position>,
 }
 
-/// The times at which a user was a member of a room: the last two spans, and the end of the last one that was dropped.
+/// When a user was a member of a room: the last two spans, and the end of the last dropped span.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MembershipSpans {
     pub spans: Vec<MembershipSpan>,
@@ -85,7 +85,7 @@ impl State {
         })
     }
 
-    /// The same as [`State::add_member`], for a caller that sends the visibility notices itself.
+    /// Like [`State::add_member`], for a caller that sends the visibility notices itself.
     pub(super) fn begin_membership(
         &mut self,
         ns: &Namespace,
@@ -105,7 +105,8 @@ impl State {
         Ok(Reply::Joined { count: record.members })
     }
 
-    /// Stores a membership that began at `joined`. The caller counts it in the room. Returns false if the user is a member.
+    /// Stores a membership that began at `joined`; the caller updates the room's count. Returns false if the user is
+    /// already a member.
     pub(in crate::state) fn add_membership_rows(
         &mut self,
         ns: &Namespace,
@@ -159,7 +160,7 @@ impl State {
         }
     }
 
-    /// Deletes the rows of a user that belong to a membership which ends.
+    /// Deletes the user's rows that belong to an ending membership.
     pub(in crate::state) fn delete_membership_rows(&mut self, ns: &Namespace, user: &User, room: &Room) {
         if self.conversation(ns, room).is_some() {
             self.remove_user_conversation(ns, user, room);
@@ -195,8 +196,7 @@ impl State {
         effects: &mut Vec<Effect>,
     ) -> Result<Reply, Refusal> {
         let mut session = self.session_at_epoch(by)?;
-        // Leaving also undoes this session's `Enter` (from level 3 on), because the session should receive nothing more
-        // from the room.
+        // Since level 3, leaving also undoes this session's `Enter`, so that it receives nothing more from the room.
         let exited = self.cluster_supports(level::SESSION_ONLY) && self.exit_if_entered(&mut session, room, effects);
         if !self.is_member(&session.ns, &session.user, room) {
             return if exited { Ok(Reply::Done) } else { Err(Refusal::NotMember) };
@@ -238,8 +238,8 @@ impl State {
         }
     }
 
-    /// Adds the end of a membership to its user's events. A room without member events drops the span at once, so the
-    /// event keeps what a replay needs of it.
+    /// Records the end of a membership in the user's events. A room without member events drops the span immediately,
+    /// so the event keeps what a replay needs from it.
     fn record_own_leave(
         &mut self,
         ns: &Namespace,
@@ -268,21 +268,19 @@ impl State {
         self.room(ns, room).unwrap_or_else(|| self.new_room_record())
     }
 
-    /// Record for a new room. A room of that name may have existed before, so its floor is the last one of all
-    /// deleted rooms.
+    /// Record for a new room. One of that name may have existed before, so it inherits the floor of all deleted rooms.
     pub(in crate::state) fn new_room_record(&self) -> RoomRecord {
         RoomRecord { floor: self.deleted_rooms_floor(), ..RoomRecord::default() }
     }
 
-    /// Changes a room's counts.
     pub(in crate::state) fn update_room(&mut self, ns: &Namespace, room: &Room, change: impl FnOnce(&mut RoomRecord)) {
         let mut record = self.room_record_or_new(ns, room);
         change(&mut record);
         self.put_room(ns, room, &record);
     }
 
-    /// Stores the record, or deletes a room in which nothing is left. The end of its history is then recorded in one
-    /// value for all deleted rooms.
+    /// Stores the record, or deletes the room if nothing is left in it. Its floor is then merged into the single floor
+    /// of all deleted rooms.
     pub(in crate::state) fn put_room(&mut self, ns: &Namespace, room: &Room, record: &RoomRecord) {
         let has_events = || self.member_event_counts(ns, room).is_some_and(|events| events.entries > 0);
         if record.members + record.entered + record.entries > 0 || has_events() {

@@ -2,8 +2,7 @@
 //!
 //! Invariants:
 //! - A session that has silenced a room has not entered it, and receives nothing there. The silence ends when the
-//!   session joins or enters the room again, or when the session ends. It does not end when its user leaves and joins
-//!   again.
+//!   session joins or enters the room again, or when it ends. It does not end when the user leaves and rejoins.
 //! - There are no silences below level 3.
 
 use serde::{Deserialize, Serialize};
@@ -14,11 +13,10 @@ use crate::{
     state::{State, session::Session},
 };
 
-/// Number of ended silences that are kept for a session. If one is dropped, a replay contains the messages that were
-/// sent during it.
+/// Number of ended silences kept per session. Once one is dropped, a replay includes the messages sent during it.
 const ENDED_SILENCED_RANGES_MAX: usize = 16;
 
-/// Range of positions in which a session receives nothing in a room.
+/// A range of positions where a session receives nothing from a room.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SilencedRange {
     pub room: Room,
@@ -42,7 +40,7 @@ impl State {
         silences.filter(|silence| silence.until.is_none()).map(|silence| silence.room).collect()
     }
 
-    /// Silences a room of the session's user for this session.
+    /// Silences one of the user's rooms for this session only.
     pub(super) fn silence_room(
         &mut self,
         session: &Session,
@@ -82,7 +80,6 @@ impl State {
         effects.push(room_silenced_effect(session, room, false));
     }
 
-    /// Deletes the silences of a session that ends.
     pub(in crate::state) fn delete_silenced_ranges(&mut self, session: &Session) {
         if !self.cluster_supports(level::SESSION_ONLY) {
             return;

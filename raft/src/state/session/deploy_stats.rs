@@ -1,23 +1,23 @@
 //! Statistics of the last deploy: what clients noticed during a rolling restart of the nodes. Added in level 3.
 //!
 //! ```text
-//! a node takes the drain token ─▶ its sessions lose their transport ─▶ they are resumed on other nodes ─▶ the next node …
+//! a node takes the drain token ─▶ its sessions lose their transport ─▶ they resume elsewhere ─▶ the next node …
 //! ```
 //!
-//! The record is part of the state, so every node can show it, also after its own restart. It does not depend on a
-//! deploy tool: a node takes the token at every planned stop.
+//! The record is part of the state, so every node can show it, even after restarting. It needs no deploy tool, because
+//! a node takes the token at every planned stop.
 //!
 //! Invariants:
-//! - A deploy continues with the next node, and is replaced when another deploy begins: when one of its nodes drains
-//!   again in a later incarnation, or at the first drain after it was [ended](crate::command::Command::EndDeploy) or idle
-//!   for [`DEPLOY_IDLE_TIMEOUT_MS`].
-//! - A session has *moved* if it lost its transport because its node drained, or the node that proxied it. It is
-//!   *recovered* if its client is back, and *lost* if it ended first. It is *away* until one of the two happens:
-//!   `moved = recovered + lost + away`. A session that is [inherited](crate::command::Command::Keep) in an upgrade in place
-//!   has not moved.
-//! - A client that returns without a `pid` does not say which session it had. So any moved session of its user is
-//!   [marked](DeployMark) as recovered, and is not ended: it may belong to another device. If that device resumes it, its
-//!   gap is corrected, and the mark passes to the user's next moved session.
+//! - A deploy continues from node to node. A new one replaces it when one of its nodes drains again in a later
+//!   incarnation, or at the first drain after it was [ended](crate::command::Command::EndDeploy) or idle for
+//!   [`DEPLOY_IDLE_TIMEOUT_MS`].
+//! - A session has *moved* if it lost its transport because its node, or the node that proxied it, drained. It is then
+//!   *away* until it is either *recovered* (its client is back) or *lost* (it ended first):
+//!   `moved = recovered + lost + away`. A session [inherited](crate::command::Command::Keep) in an upgrade in place has
+//!   not moved.
+//! - A client that returns without a `pid` does not say which session it had, so any one of its user's moved sessions
+//!   is [marked](DeployMark) as recovered. That session is not ended, because it may belong to another device. If that
+//!   device resumes it, its gap is corrected, and the mark passes to the user's next moved session.
 
 use std::collections::BTreeMap;
 
@@ -30,29 +30,28 @@ use crate::{
     state::{Proposer, State},
 };
 
-/// Idle time after which the next drain begins a new deploy.
+/// After this much idle time, the next drain begins a new deploy.
 const DEPLOY_IDLE_TIMEOUT_MS: Stamp = 3_600_000;
-/// Row of the table `meta` that exists from an operator's end of a deploy until the next drain.
+/// Meta row that exists from when an operator ends a deploy until the next drain.
 const DEPLOY_ENDED_ROW: &str = "deploy_ended";
-/// Gaps shorter than this number of milliseconds are counted exactly, longer ones to one part in this number.
+/// Gaps below this many milliseconds are counted exactly, and longer ones to one part in this number.
 const RESUME_GAP_PRECISION: u64 = 64;
 
 /// The last deploy.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deploy {
-    /// Its nodes, in the order in which they were drained.
+    /// Its nodes, in drain order.
     pub nodes: Vec<DrainedNode>,
-    /// Time of the last change of this record, not counting sessions that were lost.
+    /// When this record last changed, not counting sessions that were lost.
     pub changed: Stamp,
     pub moved: u64,
     pub recovered: u64,
     pub lost: u64,
-    /// Histogram of the gaps. The key is the lower bound of a bucket, in milliseconds.
+    /// Histogram of how long sessions were without a transport. Each key is a bucket's lower bound, in milliseconds.
     pub gaps: BTreeMap<u64, u64>,
     pub longest_ms: Option<u64>,
 }
 
-/// A node that drained.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DrainedNode {
     pub node: NodeId,
@@ -63,9 +62,9 @@ pub struct DrainedNode {
 /// Exception to the rule that a session has moved if its own node drained. Added in level 7.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeployMark {
-    /// The node that proxied it began to release it at this time. It moves, although its own node does not drain.
+    /// The session's proxy node began to release it at this time. It moves even though its own node is not draining.
     ProxyDrained(Stamp),
-    /// Its user returned with a new session at this time. It is counted as recovered, and must not be counted again.
+    /// Its user returned with a new session at this time. It was counted as recovered, and must not be counted again.
     Returned(Stamp),
 }
 
@@ -204,8 +203,9 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// The session that [`Returned`](crate::command::Command::Returned) would count: the one that has been away for
-    /// longest. An attached session that is about to move counts too, because a client may return before the loss is recorded.
+    /// The session that [`Returned`](crate::command::Command::Returned) would count: the one that has been away
+    /// longest. An attached session that is about to move counts too, because a client may return before the loss is
+    /// recorded.
     pub fn session_awaiting_return(&self, ns: &Namespace, user: &User) -> Option<Session> {
         let deploy = self.last_deploy_stats()?;
         if deploy.unresumed_session_count() == 0 && self.clock.saturating_sub(deploy.changed) >= DEPLOY_IDLE_TIMEOUT_MS
@@ -219,14 +219,13 @@ impl State {
         sessions.into_iter().min_by_key(|session| (self.lost_since(session).unwrap_or(Stamp::MAX), session.first))
     }
 
-    /// Records that a session was resumed. `before` is its previous record. A resume may come before the loss is
-    /// recorded.
+    /// Records that a session was resumed, possibly before its loss was recorded. `before` is its previous record.
     pub(super) fn record_deploy_session_resume(&mut self, before: &Session, gap_ms: Option<u64>) {
         let Some(mut deploy) = self.last_deploy_stats() else { return };
         let Some(DeployMark::Returned(at)) = self.deploy_mark(&deploy, &before.sid) else {
             return self.record_drained_outcome(deploy, before, |deploy| deploy.record_recovery(gap_ms));
         };
-        // The return that was counted for this session was that of another device.
+        // The return that was counted for this session came from another device.
         if let Some(ms) = self.gap_until(before, at) {
             deploy.remove_resume_gap(ms);
         }
@@ -277,7 +276,7 @@ impl State {
         }
     }
 
-    /// The session's mark, unless that is from an earlier deploy.
+    /// The session's mark, unless it is from an earlier deploy.
     fn deploy_mark(&self, deploy: &Deploy, sid: &Sid) -> Option<DeployMark> {
         let mark = self.get_row(&keys::deploy_mark_key(sid));
         mark.filter(|(DeployMark::ProxyDrained(at) | DeployMark::Returned(at))| deploy.has_begun_by(*at))

@@ -1,12 +1,12 @@
-//! Ends of sessions, stored so that a program above the store handles each once in the cluster. Added in level 3.
+//! Stores the ends of sessions, so that the server can handle each one once in the whole cluster. Added in level 3.
 //!
 //! ```text
 //! AwaitEnd ─▶ the session ends, and its end is stored ─▶ TakeEnds: one node claims it ─▶ ForgetEnds: it was handled
 //! ```
 //!
 //! Invariants:
-//! - An awaited end is stored until a node has reported that it was handled.
-//! - At most one live incarnation has a claim on an end. Any node can claim the end once that incarnation is over.
+//! - An awaited end is stored until a node reports that it was handled.
+//! - At most one live incarnation has a claim on an end. Once that incarnation is over, any node can claim it.
 
 use std::ops::Bound;
 
@@ -26,10 +26,10 @@ pub struct EndedSession {
     pub sid: Sid,
     pub ns: Namespace,
     pub user: User,
-    /// Rooms in which the session received.
+    /// Rooms that the session was subscribed to.
     pub rooms: Vec<Room>,
     pub why: UnseatReason,
-    /// Incarnation that handles the end. `None` until one has claimed it.
+    /// The incarnation that handles the end. `None` until one has claimed it.
     pub taken: Option<(NodeId, Incarnation)>,
 }
 
@@ -82,7 +82,7 @@ impl State {
         end.taken.is_some_and(|(node, incarnation)| self.is_live(node, incarnation))
     }
 
-    /// Ends that have not been handled, in sid order, after a sid.
+    /// The unhandled ends after a sid, in sid order.
     pub fn unhandled_session_ends(&self, after: Option<&Sid>) -> impl Iterator<Item = EndedSession> {
         const ENDED_SESSIONS_PREFIX: &[u8] = &[Table::EndedSessions as u8];
         let from = after.map(keys::ended_session_key);

@@ -1,7 +1,7 @@
 //! Cache of recently read sessions, in decoded form.
 //!
-//! Every command of a client starts by reading its session, and searching and decoding it took a seventh of the time of
-//! a join. Invariants: a cached session equals its row. Code that changes or deletes the row must call
+//! Every client command starts by reading its session, and finding and decoding it took a seventh of a join's time.
+//! Invariant: a cached session equals its row, so code that changes or deletes the row must call
 //! [`SessionCache::invalidate`]. Absent rows are not cached.
 
 use std::{cell::RefCell, collections::HashMap};
@@ -9,15 +9,15 @@ use std::{cell::RefCell, collections::HashMap};
 use super::Session;
 use crate::command::Sid;
 
-/// Largest number of cached sessions, about 6 MB. The cache is cleared at this size; active sessions soon refill it.
+/// Maximum number of cached sessions, about 6 MB. The cache is cleared at this size; active sessions soon refill it.
 const CACHED_SESSIONS_MAX: usize = 16_384;
 
-/// The `RefCell` costs readers nothing: they are already serialized by the lock that apply takes.
+/// A `RefCell` suffices, because readers are already serialized by the lock that apply takes.
 #[derive(Debug, Default)]
 pub struct SessionCache(RefCell<HashMap<Sid, Session>>);
 
 impl SessionCache {
-    /// Returns the session, from the cache or else with `read`.
+    /// Returns the session, and calls `read` on a cache miss.
     pub fn get(&self, sid: &Sid, read: impl FnOnce() -> Option<Session>) -> Option<Session> {
         let mut cache = self.0.borrow_mut();
         if let Some(session) = cache.get(sid) {

@@ -1,5 +1,4 @@
-//! Session notes: bytes that the server stores with a session, for the node on which the session continues. They are
-//! opaque to the state.
+//! Session notes: opaque bytes that the server stores with a session, for whichever node resumes it.
 
 use crate::{
     command::{Refusal, Reply, SessionEpoch, Sid},
@@ -14,7 +13,6 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// The last note on a session.
     pub fn session_note(&self, sid: &Sid) -> Option<Vec<u8>> {
         self.get_row(&keys::session_note_key(sid))
     }

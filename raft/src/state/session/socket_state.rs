@@ -1,5 +1,5 @@
-//! Rooms and data that application handlers have given a socket. They belong to its session, so they are restored with
-//! it on any node, and end with it. Added in level 5.
+//! The rooms and data that application handlers have given a socket. They belong to its session, so they are restored
+//! with it on any node, and deleted with it. Added in level 5.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ impl State {
         self.put_audience(&session.ns, Some(room), &record);
     }
 
-    /// Removes a session from a socket room. Returns the position of the last broadcast that it got there, if any.
+    /// Removes a session from a socket room. Returns the position of the last broadcast that it received there, if any.
     fn leave_socket_room(&mut self, session: &Session, room: &str) -> Option<Position> {
         let key = keys::socket_room_key(&session.sid, room);
         let (_, since): (String, Position) = self.get_row(&key)?;
@@ -69,7 +69,7 @@ impl State {
         (record.last > since).then_some(record.last)
     }
 
-    /// Deletes the rows of a session's socket. The session's own rows must be gone already.
+    /// Deletes the rows of a session's socket. The session's rows must already be gone.
     pub(super) fn delete_socket_rows(&mut self, session: &Session) {
         for room in self.socket_rooms(&session.sid).keys() {
             self.leave_socket_room(session, room);
@@ -78,7 +78,7 @@ impl State {
         self.delete_empty_audiences(session);
     }
 
-    /// The socket rooms of a session, each with the position at which it was joined.
+    /// A session's socket rooms, each with the position of the join.
     pub fn socket_rooms(&self, sid: &Sid) -> BTreeMap<String, Position> {
         // Sessions that only use the chat need no scan.
         if !self.kv.has(&keys::socket_row_key(sid)) {

@@ -1,13 +1,13 @@
-//! Stored broadcasts: events of application handlers, kept for disconnected clients. Added in level 5.
+//! Stored broadcasts: application handlers' events, kept for disconnected clients. Added in level 5.
 //!
 //! An *audience* is a socket room, a single sid, or all sessions of a namespace. A broadcast is stored once, and
 //! indexed under each of its audiences.
 //!
 //! Invariants:
-//! - The index of an audience is complete above its floor. So a busy room does not prevent the clients of a quiet one
-//!   from recovering.
+//! - Each audience's index is complete above that audience's floor, so a busy room does not prevent the clients of a
+//!   quiet one from recovering.
 //! - An audience has a record only while it has a session.
-//! - Each broadcast, and each end of a session, removes the oldest broadcasts that have expired or exceed
+//! - Every broadcast and every session end removes the oldest broadcasts that have expired or exceed
 //!   [`STORED_BROADCAST_BYTES_MAX`].
 
 use std::ops::Bound;
@@ -21,11 +21,11 @@ use crate::{
     state::{State, decode_state_value_or_panic},
 };
 
-/// Largest total size of the stored broadcasts.
+/// Maximum total size of the stored broadcasts.
 const STORED_BROADCAST_BYTES_MAX: u64 = 64 << 20;
-/// Rough size of the rows of a broadcast, without its contents.
+/// Rough size of a broadcast's rows, without its contents.
 const BROADCAST_ROW_OVERHEAD_BYTES: u64 = 64;
-/// Largest number of expired broadcasts that one command removes.
+/// Maximum number of expired broadcasts that one command removes.
 const BROADCAST_EXPIRY_BATCH: usize = 1000;
 
 /// The name of a socket room or a sid. `None` stands for all sessions of the namespace.
@@ -44,19 +44,19 @@ pub struct AudienceRecord {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoredBroadcast {
     pub position: Position,
-    /// Time on the state's clock after which it is removed.
+    /// When it expires, on the state's clock.
     pub until: Stamp,
     pub ns: Namespace,
     pub broadcast: Broadcast,
 }
 
-/// Totals of all stored broadcasts. The row exists from the cluster's first stored broadcast on.
+/// Totals of all stored broadcasts. The row is created by the cluster's first stored broadcast.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BroadcastTotals {
     pub bytes: u64,
     /// Position of the newest broadcast that was removed.
     pub floor: Position,
-    /// Time on the state's clock before which no broadcast expires.
+    /// No broadcast expires before this time on the state's clock.
     pub due: Stamp,
 }
 

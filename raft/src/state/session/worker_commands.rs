@@ -1,4 +1,4 @@
-//! Applies the operations of each worker once and in order, whichever nodes propose them. Added in level 13.
+//! Applies each worker's operations exactly once and in order, whichever nodes propose them. Added in level 13.
 
 use std::ops::Bound;
 
@@ -14,9 +14,9 @@ use crate::{
     state::{Proposer, State, decode_state_value_or_panic},
 };
 
-/// Time for which the record of a silent worker is kept. No retry is in flight for that long.
+/// How long a silent worker's record is kept. No retry stays in flight that long.
 const WORKER_RECORD_TTL_MS: Stamp = 24 * 3_600_000;
-/// Number of records that each new one checks for expiry. Ids are random, so the next ones are a random sample.
+/// Number of records checked for expiry when one is created. Ids are random, so the next records are a random sample.
 const WORKER_EXPIRY_SAMPLE: usize = 8;
 
 /// The last operation of a worker.
@@ -33,12 +33,12 @@ pub(in crate::state) fn is_worker_session(sid: &Sid, user: &User) -> bool {
 }
 
 impl State {
-    /// Sequence number of the last operation of a worker that was applied.
+    /// Sequence number of the worker's last applied operation.
     pub fn worker_sequence(&self, worker: WorkerId) -> Option<u64> {
         self.get_row(&keys::worker_row_key(worker)).map(|record: WorkerRecord| record.sequence)
     }
 
-    /// The epoch with which the client last resumed a session of a worker. Lower generations belong to replaced connections.
+    /// The epoch of the client's last resume of a worker session. Lower generations belong to replaced connections.
     pub fn last_worker_resume(&self, sid: &Sid) -> Option<SessionEpoch> {
         Some(SessionEpoch { sid: sid.clone(), generation: self.get_row(&keys::worker_resume_key(sid))? })
     }
@@ -53,7 +53,7 @@ impl State {
         }
     }
 
-    /// Ignores a duplicate, and an operation after a gap. A refused operation counts as applied.
+    /// Applies the worker's next operation; ignores duplicates and those after a gap. A refused one counts as applied.
     pub(in crate::state) fn apply_worker_command(
         &mut self,
         &WorkerCommand { worker, sequence, confirmed, ref operation }: &WorkerCommand,
@@ -94,7 +94,7 @@ impl State {
             }
             WorkerOperation::Broadcast { ns, broadcast, keep_ms } => {
                 let reply = self.store_broadcast(ns, broadcast, *keep_ms, effects);
-                // Sockets of a worker without recovery have no session, and get the event too.
+                // Worker sockets without recovery have no session, but must receive the event too.
                 if effects.is_empty() {
                     effects.push(Effect::Broadcast { ns: ns.clone(), broadcast: Box::new(broadcast.clone()) });
                 }

@@ -1,6 +1,6 @@
 //! Blocks between users. Added in level 6.
 //!
-//! Invariant: neither of two users writes to the other, or sees it in their conversation, while one has blocked the other.
+//! Invariant: while one user has blocked another, neither can write to the other or see it in their conversation.
 
 use crate::{
     command::{Effect, Namespace, Refusal, Reply, Room, SessionEpoch, User, UserChange},
@@ -8,11 +8,11 @@ use crate::{
     state::{State, name_set::NameSet},
 };
 
-/// Largest number of users that one user has blocked.
+/// Maximum number of users that one user can block.
 const BLOCKED_USERS_MAX: u64 = 1000;
 
 impl State {
-    /// Blocks or unblocks a user. The blocking user leaves their conversation.
+    /// Blocks or unblocks a user. Blocking also makes the blocker leave their conversation.
     pub(in crate::state) fn set_user_blocked(
         &mut self,
         by: &SessionEpoch,
@@ -33,7 +33,7 @@ impl State {
         Ok(Reply::Done)
     }
 
-    /// Adds or removes a block, and notifies the blocking user.
+    /// Adds or removes a block, and notifies the blocker.
     pub(in crate::state) fn store_block(
         &mut self,
         ns: &Namespace,
@@ -65,7 +65,6 @@ impl State {
         Ok(())
     }
 
-    /// The users that a user has blocked.
     pub fn blocked_users(&self, ns: &Namespace, user: &User) -> NameSet {
         self.get_row(&keys::per_user_key(Table::Blocks, ns, user)).unwrap_or_default()
     }
@@ -74,7 +73,7 @@ impl State {
         self.blocked_users(ns, one).contains(other.as_str()) || self.blocked_users(ns, other).contains(one.as_str())
     }
 
-    /// True if the room is a conversation in which one user has blocked the other.
+    /// True if the room is a conversation where one user has blocked the other.
     pub fn is_conversation_blocked(&self, ns: &Namespace, room: &Room) -> bool {
         let Some(conversation) = self.conversation(ns, room) else { return false };
         matches!(&conversation.users[..], [one, other] if self.is_either_user_blocked(ns, one, other))

@@ -1,8 +1,7 @@
-//! Resolves the names that people type. Phones and systems encode the same letter in different bytes, and keyboards add
-//! spaces, so names that look the same count as the same: a normalized name is in Unicode NFC, without whitespace at
-//! its ends.
+//! Resolves the names that people type, so that names that look the same are the same. Devices encode one letter in
+//! different ways, and keyboards add spaces, so names are normalized to Unicode NFC and trimmed.
 //!
-//! Rooms and users of earlier versions may have a name that is not normalized. That exact name still reaches them.
+//! Rooms and users from earlier versions may have unnormalized names. The exact name still reaches them.
 
 use crate::{
     command::{Namespace, Room, User},
@@ -19,7 +18,7 @@ impl State {
         }
     }
 
-    /// The user that a name refers to in a namespace: the normalized name, unless exactly this name is known there or banned.
+    /// The user that a name refers to in a namespace: the normalized name, unless the exact one is known or banned.
     pub fn canonical_user_in(&self, ns: &Namespace, user: User) -> User {
         let is_known = || self.kv.has(&keys::ban_row_key(&user)) || self.is_user_known_in_namespace(ns, &user);
         match user.normalized() {
@@ -28,7 +27,7 @@ impl State {
         }
     }
 
-    /// The same as [`State::canonical_user_in`], for an operator's request about all namespaces.
+    /// Like [`State::canonical_user_in`], for an operator's request about all namespaces.
     pub fn canonical_user(&self, user: User) -> User {
         match user.normalized() {
             Some(normalized) if !self.is_known_user(&user) => normalized,

@@ -1,9 +1,8 @@
-//! Moderation of users by operators: bans, disconnects, and memberships that need no right. Added in level 3.
+//! Moderation by operators: bans, disconnects, and granted memberships, which need no access right. Added in level 3.
 //!
 //! Invariants:
-//! - A banned user has no session. `apply` enforces that, not the node that a client connects to, which may lag.
-//! - A membership that an operator granted is a member's row like any other, plus a marker. The marker is deleted with
-//!   the membership.
+//! - A banned user has no session. `apply` enforces this, because the node that a client connects to may lag.
+//! - A granted membership is an ordinary member row plus a marker. The marker is deleted with the membership.
 
 use std::ops::Bound;
 
@@ -16,14 +15,13 @@ use crate::{
     state::{State, decode_state_value_or_panic, name_set::NameSet},
 };
 
-/// Grace period in which a shift of the time of day ends no ban, in milliseconds. An operator may notice meanwhile that
-/// the new time is wrong.
+/// For this long, a shift of the time of day ends no ban, so that an operator can notice if the new time is wrong.
 const BAN_CLOCK_SHIFT_GRACE_MS: u64 = 24 * 3_600_000;
 
 /// A ban of a user, in all namespaces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ban {
-    /// Time of day at which the ban ends; `None` if only an operator can end it.
+    /// Time of day when the ban ends; `None` if only an operator can end it.
     pub until: Option<Stamp>,
     /// Text for the user.
     pub reason: String,
@@ -71,7 +69,6 @@ impl State {
         }
     }
 
-    /// The user's active ban.
     pub fn active_ban(&self, user: &User) -> Option<Ban> {
         if !self.cluster_supports(level::BANS) {
             return None;
@@ -79,7 +76,7 @@ impl State {
         self.get_row(&keys::ban_row_key(user)).filter(|ban| self.is_ban_active(ban, self.time()))
     }
 
-    /// Active bans in user order, after a user.
+    /// The active bans after a user, in user order.
     pub fn bans_after(&self, after: Option<&User>) -> impl Iterator<Item = (User, Ban)> {
         const BANS_PREFIX: &[u8] = &[Table::Bans as u8];
         let from = after.map(keys::ban_row_key);
@@ -122,7 +119,7 @@ impl State {
         self.refuse_ended_conversation(ns, room)?;
         let first_effect = effects.len();
         let mut granted = self.operator_granted_rooms(ns, user);
-        // The marker is stored first, because the event of the join says whether the room is granted.
+        // The marker is stored first, because the join's event says whether the room is granted.
         if !granted.contains(room.as_str()) && self.conversation(ns, room).is_none() {
             granted.insert(room.as_str());
             self.put_row(keys::granted_rooms_key(ns, user), &granted);
@@ -142,7 +139,7 @@ impl State {
         Ok(reply)
     }
 
-    /// Removes a user from a room, with each of its sessions that has entered the room or may rejoin it.
+    /// Removes a user from a room, along with each of its sessions that has entered the room or may rejoin it.
     pub(in crate::state) fn revoke_membership(
         &mut self,
         ns: &Namespace,
@@ -187,7 +184,7 @@ impl State {
         self.get_row(&keys::granted_rooms_key(ns, user)).unwrap_or_default()
     }
 
-    /// Rooms for which the user needs no right: those that an operator made it a member of, and its conversations.
+    /// Rooms that the user needs no access right for: those granted by an operator, and its conversations.
     pub fn granted_rooms(&self, ns: &Namespace, user: &User) -> Vec<Room> {
         self.operator_granted_rooms(ns, user)
             .names()

@@ -1,9 +1,9 @@
-//! The number of a room's members who are online.
+//! Counts a room's online members.
 //!
-//! A small room is counted at each request. A large room is counted once, in batches, and each later change of presence or
-//! membership adjusts the result. These counts are local to a node and are never stored.
+//! A small room is counted on each request. A large room is counted once, in batches, and each later change of presence
+//! or membership adjusts the result. These counts are local to a node and never stored.
 //!
-//! Invariant: a count is the number of online members among the users that it covers.
+//! Invariant: a count is exact for the users up to its cursor.
 
 use std::{cell::RefCell, collections::HashMap};
 
@@ -16,14 +16,14 @@ use crate::{
 /// Number of users that one batch reads. A room with fewer members is small.
 const BATCH_USERS: usize = if cfg!(test) { 3 } else { 100 };
 
-/// The counts of the large rooms that somebody has asked for.
+/// The counts of the large rooms that have been requested.
 #[derive(Debug, Default)]
 pub struct OnlineCounts(RefCell<HashMap<Namespace, HashMap<String, OnlineCount>>>);
 
 #[derive(Debug)]
 struct OnlineCount {
     online: usize,
-    /// The last user that is covered. `None` once all are.
+    /// The last user counted so far. `None` once the count is complete.
     cursor: Option<String>,
 }
 
@@ -44,14 +44,14 @@ impl OnlineCounts {
 }
 
 impl State {
-    /// The number of a room's online members. Call [`Store::prepare_online_count`](crate::Store::prepare_online_count) first.
+    /// Counts a room's online members. Call [`Store::prepare_online_count`](crate::Store::prepare_online_count) first.
     pub(crate) fn count_online_members(&self, ns: &Namespace, room: &Room) -> usize {
         while !self.advance_online_count(ns, room) {}
         let cached = self.online_counts.0.borrow().get(ns).and_then(|rooms| Some(rooms.get(room.as_str())?.online));
         cached.unwrap_or_else(|| self.count_batch_of_members(ns, room, None).online)
     }
 
-    /// Counts one more batch of a large room. Returns true if none is left.
+    /// Counts one more batch of a large room. Returns true once the count is complete.
     pub(crate) fn advance_online_count(&self, ns: &Namespace, room: &Room) -> bool {
         if self.room(ns, room).is_none_or(|record| record.members < BATCH_USERS as u64) {
             self.online_counts.forget(ns, room);
@@ -67,7 +67,7 @@ impl State {
         count.cursor.is_none()
     }
 
-    /// Reads the members and the online users, and takes the batch that reaches further. The shorter list thus bounds the work.
+    /// Scans both members and online users, and takes the batch that gets further, so the shorter list bounds the work.
     fn count_batch(&self, ns: &Namespace, room: &Room, after: Option<&str>) -> OnlineCount {
         let members = self.count_batch_of_members(ns, room, after);
         let prefix = keys::namespace_key_prefix(Table::Presence, ns);

@@ -7,12 +7,10 @@
 //! ```
 //!
 //! Invariants:
-//! - A present user has a session, with or without a transport. An absent user may have sessions, but none with a
-//!   transport.
-//! - The row holds the position at which one of the user's sessions was last attached. A user is *away* when it is
-//!   present but has no transport. A command about an absence names that position as a fencing token, so it cannot end
-//!   a later presence.
-//! - A node's start or end changes nobody's presence.
+//! - A present user has a session, with or without a transport. An absent user has no session with a transport.
+//! - The row holds the position of the user's last session attach. A user is *away* when it is present but has no
+//!   transport. A command about an absence names that position as a fencing token, so it cannot end a later presence.
+//! - Starting or stopping a node changes nobody's presence.
 
 use std::collections::BTreeSet;
 
@@ -26,7 +24,7 @@ use crate::{
 };
 
 impl State {
-    /// True from when the user's first session is attached until its last one has ended or had no transport for too long.
+    /// True from the user's first attached session until its last one ends or has had no transport for too long.
     pub fn is_online(&self, ns: &Namespace, user: &User) -> bool {
         self.kv.has(&keys::presence_row_key(ns, user))
     }
@@ -51,7 +49,7 @@ impl State {
             .collect()
     }
 
-    /// The users of these lost sessions that are away, each once.
+    /// The users of these lost sessions that are away, without duplicates.
     pub fn away_users(&self, lost: &[SessionEpoch]) -> Vec<AwayUser> {
         let sessions = lost.iter().filter_map(|epoch| self.session_at_epoch(epoch).ok());
         let users: BTreeSet<(Namespace, User)> = sessions.map(|session| (session.ns, session.user)).collect();
@@ -65,14 +63,14 @@ impl State {
         users.into_iter().filter_map(away).collect()
     }
 
-    /// True if the user is still away, and was not attached again since.
+    /// True if the user is still away, and has not been attached in between.
     pub fn is_still_away(&self, away: &AwayUser) -> bool {
         self.last_attach_position(&away.ns, &away.user) == Some(away.attached)
             && !self.has_attached_session(&away.ns, &away.user)
     }
 
-    /// Records that a session of the user is being attached. It must run before the seat is made, so that the session
-    /// is not notified of its own arrival.
+    /// Records that one of the user's sessions is being attached. This must run before the session is seated, so that
+    /// it is not notified of its own arrival.
     pub(in crate::state) fn set_online(&mut self, session: &Session, effects: &mut Vec<Effect>) {
         let Session { ns, user, .. } = session;
         if !self.is_online(ns, user) {
@@ -82,7 +80,7 @@ impl State {
         self.put_row(keys::presence_row_key(ns, user), &self.position.clone());
     }
 
-    /// Ends the presence of the user whose last connection this session had, if it has not ended before.
+    /// Takes the user offline, unless it already is. `session` is the one that had the user's last connection.
     pub(in crate::state) fn set_offline(&mut self, session: &Session, effects: &mut Vec<Effect>) {
         let Session { ns, user, .. } = session;
         if let Some(attached) = self.last_attach_position(ns, user) {
@@ -137,7 +135,7 @@ impl State {
         }
     }
 
-    /// Position since which the user is online or offline. `None` if that was before level 12, or never changed.
+    /// Position where the user last went online or offline. `None` if that was before level 12, or never.
     pub(super) fn presence_since(&self, ns: &Namespace, user: &User) -> Option<Position> {
         self.get_row(&keys::per_user_key(Table::PresenceSince, ns, user))
     }

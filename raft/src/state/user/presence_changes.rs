@@ -1,7 +1,7 @@
-//! The position of each user's last change of presence, for the replay. Added in level 8.
+//! Stores the position of each user's last presence change, for replays. Added in level 8.
 //!
-//! Invariant: a user has one row and one index row from the first change that a room was notified of, until it has
-//! neither a session nor a room. So a change costs the same for any number of rooms.
+//! Invariant: a user has one row and one index row, so a change costs the same for any number of rooms. They exist from
+//! the first change that a room was notified of, until the user has neither a session nor a room.
 
 use std::ops::Bound;
 
@@ -13,12 +13,12 @@ use crate::{
 };
 
 impl State {
-    /// Records that the user's presence changes. `effects` are those that the command has had so far.
+    /// Records a change of the user's presence. `effects` are the command's effects so far.
     pub(super) fn record_presence_change(&mut self, ns: &Namespace, user: &User, effects: &[Effect]) {
         if !self.cluster_supports(level::PRESENCE_REPLAY) {
             return;
         }
-        // The change needs a position above the offset of any event before it, or a client that recovers in between misses it.
+        // The change needs a higher position than any earlier event, or a client that recovers in between misses it.
         let mut recent = effects.iter().rev().take_while(|effect| !matches!(effect, Effect::Presence { .. }));
         if recent.any(|effect| matches!(effect, Effect::Entry { .. })) {
             self.position.0 += 1;
@@ -36,7 +36,7 @@ impl State {
         }
     }
 
-    /// Position of the user's last `online` or `offline`, if a replay can have it.
+    /// Position of the user's last `online` or `offline`, if it can be replayed.
     pub fn last_presence_change(&self, ns: &Namespace, user: &User) -> Option<Position> {
         self.get_row(&keys::per_user_key(Table::PresenceChanges, ns, user))
     }

@@ -1,4 +1,4 @@
-//! Profiles: the data that other members may see of a user, and the time at which it was last seen. Added in level 6.
+//! Profiles: what other members may see of a user, including when it was last seen. Added in level 6.
 //!
 //! Invariants: a user has a profile only after a node has set one, so a cluster that does not publish
 //! profiles stores nothing. A profile is kept as long as its user has a session or a room. Guests have none.
@@ -11,12 +11,11 @@ use crate::{
     state::State,
 };
 
-/// The data that other members may see of a user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Profile {
     /// JSON from the user's token; `null` if it has none.
     pub info: String,
-    /// Time of day at which the user last had a connection, as of the last time that it went offline.
+    /// Time of day when the user was last connected, updated whenever it goes offline.
     pub seen: Option<Stamp>,
 }
 
@@ -43,7 +42,7 @@ impl State {
         }
     }
 
-    /// Records that a user with a profile goes offline, and returns when it was last seen. Its connection was lost at `lost` by
+    /// If the user has a profile, records and returns when it was last seen. `lost` is when its connection was lost, on
     /// the state's clock.
     pub(super) fn record_last_seen(&mut self, ns: &Namespace, user: &User, lost: Stamp) -> Option<Stamp> {
         let seen = Some(self.time().saturating_sub(self.clock.saturating_sub(lost)));

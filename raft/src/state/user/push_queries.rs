@@ -1,8 +1,8 @@
-//! The two queries with which a backend pushes each unread message once.
+//! Two queries that let a backend send exactly one push notification for each unread message.
 //!
-//! A member is either offline or online at the position of a message. The first query finds the offline ones. The second
-//! finds the message when an online one goes offline. Both compare positions, so no member is found by both, however late
-//! they run. A banned user keeps its memberships but may read nothing, so neither query has anything for it.
+//! At a message's position, each member is either offline or online. The first query finds the offline members. The
+//! second finds the message later, when an online member goes offline. Both compare positions, so they never overlap,
+//! however late they run. A banned user keeps its memberships but may read nothing, so both queries skip it.
 
 use crate::{
     command::{Namespace, Position, Room, RoomEntry, User},
@@ -11,8 +11,8 @@ use crate::{
 };
 
 impl State {
-    /// Scans the next `limit` members after a name. Returns those that were members at `message` and have been offline since
-    /// before it, and a cursor if there may be more.
+    /// Scans the next `limit` members. Returns those that were members at `message` and have been offline since before
+    /// it, and a cursor if there may be more.
     pub fn offline_recipients(
         &self,
         (ns, room): (&Namespace, &Room),
@@ -34,7 +34,7 @@ impl State {
         (recipients, next)
     }
 
-    /// The messages in `(after, upto]` that are above a member's read mark, oldest first. They include the member's own.
+    /// The messages in `(after, upto]` above a member's read mark, oldest first, including those that it wrote.
     pub fn messages_above_read_mark(
         &self,
         (ns, room): (&Namespace, &Room),

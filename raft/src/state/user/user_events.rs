@@ -1,9 +1,9 @@
-//! The log of a user's own [events](UserEvent), from which a session that recovers learns of them. Added in level 8.
+//! Each user's log of [events](UserEvent), which tells a recovering session what it missed. Added in level 8.
 //!
 //! Invariants:
 //! - A user has a log only while it has a session. The log is bounded, and complete above its floor.
-//! - Joins are not stored. A membership has the position of its join, and so has the event of its end.
-//! - No two events for one session have the same position, so a client can recover between any two.
+//! - Joins are not stored, because the membership holds the join's position, and so does the event that ends it.
+//! - No two events for one session share a position, so a client can recover between any two.
 
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +33,7 @@ impl UserEventLog {
 }
 
 impl State {
-    /// Notifies the user's sessions of a change at the current position, also those that are away.
+    /// Notifies all of the user's sessions of a change at the current position, including those that are away.
     pub(in crate::state) fn publish_user_event(
         &mut self,
         ns: &Namespace,
@@ -48,7 +48,7 @@ impl State {
         }
     }
 
-    /// Stores a change for the sessions that are away. Another effect notifies the attached ones.
+    /// Stores a change only for the sessions that are away, because another effect notifies the attached ones.
     pub(in crate::state) fn store_user_event(&mut self, ns: &Namespace, user: &User, change: UserChange) {
         if !self.cluster_supports(level::USER_EVENTS)
             || matches!(change, UserChange::Joined(_))
@@ -67,7 +67,7 @@ impl State {
         self.put_row(keys::per_user_key(Table::UserEventLogs, ns, user), &log);
     }
 
-    /// Moves to the next position, because the command has published a user event and goes on to cause another event.
+    /// Moves to the next position. Call this between a user event and any further event of the same command.
     pub(in crate::state) fn advance_past_user_event(&mut self) {
         if self.cluster_supports(level::USER_EVENTS) {
             self.position.0 += 1;
@@ -95,8 +95,8 @@ impl State {
         }
     }
 
-    /// The events of a session's user after an offset, in any order; `None` if some were trimmed. `spans` include
-    /// those of the user's current rooms.
+    /// The user's events after an offset, in any order; `None` if some were trimmed. `spans` must include those of the
+    /// user's current rooms.
     pub(in crate::state) fn user_events_after(
         &self,
         Session { ns, user, .. }: &Session,

@@ -1,10 +1,9 @@
-//! The index from a user to its namespaces, so that a request about one user does not read all namespaces. Added in level 11.
+//! An index from each user to its namespaces, so that a request about a user need not read them all. Added in level 11.
 //!
 //! Invariants:
-//! - The index names a user and a namespace exactly if one of [`INDEXED_TABLES`] has a row of both. No command updates it:
-//!   it follows from the keys that each command has created and deleted.
-//! - Rows from before the level, or from a backup, are backfilled in steps, one with each batch. The index is read only
-//!   after the last step.
+//! - The index pairs a user with a namespace if and only if one of [`INDEXED_TABLES`] has a row for both. No command
+//!   updates it directly: it is derived from the keys that each command creates and deletes.
+//! - Rows from before the level or from a backup are backfilled, one step per batch, before the index is first read.
 
 use std::ops::Bound;
 
@@ -18,7 +17,7 @@ use crate::{
     state::State,
 };
 
-/// Tables whose keys begin with a namespace and a user, in key order. A user's rows in other tables end with these.
+/// Tables whose keys begin with a namespace and a user, in key order. A user's other rows never outlive these.
 pub(in crate::state) const INDEXED_TABLES: [u8; 6] = [
     Table::UserSessions as u8,
     Table::FormerMembers as u8,
@@ -40,7 +39,7 @@ pub(crate) enum UserIndexBackfill {
 }
 
 impl State {
-    /// Namespaces in which the user may have a session, a present or former room, a conversation or a block, in name order.
+    /// Namespaces where the user may have a session, a current or former room, a conversation or a block, sorted.
     pub fn namespaces_of_user(&self, user: &User) -> Vec<Namespace> {
         if self.user_index_backfill() != UserIndexBackfill::Done {
             return self.namespaces_in_tables(&[Table::Rooms, Table::UserSessions, Table::Blocks], None).collect();
@@ -48,14 +47,14 @@ impl State {
         self.last_texts_of_keys(&keys::user_namespaces_key_prefix(user)).filter_map(Namespace::new).collect()
     }
 
-    /// Updates the index after a command that has created and deleted these keys.
+    /// Updates the index after a command has created or deleted these keys.
     pub(in crate::state) fn update_user_index(&mut self, changed: &[KeyBytes]) {
         if self.cluster_supports(level::USER_INDEX) {
             self.index_users_of(changed);
         }
     }
 
-    /// Makes the next step of the backfill, if there is one.
+    /// Advances the backfill by one step, unless it is done.
     pub(in crate::state) fn backfill_user_index(&mut self) {
         if !self.cluster_supports(level::USER_INDEX) {
             return;

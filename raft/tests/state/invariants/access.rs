@@ -1,4 +1,5 @@
-//! Level 8: what becomes of data from earlier levels, and the bounds of the new rows.
+//! Tests of the features of level 8 (conversation visibility, user events, replay notices): how they treat data from
+//! earlier levels, and the bounds of their rows.
 
 use moim_raft::{
     command::ReactionFilter,

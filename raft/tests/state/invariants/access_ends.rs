@@ -1,17 +1,18 @@
-//! The end of a session's access to a room: what a replay still has, and that no late join undoes it.
+//! Tests of what happens once a session loses access to a room: its replay shows nothing later, and a late rejoin does
+//! not restore access.
 
 use moim_raft::{level, state::replay::ReplayNotices};
 
 use super::*;
 
-/// Eve's two sessions, and the author of all messages.
+/// Eve's two sessions, and that of Ann, who writes all messages.
 struct Sessions {
     away: SessionEpoch,
     other: SessionEpoch,
     ann: SessionEpoch,
 }
 
-/// A way into the room `r` for Eve, and a way out.
+/// A command that gives Eve access to the room `r`, and one that ends it.
 type Stay = [fn(&Sessions) -> Command; 2];
 
 const STAYS: [Stay; 4] = [

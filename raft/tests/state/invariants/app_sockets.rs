@@ -1,10 +1,10 @@
-//! Rooms, data and stored events of application handlers.
+//! Tests of the socket rooms, socket data and stored broadcasts of application handlers.
 
 use moim_raft::command::{Broadcast, SocketChange};
 
 use super::*;
 
-/// First byte of the first table of sockets and broadcasts.
+/// The tables of sockets and broadcasts begin at this key byte.
 const FIRST_SOCKET_TABLE: u8 = 0x70;
 const ZERO_OFFSET: Position = Position(0);
 

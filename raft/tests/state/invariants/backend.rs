@@ -1,4 +1,4 @@
-//! The state that serves the application's backend: the outbox, rewritten messages, room data, and the queries for push.
+//! Tests of the state that serves the backend: the outbox, rewritten messages, room data and push queries.
 
 use moim_raft::{
     command::{ClusterEventKind, EventId, MessageEdit, WebhookSubscription},

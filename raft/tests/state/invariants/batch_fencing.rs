@@ -1,4 +1,4 @@
-//! Batches: which of them take effect, and how a start or a removal of a node fences off its earlier ones.
+//! Tests of when a batch takes effect, and of how starting or removing a node fences off its earlier batches.
 
 use super::*;
 
@@ -62,7 +62,6 @@ fn a_node_start_takes_effect_once_and_incarnations_never_decrease() {
     );
 }
 
-/// A node can be removed before its first start.
 #[test]
 fn a_node_id_removed_before_its_first_start_is_never_used() {
     let mut s = StateTestDriver::new();

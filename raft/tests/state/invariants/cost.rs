@@ -1,4 +1,4 @@
-//! The cost of commands and reads: it is measured in net bytes, and does not grow with what a request does not concern.
+//! Tests of what commands and reads cost: it is measured in net bytes, and does not grow with unrelated data.
 
 use moim_raft::{
     level,

@@ -1,4 +1,4 @@
-//! Direct conversations: their bounds, and their end.
+//! Tests of the limits on direct conversations and blocks, and of what happens when a conversation's user goes away.
 
 use moim_raft::{command::DirectMessage, state::Conversation};
 

@@ -1,4 +1,4 @@
-//! `mid`s make a publish idempotent: a repeated message is recognised. Old `mid`s are forgotten.
+//! Tests of deduplication: a retry with the same `mid` (the sender's message id) is recognised until that expires.
 
 use super::*;
 
@@ -81,7 +81,7 @@ fn one_command_forgets_a_bounded_number_of_mids_and_the_next_continues() {
     }
 }
 
-/// Number of rows in the tables of `mid`s, of their order, and of users that have some.
+/// Number of rows in each of the three `mid` tables.
 fn mid_row_counts(s: &StateTestDriver) -> [usize; 3] {
     [table::MIDS, table::MID_ORDER, table::MID_SUMMARIES].map(|table| s.rows_in_tables(&[table]))
 }

@@ -1,4 +1,4 @@
-//! Imported messages: they are stored once, are not live, and delete nothing.
+//! Tests of imported messages: they are stored once, are neither unread nor replayed, and delete nothing.
 
 use moim_raft::command::{ImportOutcome, ImportRefusal, ImportedMessage, RoomImport};
 

@@ -1,4 +1,4 @@
-//! Declared limits, and the trimming that follows a lower one.
+//! Tests of how limits are changed, and of the trimming that follows when one is lowered.
 
 use moim_raft::{command::Limit, level};
 

@@ -1,4 +1,4 @@
-//! Edits, reactions and deletions: their bounds, and how a client that was away learns of them.
+//! Tests of edits, reactions and deletions: their limits, and how a client that was away learns of them.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ impl StateTestDriver {
     }
 }
 
-/// A client's cache of a room, which it keeps up to date with `since`.
+/// A client's cache of a room, kept up to date with `room_changes_since`.
 #[derive(Default)]
 pub(super) struct ClientRoomCache {
     pub since: Position,
@@ -116,7 +116,7 @@ fn reactions_are_bounded_for_a_message_and_for_a_room() {
         (0..26).map(|n| s.open_session_and_join(&n.to_string(), &format!("{n:0>127}"))).collect();
     let messages: Vec<Position> = (0..18).map(|_| s.publish(&users[0], "r", "m").position).collect();
     for message in &messages[..17] {
-        // 512 names of 128 bytes fill a message.
+        // 512 names of 128 bytes reach a message's limit.
         for (by, emoji) in users.iter().flat_map(|by| (0..20).map(move |emoji| (by, emoji))).take(512) {
             assert_ne!(s.react(by, "r", *message, &emoji.to_string()), too_many);
         }

@@ -1,5 +1,5 @@
-//! Seeded histories of all commands of level 6. Caches and replays must agree with the state, a reloaded state must
-//! behave in the same way, and no row may be left when all users have gone.
+//! Runs seeded random histories of the commands of level 6. Client caches and replays must agree with the state, a
+//! reloaded state must behave identically, and no row may remain once all users are gone.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ struct RandomHistoryRun {
     driver: StateTestDriver,
     rng: ModelTestRng,
     sessions: Vec<SessionEpoch>,
-    /// Ids of all messages, also of those that are gone.
+    /// Ids of all messages, including those that are gone.
     message_ids: Vec<(Room, Position)>,
 }
 
@@ -124,8 +124,8 @@ impl RandomHistoryRun {
         assert_eq!(above, kept, "{room}");
     }
 
-    /// The messages of `r` at a client that had `before` at `offset` and then gets a replay. `None` if the client has
-    /// to fetch them again.
+    /// The messages of `r` that a client holds if it had `before` at `offset` and then applies a replay. `None` if it
+    /// must fetch them again.
     fn messages_after_replay(
         &self,
         session: &SessionEpoch,

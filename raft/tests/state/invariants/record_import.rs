@@ -1,4 +1,4 @@
-//! Records of an export: they keep their positions, are never merged, and leave the counts of their rooms right.
+//! Tests of importing an export: records keep their positions, histories are never merged, and counts stay correct.
 
 use moim_raft::command::{
     ExportRecord, ExportedConversation, ExportedMessage, ExportedReaction, ExportedRoom, RecordImport,
@@ -9,6 +9,7 @@ use super::*;
 
 const EXPORT_POSITION: Position = Position(1000);
 
+/// Every second message is edited, and every third has a reaction.
 fn message(id: u64) -> RoomItem {
     let reaction = ExportedReaction { emoji: "x".into(), count: 1, users: vec![test_user("old")] };
     RoomItem::Message(ExportedMessage {
@@ -55,7 +56,7 @@ fn import(s: &mut StateTestDriver, export: RecordImport) -> RecordImportOutcome 
     *outcome
 }
 
-/// A cluster whose own positions are above those of the export, in which alice has joined the room `r`.
+/// A cluster whose positions are above the export's, and where alice has joined the room `r`.
 fn later_cluster(history_size: u64) -> (StateTestDriver, SessionEpoch) {
     let mut s = StateTestDriver::at_newest_level(|limits| limits.history_size = history_size);
     import(&mut s, RecordImport { records: Vec::new(), ..export(&[]) });

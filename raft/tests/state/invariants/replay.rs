@@ -1,4 +1,5 @@
-//! Replays: the entries that a returning client missed, or the reason why they are not complete.
+//! Tests of replays: the entries that a returning client missed between its offset and the *seam* (its resume), or the
+//! refusal if some are gone. `r:+me` is a join in room `r`, `r:-me` a leave, and `r:1` a message.
 
 use super::*;
 
@@ -145,7 +146,7 @@ fn entries_missed_before_an_exit_are_still_replayed() {
     s.publish(&other, "r", "3");
     assert_eq!(s.replay_session("m", entered).unwrap(), ["r:1", "r:3"]);
     assert_eq!(s.replay_session("m", exited).unwrap(), ["r:3"]);
-    // Only some exits are kept. The entries that were missed before those can no longer be determined.
+    // Only the last 16 exits are kept, so what was missed before older ones can no longer be determined.
     let kept = s.state.position();
     for _ in 0..16 {
         s.enter(&me, "other");

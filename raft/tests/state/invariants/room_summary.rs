@@ -1,4 +1,4 @@
-//! The last message and the unread counts of a room at the position of an event.
+//! Tests of a room's summary: its last message and unread counts as of an earlier position.
 
 use super::*;
 

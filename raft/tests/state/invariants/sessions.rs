@@ -1,4 +1,4 @@
-//! Sessions: expiry, takeovers, and the end of many at once.
+//! Tests of sessions: expiry, takeovers, and many sessions ending at once.
 
 use super::*;
 
@@ -126,7 +126,7 @@ fn below_level_2_the_fourth_takeover_within_ten_seconds_is_refused() {
     assert_eq!(s.rows_in_tables(&[table::TAKEOVERS]), 0, "its takeovers are deleted with the session");
 }
 
-/// A stock client reconnects 0.5 to 1.5 s after the server has disconnected it, plus the time that connecting takes.
+/// A stock client reconnects 0.5 to 1.5 s after the server disconnects it, plus the time it takes to connect.
 #[test]
 fn a_session_contested_by_two_clients_stays_with_its_current_client() {
     for interval in [500, 1000, 1900] {
@@ -150,8 +150,8 @@ fn a_session_contested_by_two_clients_stays_with_its_current_client() {
     }
 }
 
-/// Each kill costs a polling client three takeovers: one on its new node, and two by requests that still went through
-/// the dead node, before that is declared down.
+/// Each kill costs a polling client three takeovers: one on its new node, and two by requests that still go through the
+/// dead node before it is declared down.
 #[test]
 fn a_client_keeps_its_session_while_three_nodes_are_killed_in_a_row() {
     let mut s = StateTestDriver::at_level_2();
@@ -163,7 +163,7 @@ fn a_client_keeps_its_session_while_three_nodes_are_killed_in_a_row() {
     }
 }
 
-/// Nodes of both versions apply the same log, so only the level in the log may decide.
+/// Nodes of both versions apply the same log, so only the level recorded in the log may decide.
 #[test]
 fn a_takeover_refused_below_level_2_is_accepted_at_level_2() {
     let mut s = StateTestDriver::new();

@@ -1,4 +1,4 @@
-//! The totals of rooms and users agree with the rows, also while older rows are counted.
+//! Tests that the totals of rooms and users agree with the rows, even while older rows are being backfilled.
 
 use std::collections::BTreeSet;
 
@@ -32,7 +32,7 @@ fn older_rows_are_counted_while_they_change() {
     s.open_session("a", "u0500");
     s.apply(Command::SetLevel(level::TOTALS));
     assert_eq!((s.state.room_total(), s.state.user_total()), (None, None), "one batch counts only a part");
-    // These are before the cursor, at it, and after it.
+    // These rooms are before, at and after the backfill's cursor.
     s.apply_all([0, 255, 256, 500, 999].map(delete_room).into());
     s.apply_all(vec![add_member(0), delete_room(0), delete_room(1), add_member(1), add_member(2000)]);
     s.apply(Command::Noop);

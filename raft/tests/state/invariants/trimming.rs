@@ -1,4 +1,4 @@
-//! Trimming: by number, bytes and age, and the clock that age is measured with.
+//! Tests of trimming by count, size and age, and of the clock that measures age.
 
 use super::*;
 
@@ -34,7 +34,7 @@ fn an_idle_room_is_swept_when_its_history_expires() {
     assert_eq!(s.state.room(&test_ns(), &test_room("entered")), None);
     assert_eq!(s.replay_session("t", Position(received.0 - 1)), Err(ReplayRefusalReason::Trimmed));
     assert_eq!(s.replay_session("t", received).unwrap(), [""; 0]);
-    // The client is notified that something is missing, also when the room exists again.
+    // The client learns that something is missing, even once the room exists again.
     assert_eq!(s.replay_session("t", missed), Err(ReplayRefusalReason::Trimmed));
     let again = s.join(&me, "left").position;
     assert_eq!(s.replay_session("t", missed), Err(ReplayRefusalReason::Trimmed));
@@ -74,7 +74,7 @@ fn history_is_trimmed_by_number_bytes_and_age_and_the_newest_stays() {
     assert_eq!((above.len(), more), (2, false), "everything above the floor is there");
 }
 
-/// Wall clocks that are wrong for a while, in either direction, and then right again.
+/// The wall clocks are wrong for a while, in either direction, and then correct again.
 #[test]
 fn a_shift_of_the_time_of_day_deletes_nothing_early() {
     const WEEK_MS: u64 = 7 * DAY_MS;

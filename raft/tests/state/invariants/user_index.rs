@@ -1,4 +1,4 @@
-//! The index of each user's namespaces: it agrees with the rows, and keeps requests about a user from reading all namespaces.
+//! Tests that the index of each user's namespaces agrees with the rows, and saves requests from reading all namespaces.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +6,7 @@ use moim_raft::level;
 
 use super::*;
 
-/// Compares the index with the rows that begin with a namespace and a user.
+/// Compares the index with the rows whose keys begin with a namespace and a user.
 pub fn assert_user_index_is_exact(state: &State) {
     let name_pairs_in = |tables: &[u8]| -> BTreeSet<(Vec<u8>, Vec<u8>)> {
         let rows = state.pairs().filter(|(key, _)| tables.contains(&key[0]));

@@ -1,4 +1,4 @@
-//! The operations of a worker are applied once and in order.
+//! Tests that a worker's operations are applied exactly once and in order.
 
 use moim_raft::command::{Broadcast, SocketChange, WorkerCommand, WorkerId, WorkerOperation, WorkerSession};
 
@@ -21,7 +21,7 @@ impl StateTestDriver {
         self.apply(Command::Worker(Box::new(WorkerCommand { worker: WORKER, sequence, confirmed: 0, operation })))
     }
 
-    /// Broadcasts the sequence number. Returns true if that was applied.
+    /// Broadcasts the sequence number as the event's text. Returns true if the operation was applied.
     fn worker_broadcast(&mut self, worker: WorkerId, sequence: u64, confirmed: u64) -> bool {
         let broadcast =
             Broadcast { rooms: Vec::new(), except: Vec::new(), json: sequence.to_string(), attachments: Vec::new() };
@@ -52,6 +52,7 @@ fn operation_after_a_gap_is_ignored_until_it_is_resent_in_order() {
 
 #[test]
 fn every_interleaving_of_two_proposing_nodes_stores_each_broadcast_once() {
+    // Each of six bits says which node proposes next. Both nodes propose operations 2 to 4.
     for interleaving in (0..64_u64).filter(|bits| bits.count_ones() == 3) {
         let mut s = StateTestDriver::at_newest_level(|_| {});
         s.apply_operation(1, open_on(3, 1));

@@ -1,4 +1,5 @@
-//! The model: sets and vectors, and the plainest possible code for each command.
+//! A naive model of the state machine: sets and vectors, and the plainest possible code for each command. Users, rooms
+//! and sessions are just numbers.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -8,12 +9,12 @@ pub const ROOM_HISTORY_SIZE: usize = 8;
 pub const USER_COUNT: u64 = 5;
 pub const ROOM_COUNT: u64 = 4;
 pub const NODE_COUNT: u64 = 3;
-/// Time for which `mid`s are recognised, and their largest number for one user.
+/// How long `mid`s are recognised, and how many are kept per user.
 pub const MID_WINDOW_MS: u64 = 2000;
 pub const MIDS_PER_USER: usize = 3;
-/// Largest number of members with which a room is notified of joins, leaves and presence.
+/// A room with more members is not notified of joins, leaves and presence.
 pub const PRESENCE_MEMBERS_MAX: u64 = 4;
-/// Milliseconds by which a stamp must lie below the clock to set it back at level 3.
+/// At level 3, a stamp this far below the clock sets it back.
 const CLOCK_AHEAD_MAX_MS: u64 = 15_000;
 /// Pairs of tables: every key in the first must also be in the second.
 pub const TABLE_DEPENDENCIES: [(u8, u8); 4] = [
@@ -63,7 +64,7 @@ pub struct ModelShift {
 pub struct ModelSession {
     pub user: u64,
     pub generation: u64,
-    /// Rooms that the session entered, with the position.
+    /// Rooms that the session entered, each with the position.
     pub entered: BTreeMap<u64, u64>,
     pub exited: Vec<ModelRange>,
     /// Silences that have not ended run up to `u64::MAX`.
@@ -72,7 +73,7 @@ pub struct ModelSession {
     pub incarnation: u64,
     pub lost: bool,
     pub first_position: u64,
-    /// Times at which it was taken over while it was attached.
+    /// When it was taken over while attached.
     pub takeover_times: Vec<u64>,
 }
 
@@ -104,7 +105,7 @@ pub struct ModelRoomEntry {
     pub members: BTreeSet<u64>,
 }
 
-/// Positions of a room's entries that are kept, and the last one that was trimmed.
+/// Positions of a room's kept entries, and of the last trimmed one.
 #[derive(Clone, Default)]
 struct ModelKeptPositions {
     kept: VecDeque<u64>,
@@ -120,7 +121,7 @@ impl ModelKeptPositions {
     }
 }
 
-/// Lists of a room's entries. All of them are in the first one below level 3.
+/// A room's entry lists. Below level 3, all entries are in `history`.
 #[derive(Clone, Default)]
 struct ModelRoomEntryLists {
     history: ModelKeptPositions,
@@ -143,12 +144,13 @@ pub struct NaiveModel {
     pub level: u16,
     pub live_incarnations: BTreeMap<u64, u64>,
     pub sessions: BTreeMap<u64, ModelSession>,
+    /// Pairs of room and user.
     pub members: BTreeSet<(u64, u64)>,
-    /// Users that are present, with the position at which one of their sessions was last attached.
+    /// Online users, each with the position of its last session attach.
     pub present: BTreeMap<u64, u64>,
     pub log: Vec<ModelRoomEntry>,
     lists: BTreeMap<u64, ModelRoomEntryLists>,
-    /// Position at which level 3 was set.
+    /// Position where level 3 was set.
     pub split_since: u64,
     pub leaves: Vec<ModelLeave>,
     /// Remembered `mid`s, in arrival order.
@@ -183,7 +185,6 @@ impl NaiveModel {
         self.level = self.level.max(level);
     }
 
-    /// True if joins and leaves are kept apart from messages.
     pub fn keeps_member_events_apart(&self) -> bool {
         self.level >= 3
     }
@@ -193,7 +194,6 @@ impl NaiveModel {
         self.clock = if was_ahead { stamp } else { self.clock.max(stamp) };
     }
 
-    /// The time of day.
     fn time_of_day(&self) -> u64 {
         self.clock.saturating_add_signed(self.shifts.last().map_or(0, |shift| shift.ms))
     }
@@ -231,8 +231,8 @@ impl NaiveModel {
         mid.at + MID_WINDOW_MS < self.clock.saturating_add_signed(offsets.min().unwrap_or(0))
     }
 
-    /// Forgets a user's `mid`s in order, as long as the oldest is too old or there are too many. (If the clock was
-    /// set back, old ones can stand behind others.)
+    /// Forgets a user's `mid`s in arrival order, while the oldest has expired or there are more than `most`. If the
+    /// clock was set back, expired ones can follow younger ones.
     pub fn forget_old_mids(&mut self, user: u64, most: usize) {
         while let Some(oldest) = self.mids.iter().position(|mid| mid.user == user) {
             let count = self.mids.iter().filter(|mid| mid.user == user).count();
@@ -493,6 +493,7 @@ pub struct ModelEpoch {
 
 /// A command in the model's terms.
 pub enum ModelCommand {
+    /// Sid and user.
     Open(u64, u64),
     Resume(ModelEpoch),
     Lost(Vec<ModelEpoch>),
@@ -502,13 +503,12 @@ pub enum ModelCommand {
     Leave(ModelEpoch, u64),
     Enter(ModelEpoch, u64),
     Exit(ModelEpoch, u64),
-    /// A message, perhaps with a `mid`.
     Publish(ModelEpoch, u64, Option<u64>),
     ForgetMids(Vec<u64>),
     Down(u64),
     Level(u16),
-    /// A shift of the time of day, with the clock at the last one that its leader knew.
+    /// The time of the last shift that the leader knew of, and the new offset.
     Shift(u64, i64),
-    /// Users, with the position at which each was last attached.
+    /// Users, each with the position of its last attach.
     Offline(Vec<(u64, u64)>),
 }

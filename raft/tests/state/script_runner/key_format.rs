@@ -1,10 +1,10 @@
-//! Keys of the state as text.
+//! Formats the state's keys as text, for the output of golden scripts.
 
 use std::collections::BTreeMap;
 
 use moim_raft::state::State;
 
-/// Byte and name of each table, and the parts of its keys: `t`ext, `n`umber, the `r`est.
+/// Each table's byte, name and key parts: `t` is a text, `n` a number, and `r` the rest of the key.
 const TABLE_KEY_LAYOUTS: &[(u8, &str, &str)] = &[
     (0x01, "meta", "t"),
     (0x02, "nodes", "n"),
@@ -60,7 +60,7 @@ const TABLE_KEY_LAYOUTS: &[(u8, &str, &str)] = &[
     (0x61, "ban ends", "nt"),
 ];
 
-/// Formats a key as its table and its parts. The namespace is left out, because it is always the same.
+/// Formats a key as its table and parts. The namespace is omitted, because it is always the same.
 pub fn format_state_key(key: &[u8]) -> String {
     let (table, mut rest) = key.split_first().expect("a table");
     let (_, name, parts) = TABLE_KEY_LAYOUTS.iter().find(|(byte, ..)| byte == table).expect("a table of this list");

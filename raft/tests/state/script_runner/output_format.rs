@@ -1,10 +1,9 @@
-//! Replies, effects and entries as text, for the output of the scripts.
+//! Formats replies, effects and entries as text, for the output of golden scripts.
 
 use moim_raft::command::{
     AttachedSession, Effect, MessageChange, Reply, Room, RoomEntry, RoomEntryBody, SessionEpoch, Sid, Stamp,
 };
 
-/// Time at which every script begins.
 pub const SCRIPT_START_TIME: Stamp = 1_700_000_000_000;
 
 pub fn format_time(at: Stamp) -> String {

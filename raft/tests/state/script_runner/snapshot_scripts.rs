@@ -1,4 +1,4 @@
-//! The language of the snapshot's scripts. A state on disk is compared with the same one in memory.
+//! Runs the snapshot golden scripts. Each command goes to a state on disk and to one in memory, which must stay equal.
 
 use std::{
     error::Error,
@@ -51,8 +51,7 @@ impl SnapshotScriptRunner {
         if self.sequence == 0 {
             let ns = Namespace::new("/").expect("a name");
             let user = User::new("ann").expect("a name");
-            // Level 1, as in the first version. So these scripts also prove that later versions compute the same
-            // hashes.
+            // Level 1, as in the first version, so the scripts also prove that later versions compute the same hashes.
             let info = NodeInfo { levels: Levels { min: 1, max: 1 }, ..NodeInfo::default() };
             self.apply(Command::Started(info));
             self.apply(Command::Open { sid, ns, user, guest: false, pid: [b'p'; 32] });
@@ -135,7 +134,7 @@ impl Runner for SnapshotScriptRunner {
                 self.disk.lose_unsaved_changes();
                 self.compare_disk_and_memory()
             }
-            // Only a copy is damaged; the file itself stays usable.
+            // Damage only a copy, so that the file itself stays usable.
             "cut" | "flip" => {
                 let path = self.newest_snapshot()?;
                 let mut bytes = fs::read(path)?;
@@ -150,7 +149,7 @@ impl Runner for SnapshotScriptRunner {
                 let read = SnapshotReader::open(&copy).and_then(|reader| reader.for_each(|_, _| Ok(())));
                 fs::remove_file(&copy)?;
                 let why = read.err().ok_or("it was read all the same")?.to_string();
-                // The directory is left out, because it has another name in each run.
+                // Omit the directory, because its name differs between runs.
                 why.replace(&copy.display().to_string(), "the file")
             }
             other => return Err(format!("{other} is no command of these scripts").into()),

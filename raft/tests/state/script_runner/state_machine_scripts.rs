@@ -1,10 +1,10 @@
-//! The language of the state machine's scripts.
+//! Runs the state machine's golden scripts, where each line is a command or a query.
 //!
-//! Each command is a batch of its own. The node that holds the session proposes it, or the one given by `from=N`. The output has
-//! its position and reply, then its effects (`»`), then the keys that were added (`+`), changed (`~`) and deleted (`-`).
+//! Each command is a separate batch, proposed by the node that holds the session or the one given by `from=N`. The
+//! output shows its position and reply, its effects (`»`), and the keys that were added (`+`), changed (`~`) and
+//! deleted (`-`).
 //!
-//! `away` lists the users that are away, and `offline late` proposes `Offline` for those that the last `away` has
-//! found.
+//! `away` lists the users that are away, and `offline late` proposes `Offline` for those that the last `away` listed.
 
 mod chat;
 
@@ -27,7 +27,7 @@ pub struct StateScriptRunner {
     /// Incarnation and last sequence of each node.
     nodes: BTreeMap<u64, (u64, u64)>,
     last_batch: Option<Batch>,
-    /// Users that `away` has found.
+    /// The users that the last `away` listed.
     away: Vec<AwayUser>,
 }
 
@@ -45,7 +45,6 @@ impl Default for StateScriptRunner {
 
 type ScriptResult<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// Arguments of a line.
 struct ScriptArguments<'a>(ArgumentConsumer<'a>);
 
 impl ScriptArguments<'_> {
@@ -113,8 +112,7 @@ impl StateScriptRunner {
         Ok(epochs)
     }
 
-    /// Parses the command of a line, and returns it with the node that proposes it unless the line names another.
-    /// `None` if the line is a query.
+    /// Parses a line's command, and returns it with its default proposer. `None` if the line is a query.
     fn parse_command(&self, line: &str, args: &mut ScriptArguments) -> ScriptResult<Option<(u64, Command)>> {
         let node_of = |by: &SessionEpoch| self.state.session(&by.sid).map_or(1, |session| session.node);
         let in_room =

@@ -1,4 +1,4 @@
-//! Lines of the scripts for changes of messages, read marks, direct conversations and profiles.
+//! The golden script commands and queries for message changes, read marks, direct conversations and profiles.
 
 use moim_raft::{
     command::{Command, DirectMessage, Position, ReadMark},
@@ -81,7 +81,6 @@ impl StateScriptRunner {
     }
 }
 
-/// Formats the changes and marks of a replay.
 pub fn format_replayed_changes(replay: &Replay) -> impl Iterator<Item = String> {
     let changes = replay
         .changes
