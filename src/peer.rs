@@ -64,8 +64,9 @@ async fn send_with_json_fallback<F>(request: &PeerRequest, send: impl Fn(Bytes) 
 where
     F: Future<Output = Option<Bytes>>,
 {
-    let response = decode_peer_message(&send(encode_peer_message(request).ok()?).await?)?;
-    // The node has not executed a request that it does not know, so a retry is safe.
+    let encoded = encode_peer_message(request).ok()?;
+    let response = decode_peer_message(&send(encoded).await?)?;
+    // A retry is safe, because the node cannot have executed a request that it does not know.
     if response == PeerResponse::Unknown && legacy_json::needs_legacy_json(request) {
         legacy_json::decode_legacy_json(&send(legacy_json::encode_legacy_json(request)).await?)
     } else {
@@ -79,8 +80,8 @@ where
     F: Future<Output = PeerResponse>,
 {
     let is_legacy = legacy_json::is_legacy_json(request);
-    let response = match if is_legacy { legacy_json::decode_legacy_json(request) } else { decode_peer_message(request) }
-    {
+    let request = if is_legacy { legacy_json::decode_legacy_json(request) } else { decode_peer_message(request) };
+    let response = match request {
         Some(request) => handle(request).await,
         None => PeerResponse::Unknown,
     };

@@ -57,23 +57,23 @@ async fn run_members_bench(members: u64) -> ExitCode {
     let mut node = BenchStateMachine::open(&dir.path().join("a"));
     let mut workload = MemberWorkload::new(members);
     let began = Instant::now();
-    let spent = own_cpu_seconds();
+    let cpu_before = process_cpu_seconds();
     workload.join_all_users(&mut node).await;
     let joins = members * ROOMS_PER_USER;
     println!("{joins} joins, {members} sessions opened and closed: {:.1} s", began.elapsed().as_secs_f64());
     // CPU time is printed, because the duration says little on a machine that is shared with others.
     println!(
         "a join, with its part of the checkpoints: {:.1} us of CPU",
-        (own_cpu_seconds() - spent) * 1e6 / joins as f64
+        (process_cpu_seconds() - cpu_before) * 1e6 / joins as f64
     );
     report.check_at_least("joins a second through apply", rate_per_second(joins, workload.apply_time), 60_000.0);
     report.check_peak_memory("filled");
 
     let began = Instant::now();
-    let spent = own_cpu_seconds();
+    let cpu_before = process_cpu_seconds();
     let snapshot = node.build_snapshot().await;
     report.check_at_most("snapshot built, s", began.elapsed().as_secs_f64(), 5.0);
-    println!("  of CPU: {:.2} s", own_cpu_seconds() - spent);
+    println!("  of CPU: {:.2} s", process_cpu_seconds() - cpu_before);
     let (pairs, raw) = node.machine().replica().read(|state| {
         let raw = state.pairs().fold(0, |sum, (key, value)| sum + key.len() + value.len());
         (state.kv().sum().pairs, raw)
@@ -93,7 +93,7 @@ async fn run_members_bench(members: u64) -> ExitCode {
     let mut node = BenchStateMachine::open(&dir.path().join("a"));
     let same = node.machine().replica().read(|state| (state.hash(), state.position()) == (hash, position));
     report.check_at_most("node reopened, s", began.elapsed().as_secs_f64(), 1.0);
-    assert!(same, "it is the state of before");
+    assert!(same, "the state survives a restart");
     let began = Instant::now();
     while !node.machine().health().is_verified() {
         assert_eq!(node.machine().health().failed(), None);
@@ -101,12 +101,12 @@ async fn run_members_bench(members: u64) -> ExitCode {
     }
     println!("verified in the background: {:.1} s", began.elapsed().as_secs_f64());
 
-    let spent = own_cpu_seconds();
-    let (scattered, applying) = workload.join_random_rooms(&mut node, members / 10).await;
-    let each = (own_cpu_seconds() - spent) * 1e6 / scattered as f64;
+    let cpu_before = process_cpu_seconds();
+    let (random_joins, apply_time) = workload.join_random_rooms(&mut node, members / 10).await;
+    let cpu_us_per_join = (process_cpu_seconds() - cpu_before) * 1e6 / random_joins as f64;
     println!(
-        "joins a second in random rooms by random users: {:.0}, {each:.1} us of CPU each",
-        rate_per_second(scattered, applying)
+        "joins a second in random rooms by random users: {:.0}, {cpu_us_per_join:.1} us of CPU each",
+        rate_per_second(random_joins, apply_time)
     );
     report.check_peak_memory("after them");
     node.close().await;
@@ -115,11 +115,11 @@ async fn run_members_bench(members: u64) -> ExitCode {
     let received = dir.path().join("received");
     fs::copy(&snapshot.snapshot.path, &received).expect("a copy");
     let began = Instant::now();
-    let spent = own_cpu_seconds();
+    let cpu_before = process_cpu_seconds();
     let installed = other.machine().install_snapshot(&snapshot.meta, SnapshotFile { path: received }).await;
-    installed.expect("it is whole");
+    installed.expect("the snapshot is intact");
     report.check_at_most("snapshot installed, s", began.elapsed().as_secs_f64(), 10.0);
-    println!("  of CPU: {:.2} s", own_cpu_seconds() - spent);
+    println!("  of CPU: {:.2} s", process_cpu_seconds() - cpu_before);
     assert!(other.machine().replica().read(|state| state.hash()) == hash, "it is the same state");
     report.check_peak_memory("installed");
     report.check_at_most(
@@ -141,21 +141,21 @@ struct BenchStateMachine {
 impl BenchStateMachine {
     fn open(dir: &Path) -> Self {
         let snapshots = Snapshots::open(&dir.join("snapshots")).expect("a directory");
-        let (checkpoints, found) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable directory");
-        let index = found.point.as_ref().and_then(|point| point.index()).unwrap_or(0);
-        let (feed, _nobody) = mpsc::channel(1);
+        let (checkpoints, loaded) = Checkpoints::open(&dir.join("state"), &snapshots).expect("a usable directory");
+        let index = loaded.point.as_ref().and_then(|point| point.index()).unwrap_or(0);
+        let (feed, _receiver) = mpsc::channel(1);
         let proposals = Arc::new(Proposals::default());
         let opened = StateMachine::open(
             PROPOSER_NODE_ID + 1,
             level::KNOWN,
             checkpoints,
-            found,
+            loaded,
             snapshots,
             proposals,
             feed,
             Default::default(),
         );
-        let (machine, closed) = opened.expect("what was found is usable");
+        let (machine, closed) = opened.expect("the checkpoint is usable");
         Self { machine: Some(machine), closed, index }
     }
 
@@ -225,8 +225,8 @@ impl MemberWorkload {
         let users = joins / ROOMS_PER_USER;
         for first in (0..users).step_by(USERS_PER_BATCH as usize) {
             let users = (first..first + USERS_PER_BATCH).map(|nth| nth * 7_919_777 % self.members);
-            let other = |user: u64| (0..ROOMS_PER_USER).map(move |nth| user * 7 + nth * 101 + 50);
-            let commands = users.flat_map(|user| self.session_commands(user, other(user))).collect();
+            let new_rooms = |user: u64| (0..ROOMS_PER_USER).map(move |nth| user * 7 + nth * 101 + 50);
+            let commands = users.flat_map(|user| self.session_commands(user, new_rooms(user))).collect();
             self.apply_batch(node, commands).await;
         }
         (users * ROOMS_PER_USER, self.apply_time - before)
@@ -279,7 +279,7 @@ impl BenchLimitChecker {
 }
 
 /// CPU seconds of all threads of this process.
-fn own_cpu_seconds() -> f64 {
+fn process_cpu_seconds() -> f64 {
     let stat = fs::read_to_string("/proc/self/stat").unwrap_or_default();
     let fields = stat.rsplit(')').next().unwrap_or_default().split_whitespace().skip(11).take(2);
     // The fields count hundredths of a second.

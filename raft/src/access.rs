@@ -121,10 +121,12 @@ impl AccessFacts {
 
         let is_conversation = matches!(room, RoomKind::Conversation(_));
         let is_listed = !is_conversation && token.listed != Right::None;
-        let right = match () {
-            () if is_listed => token.listed,
-            () if is_conversation || membership.is_granted => Right::Write,
-            () => Right::None,
+        let right = if is_listed {
+            token.listed
+        } else if is_conversation || membership.is_granted {
+            Right::Write
+        } else {
+            Right::None
         };
         let may_read = right >= Right::Read;
         let may_write = right == Right::Write && !token.is_read_only;
@@ -132,7 +134,7 @@ impl AccessFacts {
         let may_become_member = is_listed || !token.is_read_only;
         let may_contact = !token.is_read_only && (room != RoomKind::Reserved || token.listed == Right::Write);
 
-        let is_in_room = membership.has_entered || membership.is_member && !membership.is_silenced;
+        let is_in_room = membership.has_entered || (membership.is_member && !membership.is_silenced);
         let in_room = require(is_in_room, Refusal::NotMember);
         let in_list = require(membership.has_entered || membership.is_member, Refusal::NotMember);
         let exists = permit(room != RoomKind::Reserved);
@@ -193,19 +195,19 @@ mod tests {
             (Right::None, true, "lrswdv", "lrv"),
             (Right::None, false, "l", "l"),
         ] {
-            let found = [false, true].map(|read_only| allowed(listed, read_only, is_granted, RoomKind::Ordinary));
-            assert_eq!(found, [expected, if_read_only], "{listed:?}, granted: {is_granted}");
+            let actual = [false, true].map(|read_only| allowed(listed, read_only, is_granted, RoomKind::Ordinary));
+            assert_eq!(actual, [expected, if_read_only], "{listed:?}, granted: {is_granted}");
         }
     }
 
     #[test]
     fn patterns_do_not_apply_to_own_conversations() {
         for listed in [Right::None, Right::Read, Right::Write] {
-            let found = |read_only| {
+            let actual = |read_only| {
                 [Open, Blocked, OtherUserDeleted]
-                    .map(|it| allowed(listed, read_only, false, RoomKind::Conversation(it)))
+                    .map(|status| allowed(listed, read_only, false, RoomKind::Conversation(status)))
             };
-            assert_eq!([found(false), found(true)], [["lrswdv", "lrd", "lrwdv"], ["lrv", "lr", "lrv"]]);
+            assert_eq!([actual(false), actual(true)], [["lrswdv", "lrd", "lrwdv"], ["lrv", "lr", "lrv"]]);
         }
     }
 

@@ -58,8 +58,8 @@ pub(crate) fn body_length<T: Serialize>(value: &T) -> usize {
 
 /// Appends a body to `start`.
 pub fn append_bincode_body<T: Serialize>(mut start: Vec<u8>, value: &T) -> Result<Vec<u8>> {
-    let done = bincode::serde::encode_into_std_write(value, &mut start, bincode_config());
-    done.map(|_| start).map_err(|e| Error::refused(format!("cannot encode: {e}")))
+    let written = bincode::serde::encode_into_std_write(value, &mut start, bincode_config());
+    written.map(|_| start).map_err(|e| Error::refused(format!("cannot encode: {e}")))
 }
 
 /// Decodes a bare body. Every byte must be used.

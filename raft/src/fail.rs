@@ -62,9 +62,9 @@ mod armed {
     /// # Panics
     /// If there is no such point.
     pub fn arm(name: &str, nth: u64, act: impl FnOnce() -> io::Result<()> + Send + 'static) {
-        let known = FAILPOINTS.into_iter().find(|known| *known == name).expect("a known point");
+        let point = FAILPOINTS.into_iter().find(|point| *point == name).expect("a known point");
         let mut armed = ARMED_FAILPOINTS.lock();
-        armed.get_or_insert_default().insert(known, (nth.max(1), Box::new(act)));
+        armed.get_or_insert_default().insert(point, (nth.max(1), Box::new(act)));
     }
 
     /// Runs the action that a test has armed at this point, if any.
@@ -76,9 +76,9 @@ mod armed {
     pub(crate) fn io(name: &'static str) -> io::Result<()> {
         debug_assert!(FAILPOINTS.contains(&name), "{name} is not in the list");
         let mut armed = ARMED_FAILPOINTS.lock();
-        let Some((left, _)) = armed.as_mut().and_then(|armed| armed.get_mut(name)) else { return Ok(()) };
-        *left -= 1;
-        if *left > 0 {
+        let Some((hits_left, _)) = armed.as_mut().and_then(|armed| armed.get_mut(name)) else { return Ok(()) };
+        *hits_left -= 1;
+        if *hits_left > 0 {
             return Ok(());
         }
         let due = armed.as_mut().and_then(|armed| armed.remove(name));

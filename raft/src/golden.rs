@@ -179,7 +179,10 @@ fn released_debug_text(value: &impl Debug) -> String {
     let words = text.split_inclusive(|c: char| !c.is_alphanumeric());
     let released = words.map(|word| {
         let name = word.trim_end_matches(|c: char| !c.is_alphanumeric());
-        RELEASED_NAMES.iter().find(|(now, _)| *now == name).map_or(word.to_owned(), |(now, old)| word.replace(now, old))
+        match RELEASED_NAMES.iter().find(|(current, _)| *current == name) {
+            Some((current, released)) => word.replace(current, released),
+            None => word.to_owned(),
+        }
     });
     released.collect()
 }

@@ -56,8 +56,8 @@ pub fn read(file: &Path) -> Result<Vec<u8>, String> {
 /// # Errors
 /// The cause, as the end of a sentence that begins with the file's name. It contains nothing of the content.
 pub fn text(content: &[u8]) -> Result<String, String> {
-    if let Some(binary) = der_conversion_hint(content) {
-        return Err(binary.to_owned());
+    if let Some(hint) = der_conversion_hint(content) {
+        return Err(hint.to_owned());
     }
     let text = match content {
         [0xff, 0xfe, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
@@ -75,8 +75,11 @@ pub fn text(content: &[u8]) -> Result<String, String> {
 
 fn decode_utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
     let (units, rest) = content.as_chunks::<2>();
-    let text = String::from_utf16(&units.iter().map(|bytes| unit(*bytes)).collect::<Vec<_>>()).ok();
-    text.filter(|_| rest.is_empty()).ok_or_else(|| "it is damaged UTF-16; save the file as UTF-8".to_owned())
+    let units: Vec<u16> = units.iter().map(|bytes| unit(*bytes)).collect();
+    match String::from_utf16(&units) {
+        Ok(text) if rest.is_empty() => Ok(text),
+        _ => Err("it is damaged UTF-16; save the file as UTF-8".to_owned()),
+    }
 }
 
 /// Names the command that writes a binary certificate or key as text. `None` if the content is neither.
@@ -167,11 +170,11 @@ mod tests {
 
     #[test]
     fn a_binary_file_is_refused_with_the_command_that_converts_it() {
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
         for (content, command) in [
-            (made.cert.der().to_vec(), "openssl x509"),
-            (made.signing_key.serialize_der(), "openssl pkey -inform"),
-            (rcgen::PublicKeyData::subject_public_key_info(&made.signing_key), "openssl pkey -pubin"),
+            (generated.cert.der().to_vec(), "openssl x509"),
+            (generated.signing_key.serialize_der(), "openssl pkey -inform"),
+            (rcgen::PublicKeyData::subject_public_key_info(&generated.signing_key), "openssl pkey -pubin"),
             (vec![0x30, 0x82, 0x0a, 0x40, 0x02, 0x01, 0x03, 0x30], "openssl pkcs12"),
         ] {
             let why = text(&content).unwrap_err();

@@ -23,6 +23,12 @@ pub(crate) const TEXT_FRAME_FIRST_BYTE: u8 = 0x81;
 const BINARY_FRAME_FIRST_BYTE: u8 = 0x82;
 /// First byte of a close frame: FIN and opcode 8.
 const CLOSE_FRAME_FIRST_BYTE: u8 = 0x88;
+/// In a frame's first byte: this is the last fragment of its message.
+const FIN_BIT: u8 = 0x80;
+/// In a frame's second byte: the payload is masked.
+const MASK_BIT: u8 = 0x80;
+const CONTINUATION_OPCODE: u8 = 0;
+const TEXT_OPCODE: u8 = 1;
 
 /// Length on the wire of an unmasked frame with `payload` bytes of payload, header included.
 pub const fn unmasked_frame_bytes(payload: usize) -> usize {
@@ -66,7 +72,7 @@ pub(crate) fn write_text_frame_header(frames: &mut Vec<u8>, length: u16) {
 pub fn masked_text_frame(payload: &[u8]) -> Vec<u8> {
     let mut frame = text_frame(payload);
     let header = frame.len() - payload.len();
-    frame[1] |= 0x80;
+    frame[1] |= MASK_BIT;
     frame.splice(header..header, [0; 4]);
     frame
 }
@@ -82,16 +88,16 @@ pub fn unmask_text_frame(frame: &[u8]) -> Option<Vec<u8>> {
     let (header, rest) = frame.split_at_checked(2)?;
     let (mask, payload) = rest.split_at_checked(4)?;
     let is_valid =
-        header[0] == TEXT_FRAME_FIRST_BYTE && payload.len() < 126 && usize::from(header[1]) == 0x80 | payload.len();
+        header[0] == TEXT_FRAME_FIRST_BYTE && payload.len() < 126 && header[1] == (MASK_BIT | payload.len() as u8);
     is_valid.then(|| payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect())
 }
 
 /// Parses the first two bytes of one frame of a client's text message. Returns the length of its payload, and true if it
 /// ends the message. `None` for any other frame, and for one with 126 bytes of payload or more.
 pub(crate) fn parse_text_fragment_header([first, second]: [u8; 2], begins_message: bool) -> Option<(usize, bool)> {
-    let opcode = u8::from(begins_message);
-    let length = second.checked_sub(0x80).filter(|length| *length < 126)?;
-    (first & 0x7f == opcode).then_some((length.into(), first & 0x80 != 0))
+    let opcode = if begins_message { TEXT_OPCODE } else { CONTINUATION_OPCODE };
+    let length = second.checked_sub(MASK_BIT).filter(|length| *length < 126)?;
+    (first & !FIN_BIT == opcode).then_some((length.into(), first & FIN_BIT != 0))
 }
 
 /// A packet as a frame carries it.
@@ -150,7 +156,7 @@ pub fn edit_framed_packets(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Op
 /// Lengths of the header and of the whole unmasked frame at the start of `bytes`; `None` if the frame is incomplete.
 fn header_and_frame_lengths(bytes: &[u8]) -> Option<(usize, usize)> {
     let second = *bytes.get(1)?;
-    let (header, payload) = match second & 0x7f {
+    let (header, payload) = match second & !MASK_BIT {
         126 => (4, u16::from_be_bytes(bytes.get(2..4)?.try_into().ok()?) as usize),
         127 => (10, usize::try_from(u64::from_be_bytes(bytes.get(2..10)?.try_into().ok()?)).ok()?),
         short => (2, short as usize),

@@ -19,8 +19,8 @@ pub const CLOSE_PACKET: &[u8] = b"1";
 /// Applies `edit` to each packet of `body`. `None` if nothing changes.
 pub fn edit_body_packets(body: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
     replace_body_packets(body, |packet| {
-        let read = if packet.starts_with(b"b") { FramedPacket::Attachment } else { FramedPacket::Text(packet) };
-        Some(match edit(read)? {
+        let framed = if packet.starts_with(b"b") { FramedPacket::Attachment } else { FramedPacket::Text(packet) };
+        Some(match edit(framed)? {
             PacketEdit::Replace(other) => other,
             PacketEdit::Append(next) => [packet, &[PACKET_SEPARATOR], &next].concat(),
             PacketEdit::ReplaceWithFrames(_) => return None,
@@ -35,10 +35,10 @@ pub(crate) fn replace_body_packets(body: &[u8], replacement: impl Fn(&[u8]) -> O
     let mut copied = 0;
     for packet in body.split(is_packet_separator) {
         let end = at + packet.len();
-        if let Some(to) = replacement(packet) {
+        if let Some(new_packet) = replacement(packet) {
             let out = replaced.get_or_insert_with(|| Vec::with_capacity(body.len() + 64));
             out.extend(&body[copied..at]);
-            out.extend(to);
+            out.extend(new_packet);
             copied = end;
         }
         at = end + 1;

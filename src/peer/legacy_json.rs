@@ -50,7 +50,8 @@ pub fn needs_legacy_json(request: &PeerRequest) -> bool {
 
 /// True unless the first byte is a version byte. That is a control character, which JSON does not allow.
 pub fn is_legacy_json(bytes: &[u8]) -> bool {
-    bytes.first().is_none_or(|first| !(1..b' ').contains(first) || b"\t\n\r".contains(first))
+    let is_version_byte = |byte: &u8| (1..b' ').contains(byte) && !b"\t\n\r".contains(byte);
+    !bytes.first().is_some_and(is_version_byte)
 }
 
 pub fn encode_legacy_json(message: &impl Serialize) -> Bytes {

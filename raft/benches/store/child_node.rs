@@ -31,15 +31,15 @@ pub fn main(data: PathBuf) {
     let listener = runtime.block_on(TcpListener::bind(listen)).expect("the address is free");
     print_response_line(&listener.local_addr().expect("it is bound").to_string());
     let mut lines = std::io::stdin().lock().lines();
-    let mut line = move || lines.next().and_then(Result::ok);
-    let Some(addresses) = line() else { return };
-    let (peer, peers) = addresses.split_once(' ').expect("where it is for the others, and where they are");
+    let mut next_line = move || lines.next().and_then(Result::ok);
+    let Some(addresses) = next_line() else { return };
+    let (peer, peers) = addresses.split_once(' ').expect("this node's address, then those of all nodes");
     let config = bench_store_config(data, peer.to_owned(), peers.split(',').map(str::to_owned).collect());
     let (store, feeds) = runtime.block_on(Store::open(config, listener)).expect("the store opens");
     runtime.spawn(run_noop_player(feeds));
-    let mut writer = None;
-    while let Some(line) = line() {
-        let response = runtime.block_on(handle_bench_request(&store, &mut writer, &line));
+    let mut probe = None;
+    while let Some(line) = next_line() {
+        let response = runtime.block_on(handle_bench_request(&store, &mut probe, &line));
         print_response_line(&response);
     }
     _ = runtime.block_on(store.close());
@@ -84,7 +84,7 @@ async fn run_noop_player(mut feeds: Feeds) {
     }
 }
 
-async fn handle_bench_request(store: &Store, writer: &mut Option<WriteStallProbe>, line: &str) -> String {
+async fn handle_bench_request(store: &Store, probe: &mut Option<WriteStallProbe>, line: &str) -> String {
     let mut words = line.split(' ');
     let verb = words.next().unwrap_or_default();
     let numbers: Vec<u64> = words.filter_map(|word| word.parse().ok()).collect();
@@ -104,11 +104,11 @@ async fn handle_bench_request(store: &Store, writer: &mut Option<WriteStallProbe
                 .to_string()
         }
         ("write", [session]) => {
-            *writer = Some(WriteStallProbe::start(store.clone(), *session));
+            *probe = Some(WriteStallProbe::start(store.clone(), *session));
             String::new()
         }
-        ("written", []) => match writer.take() {
-            Some(writer) => writer.stop().await,
+        ("written", []) => match probe.take() {
+            Some(probe) => probe.stop().await,
             None => String::new(),
         },
         ("transfer", []) => {

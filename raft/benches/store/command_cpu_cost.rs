@@ -12,6 +12,7 @@ use crate::load_generator;
 
 /// Number of commands in a batch, about as many as 256 proposers make.
 const COMMANDS_PER_BATCH: u64 = 128;
+const USER_COUNT: u64 = 8192;
 
 /// Microseconds per command.
 pub struct CommandCpuCost {
@@ -31,16 +32,17 @@ pub fn measure_join_cpu_cost(batches: u64) -> CommandCpuCost {
     };
     state.apply(&batch(vec![Command::Started(NodeInfo::default())]));
     state.apply(&batch(vec![Command::SetLimits(Default::default())]));
-    state.apply(&batch((0..8192).map(load_generator::open_session_command).collect()));
+    state.apply(&batch((0..USER_COUNT).map(load_generator::open_session_command).collect()));
     let mut cost = CommandCpuCost { encode: 0.0, decode: 0.0, apply: 0.0 };
     for nth in 0..batches {
-        let one = |n: u64| load_generator::join_room_command(n % 8192, n / 8192);
-        let commands = batch((nth * COMMANDS_PER_BATCH..(nth + 1) * COMMANDS_PER_BATCH).map(one).collect());
+        let nth_join = |n: u64| load_generator::join_room_command(n % USER_COUNT, n / USER_COUNT);
+        let commands = batch((nth * COMMANDS_PER_BATCH..(nth + 1) * COMMANDS_PER_BATCH).map(nth_join).collect());
         let encoded = add_elapsed_us(&mut cost.encode, || {
             codec::encode_with_envelope(EnvelopeKind::Batch, &commands).expect("it is plain data")
         });
-        let decoded: Batch =
-            add_elapsed_us(&mut cost.decode, || codec::decode(EnvelopeKind::Batch, &encoded).expect("as it was"));
+        let decoded: Batch = add_elapsed_us(&mut cost.decode, || {
+            codec::decode(EnvelopeKind::Batch, &encoded).expect("it was just encoded")
+        });
         add_elapsed_us(&mut cost.apply, || state.apply(&decoded));
     }
     let commands = (batches * COMMANDS_PER_BATCH) as f64;
@@ -49,7 +51,7 @@ pub fn measure_join_cpu_cost(batches: u64) -> CommandCpuCost {
 
 fn add_elapsed_us<T>(sum: &mut f64, work: impl FnOnce() -> T) -> T {
     let begun = Instant::now();
-    let done = work();
+    let result = work();
     *sum += begun.elapsed().as_secs_f64() * 1e6;
-    done
+    result
 }

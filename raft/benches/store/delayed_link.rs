@@ -18,26 +18,26 @@ pub fn start_delay_proxy(target: String, delay: Duration) -> String {
     if delay.is_zero() {
         return target;
     }
-    let front = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    let address = front.local_addr().expect("it is bound").to_string();
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
+    let address = listener.local_addr().expect("it is bound").to_string();
     thread::spawn(move || {
-        for near in front.incoming().flatten() {
-            // If the target is gone, the caller notices that by itself.
-            if let Ok(far) = TcpStream::connect(&target) {
-                _ = forward_with_delay(&near, &far, delay);
+        for client in listener.incoming().flatten() {
+            // If the target is down, the caller sees its connection close.
+            if let Ok(server) = TcpStream::connect(&target) {
+                _ = forward_with_delay(&client, &server, delay);
             }
         }
     });
     address
 }
 
-fn forward_with_delay(near: &TcpStream, far: &TcpStream, delay: Duration) -> io::Result<()> {
-    for (from, to) in [(near, far), (far, near)] {
+fn forward_with_delay(client: &TcpStream, server: &TcpStream, delay: Duration) -> io::Result<()> {
+    for (from, to) in [(client, server), (server, client)] {
         to.set_nodelay(true)?;
         let from = from.try_clone()?;
         let to = to.try_clone()?;
-        let (sent, chunks) = mpsc::channel();
-        thread::spawn(move || read_delayed_chunks(from, delay, |chunk| sent.send(chunk).is_ok()));
+        let (sender, chunks) = mpsc::channel();
+        thread::spawn(move || read_delayed_chunks(from, delay, |chunk| sender.send(chunk).is_ok()));
         thread::spawn(move || write_chunks_when_due(&chunks, to));
     }
     Ok(())

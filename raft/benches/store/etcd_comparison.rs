@@ -38,13 +38,14 @@ impl EtcdCluster {
     pub fn start(size: usize, dir: &Path) -> Option<Self> {
         let ports: Vec<(String, String)> =
             (0..size).map(|_| (unused_loopback_address(), unused_loopback_address())).collect();
-        let all: Vec<String> = ports.iter().enumerate().map(|(i, (peer, _))| format!("n{i}=http://{peer}")).collect();
+        let members: Vec<String> =
+            ports.iter().enumerate().map(|(i, (peer, _))| format!("n{i}=http://{peer}")).collect();
         let mut nodes = Vec::new();
         for (i, (peer, client)) in ports.into_iter().enumerate() {
             let peer_url = format!("http://{peer}");
             let client_url = format!("http://{client}");
             let mut command = Command::new("etcd");
-            command.args(["--name", &format!("n{i}"), "--initial-cluster", &all.join(",")]);
+            command.args(["--name", &format!("n{i}"), "--initial-cluster", &members.join(",")]);
             command.arg("--data-dir").arg(dir.join(format!("etcd-{i}")));
             command.args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url]);
             command.args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url]);
@@ -66,7 +67,7 @@ impl EtcdCluster {
         let until = Instant::now() + time;
         let client = |nth: usize| {
             let mut connection = EtcdConnection::open(leader);
-            let mut took = Vec::new();
+            let mut latencies_ms = Vec::new();
             for i in 0.. {
                 let begun = Instant::now();
                 if begun >= until {
@@ -75,18 +76,22 @@ impl EtcdCluster {
                 let put = format!(r#"{{"key":"{nth:04}{i:08}","value":"{}"}}"#, "A".repeat(ETCD_VALUE_BASE64_CHARS));
                 connection.post("/v3/kv/put", &put);
                 if begun >= from && Instant::now() <= until {
-                    took.push(begun.elapsed().as_secs_f64() * 1e3);
+                    latencies_ms.push(begun.elapsed().as_secs_f64() * 1e3);
                 }
             }
-            took
+            latencies_ms
         };
-        let mut took: Vec<f64> = std::thread::scope(|scope| {
+        let mut latencies_ms: Vec<f64> = std::thread::scope(|scope| {
             let clients: Vec<_> = (0..clients).map(|nth| scope.spawn(move || client(nth))).collect();
             clients.into_iter().flat_map(|client| client.join().expect("etcd responds")).collect()
         });
-        took.sort_unstable_by(f64::total_cmp);
-        let at = |q: f64| took.get((took.len() as f64 * q) as usize).copied().unwrap_or(0.0);
-        EtcdPutStats { rate: took.len() as f64 / (until - from).as_secs_f64(), p50_ms: at(0.5), p99_ms: at(0.99) }
+        latencies_ms.sort_unstable_by(f64::total_cmp);
+        let quantile = |q: f64| latencies_ms.get((latencies_ms.len() as f64 * q) as usize).copied().unwrap_or(0.0);
+        EtcdPutStats {
+            rate: latencies_ms.len() as f64 / (until - from).as_secs_f64(),
+            p50_ms: quantile(0.5),
+            p99_ms: quantile(0.99),
+        }
     }
 
     fn leader_address(&self) -> &str {

@@ -62,8 +62,8 @@ pub async fn resume_sessions(store: &Store, sessions: Range<u64>) -> String {
 /// Records that the sessions have lost their transports.
 pub async fn mark_sessions_lost(store: &Store, sessions: Range<u64>) -> String {
     let begun = Instant::now();
-    let all: Vec<SessionEpoch> = sessions.map(nth_session_epoch).collect();
-    for slice in all.chunks(LOST_SESSIONS_PER_COMMAND) {
+    let epochs: Vec<SessionEpoch> = sessions.map(nth_session_epoch).collect();
+    for slice in epochs.chunks(LOST_SESSIONS_PER_COMMAND) {
         propose_with_retry(store, Command::Lost(slice.to_vec())).await;
     }
     format!("ms={} failed=0", begun.elapsed().as_millis())
@@ -78,10 +78,10 @@ async fn propose_per_session(
     let mut callers = JoinSet::new();
     for nth in 0..CONCURRENT_SESSION_CALLS {
         let store = store.clone();
-        let mine = sessions.clone().skip(nth as usize).step_by(CONCURRENT_SESSION_CALLS as usize);
+        let share = sessions.clone().skip(nth as usize).step_by(CONCURRENT_SESSION_CALLS as usize);
         callers.spawn(async move {
             let mut failed = 0_u64;
-            for i in mine {
+            for i in share {
                 match propose_with_retry(&store, command(i)).await {
                     // `Moved` after a retry means that an earlier attempt had succeeded.
                     (Reply::Seated { .. }, _) | (Reply::Refused(Refusal::Moved), true) => {}
@@ -118,41 +118,41 @@ pub async fn measure_join_load(store: &Store, sessions: Range<u64>, proposers: u
     let mut callers = JoinSet::new();
     for nth in 0..proposers {
         let store = store.clone();
-        let mine = sessions.clone().skip(nth as usize).step_by(proposers as usize);
-        callers.spawn(run_join_proposer(store, mine.collect(), from, until));
+        let share = sessions.clone().skip(nth as usize).step_by(proposers as usize);
+        callers.spawn(run_join_proposer(store, share.collect(), from, until));
     }
     let mut stats = LoadStats { done: 0, failed: 0, duration: until - from, latencies_us: Vec::new() };
-    for (took, failed) in callers.join_all().await {
-        stats.done += took.len() as u64;
+    for (latencies_us, failed) in callers.join_all().await {
+        stats.done += latencies_us.len() as u64;
         stats.failed += failed;
-        stats.latencies_us.extend(took);
+        stats.latencies_us.extend(latencies_us);
     }
     stats.latencies_us.sort_unstable();
     stats
 }
 
 async fn run_join_proposer(store: Store, users: Vec<u64>, from: Instant, until: Instant) -> (Vec<u32>, u64) {
-    let mut took = Vec::new();
+    let mut latencies_us = Vec::new();
     let mut failed = 0;
     for round in 0.. {
         for &user in &users {
             let begun = Instant::now();
             if begun >= until {
-                return (took, failed);
+                return (latencies_us, failed);
             }
-            let done = store.propose_and_wait(join_room_command(user, round)).await;
+            let result = store.propose_and_wait(join_room_command(user, round)).await;
             if begun < from || Instant::now() > until {
                 continue;
             }
-            match done {
+            match result {
                 Ok(applied) if matches!(applied.reply, Reply::Joined { .. }) => {
-                    took.push(begun.elapsed().as_micros() as u32)
+                    latencies_us.push(begun.elapsed().as_micros() as u32)
                 }
                 _ => failed += 1,
             }
         }
     }
-    (took, failed)
+    (latencies_us, failed)
 }
 
 /// A client that writes without a pause, retries writes that were not accepted, and records its longest wait.

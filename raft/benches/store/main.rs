@@ -59,9 +59,9 @@ fn main() {
         ("kill", StoreBench::measure_leader_kills),
         ("etcd", StoreBench::measure_etcd),
     ];
-    let none = !rows.iter().any(|(name, _)| has(name));
+    let run_all = !rows.iter().any(|(name, _)| has(name));
     for (name, measure) in rows {
-        if none || has(name) {
+        if run_all || has(name) {
             measure(&mut bench);
         }
     }
@@ -74,14 +74,22 @@ struct StoreBench {
     limit_missed: bool,
 }
 
+/// Median latencies of one round, in microseconds.
+struct RoundLatencies {
+    write: f64,
+    sync: f64,
+    contended_sync: f64,
+    round_trip: f64,
+}
+
 impl StoreBench {
     fn print_row(&mut self, row: BenchReportRow) {
         self.limit_missed |= row.misses_bound();
         println!("{}", if self.json { row.to_json() } else { row.to_text() });
     }
 
-    fn scaled_round_count(&self, all: usize) -> usize {
-        if self.quick { all.div_ceil(3) } else { all }
+    fn scaled_round_count(&self, rounds: usize) -> usize {
+        if self.quick { rounds.div_ceil(3) } else { rounds }
     }
 
     fn measurement_time(&self) -> Duration {
@@ -123,23 +131,23 @@ impl StoreBench {
         let mut rounds = Vec::new();
         for _ in 0..self.scaled_round_count(15) {
             let sync = raw_io_baseline::measure_raw_fsync(Path::new(env!("CARGO_TARGET_TMPDIR")), round).p50;
-            let trip = raw_io_baseline::measure_tcp_round_trip(round / 3, delay).p50;
-            let ours = cluster.request_figures(leader, &format!("join {from} 512 1 {}", round.as_millis()))["p50"];
-            let shared =
+            let round_trip = raw_io_baseline::measure_tcp_round_trip(round / 3, delay).p50;
+            let write = cluster.request_figures(leader, &format!("join {from} 512 1 {}", round.as_millis()))["p50"];
+            let contended_sync =
                 raw_io_baseline::measure_contended_fsync(Path::new(env!("CARGO_TARGET_TMPDIR")), round / 3).p50;
-            rounds.push([ours / (sync + trip), ours, sync, trip, shared]);
+            rounds.push(RoundLatencies { write, sync, contended_sync, round_trip });
         }
-        let median = |nth: usize| median(rounds.iter().map(|round| round[nth]).collect());
+        let median_of = |figure: fn(&RoundLatencies) -> f64| median(rounds.iter().map(figure).collect());
         let note = format!(
             "median of {} turns; ours {:.0} us, fdatasync {:.0} us ({:.0} when three do it at once), round trip {:.0} us",
             rounds.len(),
-            median(1),
-            median(2),
-            median(4),
-            median(3)
+            median_of(|round| round.write),
+            median_of(|round| round.sync),
+            median_of(|round| round.contended_sync),
+            median_of(|round| round.round_trip)
         );
-        let row =
-            BenchReportRow::new(format!("{what}: latency / (sync + trip)"), median(0), "x").with_bound(Below(1.5));
+        let ratio = median_of(|round| round.write / (round.sync + round.round_trip));
+        let row = BenchReportRow::new(format!("{what}: latency / (sync + trip)"), ratio, "x").with_bound(Below(1.5));
         self.print_row(row.with_note(note));
         cluster.compare_states_and_stop();
     }
@@ -156,14 +164,15 @@ impl StoreBench {
             let mut latencies = Vec::new();
             let mut costs = Vec::new();
             for _ in 0..self.scaled_round_count(15) {
-                let [plain, encrypted] = clusters.each_mut().map(|(cluster, leader, from)| {
-                    let before = cluster.cpu_time();
-                    let request = format!("join {from} {SESSION_COUNT} {proposers} {}", round.as_millis());
-                    let stats = cluster.request_figures(*leader, &request);
-                    [stats["p50"], cluster.cpu_time().since(&before).total() / stats["done"]]
-                });
-                latencies.push(encrypted[0] / plain[0]);
-                costs.push(encrypted[1] / plain[1]);
+                let [(plain_latency, plain_cpu), (encrypted_latency, encrypted_cpu)] =
+                    clusters.each_mut().map(|(cluster, leader, from)| {
+                        let before = cluster.cpu_time();
+                        let request = format!("join {from} {SESSION_COUNT} {proposers} {}", round.as_millis());
+                        let stats = cluster.request_figures(*leader, &request);
+                        (stats["p50"], cluster.cpu_time().since(&before).total() / stats["done"])
+                    });
+                latencies.push(encrypted_latency / plain_latency);
+                costs.push(encrypted_cpu / plain_cpu);
             }
             let row = BenchReportRow::new(format!("{proposers} proposers, encrypted: latency"), median(latencies), "x");
             self.print_row(row.with_note("median of the ratios to a cluster without a secret"));
@@ -281,7 +290,7 @@ impl StoreBench {
     }
 }
 
-fn median(mut all: Vec<f64>) -> f64 {
-    all.sort_unstable_by(f64::total_cmp);
-    all[all.len() / 2]
+fn median(mut values: Vec<f64>) -> f64 {
+    values.sort_unstable_by(f64::total_cmp);
+    values[values.len() / 2]
 }

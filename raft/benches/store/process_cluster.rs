@@ -135,9 +135,11 @@ impl BenchCluster {
 
     /// CPU time that all nodes have used together.
     pub fn cpu_time(&self) -> CpuTimeByThread {
-        let mut all = CpuTimeByThread::default();
-        self.nodes.iter().for_each(|node| all.add_process(node.child.id()));
-        all
+        let mut total = CpuTimeByThread::default();
+        for node in &self.nodes {
+            total.add_process(node.child.id());
+        }
+        total
     }
 
     pub fn kill(&mut self, i: usize) {
@@ -184,7 +186,7 @@ impl BenchNodeProcess {
     fn read_line(&mut self) -> String {
         let mut line = String::new();
         let read = self.output.read_line(&mut line).expect("the node responds");
-        assert!(read > 0, "a node has ended by itself");
+        assert!(read > 0, "a node exited unexpectedly");
         line.trim().to_owned()
     }
 }

@@ -28,15 +28,15 @@ impl BaselineTiming {
     /// Repeats a call for this long.
     fn measure(time: Duration, mut once: impl FnMut()) -> Self {
         let begun = Instant::now();
-        let mut took = Vec::new();
+        let mut latencies_us = Vec::new();
         while begun.elapsed() < time {
             let at = Instant::now();
             once();
-            took.push(at.elapsed().as_secs_f64() * 1e6);
+            latencies_us.push(at.elapsed().as_secs_f64() * 1e6);
         }
-        let rate = took.len() as f64 / begun.elapsed().as_secs_f64();
-        took.sort_unstable_by(f64::total_cmp);
-        Self { p50: took[took.len() / 2], p99: took[took.len() * 99 / 100], rate }
+        let rate = latencies_us.len() as f64 / begun.elapsed().as_secs_f64();
+        latencies_us.sort_unstable_by(f64::total_cmp);
+        Self { p50: latencies_us[latencies_us.len() / 2], p99: latencies_us[latencies_us.len() * 99 / 100], rate }
     }
 }
 

@@ -142,10 +142,10 @@ impl Backup {
 
     /// Reads the whole file, and returns a summary of its rows.
     pub(super) fn summarize_rows(&self) -> Result<DurableRows> {
-        let found = self.open_rows().and_then(DurableRows::scan_snapshot).map_err(|e| damaged_backup_error(e.why()))?;
-        // The header has a checksum of its own, so this only fails if two backups were mixed.
-        if found.last_command_position()? == self.about.position {
-            Ok(found)
+        let rows = self.open_rows().and_then(DurableRows::scan_snapshot).map_err(|e| damaged_backup_error(e.why()))?;
+        // The header has its own checksum, so this only fails if two backups were mixed.
+        if rows.last_command_position()? == self.about.position {
+            Ok(rows)
         } else {
             Err(damaged_backup_error(&format!("{} has the header of another backup", self.path.display())))
         }

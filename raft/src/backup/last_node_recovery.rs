@@ -80,7 +80,7 @@ impl OldClusterPeer {
     fn is_up(&self, listener: &ListenerAtAddress) -> bool {
         match listener {
             // Another node may run at that address by now.
-            ListenerAtAddress::Node(there) => there.node == self.id,
+            ListenerAtAddress::Node(remote) => remote.node == self.id,
             ListenerAtAddress::Silent => true,
             ListenerAtAddress::Nobody | ListenerAtAddress::Unreachable | ListenerAtAddress::Unresolved => false,
         }
@@ -124,7 +124,8 @@ impl SurvivingNode {
             let mut shift = read_meta_row::<Shifts>(&files.initial_state.kv, "shifts")?.last().ms;
             let mut index = applied.and_then(|point| point.index()).unwrap_or_default();
             let mut log = files.log.clone();
-            let entries = log.entries_stream(index + u64::from(applied.is_some())..).await;
+            let first_unapplied = if applied.is_some() { index + 1 } else { index };
+            let entries = log.entries_stream(first_unapplied..).await;
             let mut entries = pin!(entries);
             while let Some(entry) = entries.next().await {
                 let entry = entry.map_err(Error::fatal)?;
@@ -155,9 +156,9 @@ impl SurvivingNode {
             let others = nodes
                 .map(|(id, peer)| OldClusterPeer { id: *id, peer: peer.clone(), voter: voters.contains(id) })
                 .collect();
-            let known = members.get_node(&me).cloned().unwrap_or_default();
+            let own_peer = members.get_node(&me).cloned().unwrap_or_default();
             let last = (index, clock.saturating_add_signed(shift));
-            Ok(Self { files, cluster, others, me: known, last })
+            Ok(Self { files, cluster, others, me: own_peer, last })
         }
         .boxed()
     }
@@ -208,17 +209,17 @@ impl SurvivingNode {
                 }
             }
             self.check_no_learner_has_leader().await?;
-            let NodeFiles { identity, log, snapshots, mut checkpoints, initial_state: before, .. } = self.files;
+            let NodeFiles { identity, log, snapshots, mut checkpoints, initial_state, .. } = self.files;
             let directory = identity.directory();
             let size =
                 snapshots.newest_header().and_then(|(path, _)| path.metadata().ok()).map_or(0, |file| file.len());
             check_space_for_node(&directory.path, size + log.entry_bytes())?;
             // The checkpoint holds committed entries only, so a snapshot of it changes nothing for the old node.
             let newest = snapshots.newest_header().and_then(|(_, point)| point.index());
-            if before.point.as_ref().and_then(|point| point.index()) > newest {
+            if initial_state.point.as_ref().and_then(|point| point.index()) > newest {
                 checkpoints.snapshot().await.map_err(Error::fatal)??;
             }
-            drop(before);
+            drop(initial_state);
             checkpoints.close();
             let successor = SuccessorNode::prepare(directory)?;
             let scratch = successor.dir.join("replay");
@@ -256,20 +257,20 @@ async fn replay_log_onto_snapshot(
 ) -> Result<impl Fn() -> Result<SnapshotReader> + use<>> {
     let state = scratch.join("state");
     let opening = tokio::task::spawn_blocking(move || Checkpoints::open(&state, &snapshots));
-    let (checkpoints, found) = opening.await.map_err(Error::fatal)??;
-    let applied = found.point.as_ref().and_then(|point| point.applied).map(LogId::from);
-    // Nobody plays what is applied here, and apply does not wait for a player once the node is stopping.
+    let (checkpoints, loaded) = opening.await.map_err(Error::fatal)??;
+    let applied = loaded.point.as_ref().and_then(|point| point.applied).map(LogId::from);
+    // Nothing reads the feed. The token is cancelled up front, because a stopping node does not wait for its player.
     let feed = mpsc::channel(1).0;
     let stop = CancellationToken::new();
     stop.cancel();
     let written = Snapshots::open(&scratch.join("snapshots"))?;
-    let (mut machine, gone) =
-        StateMachine::open(0, KNOWN, checkpoints, found, written, Arc::new(Proposals::default()), feed, stop)?;
+    let (mut machine, closed) =
+        StateMachine::open(0, KNOWN, checkpoints, loaded, written, Arc::new(Proposals::default()), feed, stop)?;
     let mut log = log.clone();
     let entries = log.entries_stream(applied.map_or(0, |id| id.index + 1)..).await;
     machine.apply(pin!(entries.map_ok(|entry| (entry, None)))).await.map_err(Error::fatal)?;
     let (path, _) = machine.snapshot().await?;
     drop(machine);
-    _ = gone.await;
+    _ = closed.await;
     Ok(move || SnapshotReader::open(&path))
 }

@@ -47,8 +47,8 @@ pub(super) async fn create_cluster_from_rows(
     // would have to build it, which takes as long.
     let state = dir.join("state");
     let build = move || {
-        let (mut checkpoints, found) = Checkpoints::open(&state, &snapshots)?;
-        drop(found);
+        let (mut checkpoints, loaded) = Checkpoints::open(&state, &snapshots)?;
+        drop(loaded);
         checkpoints.close();
         checkpoints.health().failed().map_or(Ok(()), |why| Err(Error::fatal(why)))
     };

@@ -83,10 +83,9 @@ impl Backup {
 /// Refuses while a node of any cluster is at one of these addresses: there would be two chats. An address that accepts
 /// connections but does not respond counts too, because a node that hangs there may resume.
 async fn check_old_nodes_down(addrs: &[String]) -> Result<()> {
-    for (addr, greeted) in
-        join_all(addrs.iter().map(async |addr| (addr, identify_listener_at_address(addr).await))).await
-    {
-        match greeted {
+    let probes = addrs.iter().map(async |addr| (addr, identify_listener_at_address(addr).await));
+    for (addr, listener) in join_all(probes).await {
+        match listener {
             ListenerAtAddress::Node(RemoteNode { name, cluster: Some(cluster), .. }) => {
                 return Err(Error::refused(format!(
                     "{name} ({addr}) is up and belongs to cluster {cluster}: this would cause a split brain. Stop its \

@@ -141,11 +141,11 @@ impl DurableRows {
     /// # Errors
     /// `Refused` when it is damaged.
     pub fn scan_snapshot(snapshot: SnapshotReader) -> Result<Self> {
-        let mut found = Self::default();
+        let mut rows = Self::default();
         let mut maybe_empty = BTreeMap::new();
-        snapshot.for_each(|key, value| found.scan_row(key, value, &mut maybe_empty))?;
-        found.exclude_empty_rooms(maybe_empty)?;
-        Ok(found)
+        snapshot.for_each(|key, value| rows.scan_row(key, value, &mut maybe_empty))?;
+        rows.exclude_empty_rooms(maybe_empty)?;
+        Ok(rows)
     }
 
     /// Copies the durable rows of the same snapshot, in key order: the second pass.
@@ -170,7 +170,8 @@ impl DurableRows {
 
     /// Time of day of the last command.
     pub fn last_command_time(&self) -> Result<Stamp> {
-        let (clock, shifts): (Option<Stamp>, Option<Shifts>) = (self.read_meta("clock")?, self.read_meta("shifts")?);
+        let clock: Option<Stamp> = self.read_meta("clock")?;
+        let shifts: Option<Shifts> = self.read_meta("shifts")?;
         Ok(clock.unwrap_or_default().saturating_add_signed(shifts.unwrap_or_default().last().ms))
     }
 
@@ -229,7 +230,9 @@ impl DurableRows {
         } else if is_key_in_table(key, Table::Bans) {
             counts.bans += 1;
         } else if is_key_in_table(key, Table::History) {
-            counts.messages += u64::from(decode_state_value::<RoomEntry>(value)?.what.message().is_some());
+            if decode_state_value::<RoomEntry>(value)?.what.message().is_some() {
+                counts.messages += 1;
+            }
         } else if is_key_in_table(key, Table::Rooms) {
             counts.rooms += 1;
             let record: RoomRecord = decode_state_value(value)?;
@@ -244,19 +247,19 @@ impl DurableRows {
         } else if PER_ROOM_TABLES.iter().any(|table| is_key_in_table(key, *table))
             && let Some(empty) = maybe_empty.get_mut(&room_or_user_prefix(key))
         {
-            let entries = match is_key_in_table(key, Table::RoomChanges) {
-                true => decode_state_value::<RoomChanges>(value)?.deletions,
-                false if is_key_in_table(key, Table::MemberEventCounts) => {
-                    decode_state_value::<MemberEventCounts>(value)?.entries
-                }
-                false if is_key_in_table(key, Table::RoomData) => {
-                    decode_state_value::<RoomData>(value)?.json.is_some().into()
-                }
-                false => 0,
+            let has_content = if is_key_in_table(key, Table::RoomChanges) {
+                decode_state_value::<RoomChanges>(value)?.deletions != 0
+            } else if is_key_in_table(key, Table::MemberEventCounts) {
+                decode_state_value::<MemberEventCounts>(value)?.entries != 0
+            } else if is_key_in_table(key, Table::RoomData) {
+                decode_state_value::<RoomData>(value)?.json.is_some()
+            } else {
+                false
             };
-            match entries {
-                0 => empty.rows.add(key, value),
-                _ => _ = maybe_empty.remove(&room_or_user_prefix(key)),
+            if has_content {
+                maybe_empty.remove(&room_or_user_prefix(key));
+            } else {
+                empty.rows.add(key, value);
             }
         }
         Ok(())
@@ -309,7 +312,10 @@ impl DurableRows {
             Some(_) if PER_USER_TABLES.iter().any(|table| is_key_in_table(key, *table)) => room_or_user_prefix(key),
             Some((&table, names)) if table == Table::Members as u8 => {
                 let mut texts = names.split_inclusive(|byte| *byte == 0);
-                [texts.next(), texts.nth(1)].into_iter().flatten().collect::<Vec<_>>().concat()
+                let ns = texts.next();
+                let _room = texts.next();
+                let user = texts.next();
+                [ns, user].into_iter().flatten().collect::<Vec<_>>().concat()
             }
             _ => return false,
         };

@@ -40,7 +40,7 @@ mod tests {
     fn addresses_are_read_back_and_damage_is_ignored() {
         let data = tempfile::tempdir().unwrap();
         assert!(read(data.path()).is_empty());
-        let known = KnownAddresses::from([("b".to_owned(), ["10.0.0.2", "::1"].map(|it| it.parse().unwrap()).into())]);
+        let known = KnownAddresses::from([("b".to_owned(), ["10.0.0.2", "::1"].map(|ip| ip.parse().unwrap()).into())]);
         write(data.path(), &known).unwrap();
         assert_eq!(read(data.path()), known);
         std::fs::write(data.path().join(ADDRESS_FILE), b"\nb 10.0.0.2 \xff\0 ::1").unwrap();

@@ -81,7 +81,7 @@ use std::{
 
 use futures_util::FutureExt;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{oneshot, watch as latest};
+use tokio::sync::{oneshot, watch};
 
 pub(crate) use memtable::{Change, Memtable};
 pub use reader::{CheckpointReader, SledBytes};
@@ -139,7 +139,7 @@ struct CheckpointProgress {
 /// Health of sled's files. Every user of the files watches it and reports to it.
 #[derive(Clone, Debug)]
 pub struct SledHealth {
-    progress: Arc<latest::Sender<CheckpointProgress>>,
+    progress: Arc<watch::Sender<CheckpointProgress>>,
     read_heartbeat: SledCallHeartbeat,
     write_heartbeat: SledCallHeartbeat,
     /// Time that the writing thread has waited for a processor.
@@ -149,7 +149,7 @@ pub struct SledHealth {
 
 impl SledHealth {
     fn new() -> Self {
-        let progress = Arc::new(latest::channel(CheckpointProgress::default()).0);
+        let progress = Arc::new(watch::channel(CheckpointProgress::default()).0);
         Self {
             progress,
             read_heartbeat: SledCallHeartbeat::default(),
@@ -243,15 +243,14 @@ impl Checkpoints {
     ) -> Result<(Self, LoadedCheckpoint)> {
         let health = SledHealth::new();
         let watchdog = spawn_sled_watchdog(dir, &health, timeouts)?;
-        let found = state_directory::open_or_rebuild_sled(dir, snapshots, &health.read_heartbeat)?;
+        let directory = state_directory::open_or_rebuild_sled(dir, snapshots, &health.read_heartbeat)?;
         health.state_size.record_scan(size_file::read_or_estimate(dir, snapshots));
         let stopping = Arc::new(AtomicBool::new(false));
-        let reader = found.reader(&health);
-        let kv =
-            Kv::backed_by_checkpoint(reader.clone(), found.point.as_ref().map(AppliedPoint::sum).unwrap_or_default());
-        let point = found.point.clone();
+        let reader = directory.reader(&health);
+        let point = directory.point.clone();
+        let kv = Kv::backed_by_checkpoint(reader.clone(), point.as_ref().map(AppliedPoint::sum).unwrap_or_default());
         let (jobs, receiver) = channel();
-        let writer = CheckpointWriter::new(found, reader, snapshots.clone(), health.clone(), stopping.clone());
+        let writer = CheckpointWriter::new(directory, reader, snapshots.clone(), health.clone(), stopping.clone());
         let thread = std::thread::Builder::new()
             .name("checkpoint".to_owned())
             .spawn(move || writer.run(&receiver))
@@ -372,8 +371,8 @@ impl Checkpoints {
         if let Some(thread) = self.thread.take() {
             _ = thread.join();
         }
-        if let Some((open, thread)) = self.watchdog.take() {
-            drop(open);
+        if let Some((keep_alive, thread)) = self.watchdog.take() {
+            drop(keep_alive);
             _ = thread.join();
         }
     }
@@ -384,14 +383,14 @@ fn spawn_sled_watchdog(
     health: &SledHealth,
     timeouts: SledTimeouts,
 ) -> Result<(Sender<()>, JoinHandle<()>)> {
-    let (open, closed) = channel();
+    let (keep_alive, closed) = channel();
     let dir = dir.to_path_buf();
     let health = health.clone();
     let thread = std::thread::Builder::new()
         .name("checkpoint watch".to_owned())
         .spawn(move || sled_watchdog::run_sled_watchdog(&dir, &health, timeouts, &closed))
         .map_err(|e| Error::fatal(format!("cannot start the thread that watches checkpoints: {e}")))?;
-    Ok((open, thread))
+    Ok((keep_alive, thread))
 }
 
 impl Drop for Checkpoints {

@@ -74,7 +74,7 @@ pub(crate) fn discard_staged_successor(dir: &Path) -> Result<()> {
 /// Completes what [`SuccessorNode::install`] has begun. Does nothing if there is no successor.
 pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Result<()> {
     let ready = dir.join(SUCCESSOR_READY_DIR);
-    let old = dir.join(identity::IDENTITY_FILE);
+    let identity_file = dir.join(identity::IDENTITY_FILE);
     if !ready.exists() {
         return Ok(());
     }
@@ -84,16 +84,17 @@ pub(crate) fn finish_successor_install(dir: &Path, marker: &FolderMarker) -> Res
         };
         // The marker is changed first: if it were not, a copy of the old directory could start again.
         marker.fence_old_nodes(StoredIdentity::read_from(dir).ok().flatten().map(|old| old.node), cluster)?;
-        // Versions that know nothing of a successor refuse a directory without an identity.
-        ignore_not_found(fs::remove_file(&old)).map_err(|e| disk::fatal_io_error("remove", &old, &e))?;
-        disk::sync_parent_dir(&old)?;
+        // Remove the identity next, because versions that predate successors refuse a directory without one.
+        ignore_not_found(fs::remove_file(&identity_file))
+            .map_err(|e| disk::fatal_io_error("remove", &identity_file, &e))?;
+        disk::sync_parent_dir(&identity_file)?;
         for part in SUCCESSOR_SUBDIRECTORIES.iter().filter(|part| ready.join(part).exists()) {
             remove_dir_if_exists(&dir.join(part))?;
             rename_or_fatal_error(&ready.join(part), &dir.join(part))?;
         }
-        disk::sync_parent_dir(&old)?;
-        rename_or_fatal_error(&ready.join(identity::IDENTITY_FILE), &old)?;
-        disk::sync_parent_dir(&old)?;
+        disk::sync_parent_dir(&identity_file)?;
+        rename_or_fatal_error(&ready.join(identity::IDENTITY_FILE), &identity_file)?;
+        disk::sync_parent_dir(&identity_file)?;
     }
     remove_dir_if_exists(&ready)?;
     disk::sync_parent_dir(&ready)

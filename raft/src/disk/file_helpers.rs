@@ -60,10 +60,10 @@ pub fn remove_dir_if_exists(path: &Path) -> Result<()> {
 /// Empties all files below `path`. Unlike a deletion, that also frees the space of files that are still open. Symbolic and hard links
 /// are skipped, because their contents have another owner.
 pub fn truncate_files(path: &Path) -> io::Result<()> {
-    let found = fs::symlink_metadata(path)?;
-    if found.is_dir() {
+    let metadata = fs::symlink_metadata(path)?;
+    if metadata.is_dir() {
         fs::read_dir(path)?.try_for_each(|entry| truncate_files(&entry?.path()))?;
-    } else if found.is_file() && found.nlink() == 1 {
+    } else if metadata.is_file() && metadata.nlink() == 1 {
         File::options().write(true).truncate(true).open(path)?;
     }
     Ok(())
@@ -108,12 +108,12 @@ pub struct DiskCapacity {
 impl DiskCapacity {
     /// Capacity of the file system that a directory is on. `None` if the system does not report it.
     pub fn of(dir: &Path) -> Option<Self> {
-        let found = rustix::fs::statvfs(dir).ok()?;
+        let stats = rustix::fs::statvfs(dir).ok()?;
         Some(Self {
-            bytes: found.f_blocks.saturating_mul(found.f_frsize),
-            free_bytes: found.f_bavail.saturating_mul(found.f_frsize),
-            files: found.f_files,
-            free_files: found.f_favail,
+            bytes: stats.f_blocks.saturating_mul(stats.f_frsize),
+            free_bytes: stats.f_bavail.saturating_mul(stats.f_frsize),
+            files: stats.f_files,
+            free_files: stats.f_favail,
         })
     }
 

@@ -85,13 +85,13 @@ impl FolderMarker {
     }
 
     pub fn cluster(&self) -> Option<ClusterId> {
-        self.contents.lock().as_ref().map(|text| text.cluster.clone())
+        self.contents.lock().as_ref().map(|contents| contents.cluster.clone())
     }
 
     /// Records that the directory belongs to that cluster. The marker is synced when this returns.
     pub fn set_cluster(&self, cluster: &str) -> Result<()> {
         let mut held = self.contents.lock();
-        if held.as_ref().is_some_and(|text| text.cluster == cluster) {
+        if held.as_ref().is_some_and(|contents| contents.cluster == cluster) {
             return Ok(());
         }
         self.write(&mut held, FolderMarkerContents { cluster: cluster.to_owned(), nodes: Vec::new() })
@@ -100,13 +100,13 @@ impl FolderMarker {
     /// Records that the directory continues with a new node in another cluster, and fences all earlier nodes.
     pub(crate) fn fence_old_nodes(&self, old: Option<NodeId>, cluster: &str) -> Result<()> {
         let mut held = self.contents.lock();
-        if held.as_ref().is_some_and(|text| text.cluster == cluster) {
+        if held.as_ref().is_some_and(|contents| contents.cluster == cluster) {
             return Ok(());
         }
-        let known = held.as_ref().map(|text| text.nodes.clone()).unwrap_or_default();
+        let recorded = held.as_ref().map(|contents| contents.nodes.clone()).unwrap_or_default();
         let fenced = |node| MarkerNodeProgress { node, incarnation: FENCED_INCARNATION, applied: 0 };
         let mut nodes: Vec<MarkerNodeProgress> =
-            known.iter().map(|progress| progress.node).filter(|node| Some(*node) != old).map(fenced).collect();
+            recorded.iter().map(|progress| progress.node).filter(|node| Some(*node) != old).map(fenced).collect();
         nodes.extend(old.map(fenced));
         self.write(&mut held, FolderMarkerContents { cluster: cluster.to_owned(), nodes })
     }
@@ -139,7 +139,9 @@ impl FolderMarker {
             let marker = Arc::clone(&self);
             let recorded = tokio::task::spawn_blocking(move || marker.record_applied(node, applied)).await;
             let recorded = recorded.unwrap_or_else(|e| Err(Error::fatal(e)));
-            if let (Err(e), false) = (&recorded, failed) {
+            if let Err(e) = &recorded
+                && !failed
+            {
                 warn_marker_not_updated(e);
             }
             failed = recorded.is_err();
@@ -192,29 +194,29 @@ impl FolderMarker {
     }
 
     fn progress_of(&self, node: NodeId) -> MarkerNodeProgress {
-        self.contents.lock().as_ref().map(|text| text.progress_of(node)).unwrap_or_default()
+        self.contents.lock().as_ref().map(|contents| contents.progress_of(node)).unwrap_or_default()
     }
 
     /// Updates the line of a node. Nothing is recorded before there is a cluster, because nothing relies on the directory
     /// yet.
     fn update_node(&self, node: NodeId, change: impl FnOnce(&mut MarkerNodeProgress)) -> Result<()> {
         let mut held = self.contents.lock();
-        let Some(mut text) = held.clone() else { return Ok(()) };
-        let before = text.progress_of(node);
+        let Some(mut contents) = held.clone() else { return Ok(()) };
+        let before = contents.progress_of(node);
         let mut progress = before;
         change(&mut progress);
         if progress == before {
             return Ok(());
         }
-        text.nodes.retain(|other| other.node != node);
-        text.nodes.push(progress);
-        text.nodes.drain(..text.nodes.len().saturating_sub(FOLDER_MARKER_NODES_MAX));
-        self.write(&mut held, text)
+        contents.nodes.retain(|other| other.node != node);
+        contents.nodes.push(progress);
+        contents.nodes.drain(..contents.nodes.len().saturating_sub(FOLDER_MARKER_NODES_MAX));
+        self.write(&mut held, contents)
     }
 
-    fn write(&self, held: &mut Option<FolderMarkerContents>, text: FolderMarkerContents) -> Result<()> {
-        disk::write_atomically(&self.path, text.to_string().as_bytes())?;
-        *held = Some(text);
+    fn write(&self, held: &mut Option<FolderMarkerContents>, contents: FolderMarkerContents) -> Result<()> {
+        disk::write_atomically(&self.path, contents.to_string().as_bytes())?;
+        *held = Some(contents);
         Ok(())
     }
 }
@@ -226,11 +228,12 @@ pub(crate) fn check_folder_marker_writable(dir: &Path) -> Result<()> {
     if marker.exists() {
         return Ok(());
     }
-    // Missing directories will be created, so the nearest existing one counts.
-    let mut above = marker.ancestors().skip(1).map(|above| if above == Path::new("") { Path::new(".") } else { above });
-    let Some(above) = above.find(|above| above.exists()) else { return Ok(()) };
+    // Missing directories will be created, so check the nearest existing one.
+    let mut ancestors =
+        marker.ancestors().skip(1).map(|path| if path == Path::new("") { Path::new(".") } else { path });
+    let Some(ancestor) = ancestors.find(|path| path.exists()) else { return Ok(()) };
     let may_write = |directory: &Path| access(directory, Access::WRITE_OK | Access::EXEC_OK);
-    may_write(above).map_err(|e| {
+    may_write(ancestor).map_err(|e| {
         // Suggest an example only if it would work.
         let example = match may_write(dir) {
             Ok(()) => format!(", such as --data {}", dir.join("n1").display()),
@@ -239,7 +242,7 @@ pub(crate) fn check_folder_marker_writable(dir: &Path) -> Result<()> {
         Error::refused(format!(
             "{} is not writable by this user ({}), but the data directory {} needs the marker file {} next to it, to \
              tell a wiped disk from a new node: choose a directory inside one that this user owns{example}",
-            above.display(),
+            ancestor.display(),
             io::Error::from(e),
             dir.display(),
             marker.display(),
@@ -278,20 +281,20 @@ impl FolderMarkerContents {
 impl MarkerNodeProgress {
     fn parse(line: &str) -> Option<Self> {
         let mut words = line.split_whitespace();
-        let mut after = |word: &str| words.next().filter(|found| *found == word).and_then(|_| words.next());
-        let node = NodeId::from_str_radix(after("node")?, 16).ok()?;
-        let incarnation = after("incarnation")?.parse().ok()?;
-        Some(Self { node, incarnation, applied: after("applied")?.parse().ok()? })
+        let mut value_of = |label: &str| if words.next()? == label { words.next() } else { None };
+        let node = NodeId::from_str_radix(value_of("node")?, 16).ok()?;
+        let incarnation = value_of("incarnation")?.parse().ok()?;
+        Some(Self { node, incarnation, applied: value_of("applied")?.parse().ok()? })
     }
 }
 
 impl fmt::Display for FolderMarkerContents {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}", self.cluster)?;
-        let line = |progress: &MarkerNodeProgress| (progress.node, progress.incarnation, progress.applied);
-        self.nodes.iter().map(line).try_for_each(|(node, incarnation, applied)| {
-            writeln!(f, "node {node:016x} incarnation {incarnation} applied {applied}")
-        })
+        for MarkerNodeProgress { node, incarnation, applied } in &self.nodes {
+            writeln!(f, "node {node:016x} incarnation {incarnation} applied {applied}")?;
+        }
+        Ok(())
     }
 }
 

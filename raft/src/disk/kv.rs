@@ -85,11 +85,11 @@ impl Overlay {
     fn set(&mut self, key: KeyBytes, value: Option<ValueBytes>) -> Option<Option<ValueBytes>> {
         let length = |value: &Option<ValueBytes>| value.as_ref().map_or(0, |value| value.len());
         let key_length = key.len();
-        let now = length(&value);
+        let new_length = length(&value);
         let earlier = self.map.insert(key, value);
         match &earlier {
-            Some(old) => self.bytes = self.bytes + now - length(old),
-            None => self.bytes += key_length + now + KV_CHANGE_OVERHEAD_BYTES,
+            Some(old) => self.bytes = self.bytes + new_length - length(old),
+            None => self.bytes += key_length + new_length + KV_CHANGE_OVERHEAD_BYTES,
         }
         earlier
     }
@@ -196,8 +196,8 @@ impl Kv {
             return None;
         }
         for layer in self.overlays_newest_first() {
-            if let Some(known) = layer.map.get(key) {
-                return known.as_deref().map(KvBytes::Memory);
+            if let Some(change) = layer.map.get(key) {
+                return change.as_deref().map(KvBytes::Memory);
             }
         }
         self.cache.borrow_mut().get(key, || self.read_checkpoint(key)).map(KvBytes::Checkpoint)
@@ -220,9 +220,9 @@ impl Kv {
     /// Runs `read` without adding to the cache, so that rows that will not be needed again soon do not evict others.
     pub fn without_caching<T>(&self, read: impl FnOnce() -> T) -> T {
         self.cache.borrow_mut().is_read_only = true;
-        let found = read();
+        let result = read();
         self.cache.borrow_mut().is_read_only = false;
-        found
+        result
     }
 
     pub fn has(&self, key: &[u8]) -> bool {
@@ -413,15 +413,19 @@ impl Kv {
     }
 
     fn add_checkpoint_layer<'a>(&'a self, scan: &mut Scan<'a>, range: KeyRange<'_>, back: bool) {
-        let Some(checkpoint) = self.checkpoint.as_ref().filter(|_| !self.gaps.borrow().covers(range)) else { return };
+        let Some(checkpoint) = &self.checkpoint else { return };
+        if self.gaps.borrow().covers(range) {
+            return;
+        }
+        let (from, to) = range;
         let layer_row = |(key, value)| (KvBytes::Checkpoint(key), Some(KvBytes::Checkpoint(value)));
         if back {
             return scan.add_layer(checkpoint.rows(range, true).map(layer_row));
         }
-        // The first row is read even if it lies after the range, because it ends the gap.
-        let mut rows = checkpoint.rows((range.0, Bound::Unbounded), false).peekable();
+        // Read the first row even if it is past the range, because it marks the end of the gap.
+        let mut rows = checkpoint.rows((from, Bound::Unbounded), false).peekable();
         self.gaps.borrow_mut().record(range, rows.peek().map(|(key, _)| &**key));
-        let end = range.1.map(KeyBytes::from);
+        let end = to.map(KeyBytes::from);
         let rows = rows.take_while(move |(key, _)| !is_past_end(Some(key), end.as_ref().map(KeyBytes::as_slice)));
         scan.add_layer(rows.map(layer_row));
     }
@@ -476,7 +480,7 @@ mod tests {
             "a start after the whole prefix"
         );
         let high = Kv::load([(vec![0xff, 0xff], vec![]), (vec![0xff], vec![]), (vec![0xfe], vec![])]);
-        assert_eq!(high.scan(&[0xff]).count(), 2, "a prefix that has nothing behind it");
+        assert_eq!(high.scan(&[0xff]).count(), 2, "a prefix without an upper bound");
     }
 
     #[test]

@@ -313,15 +313,16 @@ impl RaftLogStorage<TypeConfig> for Log {
         let records = vec![WalRecord::Vote(codec::body(&WireVote::from(vote))?.into())];
         let permit = self.reserve_write_capacity(&records).await?;
         let (done, synced) = oneshot::channel();
-        let before = {
+        let previous_vote = {
             let mut tail = self.lock_tail();
             tail.vote_sync = VoteSync::Pending;
             // If openraft was shut down meanwhile, nobody waits for this.
             self.0.wal.submit(records, permit, WalJobCallback::new(|outcome| drop(done.send(outcome.map(|_| ())))));
             tail.vote.replace(*vote)
         };
-        let has_won = before.is_some_and(|before| before.leader_id() == vote.leader_id() && before < *vote);
-        if !has_won {
+        let only_records_win =
+            previous_vote.is_some_and(|previous| previous.leader_id() == vote.leader_id() && previous < *vote);
+        if !only_records_win {
             synced.await.map_err(io::Error::other)??;
         }
         self.lock_tail().vote_sync = VoteSync::At(Instant::now());
@@ -350,15 +351,15 @@ impl RaftLogStorage<TypeConfig> for Log {
         let records = entries.iter().map(encode_log_entry).collect::<Result<Vec<_>>>()?;
         let permit = self.reserve_write_capacity(&records).await?;
         let mut tail = self.lock_tail();
-        let follows = |next: Option<u64>, entry: &LogEntry| {
-            let index = entry.log_id.index;
-            next.is_none_or(|next| next == index).then_some(Some(index + 1))
-        };
-        if entries.iter().try_fold(tail.next_index(), follows).is_none() {
-            return Err(io::Error::other(format!(
-                "a hole: entries after {:?} that do not follow it",
-                tail.last_log_id()
-            )));
+        let mut next_index = tail.next_index();
+        for entry in &entries {
+            if next_index.is_some_and(|next| next != entry.log_id.index) {
+                return Err(io::Error::other(format!(
+                    "a hole: entries after {:?} that do not follow it",
+                    tail.last_log_id()
+                )));
+            }
+            next_index = Some(entry.log_id.index + 1);
         }
         let queued = tail.append(entries, records.iter().map(WalRecord::bytes));
         let shared_tail = Arc::clone(&self.0.tail);
@@ -379,8 +380,9 @@ impl RaftLogStorage<TypeConfig> for Log {
             return Err(io::Error::other(format!("cannot truncate from {next} on, it is purged to {:?}", tail.purged)));
         }
         if tail.next_index().is_some_and(|end| next < end) {
-            if let Some(committed) =
-                tail.committed.filter(|committed| tail.protects_committed && next <= committed.index)
+            if tail.protects_committed
+                && let Some(committed) = tail.committed
+                && next <= committed.index
             {
                 let why = format!("cannot truncate the log from {next} on, because {} is committed", committed.index);
                 return Err(io::Error::other(why));

@@ -52,8 +52,8 @@ pub struct Snapshots {
 impl Snapshots {
     pub fn open(dir: &Path) -> Result<Self> {
         fs::create_dir_all(dir).map_err(|e| disk::fatal_io_error("create", dir, &e))?;
-        for cut_short in list_files(dir).filter(|path| path.extension().is_some_and(|e| e == "tmp")) {
-            fs::remove_file(&cut_short).map_err(|e| disk::fatal_io_error("remove", &cut_short, &e))?;
+        for unfinished in list_files(dir).filter(|path| path.extension().is_some_and(|e| e == "tmp")) {
+            fs::remove_file(&unfinished).map_err(|e| disk::fatal_io_error("remove", &unfinished, &e))?;
         }
         Ok(Self { dir: dir.to_path_buf(), last_failure: watch::Sender::default() })
     }

@@ -10,10 +10,17 @@ pub fn merge_sorted<K, V>(
 ) -> impl Iterator<Item = (K, V)> {
     let mut older = older.peekable();
     let mut newer = newer.peekable();
-    iter::from_fn(move || match older.peek().zip(newer.peek()).map(|(old, new)| order(&old.0, &new.0)) {
-        Some(Ordering::Less) => older.next(),
-        Some(Ordering::Equal) => older.next().and(newer.next()),
-        Some(Ordering::Greater) => newer.next(),
-        None => older.next().or_else(|| newer.next()),
+    iter::from_fn(move || {
+        let (Some((old_key, _)), Some((new_key, _))) = (older.peek(), newer.peek()) else {
+            return older.next().or_else(|| newer.next());
+        };
+        match order(old_key, new_key) {
+            Ordering::Less => older.next(),
+            Ordering::Equal => {
+                older.next();
+                newer.next()
+            }
+            Ordering::Greater => newer.next(),
+        }
     })
 }

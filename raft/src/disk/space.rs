@@ -77,12 +77,15 @@ pub(crate) enum DiskSpaceLevel {
 impl DiskThresholds {
     /// State of a file system of which `used` percent are in use, and which was in the state `before`.
     fn classify(self, before: DiskSpaceLevel, used: u64) -> DiskSpaceLevel {
-        let is_above =
-            |threshold: u64, was: bool| used > threshold || was && used + DISK_HYSTERESIS_PERCENT >= threshold;
-        match () {
-            () if is_above(self.stop, before == DiskSpaceLevel::None) => DiskSpaceLevel::None,
-            () if is_above(self.warn, before >= DiskSpaceLevel::Low) => DiskSpaceLevel::Low,
-            () => DiskSpaceLevel::Enough,
+        let is_above = |threshold: u64, was_above: bool| {
+            used > threshold || (was_above && used + DISK_HYSTERESIS_PERCENT >= threshold)
+        };
+        if is_above(self.stop, before == DiskSpaceLevel::None) {
+            DiskSpaceLevel::None
+        } else if is_above(self.warn, before >= DiskSpaceLevel::Low) {
+            DiskSpaceLevel::Low
+        } else {
+            DiskSpaceLevel::Enough
         }
     }
 }
@@ -115,7 +118,7 @@ impl SpaceMonitor {
         let usage = DiskUsage::of(dir, 0).map_err(|e| disk::fatal_io_error("read the free space in", dir, &e))?;
         // A start may have to rebuild the checkpoint.
         CompactionReserve::remove_file(dir);
-        if usage.effective_percent().0 > thresholds.stop && fs::remove_file(dir.join(SPACE_RESERVE_FILE)).is_ok() {
+        if usage.effective_percent() > thresholds.stop && fs::remove_file(dir.join(SPACE_RESERVE_FILE)).is_ok() {
             tracing::warn!("the disk is full. The reserve file was deleted so that the node can start");
         }
         Ok(())
@@ -237,7 +240,7 @@ impl SpaceMonitor {
         let unallocated = reserve.unallocated_bytes();
         let would_snapshot_exceed = |threshold| {
             let with_snapshot = DiskUsage::of(&self.0.dir, unallocated + self.state_bytes());
-            with_snapshot.is_ok_and(|usage| usage.effective_percent().0 > threshold)
+            with_snapshot.is_ok_and(|usage| usage.effective_percent() > threshold)
         };
         if would_snapshot_exceed(self.0.thresholds.warn) {
             quarantine::reclaim_checkpoint_space(&self.0.dir.join("state"));
@@ -248,7 +251,7 @@ impl SpaceMonitor {
             Err(e) => return tracing::warn!("the free space in {} cannot be read: {e}", self.0.dir.display()),
         };
         let before = *self.0.free_space.borrow();
-        let (used, scarcest) = usage.effective_percent();
+        let (used, scarcest) = usage.scarcest();
         let free_space = self.0.thresholds.classify(before, used);
         let would_fill = would_snapshot_exceed(self.0.thresholds.stop);
         self.0.would_snapshot_fill.store(would_fill || free_space == DiskSpaceLevel::None, Ordering::Relaxed);
@@ -265,11 +268,11 @@ impl SpaceMonitor {
         reserve.resize_file(self.full_for());
         let is_exhausted = DiskCapacity::of(&self.0.dir).is_some_and(|disk| disk.free_bytes < EXHAUSTED_FREE_BYTES);
         self.0.is_exhausted.store(is_exhausted, Ordering::Relaxed);
-        // The reserve must not fill the disk up again.
-        let used_with_reserve =
-            || DiskUsage::of(&self.0.dir, unallocated + RESERVE_BYTES).map(|usage| usage.effective_percent().0);
-        let reserve_fits =
-            || used_with_reserve().is_ok_and(|used| used + DISK_HYSTERESIS_PERCENT < self.0.thresholds.stop);
+        // Recreate the start reserve, unless that would fill the disk again.
+        let reserve_fits = || {
+            DiskUsage::of(&self.0.dir, unallocated + RESERVE_BYTES)
+                .is_ok_and(|usage| usage.effective_percent() + DISK_HYSTERESIS_PERCENT < self.0.thresholds.stop)
+        };
         if free_space != DiskSpaceLevel::None
             && !has_reserve_file(&self.0.dir)
             && reserve_fits()
@@ -281,17 +284,17 @@ impl SpaceMonitor {
 }
 
 fn has_reserve_file(dir: &Path) -> bool {
-    fs::metadata(dir.join(SPACE_RESERVE_FILE)).is_ok_and(|found| found.len() == RESERVE_BYTES)
+    fs::metadata(dir.join(SPACE_RESERVE_FILE)).is_ok_and(|file| file.len() == RESERVE_BYTES)
 }
 
 /// Writes real zeros, because a file with holes reserves nothing.
 fn create_reserve_file(path: &Path) -> io::Result<()> {
     let mut file = File::create(path)?;
-    let made = file.write_all(&vec![0; RESERVE_BYTES as usize]).and_then(|()| file.sync_data());
-    if made.is_err() {
+    let written = file.write_all(&vec![0; RESERVE_BYTES as usize]).and_then(|()| file.sync_data());
+    if written.is_err() {
         _ = fs::remove_file(path);
     }
-    made
+    written
 }
 
 #[cfg(test)]

@@ -262,10 +262,15 @@ impl Wal {
         let failure = Arc::new(watch::channel(None).0);
         let bytes = Arc::new(AtomicU64::new(0));
         let hint = Arc::<Mutex<PendingCommitPoint>>::default();
-        let hints = Arc::clone(&hint);
-        let written = Arc::clone(&bytes);
-        let failed = Arc::clone(&failure);
-        let flusher = WalFlusher::new(dir.to_path_buf(), options, recovered, hints, written, failed).map_err(fatal)?;
+        let flusher = WalFlusher::new(
+            dir.to_path_buf(),
+            options,
+            recovered,
+            Arc::clone(&hint),
+            Arc::clone(&bytes),
+            Arc::clone(&failure),
+        )
+        .map_err(fatal)?;
         let sync_timer = Arc::clone(&flusher.timer);
         let (queue, jobs) = mpsc::channel();
         let run = move || flusher.run(&jobs);
@@ -340,13 +345,13 @@ impl Wal {
     /// the file later. The thread is woken only if it would otherwise sleep forever, because waking it each time would
     /// cost as much as a message to a peer.
     pub async fn queue_commit_point(&self, index: u64, committed: WalRecord<'static>) {
-        let woken = {
+        let must_wake = {
             let mut hint = self.hint.lock();
             let from = WalWriteProgress { next_index: index + 1, jobs: self.jobs.load(Ordering::Relaxed) };
             hint.committed = Some((from, committed));
             std::mem::take(&mut hint.flusher_idle)
         };
-        if woken {
+        if must_wake {
             self.submit(Vec::new(), self.reserve_queue(0).await, WalJobCallback::none());
         }
     }

@@ -54,9 +54,10 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
                 mutate(&mut random, &mut bytes);
             }
             let Ok(value) = (self.decode)(&bytes) else { continue };
-            let again = (self.decode)(&(self.encode)(&value));
-            let again = again.unwrap_or_else(|why| panic!("{}, seed {seed}: {value:?} is refused: {why}", self.name));
-            assert_eq!(format!("{again:?}"), format!("{value:?}"), "{}, seed {seed}", self.name);
+            let round_tripped = (self.decode)(&(self.encode)(&value));
+            let round_tripped =
+                round_tripped.unwrap_or_else(|why| panic!("{}, seed {seed}: {value:?} is refused: {why}", self.name));
+            assert_eq!(format!("{round_tripped:?}"), format!("{value:?}"), "{}, seed {seed}", self.name);
         }
     }
 }

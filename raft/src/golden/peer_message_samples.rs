@@ -58,14 +58,14 @@ fn handshake_messages_match_golden_files() {
 
 #[test]
 fn peer_frames_match_golden_files() {
-    let what = [
+    let bodies = [
         FrameBody::Request(static_bytes("ask")),
         FrameBody::Reply(static_bytes("answer")),
         FrameBody::Failed(true, "why".to_owned()),
         FrameBody::OneWay(static_bytes("bus")),
     ];
-    check_golden_variants("frame_what", what.to_vec());
-    let samples = what.map(|what| Frame { id: 812, what }).to_vec();
+    check_golden_variants("frame_what", bodies.to_vec());
+    let samples = bodies.map(|what| Frame { id: 812, what }).to_vec();
     let encode = |frame: &Frame| codec::encode_with_envelope(EnvelopeKind::Frame, frame).expect("plain data");
     GoldenCase {
         name: "frame",

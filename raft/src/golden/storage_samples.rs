@@ -329,10 +329,10 @@ fn snapshot_file_matches_golden_file() {
     let decode = |file: &[u8]| {
         let path = dir.path().join("read");
         fs::write(&path, file).expect("a file");
-        let reading = SnapshotReader::open(&path)?;
-        let point = reading.point().clone();
+        let reader = SnapshotReader::open(&path)?;
+        let point = reader.point().clone();
         let mut pairs = Vec::new();
-        reading.for_each(|key, value| {
+        reader.for_each(|key, value| {
             pairs.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
             Ok(())
         })?;
@@ -343,7 +343,7 @@ fn snapshot_file_matches_golden_file() {
 
 /// A stored state value is a format byte followed by these bytes. Both sled and snapshots hold such values.
 #[test]
-fn state_values_match_golden_files() {
+fn room_entries_match_golden_files() {
     let message = RoomEntryBody::Message { text: "\"hi\"".to_owned(), mid: Some("3f2a".to_owned()) };
     let object = RoomEntryBody::Object { text: "\"hi\"".to_owned(), fields: sample_message_fields(), mid: None };
     let deleted = RoomEntryBody::Deleted { message: Position(811) };
@@ -353,15 +353,19 @@ fn state_values_match_golden_files() {
         mid: None,
         edited: Some(1_700_000_060_000),
     };
-    let what = vec![message, RoomEntryBody::Joined, RoomEntryBody::Left, object, deleted, changed];
+    let bodies = vec![message, RoomEntryBody::Joined, RoomEntryBody::Left, object, deleted, changed];
     let entry = |what| RoomEntry { position: Position(812), at: 1_700_000_000_000, user: sample_user(), what };
-    for entry in what.iter().cloned().map(entry) {
+    for entry in bodies.iter().cloned().map(entry) {
         let head: EntryHead =
             codec::decode_leading_fields(&super::encode_body(&entry)).expect("each kind of entry has a head");
         assert_eq!((head.is_message(), head.user), (entry.what.message().is_some(), entry.user));
     }
-    check_golden_body("state_entry", what.iter().cloned().map(entry).collect());
-    check_golden_variants("state_what", what);
+    check_golden_body("state_entry", bodies.iter().cloned().map(entry).collect());
+    check_golden_variants("state_what", bodies);
+}
+
+#[test]
+fn node_and_session_values_match_golden_files() {
     let incarnation = 3;
     let node = Node {
         id: 7,
@@ -403,6 +407,10 @@ fn state_values_match_golden_files() {
         reasons.map(|why| end(why, Some((7, incarnation)))).into_iter().chain([end(reasons[0], None)]).collect(),
     );
     check_golden_body("state_taken", vec![vec![1_700_000_000_000_u64, 1_700_000_003_000]]);
+}
+
+#[test]
+fn room_and_user_values_match_golden_files() {
     let floor = Position(500);
     check_golden_body(
         "state_room",
@@ -430,10 +438,15 @@ fn state_values_match_golden_files() {
     check_golden_body("state_names", vec![rooms]);
     let ban = |until| Ban { until, reason: "spam".to_owned() };
     check_golden_body("state_ban", vec![ban(None), ban(Some(1_700_000_000_000))]);
-    let before =
+}
+
+#[test]
+fn cluster_values_match_golden_files() {
+    let incarnation = 3;
+    let predecessor =
         |is_over| Predecessor::new("abcdefghijklmnop".to_owned(), Position(812), 1_700_000_000_000, 0, is_over);
     check_golden_body("state_skipped", vec![vec![Position(812)..Position(900), Position(1000)..Position(1 << 45)]]);
-    check_golden_body("state_predecessors", vec![vec![before(false), before(true)]]);
+    check_golden_body("state_predecessors", vec![vec![predecessor(false), predecessor(true)]]);
     check_golden_body("state_drain", vec![DrainToken { node: 7, incarnation }]);
     let drained = |node| DrainedNode { node, incarnation, since: 1_700_000_000_000 };
     let deploy = Deploy {

@@ -41,7 +41,7 @@ impl DeletionDetector {
         if was_read {
             self.directories = directories.iter().filter_map(|directory| DirectoryId::of(directory)).collect();
         }
-        let is_unlinked = was_read && fs::metadata(file).is_ok_and(|found| found.nlink() == 0);
+        let is_unlinked = was_read && fs::metadata(file).is_ok_and(|metadata| metadata.nlink() == 0);
         self.unlinked_polls = if is_unlinked { self.unlinked_polls.saturating_add(1) } else { 0 };
     }
 
@@ -53,7 +53,7 @@ impl DeletionDetector {
 
 impl DirectoryId {
     fn of(directory: &Path) -> Option<Self> {
-        fs::metadata(directory).ok().map(|found| Self { device: found.dev(), inode: found.ino() })
+        fs::metadata(directory).ok().map(|metadata| Self { device: metadata.dev(), inode: metadata.ino() })
     }
 }
 
@@ -62,9 +62,9 @@ fn directory_of(file: &Path) -> PathBuf {
     Path::new(".").join(file.parent().unwrap_or(file))
 }
 
-fn is_directory_present(directory: &Path, known: &[DirectoryId]) -> bool {
+fn is_directory_present(directory: &Path, last_seen: &[DirectoryId]) -> bool {
     let has_entries = || fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some());
-    DirectoryId::of(directory).is_some_and(|id| known.is_empty() || known.contains(&id) || has_entries())
+    DirectoryId::of(directory).is_some_and(|id| last_seen.is_empty() || last_seen.contains(&id) || has_entries())
 }
 
 #[cfg(test)]

@@ -25,11 +25,12 @@ pub fn pem(content: &[u8]) -> Result<String, String> {
     let text = text.replace("\\r", "").replace("\\n", "\n").replace("\\/", "/");
     let mut clean = String::new();
     let mut rest = text.as_str();
-    while let Some((mark, at)) = next_pem_marker(rest) {
-        let (label, after) = rest[at + mark.len()..].split_once(PEM_DASHES).unwrap_or((&rest[at + mark.len()..], ""));
-        clean.extend([mark, label, PEM_DASHES, "\n"]);
+    while let Some((marker, at)) = next_pem_marker(rest) {
+        let after_marker = &rest[at + marker.len()..];
+        let (label, after) = after_marker.split_once(PEM_DASHES).unwrap_or((after_marker, ""));
+        clean.extend([marker, label, PEM_DASHES, "\n"]);
         rest = after;
-        if mark == PEM_BEGIN_MARKER {
+        if marker == PEM_BEGIN_MARKER {
             let end = next_pem_marker(rest).map_or(rest.len(), |(_, at)| at);
             append_pem_body(&rest[..end], &mut clean);
             rest = &rest[end..];
@@ -42,7 +43,7 @@ pub fn pem(content: &[u8]) -> Result<String, String> {
 fn next_pem_marker(text: &str) -> Option<(&'static str, usize)> {
     [PEM_BEGIN_MARKER, PEM_END_MARKER]
         .into_iter()
-        .filter_map(|mark| Some((mark, text.find(mark)?)))
+        .filter_map(|marker| Some((marker, text.find(marker)?)))
         .min_by_key(|(_, at)| *at)
 }
 
@@ -65,10 +66,10 @@ mod tests {
 
     #[test]
     fn pem_blocks_parse_the_same_however_they_were_pasted() {
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let clean = (made.cert.pem() + &made.signing_key.serialize_pem()).replace('\r', "");
-        let written = |text: String| pem(text.as_bytes()).unwrap();
-        assert_eq!(written(clean.clone()), clean);
+        let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let clean = (generated.cert.pem() + &generated.signing_key.serialize_pem()).replace('\r', "");
+        let normalize = |text: String| pem(text.as_bytes()).unwrap();
+        assert_eq!(normalize(clean.clone()), clean);
         for (form, text) in [
             ("a byte-order mark", format!("\u{feff}{clean}")),
             ("line ends of Windows", clean.replace('\n', "\r\n")),
@@ -80,7 +81,7 @@ mod tests {
             ("one line", clean.replace('\n', " ")),
             ("text between the blocks", clean.replace("-----BEGIN", "\nsubject=CN = localhost\n-----BEGIN")),
         ] {
-            assert_eq!(written(text), clean, "{form}");
+            assert_eq!(normalize(text), clean, "{form}");
         }
         let latin = [b"subject=Z\xfcrich\n", clean.as_bytes()].concat();
         assert_eq!(pem(&latin).as_deref(), Ok(clean.as_str()));

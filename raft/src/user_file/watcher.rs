@@ -73,7 +73,10 @@ impl FileWatcher {
     pub async fn run(self, mut reload: impl FnMut(&[FileReadResult]) -> Result<(), String>, warn: fn(&str)) {
         self.poll_forever(|watcher, contents, is_signaled| {
             let is_same = contents == watcher.contents && watcher.error.is_none();
-            if let Some(subject) = watcher.sighup_subject.filter(|_| is_signaled && is_same) {
+            if is_signaled
+                && is_same
+                && let Some(subject) = watcher.sighup_subject
+            {
                 tracing::info!("SIGHUP: {subject} is the same as before");
             }
             if let Some(error) = watcher.reload_if_changed(contents, is_signaled, &mut reload) {
@@ -129,8 +132,8 @@ impl FileWatcher {
                 return None;
             }
         }
-        let before = std::mem::replace(&mut *self.logged.lock(), self.error.clone());
-        self.error.clone().filter(|_| self.error != before)
+        let last_logged = std::mem::replace(&mut *self.logged.lock(), self.error.clone());
+        if self.error == last_logged { None } else { self.error.clone() }
     }
 }
 
@@ -218,8 +221,9 @@ mod tests {
         assert_eq!(watcher.contents(), [Ok("old".into())]);
         fs::write(&file, "new").unwrap();
         let (sender, mut reloads) = mpsc::unbounded_channel();
+        let reload = |contents: &[FileReadResult]| sender.send(contents.to_vec()).map_err(|e| e.to_string());
         tokio::select! {
-            () = watcher.run(|contents| sender.send(contents.to_vec()).map_err(|e| e.to_string()), |error| panic!("{error}")) => panic!("it has ended"),
+            () = watcher.run(reload, |error| panic!("{error}")) => panic!("the watcher never returns"),
             reloaded = tokio::time::timeout(Duration::from_secs(60), reloads.recv()) => {
                 assert_eq!(reloaded, Ok(Some(vec![Ok("new".into())])));
             }

@@ -11,6 +11,6 @@ use tempfile::TempDir;
 pub fn temp_dir() -> TempDir {
     const TMPFS_FREE_BYTES_MIN: u64 = 4 << 30;
     let shm = Path::new("/dev/shm");
-    let has_space = rustix::fs::statvfs(shm).is_ok_and(|all| all.f_bavail * all.f_frsize >= TMPFS_FREE_BYTES_MIN);
+    let has_space = rustix::fs::statvfs(shm).is_ok_and(|stats| stats.f_bavail * stats.f_frsize >= TMPFS_FREE_BYTES_MIN);
     tempfile::tempdir_in(if has_space { shm.to_owned() } else { env::temp_dir() }).expect("a temporary directory")
 }

@@ -59,10 +59,10 @@ impl LogDamageFixture {
     async fn after_kill() -> Self {
         let dir = temp_directory::temp_dir();
         let (rig, written) = write_sample_log(&dir.path().join("log")).await;
-        let image = temp_directory::temp_dir();
-        copy_directory(&dir.path().join("log"), &image.path().join("log")).unwrap();
+        let copy = temp_directory::temp_dir();
+        copy_directory(&dir.path().join("log"), &copy.path().join("log")).unwrap();
         drop(rig);
-        Self::new(image, written)
+        Self::new(copy, written)
     }
 
     fn new(dir: TempDir, written: LogContents) -> Self {
@@ -88,23 +88,23 @@ impl LogDamageFixture {
             Some(bytes) => fs::write(path, bytes).unwrap(),
             None => fs::remove_file(path).unwrap(),
         }
-        let found = match Log::open(&dir, options(SEGMENT_BYTES)) {
+        let contents = match Log::open(&dir, options(SEGMENT_BYTES)) {
             Ok(log) => Ok(LogContents::read_from(&log).await),
             Err(e) => Err(e.to_string()),
         };
-        if found.is_ok() {
+        if contents.is_ok() {
             fs::remove_dir_all(&dir).unwrap();
             copy_directory(&self.backup.path().join("log"), &dir).unwrap();
         } else {
             fs::copy(self.backup.path().join("log").join(path.file_name().unwrap()), path).unwrap();
             assert_eq!(segments(&dir), self.segments, "a refused log is not changed");
         }
-        found
+        contents
     }
 
     async fn assert_open_refused(&self, path: &Path, bytes: Option<&[u8]>, case: &str) {
-        let found = self.open_with_replaced_file(path, bytes).await;
-        assert!(found.as_ref().is_err_and(|why| why.starts_with("refused")), "{case}: {found:?}");
+        let contents = self.open_with_replaced_file(path, bytes).await;
+        assert!(contents.as_ref().is_err_and(|why| why.starts_with("refused")), "{case}: {contents:?}");
     }
 }
 
@@ -119,18 +119,21 @@ fn copy_directory(from: &Path, to: &Path) -> io::Result<()> {
 
 #[tokio::test]
 async fn the_log_is_complete_after_a_close_and_after_a_kill() {
-    for image in [LogDamageFixture::after_close().await, LogDamageFixture::after_kill().await] {
-        let whole = image.last_segment_bytes();
-        assert_eq!(image.open_with_replaced_file(image.last_segment(), Some(&whole)).await.unwrap(), image.expected);
+    for fixture in [LogDamageFixture::after_close().await, LogDamageFixture::after_kill().await] {
+        let whole = fixture.last_segment_bytes();
+        assert_eq!(
+            fixture.open_with_replaced_file(fixture.last_segment(), Some(&whole)).await.unwrap(),
+            fixture.expected
+        );
     }
 }
 
 #[tokio::test]
 async fn closed_log_truncated_anywhere_is_refused() {
-    let image = LogDamageFixture::after_close().await;
-    let whole = image.last_segment_bytes();
+    let fixture = LogDamageFixture::after_close().await;
+    let whole = fixture.last_segment_bytes();
     for cut in 0..whole.len() {
-        image.assert_open_refused(image.last_segment(), Some(&whole[..cut]), &format!("cut at {cut}")).await;
+        fixture.assert_open_refused(fixture.last_segment(), Some(&whole[..cut]), &format!("cut at {cut}")).await;
     }
 }
 
@@ -146,13 +149,13 @@ async fn closed_log_with_any_bit_flipped_is_refused() {
 }
 
 async fn assert_bit_flips_refused(n: usize) {
-    let image = LogDamageFixture::after_close().await;
-    let path = &image.segments[n];
+    let fixture = LogDamageFixture::after_close().await;
+    let path = &fixture.segments[n];
     let mut bytes = fs::read(path).unwrap();
     let from = bytes.len().saturating_sub(4096);
     for bit in from * 8..bytes.len() * 8 {
         bytes[bit / 8] ^= 1 << (bit % 8);
-        image.assert_open_refused(path, Some(&bytes), &format!("segment {n}, bit {bit}")).await;
+        fixture.assert_open_refused(path, Some(&bytes), &format!("segment {n}, bit {bit}")).await;
         bytes[bit / 8] ^= 1 << (bit % 8);
     }
 }
@@ -161,66 +164,66 @@ async fn assert_bit_flips_refused(n: usize) {
 /// to an earlier one may not.
 #[tokio::test]
 async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
-    let image = LogDamageFixture::after_kill().await;
-    let mut bytes = image.last_segment_bytes();
-    let mut without_last = image.expected.clone();
-    without_last.entries.pop();
+    let fixture = LogDamageFixture::after_kill().await;
+    let mut bytes = fixture.last_segment_bytes();
+    let mut without_last = fixture.expected.clone();
+    without_last.entries.pop_last();
     let mut torn = None;
     for bit in 0..bytes.len() * 8 {
         bytes[bit / 8] ^= 1 << (bit % 8);
-        if let Ok(found) = image.open_with_replaced_file(image.last_segment(), Some(&bytes)).await {
+        if let Ok(contents) = fixture.open_with_replaced_file(fixture.last_segment(), Some(&bytes)).await {
             torn.get_or_insert(bit);
-            assert!(found == without_last || found == image.expected, "bit {bit}: {found:?}");
+            assert!(contents == without_last || contents == fixture.expected, "bit {bit}: {contents:?}");
         }
         bytes[bit / 8] ^= 1 << (bit % 8);
     }
     // The size of the groups depends on timing, but all others end before the first such bit.
     let torn = torn.expect("the last group may look torn") / 8;
-    let found = image.open_with_replaced_file(image.last_segment(), Some(&bytes[..torn])).await;
-    assert_eq!(found.as_ref(), Ok(&without_last), "cut at {torn} of {}", bytes.len());
+    let contents = fixture.open_with_replaced_file(fixture.last_segment(), Some(&bytes[..torn])).await;
+    assert_eq!(contents.as_ref(), Ok(&without_last), "cut at {torn} of {}", bytes.len());
 }
 
 /// A truncated file looks as if it had never been longer. Only the mark reveals the loss, and here it is at the
 /// beginning of the segment.
 #[tokio::test]
 async fn truncated_killed_log_keeps_its_prefix_or_is_refused_below_the_mark() {
-    let image = LogDamageFixture::after_kill().await;
-    let whole = image.last_segment_bytes();
+    let fixture = LogDamageFixture::after_kill().await;
+    let whole = fixture.last_segment_bytes();
     let mut entries = 0;
     for cut in 0..whole.len() {
-        match image.open_with_replaced_file(image.last_segment(), Some(&whole[..cut])).await {
-            Ok(found) => {
-                assert!(found.is_prefix_of(&image.expected), "cut at {cut}: {found:?}");
-                assert!(found.entries.len() >= entries, "cut at {cut}");
-                entries = found.entries.len();
+        match fixture.open_with_replaced_file(fixture.last_segment(), Some(&whole[..cut])).await {
+            Ok(contents) => {
+                assert!(contents.is_prefix_of(&fixture.expected), "cut at {cut}: {contents:?}");
+                assert!(contents.entries.len() >= entries, "cut at {cut}");
+                entries = contents.entries.len();
             }
             Err(why) => assert!(entries == 0 && why.starts_with("refused"), "cut at {cut}: {why}"),
         }
     }
-    let whole = image.expected.entries.len();
-    assert!(entries == whole || entries == whole - 1, "a torn last group is an ordinary crash");
+    let written = fixture.expected.entries.len();
+    assert!(entries == written || entries == written - 1, "a torn last group is an ordinary crash");
 }
 
 #[tokio::test]
 async fn log_with_a_missing_file_is_refused() {
-    for image in [LogDamageFixture::after_close().await, LogDamageFixture::after_kill().await] {
-        for path in &image.segments {
-            image.assert_open_refused(path, None, &format!("without {}", path.display())).await;
+    for fixture in [LogDamageFixture::after_close().await, LogDamageFixture::after_kill().await] {
+        for path in &fixture.segments {
+            fixture.assert_open_refused(path, None, &format!("without {}", path.display())).await;
         }
-        let mark = image.dir.path().join("log/mark");
-        image.assert_open_refused(&mark, None, "without the mark").await;
-        image.assert_open_refused(&mark, Some(&[0; 8192]), "with a zeroed mark").await;
+        let mark = fixture.dir.path().join("log/mark");
+        fixture.assert_open_refused(&mark, None, "without the mark").await;
+        fixture.assert_open_refused(&mark, Some(&[0; 8192]), "with a zeroed mark").await;
     }
 }
 
 #[tokio::test]
 async fn log_opens_with_zeros_garbage_or_old_records_in_its_unsynced_tail() {
-    for image in [LogDamageFixture::after_close().await, LogDamageFixture::after_kill().await] {
-        let whole = image.last_segment_bytes();
-        let older = fs::read(&image.segments[0]).unwrap();
+    for fixture in [LogDamageFixture::after_close().await, LogDamageFixture::after_kill().await] {
+        let whole = fixture.last_segment_bytes();
+        let older = fs::read(&fixture.segments[0]).unwrap();
         let noise: Vec<u8> = (0..6000_u32).map(|n| (n.wrapping_mul(2_654_435_761) >> 13) as u8).collect();
-        let mut half = whole[56..98].to_vec();
-        half.extend([0; 512]);
+        // The first bytes after the segment header, followed by zeros.
+        let half = [&whole[56..98], &[0; 512]].concat();
         for (case, tail) in [
             ("zeros", &vec![0; 5000]),
             ("garbage", &noise),
@@ -230,8 +233,8 @@ async fn log_opens_with_zeros_garbage_or_old_records_in_its_unsynced_tail() {
         ] {
             let bytes = [&whole[..], tail].concat();
             assert_eq!(
-                image.open_with_replaced_file(image.last_segment(), Some(&bytes)).await.unwrap(),
-                image.expected,
+                fixture.open_with_replaced_file(fixture.last_segment(), Some(&bytes)).await.unwrap(),
+                fixture.expected,
                 "{case}"
             );
         }
@@ -241,17 +244,17 @@ async fn log_opens_with_zeros_garbage_or_old_records_in_its_unsynced_tail() {
 /// Zeros that a killed log had preallocated after its end are no damage. A closed log ends with its last record.
 #[tokio::test]
 async fn preallocated_zeros_are_overwritten() {
-    let image = LogDamageFixture::after_kill().await;
-    let dir = image.dir.path().join("log");
-    fs::write(image.last_segment(), [&image.last_segment_bytes()[..], &[0; 300]].concat()).unwrap();
+    let fixture = LogDamageFixture::after_kill().await;
+    let dir = fixture.dir.path().join("log");
+    fs::write(fixture.last_segment(), [&fixture.last_segment_bytes()[..], &[0; 300]].concat()).unwrap();
     let mut rig = LogTestRig::new(Log::open(&dir, options(100 * SEGMENT_BYTES)).unwrap());
-    rig.expected = image.expected.clone();
+    rig.expected = fixture.expected.clone();
     rig.append(3, 45..50).await;
-    assert_eq!(segments(&dir), image.segments, "the last segment is continued");
+    assert_eq!(segments(&dir), fixture.segments, "the last segment is continued");
     let written = rig.expected.clone();
     rig.log.close().await.unwrap();
     drop(rig);
-    assert!(!image.last_segment_bytes().ends_with(&[0; 8]));
+    assert!(!fixture.last_segment_bytes().ends_with(&[0; 8]));
     assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, written);
 }
 
@@ -261,30 +264,30 @@ async fn records_of_an_earlier_log_at_the_same_offset_are_ignored() {
     let dirs = [temp_directory::temp_dir(), temp_directory::temp_dir()];
     // Read while the logs are open, so that both have the same groups.
     let rigs = dirs.each_ref().map(|dir| LogTestRig::new(Log::open(dir.path(), options(1 << 20)).unwrap()));
-    let [mut earlier, mut now] = rigs;
+    let [mut earlier, mut current] = rigs;
     for index in 0..9 {
         earlier.append(1, index..index + 1).await;
         if index < 4 {
-            now.append(1, index..index + 1).await;
+            current.append(1, index..index + 1).await;
         }
     }
     let [earlier_file, file] = dirs.each_ref().map(|dir| segments(dir.path()).remove(0));
     let bytes = fs::read(&file).unwrap();
     let tail = fs::read(earlier_file).unwrap().split_off(bytes.len());
-    let image = temp_directory::temp_dir();
-    fs::copy(dirs[1].path().join("mark"), image.path().join("mark")).unwrap();
-    fs::write(image.path().join(file.file_name().unwrap()), [bytes, tail].concat()).unwrap();
-    assert_eq!(LogContents::read_from(&Log::open(image.path(), options(1 << 20)).unwrap()).await, now.expected);
+    let spliced = temp_directory::temp_dir();
+    fs::copy(dirs[1].path().join("mark"), spliced.path().join("mark")).unwrap();
+    fs::write(spliced.path().join(file.file_name().unwrap()), [bytes, tail].concat()).unwrap();
+    assert_eq!(LogContents::read_from(&Log::open(spliced.path(), options(1 << 20)).unwrap()).await, current.expected);
 }
 
 #[tokio::test]
 async fn torn_log_accepts_appends_and_reopens() {
-    let image = LogDamageFixture::after_kill().await;
-    let whole = image.last_segment_bytes();
-    fs::write(image.last_segment(), [&whole[..], &[0xff; 100]].concat()).unwrap();
-    let dir = image.dir.path().join("log");
+    let fixture = LogDamageFixture::after_kill().await;
+    let whole = fixture.last_segment_bytes();
+    fs::write(fixture.last_segment(), [&whole[..], &[0xff; 100]].concat()).unwrap();
+    let dir = fixture.dir.path().join("log");
     let mut rig = LogTestRig::new(Log::open(&dir, options(SEGMENT_BYTES)).unwrap());
-    rig.expected = image.expected.clone();
+    rig.expected = fixture.expected.clone();
     rig.append(3, 45..50).await;
     let written = rig.expected.clone();
     drop(rig);
@@ -294,12 +297,12 @@ async fn torn_log_accepts_appends_and_reopens() {
 /// A crash after the file of a new segment was created and before the mark was moved into it.
 #[tokio::test]
 async fn unfinished_segment_is_recreated() {
-    for half in [&b""[..], b"moim-wal\0\0", &[0; 100]] {
-        let image = LogDamageFixture::after_close().await;
-        let dir = image.dir.path().join("log");
-        let number: u64 = image.last_segment().file_stem().unwrap().to_str().unwrap().parse().unwrap();
-        fs::write(dir.join(format!("{:016}.wal", number + 1)), half).unwrap();
-        assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, image.expected);
+    for partial_header in [&b""[..], b"moim-wal\0\0", &[0; 100]] {
+        let fixture = LogDamageFixture::after_close().await;
+        let dir = fixture.dir.path().join("log");
+        let number: u64 = fixture.last_segment().file_stem().unwrap().to_str().unwrap().parse().unwrap();
+        fs::write(dir.join(format!("{:016}.wal", number + 1)), partial_header).unwrap();
+        assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, fixture.expected);
     }
     let dir = temp_directory::temp_dir();
     fs::write(dir.path().join("mark"), b"").unwrap();
@@ -312,13 +315,13 @@ async fn unfinished_segment_is_recreated() {
 /// A power cut can bring back some of the purged files and not others.
 #[tokio::test]
 async fn purged_segments_that_come_back_are_removed_again() {
-    let image = LogDamageFixture::after_close().await;
-    let dir = image.dir.path().join("log");
-    let first = image.segments[0].file_stem().unwrap().to_str().unwrap().parse::<u64>().unwrap();
+    let fixture = LogDamageFixture::after_close().await;
+    let dir = fixture.dir.path().join("log");
+    let first = fixture.segments[0].file_stem().unwrap().to_str().unwrap().parse::<u64>().unwrap();
     assert!(first > 2, "the history must have purged two segments");
     fs::write(dir.join(format!("{:016}.wal", first - 2)), b"of another time").unwrap();
-    assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, image.expected);
-    assert_eq!(segments(&dir), image.segments);
+    assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, fixture.expected);
+    assert_eq!(segments(&dir), fixture.segments);
 }
 
 #[tokio::test]
@@ -341,25 +344,25 @@ async fn sync_mark_catches_up_when_the_log_is_idle() {
     };
     let mut rig = LogTestRig::new(Log::open(dir.path(), quick()).unwrap());
     rig.append(1, 0..3).await;
-    // (The commit point is written together with the mark, so the file still grows once.)
-    let slots = || fs::read(dir.path().join("mark")).unwrap();
+    // The commit point is written when the mark moves, so the file grows once more.
+    let mark_file = || fs::read(dir.path().join("mark")).unwrap();
     let length = || fs::metadata(&segments(dir.path())[0]).unwrap().len();
-    let caught_up = async |beyond: u64| {
-        let there = || length() > beyond && slots().windows(8).any(|number| number == length().to_be_bytes());
-        let follows = async {
-            while !there() {
+    let wait_for_mark = async |beyond: u64| {
+        let is_at_end = || length() > beyond && mark_file().windows(8).any(|number| number == length().to_be_bytes());
+        let polling = async {
+            while !is_at_end() {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(120), follows).await.expect("the mark is at the end of the file");
+        tokio::time::timeout(Duration::from_secs(120), polling).await.expect("the mark is at the end of the file");
         length()
     };
-    let before = caught_up(0).await;
-    // Nothing is written any more, and nobody would wake the thread for this.
+    let before = wait_for_mark(0).await;
+    // With no further writes, the commit point alone must wake the idle thread.
     rig.log.save_committed(Some(log_test_rig::log_id(1, 2))).await.unwrap();
-    caught_up(before).await;
+    wait_for_mark(before).await;
     let killed = temp_directory::temp_dir();
     copy_directory(dir.path(), &killed.path().join("copy")).unwrap();
-    let mut again = Log::open(&killed.path().join("copy"), quick()).unwrap();
-    assert_eq!(again.read_committed().await.unwrap(), Some(log_test_rig::log_id(1, 2)));
+    let mut reopened = Log::open(&killed.path().join("copy"), quick()).unwrap();
+    assert_eq!(reopened.read_committed().await.unwrap(), Some(log_test_rig::log_id(1, 2)));
 }

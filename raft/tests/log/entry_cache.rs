@@ -128,16 +128,18 @@ async fn entries_that_replace_queued_entries_are_read_from_the_file() {
 #[tokio::test]
 async fn a_stored_entry_that_is_not_what_was_written_is_fatal() {
     let dir = temp_directory::temp_dir();
-    let closed = dir.path().join("log");
-    let mut log = Log::open(&closed, options(1 << 20)).unwrap();
+    let log_dir = dir.path().join("log");
+    let mut log = Log::open(&log_dir, options(1 << 20)).unwrap();
     queue_append(&mut log, 1, 0..10).await.unwrap().await.unwrap().unwrap();
     log.close().await.unwrap();
     drop(log);
-    let file = segments(&closed).remove(0);
+    let file = segments(&log_dir).remove(0);
     let whole = fs::read(&file).unwrap();
-    let at = whole.windows(4).position(|four| four == b"1/5 ").unwrap();
-    for bit in (at - 26) * 8..(at + 4) * 8 {
-        let mut log = Log::open(&closed, options(1 << 20)).unwrap();
+    let payload_start = whole.windows(4).position(|bytes| bytes == b"1/5 ").unwrap();
+    let record_start = payload_start - 26;
+    let record_end = payload_start + 4;
+    for bit in record_start * 8..record_end * 8 {
+        let mut log = Log::open(&log_dir, options(1 << 20)).unwrap();
         assert_eq!(log.try_get_log_entries(5..6).await.unwrap(), expected_entries(1, 5..6));
         flip_bit_in_file(&file, &whole, bit);
         let error = log.try_get_log_entries(3..8).await.unwrap_err();

@@ -55,22 +55,10 @@ pub fn entry(term: u64, index: u64) -> LogEntry {
 /// Contents of a log, or the expected contents. Commit points are hints and left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogContents {
-    pub entries: Entries,
+    /// The term and payload at each index.
+    pub entries: BTreeMap<u64, (u64, Bytes)>,
     pub purged: Option<LogId>,
     pub vote: Option<Vote>,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Entries(pub BTreeMap<u64, (u64, Bytes)>);
-
-impl Entries {
-    pub fn len(&self) -> usize {
-        self.0.len()
-    }
-
-    pub fn pop(&mut self) {
-        self.0.pop_last();
-    }
 }
 
 impl LogContents {
@@ -83,14 +71,14 @@ impl LogContents {
             entries.into_iter().map(|entry| (entry.log_id.index, term_and_payload(entry))).collect();
         let last = entries.iter().next_back().map(|(index, (term, _))| log_id(*term, *index));
         assert_eq!(state.last_log_id, last.or(state.last_purged_log_id));
-        Self { entries: Entries(entries), purged: state.last_purged_log_id, vote }
+        Self { entries, purged: state.last_purged_log_id, vote }
     }
 
     /// True if these contents equal `whole`, except that entries at the end may be missing.
     pub fn is_prefix_of(&self, whole: &Self) -> bool {
         self.vote == whole.vote
             && self.purged == whole.purged
-            && whole.entries.0.iter().take(self.entries.0.len()).eq(self.entries.0.iter())
+            && whole.entries.iter().take(self.entries.len()).eq(self.entries.iter())
     }
 }
 
@@ -121,23 +109,23 @@ impl LogTestRig {
     pub async fn append(&mut self, term: u64, indexes: Range<u64>) {
         queue_append(&mut self.log, term, indexes.clone()).await.unwrap().await.unwrap().unwrap();
         self.log.save_committed(Some(log_id(term, indexes.start))).await.unwrap();
-        self.expected.entries.0.extend(indexes.map(|index| (index, term_and_payload(entry(term, index)))));
+        self.expected.entries.extend(indexes.map(|index| (index, term_and_payload(entry(term, index)))));
     }
 
     /// Truncates the log from `next` on. The next write acknowledges it.
     pub async fn truncate(&mut self, next: u64) {
         let written = &self.expected;
-        let at = |index| written.entries.0.get(&index).map(|(term, _)| log_id(*term, index)).or(written.purged);
+        let at = |index| written.entries.get(&index).map(|(term, _)| log_id(*term, index)).or(written.purged);
         let last = next.checked_sub(1).and_then(at);
         self.log.truncate_after(last).await.unwrap();
-        self.expected.entries.0.split_off(&next);
+        self.expected.entries.split_off(&next);
     }
 
     /// Purges the log up to `index`. The next write acknowledges it.
     pub async fn purge(&mut self, index: u64) {
-        let upto = log_id(self.expected.entries.0.get(&index).map_or(9, |(term, _)| *term), index);
+        let upto = log_id(self.expected.entries.get(&index).map_or(9, |(term, _)| *term), index);
         self.log.purge(upto).await.unwrap();
-        self.expected.entries.0 = self.expected.entries.0.split_off(&(index + 1));
+        self.expected.entries = self.expected.entries.split_off(&(index + 1));
         self.expected.purged = Some(upto);
     }
 }

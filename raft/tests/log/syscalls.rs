@@ -62,7 +62,7 @@ fn run_under_strace(args: &[&str], dir: &Path) -> Output {
 #[tokio::test]
 #[ignore = "needs strace"]
 async fn an_error_at_the_nth_write_or_sync_is_final_and_loses_nothing_acknowledged() {
-    let mut disturbed = HashMap::new();
+    let mut hits_per_fault = HashMap::new();
     for fault in ["pwrite64:error=EIO", "pwrite64:error=ENOSPC", "fdatasync:error=EIO", "fsync:error=EIO"] {
         for n in (1..6).chain([9, 14, 23]) {
             let dir = temp_directory::temp_dir();
@@ -71,21 +71,24 @@ async fn an_error_at_the_nth_write_or_sync_is_final_and_loses_nothing_acknowledg
             let child = run_under_strace(&["-e", "trace=pwrite64,fdatasync,fsync", "-e", &inject], &log);
             let stdout = String::from_utf8_lossy(&child.stdout).into_owned();
             assert!(child.status.success(), "{inject}: {stdout}{}", String::from_utf8_lossy(&child.stderr));
-            let is_one = |line: &&str| line.contains("acknowledged ") && !line.contains("final: ");
-            let acknowledged = stdout.lines().filter(is_one).count() as u64;
-            *disturbed.entry(fault).or_insert(0) += u64::from(acknowledged < ENTRY_COUNT);
+            let is_ack = |line: &&str| line.contains("acknowledged ") && !line.contains("final: ");
+            let acknowledged = stdout.lines().filter(is_ack).count() as u64;
+            let hits = hits_per_fault.entry(fault).or_insert(0);
+            if acknowledged < ENTRY_COUNT {
+                *hits += 1;
+            }
 
             let mut rig = LogTestRig::new(Log::open(&log, options(SEGMENT_BYTES)).expect(&inject));
-            let found = LogContents::read_from(&rig.log).await;
+            let contents = LogContents::read_from(&rig.log).await;
             let state = rig.log.get_log_state().await.unwrap();
             let next = state.last_log_id.map_or(0, |id| id.index + 1);
             assert!(next >= acknowledged, "{inject}: {next} of {acknowledged}");
             let first = state.last_purged_log_id.map_or(0, |id| id.index + 1);
-            assert_eq!(found.entries.len() as u64, next - first, "{inject}");
+            assert_eq!(contents.entries.len() as u64, next - first, "{inject}");
             rig.append(2, next..next + 3).await;
         }
     }
-    assert!(disturbed.values().all(|times| *times >= 4), "the faults must hit: {disturbed:?}");
+    assert!(hits_per_fault.values().all(|times| *times >= 4), "the faults must hit: {hits_per_fault:?}");
 }
 
 /// One system call. A write is listed when it begins, a sync when it has ended.
@@ -145,39 +148,46 @@ async fn files_and_directory_are_synced_in_order_and_nothing_is_acknowledged_bef
     assert!(child.status.success());
     let trace = String::from_utf8_lossy(&child.stderr).into_owned();
     let mut unsynced = HashSet::new();
-    let mut in_directory = true;
-    let mut fresh = None;
-    let mut counts = [0; 3];
+    let mut is_directory_synced = true;
+    let mut awaiting_header = None;
+    let mut created = 0;
+    let mut removed = 0;
+    let mut acknowledged = 0;
     for (at, syscall) in parse_strace_output(&trace).into_iter().enumerate() {
         match syscall {
             TracedSyscall::Created(file) => {
                 assert!(unsynced.is_empty(), "{at}: {file} is made while {unsynced:?} is not synced");
-                (in_directory, fresh) = (false, Some(file));
-                counts[0] += 1;
+                is_directory_synced = false;
+                awaiting_header = Some(file);
+                created += 1;
             }
             TracedSyscall::Wrote(file) => {
-                // The header is written before the directory is synced, a group is not.
-                assert!(
-                    in_directory || fresh.take() == Some(file.clone()),
-                    "{at}: a group in {file}, its name not synced"
-                );
+                // Only a new segment's header may be written before the directory is synced.
+                if !is_directory_synced {
+                    assert_eq!(
+                        awaiting_header.take(),
+                        Some(file.clone()),
+                        "{at}: a group precedes the directory's sync"
+                    );
+                }
                 assert!(unsynced.iter().all(|other| *other == file), "{at}: {file} before {unsynced:?} is synced");
                 unsynced.insert(file);
             }
             TracedSyscall::Synced(file) => _ = unsynced.remove(&file),
-            TracedSyscall::DirectorySynced => in_directory = true,
+            TracedSyscall::DirectorySynced => is_directory_synced = true,
             TracedSyscall::Removed => {
-                in_directory = false;
-                counts[1] += 1;
+                is_directory_synced = false;
+                removed += 1;
             }
             TracedSyscall::Acknowledged => {
                 assert!(unsynced.is_empty(), "{at}: acknowledged before {unsynced:?} is synced");
-                counts[2] += 1;
+                acknowledged += 1;
             }
         }
     }
-    assert!(in_directory, "the last removal is not synced");
-    assert!(counts[0] > 5 && counts[1] > 2 && counts[2] == ENTRY_COUNT, "{counts:?}\n{trace}");
+    assert!(is_directory_synced, "the last removal is not synced");
+    assert!(created > 5 && removed > 2, "{created} created, {removed} removed\n{trace}");
+    assert_eq!(acknowledged, ENTRY_COUNT, "{trace}");
 }
 
 /// The system may treat the pages as written after a failed sync, and the next sync succeeds without writing them.

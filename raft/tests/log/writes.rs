@@ -97,8 +97,8 @@ async fn first_failed_sync_fails_all_pending_and_later_writes() {
 
     let LogTestRig { log, expected: written } = rig;
     drop(log);
-    let found = LogContents::read_from(&Log::open(dir.path(), log_test_rig::options(1 << 20)).unwrap()).await;
-    assert!(written.is_prefix_of(&found), "{found:?}");
+    let recovered = LogContents::read_from(&Log::open(dir.path(), log_test_rig::options(1 << 20)).unwrap()).await;
+    assert!(written.is_prefix_of(&recovered), "{recovered:?}");
 }
 
 #[tokio::test]
@@ -170,9 +170,9 @@ async fn a_full_disk_stops_the_log_and_loses_nothing_acknowledged() {
     assert!(acknowledged > 20, "{stdout}");
 
     let mut rig = LogTestRig::new(Log::open(dir.path(), options(1 << 20)).unwrap());
-    let found = LogContents::read_from(&rig.log).await.entries.len() as u64;
-    assert!(found >= acknowledged, "{found} of {acknowledged}");
-    rig.append(2, found..found + 3).await;
+    let recovered = LogContents::read_from(&rig.log).await.entries.len() as u64;
+    assert!(recovered >= acknowledged, "{recovered} of {acknowledged}");
+    rig.append(2, recovered..recovered + 3).await;
 }
 
 #[tokio::test]
@@ -189,8 +189,8 @@ async fn a_killed_process_loses_nothing_acknowledged() {
     child.kill().unwrap();
     child.wait().unwrap();
     assert_eq!(acknowledged, 300);
-    let found = LogContents::read_from(&Log::open(dir.path(), options(1 << 20)).unwrap()).await;
-    assert!(found.entries.len() >= acknowledged, "{}", found.entries.len());
+    let recovered = LogContents::read_from(&Log::open(dir.path(), options(1 << 20)).unwrap()).await;
+    assert!(recovered.entries.len() >= acknowledged, "{}", recovered.entries.len());
 }
 
 /// Entries of an older term replace newer ones across the end of a segment. They can be read, also after the log was
@@ -315,7 +315,11 @@ async fn random_log_operations_agree_with_the_model() {
                     rig.vote(term).await;
                 }
                 1 if next > first => {
-                    next = first + rng.next_below(next - first) + u64::from(first == 0);
+                    next = first + rng.next_below(next - first);
+                    if first == 0 {
+                        // Never truncate entry 0.
+                        next += 1;
+                    }
                     rig.truncate(next).await;
                 }
                 2 if next > first => {

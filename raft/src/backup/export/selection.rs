@@ -71,7 +71,8 @@ impl<'a> RecordFilter<'a> {
     }
 
     pub fn begin_room(&mut self, ns: &Namespace, room: &Room, about: ExportedRoom) {
-        let conversation_users = about.conversation.as_ref().map_or(Vec::new(), |it| it.users.clone());
+        let conversation_users =
+            about.conversation.as_ref().map_or(Vec::new(), |conversation| conversation.users.clone());
         conversation_users.iter().for_each(|user| self.select_ban(user));
         let may_read = |user: &User| conversation_users.contains(user) && !self.bans.contains_key(user);
         let only_author = self.selection.user.clone().filter(|user| !may_read(user));
@@ -101,7 +102,8 @@ impl<'a> RecordFilter<'a> {
         let user = user.clone();
         message.reactions.retain(|reaction| reaction.users.contains(&user));
         for reaction in &mut message.reactions {
-            (reaction.count, reaction.users) = (1, vec![user.clone()]);
+            reaction.count = 1;
+            reaction.users = vec![user.clone()];
         }
         if message.user == user {
             if edited > self.access_ends.get(name).copied().unwrap_or_default() {
@@ -130,14 +132,14 @@ impl<'a> RecordFilter<'a> {
 
     pub fn push_user_item(&mut self, ns: &Namespace, user: &User, item: UserItem) -> Result<()> {
         let is_in_conversation = |user| self.room.as_ref().is_some_and(|room| room.conversation_users.contains(user));
-        let concerns = |selected: &Room| match &item {
+        let concerns_room = |selected: &Room| match &item {
             UserItem::Grant(room) | UserItem::ReadMark { room, .. } => room == selected,
             UserItem::Block(other) => is_in_conversation(user) && is_in_conversation(other),
             UserItem::Profile { .. } => false,
         };
         let is_selected = selects(&self.selection.ns, ns)
             && selects(&self.selection.user, user)
-            && self.selection.room.as_ref().is_none_or(concerns);
+            && self.selection.room.as_ref().is_none_or(concerns_room);
         if is_selected {
             (self.write)(ExportRecord::OfUser { ns: ns.clone(), user: user.clone(), item })
         } else {

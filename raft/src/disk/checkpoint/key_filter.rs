@@ -28,7 +28,8 @@ impl KeyFilter {
 
 fn word_and_bits(key: &[u8]) -> (usize, u64) {
     let hash = xxh3_64(key);
-    let bits = hash.to_be_bytes()[..4].iter().fold(0, |bits, byte| bits | 1 << (byte % 64));
+    // The hash's four high bytes each select a bit, and its low bits select the word.
+    let bits = hash.to_be_bytes()[..4].iter().fold(0, |bits, byte| bits | (1 << (byte % 64)));
     (hash as usize % FILTER_WORDS, bits)
 }
 

@@ -51,9 +51,11 @@ impl SplittingBatch {
         // A batch is a `BTreeMap`, which searches each node from its lowest key. So descending order takes the fewest comparisons.
         for (nth, filler) in fillers.into_iter().enumerate().rev() {
             inserts.insert(filler.clone(), [].as_slice());
-            match nth % SLED_LEAF_FANOUT {
-                nth if nth % (LEAF_PAIRS / 2) == 0 || nth == SLED_LEAF_FANOUT - 1 => single_removals.push(filler),
-                _ => removals.remove(filler),
+            let nth_in_run = nth % SLED_LEAF_FANOUT;
+            if nth_in_run.is_multiple_of(LEAF_PAIRS / 2) || nth_in_run == SLED_LEAF_FANOUT - 1 {
+                single_removals.push(filler);
+            } else {
+                removals.remove(filler);
             }
         }
         db.apply_batch(inserts)?;
@@ -80,12 +82,12 @@ fn begins_leaf(key: &[u8], value_bytes: usize) -> bool {
 
 /// More keys than one leaf holds, in ascending order, just below `key`.
 fn fillers_before(key: &[u8]) -> impl Iterator<Item = sled::InlineArray> {
-    let last = key.iter().rposition(|byte| *byte != 0).unwrap_or_default();
-    let lower_byte = key.get(last).map_or(0, |byte| byte.saturating_sub(1));
-    let mut filler = [&key[..last], &[lower_byte], &[0xff; 8], &[0], FILLER_SUFFIX].concat();
-    let counter = filler.len() - FILLER_SUFFIX.len() - 1;
+    let last_nonzero = key.iter().rposition(|byte| *byte != 0).unwrap_or_default();
+    let lower_byte = key.get(last_nonzero).map_or(0, |byte| byte.saturating_sub(1));
+    let mut filler = [&key[..last_nonzero], &[lower_byte], &[0xff; 8], &[0], FILLER_SUFFIX].concat();
+    let counter_offset = filler.len() - FILLER_SUFFIX.len() - 1;
     (0..SLED_LEAF_FANOUT).map(move |nth| {
-        filler[counter] = nth as u8;
+        filler[counter_offset] = nth as u8;
         filler.as_slice().into()
     })
 }

@@ -9,7 +9,7 @@
 
 use std::{
     fmt, iter,
-    ops::Bound,
+    ops::{Bound, Range},
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
@@ -49,21 +49,22 @@ impl Memtable {
         let mut filter = self.filter.clone();
         for (block, bytes) in (self.blocks.len() as u32..).zip(added) {
             let mut offset = 0;
-            while let Some(change) = decode_row(&bytes[offset..]) {
-                filter.insert(change.0);
-                rows.push((change.0, RowAddress { block, offset: offset as u32 }));
-                offset += row_bytes(change);
+            while let Some((key, value)) = decode_row(&bytes[offset..]) {
+                filter.insert(key);
+                rows.push((key, RowAddress { block, offset: offset as u32 }));
+                offset += row_bytes((key, value));
             }
         }
         // The sort is stable, and only has to merge: the rows of each checkpoint are in order.
         rows.sort_by_key(|(key, _)| *key);
         let mut index = Vec::with_capacity(self.index.len() + rows.len());
         let mut older = self.index.as_slice();
-        for (key, address) in rows.chunk_by(|a, b| a.0 == b.0).filter_map(<[_]>::last) {
-            let (before, after) = self.bounds_of(older, key);
-            index.extend_from_slice(&older[..before]);
+        let newest_rows = rows.chunk_by(|(a, _), (b, _)| a == b).filter_map(|versions| versions.last());
+        for (key, address) in newest_rows {
+            let replaced = self.locate(older, key);
+            index.extend_from_slice(&older[..replaced.start]);
             index.push(*address);
-            older = &older[after..];
+            older = &older[replaced.end..];
         }
         index.extend_from_slice(older);
         Self {
@@ -79,8 +80,9 @@ impl Memtable {
         if !self.filter.may_contain(key) {
             return None;
         }
-        let (before, after) = self.bounds_of(&self.index, key);
-        (before < after).then(|| self.row(self.index[before]).1.map(SledBytes::from))
+        let address = self.index[self.locate(&self.index, key)].first()?;
+        let (_, value) = self.row(*address);
+        Some(value.map(SledBytes::from))
     }
 
     pub fn iter(&self) -> impl Iterator<Item = Change<'_>> {
@@ -89,13 +91,13 @@ impl Memtable {
 
     pub fn range<'a>(&'a self, (from, to): KeyRange<'_>) -> impl DoubleEndedIterator<Item = Change<'a>> + use<'a> {
         let rest = match from {
-            Bound::Included(key) => &self.index[self.bounds_of(&self.index, key).0..],
-            Bound::Excluded(key) => &self.index[self.bounds_of(&self.index, key).1..],
+            Bound::Included(key) => &self.index[self.locate(&self.index, key).start..],
+            Bound::Excluded(key) => &self.index[self.locate(&self.index, key).end..],
             Bound::Unbounded => &self.index,
         };
         let addresses = match to {
-            Bound::Included(key) => &rest[..self.bounds_of(rest, key).1],
-            Bound::Excluded(key) => &rest[..self.bounds_of(rest, key).0],
+            Bound::Included(key) => &rest[..self.locate(rest, key).end],
+            Bound::Excluded(key) => &rest[..self.locate(rest, key).start],
             Bound::Unbounded => rest,
         };
         addresses.iter().map(|address| self.row(*address)).inspect(|(_, value)| {
@@ -113,11 +115,11 @@ impl Memtable {
         self.skipped_tombstones.load(Relaxed)
     }
 
-    /// Counts the rows of `index` before a key: without that key's own row, and with it.
-    fn bounds_of(&self, index: &[RowAddress], key: &[u8]) -> (usize, usize) {
+    /// Returns where a key's row is in `index`. If it has none, the range is empty and marks where it would go.
+    fn locate(&self, index: &[RowAddress], key: &[u8]) -> Range<usize> {
         match index.binary_search_by(|address| self.row(*address).0.cmp(key)) {
-            Ok(at) => (at, at + 1),
-            Err(at) => (at, at),
+            Ok(at) => at..at + 1,
+            Err(at) => at..at,
         }
     }
 

@@ -65,16 +65,14 @@ impl CheckpointReader {
 
     /// Pairs in ascending key order, or in descending order if `back` is true.
     pub fn rows(&self, range: KeyRange<'_>, back: bool) -> impl Iterator<Item = (SledBytes, SledBytes)> + use<'_> {
-        let from = match range.0 {
-            Bound::Included(from) | Bound::Excluded(from) if from > APPLIED_POINT_KEY => range.0,
+        let (from, to) = range;
+        let from = match from {
+            Bound::Included(key) | Bound::Excluded(key) if key > APPLIED_POINT_KEY => from,
             _ => Bound::Excluded(APPLIED_POINT_KEY),
         };
-        // A forward scan passes no end to sled, which would search the rest of the tree for keys below that end.
-        let end = |to: &[u8]| SledBytes::from(to);
-        let (sled_end, end) = match range.1 {
-            to if back => (to, Bound::Unbounded),
-            to => (Bound::Unbounded, to.map(end)),
-        };
+        // A forward scan checks its end here, because sled would search the rest of the tree for keys below that end.
+        let sled_end = if back { to } else { Bound::Unbounded };
+        let end = if back { Bound::Unbounded } else { to.map(SledBytes::from) };
         let lock = self.source.lock();
         let look_up = move |key: &[u8]| _ = lock.borrow().db.get(key);
         let mut scan = SledScan::new(&self.source.lock().borrow(), (from, sled_end), back, look_up);
@@ -90,7 +88,7 @@ impl CheckpointReader {
     /// damage ends the reader with a panic, and through [`SledHealth`] the node.
     fn read_or_panic<T>(&self, read: impl FnOnce() -> io::Result<T>) -> T {
         let what = match self.health.read_heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(read))) {
-            Ok(Ok(found)) => return found,
+            Ok(Ok(value)) => return value,
             Ok(Err(e)) => sled_directory::sled_error_text(&e),
             Err(_) => "sled panicked".to_owned(),
         };

@@ -33,7 +33,9 @@ pub struct SledScan<Lookup: Fn(&[u8])> {
 impl<Lookup: Fn(&[u8])> SledScan<Lookup> {
     /// Scans in ascending key order, or in descending order if `back` is true.
     pub fn new(directory: &SledDirectory, range: KeyRange<'_>, back: bool, look_up: Lookup) -> Self {
-        let position = match if back { range.1 } else { range.0 } {
+        let (from, to) = range;
+        let start = if back { to } else { from };
+        let position = match start {
             Bound::Included(start) | Bound::Excluded(start) => Some(start.into()),
             Bound::Unbounded => None,
         };
@@ -42,7 +44,9 @@ impl<Lookup: Fn(&[u8])> SledScan<Lookup> {
     }
 
     pub fn next_row(&mut self) -> io::Result<Option<SledPair>> {
-        if let Some(key) = self.position.take_if(|_| self.steps.is_multiple_of(LOOKUP_INTERVAL_ROWS)) {
+        if self.steps.is_multiple_of(LOOKUP_INTERVAL_ROWS)
+            && let Some(key) = self.position.take()
+        {
             (self.look_up)(&key);
         }
         self.steps += 1;
@@ -58,7 +62,10 @@ impl<Lookup: Fn(&[u8])> SledScan<Lookup> {
 
 impl<Lookup: Fn(&[u8])> Drop for SledScan<Lookup> {
     fn drop(&mut self) {
-        if let Some(key) = self.position.as_ref().filter(|_| self.steps > 0 && !std::thread::panicking()) {
+        if self.steps > 0
+            && !std::thread::panicking()
+            && let Some(key) = &self.position
+        {
             (self.look_up)(key);
         }
     }

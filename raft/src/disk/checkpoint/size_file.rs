@@ -23,7 +23,10 @@ pub fn read(dir: &Path) -> Option<u64> {
 
 /// Like [`read`], but falls back to the size of the newest snapshot.
 pub fn read_or_estimate(dir: &Path, snapshots: &Snapshots) -> u64 {
-    let snapshot_bytes = || Some(snapshots.newest_header()?.0.metadata().ok()?.len());
+    let snapshot_bytes = || {
+        let (path, _) = snapshots.newest_header()?;
+        Some(path.metadata().ok()?.len())
+    };
     read(dir).or_else(snapshot_bytes).unwrap_or(0)
 }
 

@@ -200,21 +200,21 @@ fn open_sled_files(path: &Path) -> io::Result<SledDb> {
 
 /// Opens sled and its journal. `Refused` when they are damaged.
 pub fn load_sled_dir_with_journal(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
-    // The journal is read while sled opens, because clients wait for both in an upgrade in place.
-    let (found, stored) = thread::scope(|scope| {
-        let reading = thread::Builder::new().name("journal read".to_owned());
-        let reading = reading.spawn_scoped(scope, || StoredJournal::read(path));
-        let reading =
-            reading.map_err(|e| Error::fatal(format!("cannot start the thread that reads the journal: {e}")))?;
+    // Read the journal while sled opens, because clients wait for both during an upgrade in place.
+    let (directory, stored) = thread::scope(|scope| {
+        let reading = thread::Builder::new()
+            .name("journal read".to_owned())
+            .spawn_scoped(scope, || StoredJournal::read(path))
+            .map_err(|e| Error::fatal(format!("cannot start the thread that reads the journal: {e}")))?;
         Result::Ok((load_sled_dir(path, heartbeat)?, reading.join().ok().flatten()))
     })?;
-    match stored.and_then(|stored| stored.continuing(&found.sled_point)) {
-        Some((journal, point)) => Ok(SledDirectory { journal, point: Some(point), ..found }),
-        None if matches!(found.sled_point, SledPoint::MergingTo(_)) => {
-            LeakGuard::leak(found.db);
+    match stored.and_then(|stored| stored.continuing(&directory.sled_point)) {
+        Some((journal, point)) => Ok(SledDirectory { journal, point: Some(point), ..directory }),
+        None if matches!(directory.sled_point, SledPoint::MergingTo(_)) => {
+            LeakGuard::leak(directory.db);
             Err(Error::refused(format!("{} lacks the journal of an unfinished merge", path.display())))
         }
-        None => Journal::default().clear(path).map(|()| found),
+        None => Journal::default().clear(path).map(|()| directory),
     }
 }
 

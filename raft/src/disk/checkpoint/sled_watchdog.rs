@@ -57,9 +57,9 @@ pub struct SledCallHeartbeat(Arc<AtomicU64>);
 impl SledCallHeartbeat {
     pub fn watch_call<T>(&self, call: impl FnOnce() -> T) -> T {
         self.0.fetch_add(1, Ordering::Relaxed);
-        let done = call();
+        let result = call();
         self.0.fetch_add(1, Ordering::Relaxed);
-        done
+        result
     }
 
     /// Runs a part of a call that may take any time. The counter is even meanwhile, as it is between two calls.
@@ -153,8 +153,9 @@ impl WatchedSledCall {
 
     /// Adds time to the current call. Its duration is reset if it has made progress or has ended.
     fn add_elapsed(&mut self, elapsed: Duration) {
-        let now = self.heartbeat.counter_value();
-        let is_waiting = mem::replace(&mut self.last_count, now) == now && !now.is_multiple_of(2);
+        let count = self.heartbeat.counter_value();
+        let is_waiting = count == self.last_count && !count.is_multiple_of(2);
+        self.last_count = count;
         self.stuck_for = if is_waiting { self.stuck_for + elapsed } else { Duration::ZERO };
     }
 

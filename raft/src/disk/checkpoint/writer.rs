@@ -5,6 +5,7 @@ mod merge;
 use std::{
     cell::Cell,
     mem,
+    ops::ControlFlow,
     panic::{AssertUnwindSafe, catch_unwind},
     path::{Path, PathBuf},
     sync::{
@@ -101,27 +102,27 @@ impl CheckpointWriter {
         lower_thread_priority();
         self.health.cpu_wait.measure_this_thread();
         loop {
-            let job = match &self.verifier {
-                _ if self.rewrite.is_some() => jobs.recv_timeout(Duration::ZERO),
-                Some(verifier) => jobs.recv_timeout(verifier.delay),
-                None => jobs.recv_timeout(READ_MEMORY_CHECK_INTERVAL),
+            let timeout = if self.rewrite.is_some() {
+                Duration::ZERO
+            } else {
+                self.verifier.as_ref().map_or(READ_MEMORY_CHECK_INTERVAL, |verifier| verifier.delay)
             };
-            // sled panics in some cases where it could return an error. Such a checkpoint would otherwise seem to run
-            // forever.
+            let job = jobs.recv_timeout(timeout);
+            // sled sometimes panics instead of returning an error. If that were not caught, the checkpoint would seem
+            // to run forever.
             let heartbeat = self.health.write_heartbeat.clone();
             let work = || {
                 match job {
                     Ok(job) => self.run_job(job)?,
                     Err(RecvTimeoutError::Timeout) if self.rewrite.is_some() => self.rewrite_next_batch()?,
                     Err(RecvTimeoutError::Timeout) => self.verify_next_batch()?,
-                    Err(RecvTimeoutError::Disconnected) => return Ok(false),
+                    Err(RecvTimeoutError::Disconnected) => return Ok(ControlFlow::Break(())),
                 }
-                self.free_large_rows().map(|()| true)
+                self.free_large_rows().map(ControlFlow::Continue)
             };
-            let done = heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(work)));
-            match done {
-                Ok(Ok(true)) => {}
-                Ok(Ok(false)) => return,
+            match heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(work))) {
+                Ok(Ok(ControlFlow::Continue(()))) => {}
+                Ok(Ok(ControlFlow::Break(()))) => return,
                 Ok(Err(e @ Error::Refused(_))) => break self.health.report_damage(&self.current.path, e.why()),
                 Ok(Err(e)) => break self.health.report_failure(&format!("{}. {DISK_FAILURE_ADVICE}", e.why())),
                 Err(_) => break self.health.report_damage(&self.current.path, "sled panicked"),
@@ -159,14 +160,13 @@ impl CheckpointWriter {
             }
             CheckpointJob::Install { file, expected, respond } => {
                 self.with_rewrite::<()>(|_, _| Err(Error::unavailable("a snapshot is being installed")));
-                let done = self.install_snapshot(&file, expected);
-                // `Refused` means that the file was at fault and nothing has changed.
-                send_checkpoint_job_result(respond, done, |e| matches!(e, Error::Refused(_)))?;
+                let result = self.install_snapshot(&file, expected);
+                // `Refused` means that the file was bad and nothing has changed.
+                send_checkpoint_job_result(respond, result, |e| matches!(e, Error::Refused(_)))?;
             }
-            CheckpointJob::Retire(before) => {
-                // Dropped before the files are deleted: the last handle flushes, and aborts the process if its files
-                // are gone.
-                drop(before);
+            CheckpointJob::Retire(old_state) => {
+                // Drop it first: the last handle flushes, and aborts the process if its files are gone.
+                drop(old_state);
                 state_directory::remove_other_sled_dirs(self.current.parent(), Some(&self.current.path))?;
             }
         }
@@ -284,18 +284,23 @@ impl CheckpointWriter {
 
     /// Runs a step of the rewrite, if there is one. An error ends only the rewrite, because nothing relies on it yet.
     fn with_rewrite<T>(&mut self, step: impl FnOnce(&mut CheckpointRewrite, &SledDirectory) -> Result<T>) -> Option<T> {
-        let error = match step(&mut self.rewrite.as_mut()?.0, &self.current) {
+        let (rewrite, _) = self.rewrite.as_mut()?;
+        let error = match step(rewrite, &self.current) {
             Ok(result) => return Some(result),
             Err(error) => error,
         };
-        let respond = self.rewrite.take()?.1;
+        let (rewrite, respond) = self.rewrite.take()?;
+        drop(rewrite);
         _ = respond.send(Err(error));
         None
     }
 
     fn rewrite_next_batch(&mut self) -> Result<()> {
         let is_complete = self.with_rewrite(CheckpointRewrite::copy_batch) == Some(true);
-        let Some((rewrite, respond)) = self.rewrite.take_if(|_| is_complete) else { return Ok(()) };
+        if !is_complete {
+            return Ok(());
+        }
+        let Some((rewrite, respond)) = self.rewrite.take() else { return Ok(()) };
         match rewrite.finish(&self.current) {
             Ok(copy) => {
                 self.switch_to(copy)?;
@@ -329,7 +334,7 @@ impl CheckpointWriter {
             file,
             &self.health.write_heartbeat,
         )?;
-        let point = built.point.clone().expect("a built one has its point");
+        let point = built.point.clone().expect("a snapshot has a point");
         if point.applied.map(LogId::from) != expected.map(LogId::from) {
             let path = built.path.clone();
             drop(built);
@@ -340,7 +345,9 @@ impl CheckpointWriter {
         fail::point("install-before-current")?;
         state_directory::set_current_sled_dir(&dir, &built)?;
         fail::point("install-after-current")?;
-        (self.reader, self.current, self.changed_bytes) = (built.reader(&self.health), built, 0);
+        self.reader = built.reader(&self.health);
+        self.current = built;
+        self.changed_bytes = 0;
         self.merge_policy = MergePolicy::for_pairs(point.pairs);
         self.publish_journal();
         self.health.state_size.record_applied(0);
@@ -366,12 +373,12 @@ fn lower_thread_priority() {
 /// and may end the node first.
 fn send_checkpoint_job_result<T>(
     respond: oneshot::Sender<Result<T>>,
-    done: Result<T>,
+    result: Result<T>,
     harmless: impl Fn(&Error) -> bool,
 ) -> Result<()> {
-    let fatal = done.as_ref().err().filter(|e| !harmless(e)).cloned();
-    // openraft does not wait any more while it is being stopped.
-    _ = respond.send(done);
+    let fatal = result.as_ref().err().filter(|e| !harmless(e)).cloned();
+    // openraft stops listening when it shuts down.
+    _ = respond.send(result);
     fatal.map_or(Ok(()), Err)
 }
 

@@ -92,11 +92,11 @@ impl Drop for DataDirectory {
 pub(crate) async fn wait_until_directory_unlocked(dir: &Path) -> Result<()> {
     // Opening the directory reports all other errors.
     let Ok(lock) = OpenOptions::new().write(true).open(dir.join(DATA_DIRECTORY_LOCK_FILE)) else { return Ok(()) };
-    let free = move || {
+    let wait_for_lock = move || {
         disk::retry_while_locked(PREDECESSOR_EXIT_TIMEOUT, || lock.try_lock().map_err(io::Error::from))
             .and_then(|()| lock.unlock())
     };
-    match spawn_blocking(free).await {
+    match spawn_blocking(wait_for_lock).await {
         Ok(Err(e)) if e.kind() == io::ErrorKind::WouldBlock => Err(Error::unavailable(directory_in_use_message(dir))),
         _ => Ok(()),
     }
@@ -126,16 +126,16 @@ pub(crate) fn is_unused(path: &Path) -> bool {
 pub(crate) fn check_directory_empty(path: &Path) -> Result<()> {
     const EMPTY_DIRECTORY_IGNORED_NAMES: [&str; 3] = [DATA_DIRECTORY_LOCK_FILE, LOST_AND_FOUND, SUCCESSOR_STAGING_DIR];
     let names = list_file_names(path)?;
-    let has_only_waited = StoredIdentity::read_from(path)
-        .is_ok_and(|found| found.is_some_and(|identity| identity.belongs == ClusterBinding::Nowhere));
-    let is_ignored = |name: &str| EMPTY_DIRECTORY_IGNORED_NAMES.contains(&name) || has_only_waited && is_own_name(name);
-    let Some(found) = names.iter().find(|name| !is_ignored(name)) else {
+    let never_joined = StoredIdentity::read_from(path)
+        .is_ok_and(|stored| stored.is_some_and(|identity| identity.belongs == ClusterBinding::Nowhere));
+    let is_ignored = |name: &str| EMPTY_DIRECTORY_IGNORED_NAMES.contains(&name) || (never_joined && is_own_name(name));
+    let Some(unexpected) = names.iter().find(|name| !is_ignored(name)) else {
         return folder_marker::check_folder_marker_writable(path);
     };
-    let what = if !has_only_waited && names.iter().any(|name| name == IDENTITY_FILE) {
+    let what = if !never_joined && names.iter().any(|name| name == IDENTITY_FILE) {
         "the data of a node".to_owned()
     } else {
-        found.clone()
+        unexpected.clone()
     };
     Err(Error::refused(format!(
         "{} is not empty: it contains {what}. Choose a directory that is empty or does not exist yet, or move this one \
@@ -150,15 +150,17 @@ pub(crate) fn check_directory_empty(path: &Path) -> Result<()> {
 /// `Refused` when it has none: a backup was being restored into an empty directory.
 pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Result<()> {
     let unfinished = path.join(SUCCESSOR_STAGING_DIR);
-    match unfinished.exists() {
-        false => Ok(()),
-        true if has_node => data_directory_replacement::discard_staged_successor(path),
-        true => Err(Error::refused(format!(
-            "a restore into {} did not finish: run it again, or delete {}",
-            path.display(),
-            unfinished.display()
-        ))),
+    if !unfinished.exists() {
+        return Ok(());
     }
+    if has_node {
+        return data_directory_replacement::discard_staged_successor(path);
+    }
+    Err(Error::refused(format!(
+        "a restore into {} did not finish: run it again, or delete {}",
+        path.display(),
+        unfinished.display()
+    )))
 }
 
 /// Lists the file names in a directory; none if the directory is missing.
@@ -186,8 +188,10 @@ fn refuse_foreign_directory(dir: &Path) -> Result<()> {
         )));
     }
     // An empty subdirectory may be a mount point.
-    let left = DATA_SUBDIRECTORIES.iter().map(|name| dir.join(name)).find(|path| directory_has_files(path));
-    left.map_or(Ok(()), |left| Err(missing_identity_error(dir, &left)))
+    match DATA_SUBDIRECTORIES.iter().map(|name| dir.join(name)).find(|path| directory_has_files(path)) {
+        Some(leftover) => Err(missing_identity_error(dir, &leftover)),
+        None => Ok(()),
+    }
 }
 
 fn is_own_name(name: &str) -> bool {
@@ -198,15 +202,15 @@ fn directory_has_files(dir: &Path) -> bool {
     fs::read_dir(dir).is_ok_and(|files| files.flatten().any(|file| file.file_name() != LOST_AND_FOUND))
 }
 
-/// Error for a directory with data but no identity file. A node with a new id would not know its cluster, and would not be
-/// bound by the votes in this directory.
-fn missing_identity_error(dir: &Path, left: &Path) -> Error {
+/// The error for a directory with data but no identity file. With a new id, the node would not know its cluster or be
+/// bound by its earlier votes.
+fn missing_identity_error(dir: &Path, leftover: &Path) -> Error {
     Error::refused(format!(
         "the data directory {} has lost its {IDENTITY_FILE} file, which identifies the node; {} is still there. Put \
          the file back; or move the whole directory aside and start with an empty one: then the node joins its \
          cluster (--join) as a new one",
         dir.display(),
-        left.display()
+        leftover.display()
     ))
 }
 

@@ -104,13 +104,13 @@ fn lagging_marker_does_not_refuse_the_directory() {
 #[test]
 fn the_marker_is_beside_the_directory_however_it_is_named() {
     let temp = tempfile::tempdir().unwrap();
-    for (i, tail) in [".", "", "x/..", "./."].iter().enumerate() {
+    for (i, tail) in [".", "", ".x/..", "./."].iter().enumerate() {
         let dir = temp.path().join(format!("n{i}"));
         fs::create_dir_all(&dir).unwrap();
-        if *tail == "x/.." {
+        if *tail == ".x/.." {
             fs::create_dir(dir.join(".x")).unwrap();
         }
-        Identity::open(dir.join(tail.replace('x', ".x"))).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
+        Identity::open(dir.join(tail)).unwrap().set_cluster_binding(settled_binding("abc")).unwrap();
         assert!(temp.path().join(format!("n{i}.cluster")).exists(), "{tail:?}");
         assert!(!dir.join(".cluster").exists());
     }

@@ -26,8 +26,8 @@ pub struct CheckpointRowCache {
 impl CheckpointRowCache {
     /// The checkpoint's value for the key, which `read` returns if it is not cached.
     pub fn get(&mut self, key: &[u8], read: impl FnOnce() -> Option<SledBytes>) -> Option<SledBytes> {
-        if let Some(known) = self.rows.get(key) {
-            return Some(known.clone());
+        if let Some(cached) = self.rows.get(key) {
+            return Some(cached.clone());
         }
         let value = read()?;
         if value.len() <= CACHED_VALUE_BYTES_MAX && !self.is_read_only {

@@ -51,7 +51,11 @@ impl CostMeter {
     pub fn count_write(&mut self, key: &[u8], before: Option<usize>, after: Option<usize>) {
         let size = |value: Option<usize>| value.map_or(0, |value| key.len() + value) as i64;
         self.bytes += size(after) - size(before);
-        self.rows += i64::from(after.is_some()) - i64::from(before.is_some());
+        match (before, after) {
+            (None, Some(_)) => self.rows += 1,
+            (Some(_), None) => self.rows -= 1,
+            _ => {}
+        }
     }
 
     pub fn count_read(&self, key: &[u8], value: &[u8]) {

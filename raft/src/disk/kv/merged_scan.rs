@@ -58,9 +58,9 @@ impl<'a> Iterator for Scan<'a> {
 
 /// The lowest key after all keys with this prefix; `None` if there is none.
 pub(super) fn prefix_upper_bound(prefix: &[u8]) -> Option<Vec<u8>> {
-    let kept = prefix.iter().rposition(|byte| *byte != 0xff)?;
-    let mut end = prefix[..=kept].to_vec();
-    end[kept] += 1;
+    let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
     Some(end)
 }
 

@@ -26,9 +26,9 @@ impl TableUse {
     /// False if the table of this key or prefix is empty. `is_in_checkpoint` is called at most once for each table.
     pub fn may_have_rows(&self, key: &[u8], is_in_checkpoint: impl FnOnce(u8) -> bool) -> bool {
         let Some(&table) = key.first() else { return true };
-        let known = &self.0[usize::from(table)];
-        let is_used = known.get().unwrap_or_else(|| is_in_checkpoint(table));
-        known.set(Some(is_used));
+        let cached = &self.0[usize::from(table)];
+        let is_used = cached.get().unwrap_or_else(|| is_in_checkpoint(table));
+        cached.set(Some(is_used));
         is_used
     }
 }

@@ -130,9 +130,10 @@ impl LogTail {
             let at = (index - self.first) as usize;
             let start = self.cumulative_bytes_before(at);
             let Some(location) = self.locations.get_mut(at) else { break };
-            if (location.segment, location.offset) == (0, queued.append_id)
-                && let (Ok(segment), Ok(offset)) =
-                    (position.segment.try_into(), (position.offset + start - queued.start_bytes).try_into())
+            let is_from_this_append = location.segment == 0 && location.offset == queued.append_id;
+            if is_from_this_append
+                && let Ok(segment) = position.segment.try_into()
+                && let Ok(offset) = (position.offset + start - queued.start_bytes).try_into()
             {
                 *location = LogEntryLocation { segment, offset, ..*location };
             }
@@ -141,11 +142,13 @@ impl LogTail {
     }
 
     fn evict_cached_entries(&mut self) {
-        while let Some(at) = self.first_cached_offset().filter(|at| self.locations[*at].segment != 0)
-            && self.cumulative_bytes_at_end() - self.cumulative_bytes_before(at)
-                + LOG_ENTRY_OVERHEAD_BYTES * self.cached.len() as u64
-                > self.cache_bytes
-        {
+        while let Some(at) = self.first_cached_offset() {
+            let is_queued = self.locations[at].segment == 0;
+            let cached_bytes = self.cumulative_bytes_at_end() - self.cumulative_bytes_before(at)
+                + LOG_ENTRY_OVERHEAD_BYTES * self.cached.len() as u64;
+            if is_queued || cached_bytes <= self.cache_bytes {
+                break;
+            }
             self.cached.pop_front();
         }
     }
@@ -182,22 +185,22 @@ impl LogTail {
     /// Removes the entries from `next` on. `last` is the id of the entry before them.
     pub fn truncate(&mut self, next: u64, last: Option<LogId>) {
         let kept = next.saturating_sub(self.first) as usize;
-        let cached = self.cached.len().saturating_sub(self.locations.len().saturating_sub(kept));
+        let removed = self.locations.len().saturating_sub(kept);
         self.locations.truncate(kept);
-        self.cached.truncate(cached);
+        self.cached.truncate(self.cached.len().saturating_sub(removed));
         self.last = last;
     }
 
     /// Removes the entries up to this id. Returns those that were in memory, because freeing many takes a while.
     pub fn purge(&mut self, upto: LogId) -> VecDeque<LogEntry> {
-        let gone = ((upto.index + 1).saturating_sub(self.first) as usize).min(self.locations.len());
-        let cached = gone.saturating_sub(self.locations.len() - self.cached.len());
-        let kept = self.cached.split_off(cached);
+        let removed = ((upto.index + 1).saturating_sub(self.first) as usize).min(self.locations.len());
+        let removed_from_cache = removed.saturating_sub(self.locations.len() - self.cached.len());
+        let kept = self.cached.split_off(removed_from_cache);
         let freed = std::mem::replace(&mut self.cached, kept);
-        if let Some(at) = gone.checked_sub(1) {
+        if let Some(at) = removed.checked_sub(1) {
             self.bytes_before_first = self.locations[at].end;
         }
-        self.locations.drain(..gone);
+        self.locations.drain(..removed);
         self.locations.shrink_to(self.locations.len() * 2);
         self.first = self.first.max(upto.index + 1);
         self.purged = Some(upto);
@@ -214,13 +217,14 @@ impl LogTail {
         if first >= end {
             return LogReadPlan { first, ..LogReadPlan::default() };
         }
-        let at = |index: u64| (index - self.first) as usize;
-        let from = self.cumulative_bytes_before(at(first));
-        let most = self.locations.partition_point(|location| location.end - from.min(location.end) <= limit);
-        let end = at(end).min(most.max(at(first) + 1));
+        // The `_at` variables are indexes into `locations`.
+        let first_at = (first - self.first) as usize;
+        let start_bytes = self.cumulative_bytes_before(first_at);
+        let limit_at = self.locations.partition_point(|location| location.end.saturating_sub(start_bytes) <= limit);
+        let end_at = ((end - self.first) as usize).min(limit_at.max(first_at + 1));
         let cached_at = self.first_cached_offset().unwrap_or(usize::MAX);
-        let stored = (at(first)..end.min(cached_at)).map(|at| self.record_extent_at(at)).collect();
-        let cached = (at(first).max(cached_at)..end).map(|at| self.cached[at - cached_at].clone()).collect();
+        let stored = (first_at..end_at.min(cached_at)).map(|at| self.record_extent_at(at)).collect();
+        let cached = (first_at.max(cached_at)..end_at).map(|at| self.cached[at - cached_at].clone()).collect();
         LogReadPlan { first, stored, cached }
     }
 
@@ -258,12 +262,10 @@ impl LogTail {
 
     /// True if the entry at `index` was written and synced, or purged.
     pub fn is_entry_durable(&self, index: u64) -> bool {
-        match index.checked_sub(self.first) {
-            None => true,
-            Some(at) => match usize::try_from(at).ok().and_then(|at| self.locations.get(at)) {
-                Some(location) => location.segment != 0,
-                None => self.purged.is_some_and(|purged| index <= purged.index),
-            },
+        let Some(at) = index.checked_sub(self.first) else { return true };
+        match usize::try_from(at).ok().and_then(|at| self.locations.get(at)) {
+            Some(location) => location.segment != 0,
+            None => self.purged.is_some_and(|purged| index <= purged.index),
         }
     }
 

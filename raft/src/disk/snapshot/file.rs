@@ -183,21 +183,23 @@ impl SnapshotReader {
         let path = self.path.clone();
         let damaged = |what: &str| Error::refused(format!("{} is damaged: {what}", path.display()));
         let mut sum = KvChecksum::default();
-        let mut before = None::<Vec<u8>>;
+        let mut previous_key = None::<Vec<u8>>;
         let end = loop {
             let offset = self.input.stream_position().map_err(|e| damaged(&e.to_string()))?;
             match read_snapshot_part(&mut self.input, &self.path)? {
-                SnapshotPart::Rows(rows) => decode_snapshot_rows(&rows, |key, value| {
-                    if before.as_deref().is_some_and(|before| before >= key) {
-                        return Err(damaged("keys are out of order"));
-                    }
-                    let before = before.get_or_insert_default();
-                    before.clear();
-                    before.extend_from_slice(key);
-                    sum.add(key, value);
-                    each(offset, key, value)
-                })
-                .map_err(|e| e.unwrap_or_else(|| damaged("a row is truncated")))?,
+                SnapshotPart::Rows(rows) => {
+                    let malformed = || damaged("a row is truncated");
+                    decode_snapshot_rows(&rows, malformed, |key, value| {
+                        if previous_key.as_deref().is_some_and(|previous| previous >= key) {
+                            return Err(damaged("keys are out of order"));
+                        }
+                        let previous = previous_key.get_or_insert_default();
+                        previous.clear();
+                        previous.extend_from_slice(key);
+                        sum.add(key, value);
+                        each(offset, key, value)
+                    })?;
+                }
                 SnapshotPart::End { pairs, hash } => break KvChecksum { pairs, hash },
                 SnapshotPart::Header(_) => return Err(damaged("two headers")),
             }

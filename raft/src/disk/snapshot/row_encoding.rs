@@ -34,19 +34,20 @@ impl SnapshotRowEncoder {
     /// Returns the encoded rows. The next key is written in full, because it begins a new part.
     pub fn finish_part(&mut self) -> Bytes {
         self.last_key.clear();
-        std::mem::replace(&mut self.bytes, Vec::with_capacity(SNAPSHOT_PART_BYTES + (SNAPSHOT_PART_BYTES >> 2))).into()
+        std::mem::replace(&mut self.bytes, Vec::with_capacity(SNAPSHOT_PART_BYTES + SNAPSHOT_PART_BYTES / 4)).into()
     }
 }
 
 /// Passes the rows of one part to `each`. The error `None` means that the bytes are malformed.
 pub fn decode_snapshot_rows(
     mut rows: &[u8],
+    malformed: impl Fn() -> Error,
     mut each: impl FnMut(&[u8], &[u8]) -> Result<()>,
-) -> std::result::Result<(), Option<Error>> {
+) -> Result<()> {
     let mut key = Vec::new();
     while !rows.is_empty() {
-        let value = take_row(&mut rows, &mut key).ok_or(None)?;
-        each(&key, value).map_err(Some)?;
+        let value = take_row(&mut rows, &mut key).ok_or_else(&malformed)?;
+        each(&key, value)?;
     }
     Ok(())
 }
@@ -99,11 +100,12 @@ mod tests {
             rows.push(&[&b"a prefix that all of them share "[..], &n.to_be_bytes()].concat(), &vec![7; n as usize]);
         }
         let whole = rows.finish_part();
+        let decode = |part: &[u8]| decode_snapshot_rows(part, || Error::refused("malformed"), |_, _| Ok(()));
         for bit in 0..whole.len().min(400) * 8 {
             let mut damaged = whole.to_vec();
             damaged[bit / 8] ^= 1 << (bit % 8);
-            _ = decode_snapshot_rows(&damaged, |_, _| Ok(()));
+            _ = decode(&damaged);
         }
-        assert!((1..whole.len()).filter(|n| decode_snapshot_rows(&whole[..*n], |_, _| Ok(())).is_ok()).count() < 20);
+        assert!((1..whole.len()).filter(|n| decode(&whole[..*n]).is_ok()).count() < 20);
     }
 }

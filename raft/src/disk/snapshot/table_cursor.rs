@@ -66,9 +66,9 @@ impl TableCursor<'_> {
         if self.next_part.is_none() || !self.key.starts_with(prefix) {
             return Ok(None);
         }
-        let found = read(&self.key, &self.value)?;
+        let row = read(&self.key, &self.value)?;
         self.advance()?;
-        Ok(Some(found))
+        Ok(Some(row))
     }
 
     fn skip_to(&mut self, key: &[u8]) -> Result<()> {
@@ -82,7 +82,8 @@ impl TableCursor<'_> {
         while self.unread_rows.is_empty() {
             let Some(offset) = self.next_part.take() else { return Ok(()) };
             if let Some((rows, next_part)) = self.tables.read_part(offset)? {
-                (self.unread_rows, self.next_part) = (rows, Some(next_part));
+                self.unread_rows = rows;
+                self.next_part = Some(next_part);
             }
         }
         let mut rest = &self.unread_rows[..];
@@ -125,9 +126,9 @@ mod tests {
         for group in [0, 1, 4, 5] {
             for (table, cursor) in &mut cursors {
                 let prefix = [*table, group];
-                let read = |key: &[u8], found: &[u8]| Ok((key.to_vec(), found == value(key)));
-                let found = iter::from_fn(|| cursor.next_with_prefix(&prefix, read).unwrap());
-                assert!(found.eq(keys().filter(|key| key.starts_with(&prefix)).map(|key| (key.to_vec(), true))));
+                let read = |key: &[u8], stored: &[u8]| Ok((key.to_vec(), stored == value(key)));
+                let rows = iter::from_fn(|| cursor.next_with_prefix(&prefix, read).unwrap());
+                assert!(rows.eq(keys().filter(|key| key.starts_with(&prefix)).map(|key| (key.to_vec(), true))));
             }
         }
     }

@@ -54,11 +54,12 @@ impl CompactionReserve {
     pub fn unallocated_bytes(&self) -> u64 {
         let state = self.state.bytes();
         let pending = self.state.pending_disk_bytes();
-        let Some(before) = self.in_use.upgrade() else {
+        let Some(at_release) = self.in_use.upgrade() else {
             return (state + self.state.checkpoint_margin_bytes()).saturating_sub(self.file_bytes());
         };
-        let growth = COPIES_OF_NEW_ROW * state.saturating_sub(before.state_bytes);
-        pending.max(self.free_bytes().saturating_sub(before.unreserved_bytes.saturating_sub(growth)))
+        let growth = COPIES_OF_NEW_ROW * state.saturating_sub(at_release.state_bytes);
+        let unreserved = at_release.unreserved_bytes.saturating_sub(growth);
+        pending.max(self.free_bytes().saturating_sub(unreserved))
     }
 
     pub fn release(&mut self) -> ReserveGuard {
@@ -82,14 +83,16 @@ impl CompactionReserve {
         let is_short = free < margin + 2 * EXHAUSTED_FREE_BYTES;
         // A copy is refused without the disk's headroom. The margin is usually larger, but not after a start.
         let largest = (state + margin).max((state + headroom).next_multiple_of(RESERVE_STEP_BYTES));
-        // The file exceeds the state only as far as the next checkpoint and snapshot fit beside it, for they do not release it.
-        let whole = (free + held).saturating_sub(margin + state).clamp(state, largest);
-        let whole = whole - whole % RESERVE_STEP_BYTES;
+        // Checkpoints and snapshots do not release the reserve, so it exceeds the state's size only as far as they
+        // still fit.
+        let target = (free + held).saturating_sub(margin + state).clamp(state, largest);
+        let target = target - target % RESERVE_STEP_BYTES;
+        let is_needed = !is_ample && state >= RESERVE_STEP_BYTES && self.in_use.strong_count() == 0;
         let wanted = match full_for {
-            _ if is_ample || state < RESERVE_STEP_BYTES || self.in_use.strong_count() > 0 => 0,
+            _ if !is_needed => 0,
             Some(time) if is_short && (time >= RESERVE_RELEASE_DELAY || free < EXHAUSTED_FREE_BYTES) => 0,
-            Some(_) => whole.min(held),
-            None => whole,
+            Some(_) => target.min(held),
+            None => target,
         };
         if wanted == held {
             return;

@@ -52,22 +52,28 @@ pub(super) struct DiskUsage {
 impl DiskUsage {
     /// Usage of the file system that `dir` is on, if `more` bytes were written there.
     pub fn of(dir: &Path, more: u64) -> io::Result<Self> {
-        let found = rustix::fs::statvfs(dir)?;
-        let used = found.f_blocks.saturating_sub(found.f_bfree) + more / found.f_frsize.max(1);
-        let files = found.f_files.saturating_sub(found.f_ffree);
+        let stats = rustix::fs::statvfs(dir)?;
+        let used = stats.f_blocks.saturating_sub(stats.f_bfree) + more / stats.f_frsize.max(1);
+        let files = stats.f_files.saturating_sub(stats.f_ffree);
         Ok(Self {
-            bytes_percent: percent_rounded_up(used, found.f_blocks.saturating_sub(found.f_bfree) + found.f_bavail),
-            has_ample_bytes: found.f_bavail.saturating_mul(found.f_frsize) >= more.saturating_add(AMPLE_FREE_BYTES),
-            files_percent: percent_rounded_up(files, files + found.f_favail),
-            has_ample_files: found.f_files == 0 || found.f_favail >= AMPLE_FREE_INODES,
+            bytes_percent: percent_rounded_up(used, stats.f_blocks.saturating_sub(stats.f_bfree) + stats.f_bavail),
+            has_ample_bytes: stats.f_bavail.saturating_mul(stats.f_frsize) >= more.saturating_add(AMPLE_FREE_BYTES),
+            files_percent: percent_rounded_up(files, files + stats.f_favail),
+            has_ample_files: stats.f_files == 0 || stats.f_favail >= AMPLE_FREE_INODES,
         })
     }
 
-    /// Percentage that is compared with the thresholds, and the resource that it measures. 0 while both are ample.
-    pub fn effective_percent(&self) -> (u64, DiskResource) {
+    /// The highest usage percentage, and its resource. An ample resource counts as 0.
+    pub fn scarcest(&self) -> (u64, DiskResource) {
         let bytes = if self.has_ample_bytes { 0 } else { self.bytes_percent };
         let files = if self.has_ample_files { 0 } else { self.files_percent };
         if files > bytes { (files, DiskResource::Files) } else { (bytes, DiskResource::Bytes) }
+    }
+
+    /// The percentage to compare with the thresholds.
+    pub fn effective_percent(&self) -> u64 {
+        let (percent, _) = self.scarcest();
+        percent
     }
 }
 
@@ -81,14 +87,14 @@ mod tests {
 
     #[test]
     fn disk_without_free_inodes_is_full() {
-        let usage = |free, many| DiskUsage {
+        let usage = |has_ample_bytes, has_ample_files| DiskUsage {
             bytes_percent: 50,
-            has_ample_bytes: free,
+            has_ample_bytes,
             files_percent: 99,
-            has_ample_files: many,
+            has_ample_files,
         };
-        assert_eq!(usage(true, false).effective_percent(), (99, DiskResource::Files));
-        assert_eq!(usage(false, true).effective_percent(), (50, DiskResource::Bytes));
-        assert_eq!(usage(true, true).effective_percent(), (0, DiskResource::Bytes));
+        assert_eq!(usage(true, false).scarcest(), (99, DiskResource::Files));
+        assert_eq!(usage(false, true).scarcest(), (50, DiskResource::Bytes));
+        assert_eq!(usage(true, true).scarcest(), (0, DiskResource::Bytes));
     }
 }

@@ -69,20 +69,19 @@ impl WalFlusher {
         bytes: Arc<AtomicU64>,
         failure: Arc<watch::Sender<Option<LogFailure>>>,
     ) -> io::Result<Self> {
-        let RecoveredLog { mut mark, mut state, open_segment: open, end } = recovered;
+        let RecoveredLog { mut mark, mut state, open_segment, end } = recovered;
         mark.set(end)?;
-        let (header, file, end) = match open {
+        let (header, file, end) = match open_segment {
             Some((header, file)) => (header, file, end),
             None => start_next_wal_segment(&dir, &mut mark, &mut state, end)?,
         };
         bytes.store(state.total_file_bytes(), Ordering::Relaxed);
-        let marked = Instant::now();
         Ok(Self {
             timer: Arc::default(),
             dir,
             options,
             mark,
-            marked_at: marked,
+            marked_at: Instant::now(),
             state,
             header,
             file,
@@ -100,15 +99,15 @@ impl WalFlusher {
     pub fn run(mut self, queue: &Receiver<WalJob>) {
         let timer = Arc::clone(&self.timer);
         while let Some((mut group, mark_is_due)) = self.next_group(queue) {
-            let failed = timer.watch(|| self.write_group(&mut group)).err().map(|e| self.record_failure("written", &e));
-            group.into_iter().for_each(|job| job.complete(failed.as_ref()));
-            let failed = failed.or_else(|| {
-                timer
-                    .watch(|| self.run_housekeeping(mark_is_due))
-                    .err()
-                    .map(|e| self.record_failure("kept in order", &e))
-            });
-            if let Some(failure) = failed {
+            let mut failure =
+                timer.watch(|| self.write_group(&mut group)).err().map(|e| self.record_failure("written", &e));
+            group.into_iter().for_each(|job| job.complete(failure.as_ref()));
+            if failure.is_none()
+                && let Err(e) = timer.watch(|| self.run_housekeeping(mark_is_due))
+            {
+                failure = Some(self.record_failure("kept in order", &e));
+            }
+            if let Some(failure) = failure {
                 return queue.iter().for_each(|job| job.complete(Some(&failure)));
             }
         }
@@ -175,8 +174,9 @@ impl WalFlusher {
         if group.iter().any(|job| job.starts_segment) {
             self.start_segment()?;
         }
-        let alone = group.iter().all(|job| job.records.is_empty());
-        if alone && (!group.is_empty() || self.hint.lock().writable_record(self.progress()).is_none()) {
+        let has_records = group.iter().any(|job| !job.records.is_empty());
+        let writes_commit_point_alone = group.is_empty() && self.hint.lock().writable_record(self.progress()).is_some();
+        if !has_records && !writes_commit_point_alone {
             return if group.iter().any(|job| job.forces_sync) { self.sync() } else { Ok(()) };
         }
         if self.end.offset >= self.options.segment_bytes {

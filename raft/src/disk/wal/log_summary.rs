@@ -129,7 +129,7 @@ impl WalState {
     /// Removes the oldest segment from the list if nothing in it is needed any more, and returns it.
     pub fn pop_obsolete_segment(&mut self) -> Option<WalSegment> {
         let unneeded = self.segments.len() > 1 && self.segments[0].end_index <= self.span.first;
-        unneeded.then(|| self.segments.pop_front())?
+        if unneeded { self.segments.pop_front() } else { None }
     }
 
     /// Size of all files, in bytes.

@@ -41,29 +41,30 @@ pub fn read_wal_records<T>(
     let mut bytes = Vec::new();
     for in_segment in extents.chunk_by(|a, b| a.place.segment == b.place.segment) {
         let number = in_segment[0].place.segment;
-        let lost = |what: String| Error::fatal(format!("the log in {} cannot be read back: {what}", dir.display()));
+        let read_error =
+            |what: String| Error::fatal(format!("the log in {} cannot be read back: {what}", dir.display()));
         let Some(header) = segment::read_segment_header(dir, number)? else {
-            return Err(lost(format!("the header of segment {number} is damaged")));
+            return Err(read_error(format!("the header of segment {number} is damaged")));
         };
         let file =
-            File::open(segment::segment_path(dir, number)).map_err(|e| lost(format!("segment {number}: {e}")))?;
+            File::open(segment::segment_path(dir, number)).map_err(|e| read_error(format!("segment {number}: {e}")))?;
         let mut rest = in_segment;
         while !rest.is_empty() {
-            let window;
-            (window, rest) = rest.split_at(extents_in_read_window(rest));
+            let (window, after_window) = rest.split_at(extents_in_read_window(rest));
+            rest = after_window;
             let start = window[0].place.offset;
             let end = window[window.len() - 1].end();
             bytes.resize((end - start) as usize, 0);
-            file.read_exact_at(&mut bytes, start).map_err(|e| lost(format!("{}: {e}", window[0].place)))?;
+            file.read_exact_at(&mut bytes, start).map_err(|e| read_error(format!("{}: {e}", window[0].place)))?;
             for extent in window {
-                let at = &bytes[(extent.place.offset - start) as usize..(extent.end() - start) as usize];
-                let found = record::parse(at, header.salted_offset(extent.place.offset));
-                let found = found.filter(|(_, body)| record::HEADER_BYTES + body.len() == at.len());
-                let Some((kind, body)) = found else {
-                    return Err(lost(format!("{} is damaged", extent.place)));
+                let frame = &bytes[(extent.place.offset - start) as usize..(extent.end() - start) as usize];
+                let parsed = record::parse(frame, header.salted_offset(extent.place.offset))
+                    .filter(|(_, body)| record::HEADER_BYTES + body.len() == frame.len());
+                let Some((kind, body)) = parsed else {
+                    return Err(read_error(format!("{} is damaged", extent.place)));
                 };
-                let record =
-                    WalRecord::read(kind, body)?.ok_or_else(|| lost(format!("{} is not an entry", extent.place)))?;
+                let record = WalRecord::read(kind, body)?
+                    .ok_or_else(|| read_error(format!("{} is not an entry", extent.place)))?;
                 out.push(decode(record)?);
             }
         }
@@ -74,7 +75,7 @@ pub fn read_wal_records<T>(
 /// Number of `extents` that are read at once: at least one. All of them are in the same segment.
 fn extents_in_read_window(extents: &[WalRecordExtent]) -> usize {
     let start = extents[0].place.offset;
-    let near =
+    let fits_window =
         |extent: &&WalRecordExtent| extent.place.offset >= start && extent.end() - start <= WAL_READ_WINDOW_BYTES;
-    extents.iter().take_while(near).count().max(1)
+    extents.iter().take_while(fits_window).count().max(1)
 }

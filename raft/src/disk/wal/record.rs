@@ -50,12 +50,12 @@ pub enum WalRecord<'a> {
 impl<'a> WalRecord<'a> {
     /// Size in a file, with the header.
     pub fn bytes(&self) -> usize {
-        HEADER_BYTES
-            + match self {
-                Self::Entry { body, .. } | Self::Purge { body, .. } => 8 + body.len(),
-                Self::Truncate { .. } => 8,
-                Self::Vote(body) | Self::Committed(body) => body.len(),
-            }
+        let body_bytes = match self {
+            Self::Entry { body, .. } | Self::Purge { body, .. } => size_of::<u64>() + body.len(),
+            Self::Truncate { .. } => size_of::<u64>(),
+            Self::Vote(body) | Self::Committed(body) => body.len(),
+        };
+        HEADER_BYTES + body_bytes
     }
 
     /// Appends the frame to `out`, which will be written at `start`.
@@ -71,13 +71,13 @@ impl<'a> WalRecord<'a> {
 
     /// A copy that owns its bytes.
     pub fn to_owned(&self) -> WalRecord<'static> {
-        let body = |body: &Cow<'a, [u8]>| Cow::Owned(body.to_vec());
+        let owned = |body: &Cow<'a, [u8]>| Cow::Owned(body.to_vec());
         match self {
-            Self::Entry { index, body: entry } => WalRecord::Entry { index: *index, body: body(entry) },
-            Self::Vote(vote) => WalRecord::Vote(body(vote)),
+            Self::Entry { index, body } => WalRecord::Entry { index: *index, body: owned(body) },
+            Self::Vote(body) => WalRecord::Vote(owned(body)),
             Self::Truncate { next } => WalRecord::Truncate { next: *next },
-            Self::Purge { first, body: last } => WalRecord::Purge { first: *first, body: body(last) },
-            Self::Committed(committed) => WalRecord::Committed(body(committed)),
+            Self::Purge { first, body } => WalRecord::Purge { first: *first, body: owned(body) },
+            Self::Committed(body) => WalRecord::Committed(owned(body)),
         }
     }
 

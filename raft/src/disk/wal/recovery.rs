@@ -42,8 +42,8 @@ pub fn recover_log(
     if remove_unfinished_segment(dir, &numbers, mark.position())? {
         numbers.pop();
     }
-    let run = numbers.split_off(first_contiguous_segment(&numbers));
-    let Some(&last) = run.last() else {
+    let (leftovers, contiguous) = numbers.split_at(first_contiguous_segment(&numbers));
+    let Some(&last) = contiguous.last() else {
         return match mark.position() {
             WalPosition { segment: 0, .. } => {
                 Ok(RecoveredLog { mark, state: WalState::default(), open_segment: None, end: WalPosition::default() })
@@ -51,14 +51,14 @@ pub fn recover_log(
             at => damaged_wal_error(dir, format!("it was synced to {at}, but there is no segment")),
         };
     };
-    if !run.contains(&mark.position().segment) && mark.position().segment != 0 {
+    if !contiguous.contains(&mark.position().segment) && mark.position().segment != 0 {
         return damaged_wal_error(dir, format!("it was synced to {}, but that segment is missing", mark.position()));
     }
 
     let mut state = None;
     let mut end = WalPosition::default();
-    let mut open = None;
-    for number in run {
+    let mut appendable_header = None;
+    for &number in contiguous {
         let Some(header) = segment::read_segment_header(dir, number)? else {
             return damaged_wal_error(dir, format!("the header of segment {number} is damaged"));
         };
@@ -72,7 +72,7 @@ pub fn recover_log(
         end = records_end;
         // Zeros were never part of a group, so they cannot reappear as one after a power cut.
         let torn = tail.iter().any(|byte| *byte != 0);
-        open = (!torn).then_some(header);
+        appendable_header = (!torn).then_some(header);
         if number == last {
             check_torn_wal_tail(dir, &tail, torn, &header, end, mark.position())?;
         } else if torn {
@@ -80,7 +80,7 @@ pub fn recover_log(
         }
         state.segments.back_mut().expect("begun above").bytes = end.offset;
     }
-    let state = state.expect("a run has a last segment");
+    let state = state.expect("there is at least one segment");
     if !state.has_seen_all_entries() {
         return damaged_wal_error(
             dir,
@@ -89,8 +89,8 @@ pub fn recover_log(
     }
     let file = truncate_and_resync_wal_tail(dir, mark.position(), end)
         .map_err(|e| Error::fatal(format!("cannot rewrite the end of the log at {end}: {e}")))?;
-    remove_segments(dir, &numbers)?;
-    Ok(RecoveredLog { mark, state, open_segment: open.map(|header| (header, file)), end })
+    remove_segments(dir, leftovers)?;
+    Ok(RecoveredLog { mark, state, open_segment: appendable_header.map(|header| (header, file)), end })
 }
 
 fn list_segments(dir: &Path) -> Result<Vec<u64>> {

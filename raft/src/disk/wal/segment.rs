@@ -66,13 +66,15 @@ impl SegmentHeader {
         let Some((header, _)) = bytes.split_first_chunk::<SEGMENT_HEADER_BYTES>() else { return Ok(None) };
         let u32_at = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
         let u64_at = |at: usize| u64::from(u32_at(at)) << 32 | u64::from(u32_at(at + 4));
-        if !header.starts_with(SEGMENT_MAGIC) || u32_at(52) != crc32fast::hash(&header[..52]) || u64_at(12) != number {
+        let is_intact = header.starts_with(SEGMENT_MAGIC) && u32_at(52) == crc32fast::hash(&header[..52]);
+        let format = u32_at(8);
+        let [stored_number, previous_len, first, next, salt] = [12, 20, 28, 36, 44].map(u64_at);
+        if !is_intact || stored_number != number {
             return Ok(None);
         }
-        match u32_at(8) {
+        match format {
             SEGMENT_FORMAT_VERSION => {
-                let span = LogIndexRange { first: u64_at(28), next: u64_at(36) };
-                Ok(Some(Self { number, previous_len: u64_at(20), span, salt: u64_at(44) }))
+                Ok(Some(Self { number, previous_len, span: LogIndexRange { first, next }, salt }))
             }
             other => {
                 Err(Error::refused(format!("segment {number} has format {other}, which only a later version supports")))
@@ -145,14 +147,18 @@ pub fn scan_segment_records(
         }
         let mut parsed = 0;
         while let Some((kind, body)) = record::parse(&buffer[parsed..], header.salted_offset(position.offset)) {
-            let read = WalRecord::read(kind, body).and_then(|record| record.map_or(Ok(()), |it| visit(it, position)));
-            if let Err(Error::Refused(why)) = read {
+            let visited = match WalRecord::read(kind, body) {
+                Ok(Some(record)) => visit(record, position),
+                Ok(None) => Ok(()),
+                Err(e) => Err(e),
+            };
+            if let Err(Error::Refused(why)) = visited {
                 return Err(Error::refused(format!(
                     "the log in {} is intact at {position}, but this version cannot read it: {why}. Start the version that wrote it",
                     dir.display()
                 )));
             }
-            read?;
+            visited?;
             let length = record::HEADER_BYTES + body.len();
             parsed += length;
             position.offset += length as u64;

@@ -104,12 +104,12 @@ mod tests {
         mark.set(position(10)).unwrap();
         mark.set(position(20)).unwrap();
         assert!(WalSyncMark::open(dir.path(), false).is_err(), "locked");
-        let in_a_started_process = mark.file.try_clone().unwrap();
+        let held_by_child_process = mark.file.try_clone().unwrap();
         let torn = mark.sequence % 2 * SYNC_MARK_SLOT_STRIDE;
         mark.file.write_all_at(b"torn", torn).unwrap();
         drop(mark);
         let mark = WalSyncMark::open(dir.path(), false).unwrap();
-        drop(in_a_started_process);
+        drop(held_by_child_process);
         assert_eq!(mark.position(), position(10));
         mark.file.set_len(0).unwrap();
         drop(mark);

@@ -110,7 +110,7 @@ impl ModelledWriter {
         self.writer.current.db.stats().cache.flush_sum.write_batch.heap_bytes_written
     }
 
-    fn check(&mut self) {
+    fn assert_matches_model(&mut self) {
         let owned = |(key, value): (&Vec<u8>, &Vec<u8>)| (key.clone(), value.clone());
         let copied = |scan: Scan| Vec::from_iter(scan.map(|(k, v)| (k.to_vec(), v.to_vec())));
         assert!(copied(self.kv.iter()).into_iter().eq(self.model.clone()));
@@ -145,7 +145,7 @@ fn random_checkpoints_merges_rewrites_and_restarts_keep_the_pairs() {
             4..8 => state.writer.rewrite_next_batch().unwrap(),
             _ => state.writer.verify_next_batch().unwrap(),
         }
-        state.check();
+        state.assert_matches_model();
     }
 }
 
@@ -163,7 +163,7 @@ fn a_table_counts_as_empty_only_while_no_layer_has_a_row_of_it() {
     assert_eq!(keys.map(|key| state.kv.scan(&key[..1]).count()), [1; 3]);
     keys.into_iter().for_each(|key| state.delete(key));
     state.checkpoint(NEVER_MERGE);
-    state.check();
+    state.assert_matches_model();
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn a_start_uses_the_checkpoints_before_damage_in_the_journal() {
         fs::write(state.journal_path(), file).unwrap();
         state.model = intact;
         state = state.restart();
-        state.check();
+        state.assert_matches_model();
     }
 }
 
@@ -197,7 +197,7 @@ fn a_journal_is_deleted_if_sled_was_written_without_it() {
     state.checkpoint(ALWAYS_MERGE);
     fs::write(state.journal_path(), stale).unwrap();
     state = state.restart();
-    state.check();
+    state.assert_matches_model();
     assert!(!state.journal_path().exists());
 }
 
@@ -211,10 +211,10 @@ fn an_interrupted_merge_has_no_point_for_earlier_versions_and_is_repeated() {
     state.checkpoint(ALWAYS_MERGE);
     state = state.restart();
     assert_eq!(state.writer.current.db.get(APPLIED_POINT_KEY).unwrap(), None);
-    state.check();
+    state.assert_matches_model();
     state.checkpoint(NEVER_MERGE);
     assert!(!state.journal_path().exists() && state.writer.current.db.contains_key(APPLIED_POINT_KEY).unwrap());
-    state.restart().check();
+    state.restart().assert_matches_model();
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn a_stop_begins_no_merge_for_a_checkpoint_or_a_snapshot() {
     state.checkpoint(ALWAYS_MERGE);
     assert!(state.writer.write_snapshot().is_err());
     assert_eq!(state.writer.current.sled_point, SledPoint::At(None));
-    state.restart().check();
+    state.restart().assert_matches_model();
 }
 
 #[test]
@@ -254,7 +254,7 @@ fn an_interrupted_merge_without_its_journal_is_rebuilt_from_the_snapshot() {
     state.interrupt_merge();
     fs::remove_file(state.journal_path()).unwrap();
     state.model = in_snapshot;
-    state.restart().check();
+    state.restart().assert_matches_model();
 }
 
 #[test]
@@ -265,7 +265,7 @@ fn a_long_scan_continues_after_a_batch_of_deleted_pairs() {
     (0..1900).for_each(|n| state.delete(&message_key(1, n)));
     state.checkpoint(NEVER_MERGE);
     assert_eq!(state.writer.current.read_batch(&mut APPLIED_POINT_KEY.to_vec()).unwrap(), Some(vec![]));
-    state.check();
+    state.assert_matches_model();
 }
 
 #[test]
@@ -297,7 +297,7 @@ fn a_long_message_does_not_rewrite_its_room_and_a_deletion_frees_its_leaves() {
     state.model.clone().keys().for_each(|key| state.delete(key));
     state.checkpoint(ALWAYS_MERGE);
     state = state.restart();
-    state.check();
+    state.assert_matches_model();
     assert!(state.writer.current.leaves_read() <= 3, "{} leaves", state.writer.current.leaves_read());
 }
 
@@ -308,20 +308,20 @@ fn a_merge_a_rewrite_and_a_rebuild_leave_no_damaged_leaf() {
     state.model.iter().for_each(|(key, value)| state.kv.put(key.as_slice().into(), value.as_slice().into()));
     state.checkpoint(ALWAYS_MERGE);
     state = state.restart();
-    state.check();
+    state.assert_matches_model();
 
     state.writer.run_job(CheckpointJob::Rewrite(oneshot::channel().0)).unwrap();
     while state.writer.rewrite.is_some() {
         state.writer.rewrite_next_batch().unwrap();
     }
     state = state.restart();
-    state.check();
+    state.assert_matches_model();
 
     state.writer.write_snapshot().unwrap();
     state_directory::mark_sled_dir_unusable(&state.writer.current.path).unwrap();
     state = state.restart();
     state.writer.reopen().unwrap();
-    state.check();
+    state.assert_matches_model();
 }
 
 #[test]

@@ -57,10 +57,12 @@ impl CheckpointWriter {
         let size = &self.health.state_size;
         let fits_beside_merge =
             |bytes| check_free_space(&self.current.path, size.checkpoint_margin_bytes() + bytes).is_ok();
-        match () {
-            () if fits_beside_merge(size.bytes()) => MergeSpace::ForMergeAndSnapshot,
-            () if fits_beside_merge(0) => MergeSpace::ForMerge,
-            () => MergeSpace::TooLittle,
+        if fits_beside_merge(size.bytes()) {
+            MergeSpace::ForMergeAndSnapshot
+        } else if fits_beside_merge(0) {
+            MergeSpace::ForMerge
+        } else {
+            MergeSpace::TooLittle
         }
     }
 
