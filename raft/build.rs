@@ -1,6 +1,6 @@
-//! Build script: ends a build for an unsupported system with one message, instead of an error for each Unix call.
+//! Fails the build on an unsupported system with one message, instead of an error for each Unix call.
 //!
-//! The check is in this crate, because cargo compiles none of moim's code before this script has succeeded.
+//! The check is in this crate because cargo compiles none of moim's code until this script succeeds.
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");

@@ -1,14 +1,14 @@
-//! Packets of Engine.IO and Socket.IO on the wire. All functions are pure.
+//! Pure functions for Engine.IO and Socket.IO packets on the wire.
 //!
 //! | file | purpose |
 //! | --- | --- |
-//! | `head` | the type, the attachments and the namespace of a packet |
+//! | `head` | a packet's type, attachment count and namespace |
 //! | `frame` | packets in WebSocket frames |
-//! | `polling_body` | packets in bodies of long-polling |
+//! | `polling_body` | packets in long-polling bodies |
 
 pub mod frame;
 pub(crate) mod head;
 pub mod polling_body;
 
-/// Path of the Socket.IO protocol that stock clients use.
+/// The default Socket.IO path of stock clients.
 pub const SOCKET_IO_PATH: &str = "/socket.io";

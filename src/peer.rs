@@ -1,7 +1,7 @@
-//! Messages between nodes above the store: those of the Socket.IO adapters, and those of the admin interface.
+//! Node-to-node messages above the store, for the Socket.IO adapters and the admin API.
 //!
-//! Every message is a version byte, then bincode. Released versions know the admin's requests only as JSON, which
-//! `legacy_json` reads and writes for them.
+//! Every message is a version byte followed by bincode. Some released versions know admin requests only as JSON, which
+//! `legacy_json` handles.
 
 pub mod extension;
 pub(crate) mod json_request;
@@ -22,9 +22,9 @@ pub use self::{
     },
 };
 
-/// First byte of every message outside of [`extension`] and `json_request`. No JSON text begins with it.
+/// First byte of every message except those of [`extension`] and `json_request`. No JSON text begins with it.
 const PEER_MESSAGE_VERSION: u8 = 1;
-/// Timeout of a request that a node responds to at once, from its own memory.
+/// Timeout for a request that a node serves immediately from memory.
 pub const PEER_QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Error for a message that cannot be sent to other nodes.
@@ -45,7 +45,7 @@ pub(crate) fn live_peers(store: &Store) -> Vec<Node> {
     nodes.into_iter().filter(|node| node.live && node.id != store.node()).collect()
 }
 
-/// Sends a request to another node. Returns `None` if no response came in time, or if this version cannot read it.
+/// Sends a request to another node. Returns `None` on a timeout, or if this version cannot read the response.
 pub async fn send_peer_request(
     store: &Store,
     node: NodeId,
@@ -74,7 +74,7 @@ where
     }
 }
 
-/// Reads the request of another node, and returns the response of `handle` in the same encoding.
+/// Decodes another node's request, and returns `handle`'s response in the same encoding.
 pub async fn respond_to_peer_request<F>(request: &[u8], handle: impl FnOnce(PeerRequest) -> F) -> Bytes
 where
     F: Future<Output = PeerResponse>,
@@ -100,7 +100,7 @@ pub fn encode_peer_message(message: &impl Serialize) -> Result<Bytes, PeerSendEr
     Ok([&[PEER_MESSAGE_VERSION], &body[..]].concat().into())
 }
 
-/// Decodes a message. `None` if this version does not know it, or if it is damaged.
+/// Returns `None` if the message is damaged or unknown to this version.
 pub fn decode_peer_message<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     codec::from_body(bytes.strip_prefix(&[PEER_MESSAGE_VERSION])?).ok()
 }
@@ -111,7 +111,7 @@ mod tests {
 
     use super::*;
 
-    /// Sends a request to a mock node, the function `node`. Returns the response, and everything that was sent.
+    /// Sends a request to the mock `node`. Returns the response and everything that was sent.
     async fn exchange_with_mock_node(
         request: PeerRequest,
         node: impl AsyncFn(&[u8]) -> Bytes,
@@ -128,7 +128,7 @@ mod tests {
         respond_to_peer_request(request, async |request| PeerResponse::Refused(format!("{request:?}"))).await
     }
 
-    /// A released node: it knows no admin request in bincode, and one in JSON.
+    /// An older node, which knows no admin requests in bincode and one in JSON.
     async fn mock_released_node(request: &[u8]) -> Bytes {
         Bytes::from_static(match request {
             br#"{"drain":{"force":true}}"# => br#"{"refused":"no quorum"}"#,

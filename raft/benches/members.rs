@@ -1,9 +1,9 @@
-//! A million members in ten rooms each, through the real state machine: time, memory and disk of a snapshot, an
-//! installation and a restart. Each figure is printed beside its limit. The run fails if one exceeds it.
+//! Benchmarks the real state machine with a million members in ten rooms each: the time, memory and disk needed to
+//! build a snapshot, install it and restart. The run fails if a figure misses its limit.
 //!
 //! ```text
-//! cargo bench -p moim-raft --bench members              all of it
-//! cargo bench -p moim-raft --bench members -- 100000    as many members
+//! cargo bench -p moim-raft --bench members              a million members
+//! cargo bench -p moim-raft --bench members -- 100000    another number
 //! ```
 
 use std::{
@@ -37,10 +37,10 @@ const ROOMS_PER_USER: u64 = 10;
 const MEMBERS_PER_ROOM: u64 = 10_000;
 /// Number of users whose commands form one batch.
 const USERS_PER_BATCH: u64 = 40;
-/// Id of the proposing node. The machine belongs to another node, which only applies.
+/// The proposing node. The state machine belongs to another node, which only applies entries.
 const PROPOSER_NODE_ID: u64 = 1;
 
-/// See the reason in `Cargo.toml`.
+/// `Cargo.toml` explains the choice of allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -61,7 +61,7 @@ async fn run_members_bench(members: u64) -> ExitCode {
     workload.join_all_users(&mut node).await;
     let joins = members * ROOMS_PER_USER;
     println!("{joins} joins, {members} sessions opened and closed: {:.1} s", began.elapsed().as_secs_f64());
-    // CPU time is printed, because the duration says little on a machine that is shared with others.
+    // Elapsed time says little on a shared machine, so CPU time is printed too.
     println!(
         "a join, with its part of the checkpoints: {:.1} us of CPU",
         (process_cpu_seconds() - cpu_before) * 1e6 / joins as f64
@@ -131,7 +131,7 @@ async fn run_members_bench(members: u64) -> ExitCode {
     ExitCode::from(u8::from(report.limit_missed))
 }
 
-/// The state machine of one node, without the node's other parts.
+/// A state machine without the rest of its node.
 struct BenchStateMachine {
     machine: Option<StateMachine>,
     closed: oneshot::Receiver<()>,
@@ -187,7 +187,7 @@ struct MemberWorkload {
     members: u64,
     rooms: u64,
     sequence: u64,
-    /// Time that apply took for everything, with its waits.
+    /// Total time cpu_before in `apply`, including waits.
     apply_time: Duration,
 }
 
@@ -206,7 +206,7 @@ impl MemberWorkload {
         self.apply_time += began.elapsed();
     }
 
-    /// Opens a session for every user, joins its rooms and closes it, in the order of the names.
+    /// For each user in name order, opens a session, joins the user's rooms and closes the session.
     async fn join_all_users(&mut self, node: &mut BenchStateMachine) {
         self.apply_batch(node, vec![Command::Started(NodeInfo::default())]).await;
         self.apply_batch(node, vec![Command::SetLimits(Limits::default())]).await;
@@ -267,7 +267,6 @@ impl BenchLimitChecker {
         self.limit_missed |= !holds;
     }
 
-    /// Prints the peak of the memory so far.
     fn check_peak_memory(&mut self, when: &str) {
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
         let field =

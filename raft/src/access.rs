@@ -1,17 +1,19 @@
-//! The access rule: what a session may do in a room, what it receives, and what it sees of the others.
+//! The access rule: what a session may do in a room, what it receives, and what it sees of other users.
 //!
-//! [`AccessFacts::check`] is the only function that decides this. It is pure, and the chat's manual shows it as a table.
-//! Its callers only collect the facts:
+//! Only [`AccessFacts::check`] decides this. It is pure, and the chat manual shows it as a table. Its callers just
+//! collect the facts:
 //!
 //! | caller | facts | decides |
 //! | --- | --- | --- |
-//! | a node, for a request or a replay | the token and the state | everything that is not a command; whether a command is proposed |
-//! | `apply` | the state. Tokens are not replicated, so it assumes [`TokenRights::ALL`] | commands; whose presence and receipts a room gets |
-//! | the player | the token and the played effects | which seats get an event |
+//! | a node, for a request or replay | the token and the state | all but commands; whether to propose a command |
+//! | `apply` | the state and [`TokenRights::ALL`] | commands; whose presence and receipts a room receives |
+//! | the player | the token and the played effects | which sockets receive an event |
+//!
+//! `apply` assumes all rights because tokens are not replicated.
 
 use crate::command::Refusal;
 
-/// Largest number of members at which a room has read receipts. Their number grows with the square of the members.
+/// Rooms with more members have no read receipts, because receipts grow quadratically with the members.
 pub const RECEIPT_MEMBERS_MAX: u64 = 100;
 
 /// Everything that access depends on.
@@ -22,7 +24,7 @@ pub struct AccessFacts {
     pub room: RoomKind,
 }
 
-/// A right in a room. Each includes those before it.
+/// A right in a room. Each includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Right {
     None,
@@ -33,9 +35,9 @@ pub enum Right {
 /// The rights of a session's token for one room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenRights {
-    /// Highest right whose patterns cover the room's name.
+    /// The highest right whose patterns match the room's name.
     pub listed: Right,
-    /// True if the token may write nowhere.
+    /// True if the token may not write anywhere.
     pub is_read_only: bool,
 }
 
@@ -43,27 +45,28 @@ impl TokenRights {
     pub const ALL: Self = Self { listed: Right::Write, is_read_only: false };
 }
 
-/// The relation of a session and its user to a room.
+/// How a session and its user relate to a room.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     pub is_member: bool,
-    /// True if an operator has made the user a member.
+    /// True if an operator made the user a member.
     pub is_granted: bool,
-    /// True if this session has ended a granted membership, and may restore it.
+    /// True if this session ended a granted membership, and may restore it.
     pub may_rejoin: bool,
-    /// True if this session has joined with `only: "session"`.
+    /// True if this session joined with `only: "session"`.
     pub has_entered: bool,
-    /// True if this session has left with `only: "session"`.
+    /// True if this session left with `only: "session"`.
     pub is_silenced: bool,
 }
 
-/// The kind of a room, for one user.
+/// The kind of a room, from one user's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RoomKind {
     Ordinary,
-    /// A conversation of this user.
+    /// One of this user's conversations.
     Conversation(ConversationStatus),
-    /// A conversation of others, one that has ended or not begun, or an unused name with the prefix of conversations.
+    /// A conversation between other users, one that has ended or not yet begun, or an unused name with the conversation
+    /// prefix.
     Reserved,
 }
 
@@ -76,44 +79,44 @@ pub enum ConversationStatus {
     OtherUserDeleted,
 }
 
-/// The facts about a user that a session wants to see.
+/// The facts about another user, whom a session wants to see.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OtherUser {
     pub is_member: bool,
-    /// True in a conversation if this user has not written there, and shares no room with the session's user.
+    /// In a conversation, true if this user has not written there and shares no room with the session's user.
     pub is_stranger: bool,
 }
 
-/// Something that a session does or gets in a room.
+/// Something that a session does or receives in a room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Make the user a member.
     Join,
-    /// End the user's membership. This needs no right, because a membership outlives the right that began it.
+    /// End the user's membership. This needs no right, because a membership can outlive the right to join.
     Leave,
     /// Join with this session alone.
     Enter,
     /// Leave with this session alone.
     Exit,
-    /// Have the room in the list, and get the changes of the user's own membership and read mark.
+    /// See the room in the room list, and receive changes to the user's membership and read mark.
     List,
-    /// Get the room's events, request its views, and set a read mark.
+    /// Receive the room's events, request its views, and set a read mark.
     Read,
     /// Send a message.
     Send,
     /// Edit, react, or send an event that is not stored.
     Write,
-    /// Delete an own message.
+    /// Delete one of the user's own messages.
     Delete,
-    /// Write to a user by name, or change a block. The room of such a message is the conversation with that user, and the
-    /// token's rights are those for `@` and the user's name.
+    /// Message a user by name, or change a block. The room is the conversation with that user, and the token's rights
+    /// are looked up under `@` plus that user's name.
     Contact,
     /// See a user's presence, profile and read mark.
     See(OtherUser),
 }
 
 impl AccessFacts {
-    /// Allows an action, or gives the reason against it.
+    /// Allows an action, or returns why it is refused.
     pub fn check(&self, action: Action) -> Result<(), Refusal> {
         let Self { token, membership, room } = *self;
         let require = |condition: bool, refusal| if condition { Ok(()) } else { Err(refusal) };
@@ -161,12 +164,13 @@ impl AccessFacts {
         self.check(action).is_ok()
     }
 
-    /// True unless the action lacks a right. It may still be refused, for example because the session is not in the room.
+    /// True if the session has the right to the action. It may still be refused, for example if the session is not in
+    /// the room.
     pub fn has_right(&self, action: Action) -> bool {
         self.check(action) != Err(Refusal::Forbidden)
     }
 
-    /// The facts about a session that has no relation to an ordinary room.
+    /// The facts for a session that has not joined an ordinary room.
     pub fn of_token(token: TokenRights) -> Self {
         Self { token, membership: Membership::default(), room: RoomKind::Ordinary }
     }
@@ -178,7 +182,7 @@ mod tests {
 
     const KNOWN_USER: OtherUser = OtherUser { is_member: true, is_stranger: false };
 
-    /// One letter for each action that a member may do: leave, read, send, write, delete, and see (`v`).
+    /// Returns one letter for each action that a member may take: leave, read, send, write, delete and see (`v`).
     fn allowed(listed: Right, is_read_only: bool, is_granted: bool, room: RoomKind) -> String {
         let membership = Membership { is_member: true, is_granted, ..Membership::default() };
         let facts = AccessFacts { token: TokenRights { listed, is_read_only }, membership, room };

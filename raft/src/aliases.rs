@@ -1,7 +1,7 @@
-//! Names that released versions had for items that have been renamed or moved. Programs that use them still compile.
+//! Keeps the released names of items that have since been renamed or moved, so that code using them still compiles.
 //!
-//! Each module here is re-exported, hidden, by the module of the same path: `disk_wal` by `disk::wal`, `root` by the crate`. Code of this
-//! package uses today's names. `scripts/api.sh` compares the crate with the last release.
+//! Each module here is re-exported, hidden, by the module it is named after: `disk_wal` by `disk::wal`, and `root` by
+//! the crate root. moim itself uses the current names. `scripts/api.sh` compares the API with the last release.
 
 use crate::{
     Error, Liveness, MembershipChange, NodeId, Observer, Result, Store, StoreGauges, Ticket,

@@ -8,12 +8,12 @@
 //!
 //! Invariants:
 //!
-//! - A backup holds what outlives sessions: rooms, members, messages, `mid`s and bans. Nodes, sessions and guests are
-//!   left out (`durable_rows`).
-//! - A new cluster has a new id, and its positions continue far above the old ones. So no id names two messages, and a
-//!   client's offset in the old cluster is never mistaken for one in the new cluster ([`Predecessor`]).
+//! - A backup holds whatever outlives sessions: rooms, members, messages, `mid`s and bans. Nodes, sessions and guests
+//!   are left out (`rows_to_back_up`).
+//! - A new cluster has a new id, and its positions start far above the old ones, so that no message id is reused and a
+//!   client's old offset is never mistaken for a new one ([`Predecessor`]).
 //! - An export is a backup in another form (`export`).
-//! - A directory holds the old node or the new one, never half of each (`disk::data_directory_replacement`).
+//! - A data directory holds either the old node or the new one, never a mix (`disk::data_directory_replacement`).
 //!
 //! [`Predecessor`]: crate::state::Predecessor
 

@@ -1,12 +1,12 @@
-//! The envelope around everything that is stored or sent.
+//! Wraps everything that is stored or sent in a checksummed envelope.
 //!
 //! ```text
 //! [u8 format][u8 kind][u32 length of body][u32 crc32 of body][body]      integers big-endian
 //! ```
 //!
-//! bincode writes neither types nor names, so the bytes of a changed struct can decode into wrong data without an
-//! error. Therefore a body is decoded only under its own kind and format, with a valid checksum and within
-//! [`ENVELOPE_BODY_BYTES_MAX`], and every byte must be used. Enums that are stored or sent grow only at their end.
+//! bincode writes neither types nor names, so a changed struct can silently decode into wrong data. A body is therefore
+//! decoded only if its kind, format and checksum match, it fits [`ENVELOPE_BODY_BYTES_MAX`], and every byte is used.
+//! Stored or sent enums may only gain variants at the end.
 
 use bincode::config::{BigEndian, Configuration, Limit, Varint};
 use serde::{Serialize, de::DeserializeOwned};
@@ -16,17 +16,16 @@ use crate::error::{Error, Result};
 #[doc(hidden)]
 pub use crate::aliases::codec::*;
 
-/// Format that this version writes. It reads no other.
+/// The only format that this version reads or writes.
 pub const ENVELOPE_FORMAT_VERSION: u8 = 1;
-/// Length of the header in front of each body.
 pub const ENVELOPE_HEADER_BYTES: usize = 10;
-/// Longest body. A longer one is refused before anything is allocated for it.
+/// A longer body is refused before anything is allocated for it.
 pub const ENVELOPE_BODY_BYTES_MAX: usize = 32 << 20;
 
-/// Initial capacity of a buffer for a body. Most bodies are shorter.
+/// Enough for most bodies.
 const ENCODE_BUFFER_INITIAL_BYTES: usize = 128;
 
-/// Kind of a body. The numbers are stored, so new ones may be added, but none changed.
+/// The type of a body. The numbers are stored, so never change an existing one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum EnvelopeKind {
@@ -77,7 +76,6 @@ pub fn decode_leading_fields<T: DeserializeOwned>(bytes: &[u8]) -> Result<T> {
     decoded.map(|(value, _)| value).map_err(|e| Error::refused(format!("cannot decode: {e}")))
 }
 
-/// Encodes a value with its envelope.
 pub fn encode_with_envelope<T: Serialize>(kind: EnvelopeKind, value: &T) -> Result<Vec<u8>> {
     let mut start = Vec::with_capacity(ENVELOPE_HEADER_BYTES + ENCODE_BUFFER_INITIAL_BYTES);
     start.resize(ENVELOPE_HEADER_BYTES, 0);
@@ -100,7 +98,7 @@ pub fn decode<T: DeserializeOwned>(kind: EnvelopeKind, bytes: &[u8]) -> Result<T
     from_body(open(kind, bytes)?)
 }
 
-/// Returns the body of an envelope after checking format, kind, length and checksum.
+/// Returns an envelope's body after checking its format, kind, length and checksum.
 pub fn open(kind: EnvelopeKind, bytes: &[u8]) -> Result<&[u8]> {
     let wrong = |what: &str| Err(Error::refused(format!("{kind:?}: {what}")));
     let Some((header, body)) = bytes.split_at_checked(ENVELOPE_HEADER_BYTES) else {

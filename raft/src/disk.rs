@@ -1,20 +1,20 @@
-//! The files of a node, and how they survive a power cut.
+//! A node's files, and how they survive a power cut. The last column names each file's module.
 //!
 //! ```text
-//! DATA/identity     its node and cluster, and how often it was started     identity
-//! DATA/lock         held by the process that uses the directory               identity
-//! DATA/log/         Raft's log and vote                                    log, on wal
-//! DATA/snapshots/   the whole state at two points of the log               snapshot
-//! DATA/state/       the newest checkpoint, derived from the two above      checkpoint, kv
-//! DATA/reserve      reserved space for a start on a full disk              space
-//! DATA/reserve-2    reserved space for a compaction or a backup            space
-//! DATA/compacted    the position of the last compaction                    compaction_mark
-//! DATA/events       recent events, from a clean stop to the next start     events::buffer
-//! DATA/addresses    the last good addresses of the names in use            address_file
-//! DATA/last-backup  the time of the cluster's last backup                  last_backup_file
-//! DATA/successor/   a new node that replaces all of this                   successor_node
-//! DATA/went-back-ID exists if the directory was found to be an old copy       cluster::rollback
-//! DATA.cluster      beside the directory: shows whether the directory was lost   folder_marker
+//! DATA/identity      the node and cluster ids, and the number of starts    identity
+//! DATA/lock          held by the process that uses the directory           identity
+//! DATA/log/          Raft's log and vote                                   log, on top of wal
+//! DATA/snapshots/    the whole state at two points in the log              snapshot
+//! DATA/state/        the newest checkpoint, derived from the two above     checkpoint, kv
+//! DATA/reserve       space reserved for starting on a full disk            space
+//! DATA/reserve-2     space reserved for a compaction or backup             space
+//! DATA/compacted     the position of the last compaction                   compaction_mark
+//! DATA/events        recent events, kept across a clean restart            events::buffer
+//! DATA/addresses     the last good addresses of host names                 address_file
+//! DATA/last-backup   the time of the cluster's last backup                 last_backup_file
+//! DATA/successor/    a new node that replaces all of this                  data_directory_replacement
+//! DATA/went-back-ID  marks the directory as an old copy                    cluster::rollback
+//! DATA.cluster       beside the directory, to detect its loss              folder_marker
 //! ```
 //!
 //! `cluster::log_retention` decides when a snapshot is written and how much of the log is kept behind it.

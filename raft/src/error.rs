@@ -1,18 +1,18 @@
 //! Errors, grouped by what the caller should do.
 //!
-//! A command that the state refuses is not an error. Its refusal is a [`crate::command::Reply`], the same on every
-//! node.
+//! A command that the state refuses is not an error. It produces a [`crate::command::Reply`], which is the same on
+//! every node.
 
 use std::{fmt, io};
 
-/// Reason why an operation of the store failed.
+/// Why a store operation failed.
 #[derive(Clone, Debug)]
 pub enum Error {
     /// Transient: nothing was started, or the outcome is unknown. A later retry can succeed.
     Unavailable(String),
-    /// Permanent: a wrong flag, a foreign directory, a damaged file. The text says what to do.
+    /// Permanent, such as a wrong flag, a foreign directory or a damaged file. The text says what to do.
     Refused(String),
-    /// The node cannot keep its promises any more and has to stop: a failed write or sync, or an inconsistent state.
+    /// The node can no longer uphold its guarantees and must stop, as after a failed write or an inconsistent state.
     Fatal(String),
 }
 

@@ -1,8 +1,8 @@
-//! Failpoints: named points in the code at which a test makes this process die or its disk fail. Each is one line, such
-//! as `fail::point("log-after-write")?`. They exist only with debug assertions, so an optimised server contains none.
+//! Failpoints: named places where a test can crash this process or make its disk fail. Each is one line, such as
+//! `fail::point("log-after-write")?`. They exist only with debug assertions, so release builds contain none.
 //!
-//! The crate `fail` is not used, because a point here only has to do something at the n-th time, and `fail` can neither
-//! abort nor return an I/O error without a closure at each call site.
+//! The `fail` crate is not used, because these points only need to fire on the n-th hit, and it cannot abort or return
+//! an I/O error without a closure at each call site.
 
 #[cfg(debug_assertions)]
 pub use armed::{FAILPOINTS, arm};
@@ -36,7 +36,7 @@ mod armed {
 
     use crate::error::{Error, Result};
 
-    /// All points. `-before-` and `-after-` say on which side of the named step a point lies.
+    /// All failpoints. `-before-` and `-after-` refer to the named step.
     pub const FAILPOINTS: [&str; 13] = [
         "log-before-write",
         "log-after-write",
@@ -57,7 +57,7 @@ mod armed {
 
     static ARMED_FAILPOINTS: Mutex<Option<HashMap<&str, (u64, FailpointAction)>>> = Mutex::new(None);
 
-    /// Runs `act` once, when this process reaches the point `name` for the `nth` time from now on (1: the next time).
+    /// Runs `act` once, on the `nth` hit of the point `name` from now on, where 1 is the next.
     ///
     /// # Panics
     /// If there is no such point.

@@ -1,12 +1,11 @@
-//! Golden files: everything that released versions have written and sent must stay readable forever.
+//! Golden file tests, which ensure that everything a released version has stored or sent stays readable forever.
 //!
-//! `tests/golden/<level>/` has a file for each type that is stored or sent, with each of its variants as `Debug` text
-//! and as bytes. A level leaves out the types that it has not changed. Every file of every level must decode to that
-//! text, and encode to those bytes again. The newest file of a type must also be complete: a variant without a sample
-//! fails the test.
+//! `tests/golden/<level>/` has a file for each such type that changed at that [level](crate::level), with each variant
+//! as `Debug` text and as bytes. Every file must decode to its text and encode back to its bytes. A type's newest file
+//! must also cover all of its variants.
 //!
-//! `MOIM_GOLDEN=write cargo test --lib golden` writes the files that have changed, for the highest level. It refuses to
-//! write those of a released level: a change of their bytes needs a new variant and a new level.
+//! `MOIM_GOLDEN=write cargo test --lib golden` writes the changed files for the highest level. It refuses to touch a
+//! released level, because changing those bytes needs a new variant and a new level.
 
 mod access_samples;
 mod availability_samples;
@@ -31,11 +30,10 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use crate::{codec, error::Result, level};
 
-/// The highest level that a release has. Raise it with each release.
+/// The highest released level. Raise it with each release.
 const RELEASED_LEVEL: level::Level = 19;
-/// Number of bytes in one line of hex digits.
 const HEX_BYTES_PER_LINE: usize = 48;
-/// Types that golden files print under the name that they were released with.
+/// Renamed types, with the released names that golden files still use.
 const RELEASED_NAMES: &[(&str, &str)] = &[
     ("AppliedPoint", "Point"),
     ("AwayUser", "Away"),
@@ -70,7 +68,7 @@ fn check_golden_body<T: Serialize + DeserializeOwned + Debug>(name: &'static str
     GoldenCase { name, samples, encode: encode_body::<T>, decode: codec::from_body::<T> }.check();
 }
 
-/// The same as [`check_golden_body`], for an enum: each variant must have a sample.
+/// Like [`check_golden_body`], for an enum. Every variant must have a sample.
 fn check_golden_variants<T: Serialize + DeserializeOwned + Debug>(name: &'static str, samples: Vec<T>) {
     let seen: Vec<u8> = samples.iter().map(|sample| encode_body(sample)[0]).collect();
     let missing: Vec<u8> = (0..variant_count::<T>()).filter(|variant| !seen.contains(variant)).collect();
@@ -107,7 +105,7 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
         self.fuzz_decoder();
     }
 
-    /// Checks that samples of all levels are decoded, and encoded to the same bytes again.
+    /// Checks that the samples of every level decode, and encode back to the same bytes.
     fn check_all_levels(&self) {
         for level in fs::read_dir(golden_dir()).expect("the golden directory").flatten() {
             let path = level.path().join(format!("{}.txt", self.name));
@@ -123,13 +121,13 @@ impl<T: Debug, E: Fn(&T) -> Vec<u8>, D: Fn(&[u8]) -> Result<T>> GoldenCase<T, E,
     }
 }
 
-/// The file of a type at this level, or else at the nearest level below it.
+/// A type's file at `level`, or else at the nearest lower level.
 fn newest_golden_path(dir: &Path, name: &str, level: level::Level) -> PathBuf {
     let path = |level: level::Level| dir.join(format!("{level}/{name}.txt"));
     (level::BASE..=level).rev().map(path).find(|path| path.exists()).unwrap_or(path(level))
 }
 
-/// Writes the file of a type at this level, unless its newest file has this text already.
+/// Writes a type's file at `level`, unless its newest file is already up to date.
 fn write_golden_file(dir: &Path, name: &str, level: level::Level, text: &str) {
     if fs::read_to_string(newest_golden_path(dir, name, level)).is_ok_and(|written| written == text) {
         return;
@@ -165,7 +163,7 @@ fn parse_hex(hex: &str) -> Vec<u8> {
     digits.chunks(2).map(byte).collect()
 }
 
-/// Number of variants of an enum, taken from serde's error for a variant that does not exist.
+/// Counts an enum's variants by parsing serde's error for a variant that does not exist.
 fn variant_count<T: DeserializeOwned + Debug>() -> u8 {
     let why = codec::from_body::<T>(&[250]).expect_err("no enum here has 251 variants").to_string();
     let digits = |text: &str| text.chars().take_while(char::is_ascii_digit).collect::<String>();
@@ -173,7 +171,7 @@ fn variant_count<T: DeserializeOwned + Debug>() -> u8 {
     count.unwrap_or_else(|| panic!("not an enum: {why}"))
 }
 
-/// Formats a value as golden files have it.
+/// Formats a value with `Debug`, using the released type names.
 fn released_debug_text(value: &impl Debug) -> String {
     let text = format!("{value:?}");
     let words = text.split_inclusive(|c: char| !c.is_alphanumeric());

@@ -1,26 +1,26 @@
-//! Levels: what every node of a cluster understands.
+//! Levels version the replicated commands, so that old and new binaries can run in one cluster.
 //!
-//! A level names a set of commands and of the bytes that carry them. A program knows a range of levels; each node announces
-//! its range in every handshake and with every start. The cluster is at one level, which is part of the state:
+//! A level names a set of commands and their encodings. Each binary supports a range of levels, which its node
+//! announces in every handshake and at every start. The cluster is at one level, which is part of the state:
 //!
 //! ```text
-//! all members, learners included, have announced it ─▶ leader proposes SetLevel(n) ─▶ applied: commands of level n may be proposed
+//! all members, even learners, announce n ─▶ the leader proposes SetLevel(n) ─▶ commands of level n may be proposed
 //! ```
 //!
 //! Invariants:
-//! - A command of a higher level than the cluster's is not proposed. So until a level is set, every node can go back to the
-//!   version that it ran before.
-//! - The level never falls. A node that does not know it is refused by its peers, and stops when it finds it in its own
-//!   log, because skipping a command that it does not understand would fork the state.
-//! - A level may also change what an older command does. `apply` checks the state's level for that, so that all nodes
-//!   change at the same position of the log.
+//! - No command above the cluster's level is proposed, so until the level rises, every node can roll back to its
+//!   previous version.
+//! - The level never falls. A node that does not support it is refused by its peers, and stops if it finds it in its
+//!   own log, because skipping an unknown command would fork the state.
+//! - A level may also change what an older command does. `apply` then checks the state's level, so that all nodes
+//!   switch at the same log position.
 //!
 //! Each feature has a constant here, whose value is the level that introduced it. Code calls
-//! `cluster_supports(level::FEATURE)`: on [`State`](crate::state::State::cluster_supports) in `apply` and in reads, and on
-//! [`Store`](crate::Store::cluster_supports) everywhere else.
+//! `cluster_supports(level::FEATURE)`: on [`State`](crate::state::State::cluster_supports) in `apply` and in reads, and
+//! on [`Store`](crate::Store::cluster_supports) everywhere else.
 //!
-//! The version of the peer protocol ([`crate::net::protocol::preamble::PEER_PROTOCOL_VERSIONS`]) is independent of this. Two
-//! nodes agree on it for each connection.
+//! The peer protocol's version ([`crate::net::protocol::preamble::PEER_PROTOCOL_VERSIONS`]) is independent of levels,
+//! and is negotiated for each connection.
 
 use serde::{Deserialize, Serialize};
 
@@ -35,7 +35,8 @@ pub type Level = u16;
 /// The level that every version knows. Its commands may be proposed before any level was set.
 pub const BASE: Level = 1;
 
-/// Declares the constant of each feature and derives `HIGHEST` from them, so that [`KNOWN`] includes a new level by itself.
+/// Declares each feature's constant and derives `HIGHEST` from them, so that [`KNOWN`] includes new levels
+/// automatically.
 macro_rules! features {
     ($($(#[$doc:meta])* $name:ident = $level:literal;)*) => {
         $($(#[$doc])* pub const $name: Level = $level;)*
@@ -49,24 +50,24 @@ macro_rules! features {
 }
 
 features! {
-    /// A session may be taken over more often before that is refused.
+    /// The limit on how often a session may be taken over is higher.
     MORE_TAKEOVERS = 2;
     /// The leader deletes `mid`s that are past their window.
     MID_EXPIRY = 2;
     /// The end of a drain is fenced by an incarnation, so a late command cannot end a newer drain.
     FENCED_UNDRAIN = 2;
-    /// A peer handshake names the process of each node.
+    /// The peer handshake identifies each node's process.
     PROCESS_IDS = 2;
 
     /// Joins and leaves are stored apart from messages, and not at all in large rooms.
     MEMBER_EVENTS = 3;
-    /// A message has other fields beside its text.
+    /// A message can have fields besides its text.
     MESSAGE_FIELDS = 3;
-    /// A session stores a note of the server.
+    /// A session stores a note from the server.
     SESSION_NOTES = 3;
     /// The end of a session is stored until one node has handled it.
     SESSION_ENDS = 3;
-    /// One session can leave a room in which its user stays.
+    /// A single session can leave a room while its user stays in it.
     SESSION_ONLY = 3;
     /// The limit on a user's sessions counts only those without a transport.
     LOST_SESSION_LIMIT = 3;
@@ -86,7 +87,7 @@ features! {
     CLOCK_RESET = 3;
     /// Nodes encrypt their connections.
     PEER_TLS = 3;
-    /// A recovered cluster notifies the nodes of the old one that it has replaced it.
+    /// A recovered cluster tells the old cluster's nodes that it has replaced them.
     SUCCESSOR_CLUSTERS = 3;
     /// A node restores a client's offset after any event that ends in a string.
     OFFSET_RESTORE = 3;
@@ -94,9 +95,9 @@ features! {
     /// The time of day is stored apart from the state's clock, so that a wrong wall clock deletes nothing.
     CLOCK_SHIFTS = 4;
 
-    /// A session stores the rooms and the data that application handlers gave its socket.
+    /// A session stores the rooms and data that application handlers gave its socket.
     SOCKET_STATE = 5;
-    /// Broadcasts of application handlers can be stored and replayed.
+    /// Broadcasts by application handlers can be stored and replayed.
     STORED_BROADCASTS = 5;
 
     /// `ready` lists the abilities of a client.
@@ -109,78 +110,78 @@ features! {
     REACTIONS = 6;
     /// Members mark messages as read.
     READ_MARKS = 6;
-    /// Users write to each other, and block each other.
+    /// Users message and block each other.
     DIRECT_MESSAGES = 6;
     /// Users have profiles that others see.
     PROFILES = 6;
     /// A session may return to a granted room that it has left.
     REJOIN = 6;
-    /// A room with a member keeps its newest message, however old that is.
+    /// A room with members keeps its newest message, however old.
     KEEP_NEWEST_MESSAGE = 6;
 
     /// The deploy record counts clients that return with a new session, and those whose proxy was drained. An operator
-    /// can end a deploy, and a session that expires does not prolong it.
+    /// can end a deploy, and an expiring session does not prolong it.
     DEPLOY_MARKS = 7;
 
     /// A session enters a conversation without a membership, and can exit a room without silencing it. Names of ended
     /// conversations and messages to deleted users are refused. A conversation records who has written in it.
     ACCESS_RULE = 8;
-    /// A user with too many conversations leaves the one that has been idle for longest.
+    /// A user with too many conversations leaves the one that has been idle longest.
     IDLE_EVICTION = 8;
-    /// A user's sessions get all changes of its memberships, conversations and blocks.
+    /// A user's sessions receive all changes to the user's memberships, conversations and blocks.
     USER_EVENTS = 8;
-    /// A replay has the changes of presence and visibility.
+    /// A replay includes changes in presence and visibility.
     PRESENCE_REPLAY = 8;
     /// Members see each other's read marks.
     RECEIPTS = 8;
-    /// The deletion of a trimmed message is announced or refused.
+    /// Deleting a trimmed message is either announced or refused.
     TRIMMED_DELETIONS = 8;
-    /// The forms of an emoji are one reaction.
+    /// Variant forms of an emoji count as one reaction.
     EMOJI_FORMS = 8;
     /// Operators remove reactions.
     REACTION_REMOVAL = 8;
-    /// A `mid` belongs to a namespace, and a direct message may be retried by its room or by its recipient.
+    /// A `mid` is scoped to a namespace, and a retry of a direct message may name either its room or its recipient.
     SCOPED_MIDS = 8;
     /// A session without profile data keeps the stored profile.
     KEPT_PROFILES = 8;
 
-    /// A cold start skips positions, so that no id is assigned twice after all nodes went back in time.
+    /// A cold start skips positions, so that no id is reused if all nodes were rolled back to older data.
     COLD_STARTS = 9;
 
-    /// The state records deletions and requests for a compaction, which every node then runs.
+    /// The state records deletions and compaction requests, and every node then compacts.
     COMPACTION = 10;
-    /// A leader with a full disk refuses single commands of a batch, so that deletions do not wait behind them.
+    /// A leader with a full disk refuses individual commands in a batch, so that deletions do not wait behind them.
     FULL_DISK_REFUSALS = 10;
-    /// Nodes declare the limits that they were given, so that a limit falls only if all voters ask for that.
+    /// Nodes declare their configured limits, so that a limit is lowered only if all voters agree.
     DECLARED_LIMITS = 10;
     /// An append trims a bounded number of entries, and a sweep trims by size too.
     BOUNDED_TRIM = 10;
     /// Operators import messages with their original times.
     IMPORTS = 10;
-    /// The deletion of a user takes its rooms in batches, and a replay reads only the rooms that were left since its offset.
+    /// Deleting a user processes their rooms in batches, and a replay reads only the rooms left since its offset.
     BOUNDED_WORK = 10;
 
-    /// An index has the namespaces of each user.
+    /// An index lists each user's namespaces.
     USER_INDEX = 11;
 
     /// An outbox keeps events until a webhook has received them.
     WEBHOOKS = 12;
-    /// A retry is recognised although the application has changed the message.
+    /// A retry is recognised even if the application has changed the message.
     REWRITTEN_MESSAGES = 12;
     /// Operators begin direct conversations.
     POSTED_DIRECT = 12;
     /// A room stores data for its members.
     ROOM_DATA = 12;
-    /// The state has the position since which each user is online or offline.
+    /// The state records the position where each user last went online or offline.
     PRESENCE_SINCE = 12;
 
-    /// The operations of a worker are applied once and in order.
+    /// A worker's operations are applied once and in order.
     WORKERS = 13;
 
-    /// A node starts the requests of a connection in order, so appends and batches may be pipelined.
+    /// A node starts a connection's requests in order, so appends and batches may be pipelined.
     PIPELINING = 14;
 
-    /// Operators skip an event of the webhook.
+    /// Operators skip a webhook event.
     WEBHOOK_SKIPS = 15;
     /// A new cluster skips positions, so that its ids are above those of every earlier cluster.
     NEW_CLUSTER_POSITIONS = 15;
@@ -188,41 +189,41 @@ features! {
     /// [`Command::Rejoin`](crate::command::Command::Rejoin) accepts any member, so a join can depend on a membership.
     MEMBER_REJOIN = 15;
 
-    /// A worker's change of a session names the connection that has caused it, and is refused after a recovery.
+    /// A worker's change to a session names the connection that caused it, and is refused after a recovery.
     WORKER_FENCING = 16;
-    /// The sessions of workers cause no events for the backend.
+    /// Worker sessions produce no events for the backend.
     NO_WORKER_EVENTS = 16;
 
     /// Operators edit messages.
     POSTED_EDITS = 17;
-    /// The event of a message, an edit or a deletion says whether an operator has caused it.
+    /// A message, edit or deletion event says whether an operator caused it.
     OPERATOR_EVENTS = 17;
-    /// The state has the numbers of all rooms and users.
+    /// The state counts all rooms and users.
     TOTALS = 17;
 
-    /// An imported message is identified by the id that it has in its source.
+    /// An imported message is identified by its id in the source system.
     IMPORT_IDS = 18;
     /// Operators import the records of an export, with their positions.
     RECORD_IMPORTS = 18;
     /// A node checks a batch of messages without importing it.
     IMPORT_DRY_RUNS = 18;
 
-    /// A limit of the history falls only after a grace period.
+    /// A history limit is lowered only after a grace period.
     HISTORY_GRACE = 19;
 
-    /// Nodes declare their availability. A voter that leaves or fails trades roles with a spare, and a silent learner is
-    /// forgotten.
+    /// Nodes declare their availability. A voter that leaves or fails trades roles with a spare, and an unreachable
+    /// learner is forgotten.
     VOTE_TRANSFER = 20;
 }
 
-/// A range of levels, both ends included.
+/// An inclusive range of levels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Levels {
     pub min: Level,
     pub max: Level,
 }
 
-/// Levels that this program knows.
+/// The levels that this binary supports.
 pub const KNOWN: Levels = Levels { min: BASE, max: HIGHEST };
 
 impl Default for Levels {
@@ -232,7 +233,7 @@ impl Default for Levels {
 }
 
 impl Levels {
-    /// True if a program with these levels has the feature.
+    /// True if a binary with these levels has the feature.
     pub fn supports(self, feature: Level) -> bool {
         self.max >= feature
     }
@@ -241,7 +242,7 @@ impl Levels {
         (self.min..=self.max).contains(&level)
     }
 
-    /// Refuses a level outside of this range. The error is written for the operator of `who`.
+    /// Refuses a level outside this range. The error is addressed to the operator of `who`.
     pub fn check(self, level: Level, who: &str) -> Result<()> {
         let Self { min, max } = self;
         if level > max {
@@ -260,13 +261,13 @@ impl Levels {
     }
 }
 
-/// True if a cluster at `level` has the feature. For the present level, use `cluster_supports`.
+/// True if a cluster at `level` has the feature. For the current level, use `cluster_supports`.
 pub(crate) fn supports(level: Level, feature: Level) -> bool {
     level >= feature
 }
 
-/// Level that a cluster can be at, given the announcements of its members. `None` if one of them has announced
-/// nothing yet, or if there is no level that all know.
+/// The highest level that all members support. `None` if one has announced nothing yet, or if they have no level in
+/// common.
 pub fn common(announced: impl IntoIterator<Item = Option<Levels>>) -> Option<Level> {
     let announced: Vec<Levels> = announced.into_iter().collect::<Option<_>>()?;
     let level = announced.iter().map(|levels| levels.max).min()?;

@@ -1,13 +1,12 @@
-//! Observations for metrics: durations and sizes, reported where they occur.
+//! Reports durations and sizes from inside the store, for metrics.
 //!
-//! The layers above do the counting. Without an observer, an observation costs one atomic load.
+//! Higher layers aggregate them. Without an observer, an observation costs one atomic load.
 
 use std::{
     sync::{Arc, OnceLock},
     time::Duration,
 };
 
-/// One event.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Observation {
     /// A batch with this many commands was sent.

@@ -1,8 +1,8 @@
-//! The types that this crate chooses for openraft.
+//! The types that this crate plugs into openraft.
 //!
-//! The log holds opaque bytes: an entry is stored, replicated and forwarded without being decoded. It is decoded once,
-//! in the state machine, when it is applied. A reply never travels through Raft (each node computes its own), so the
-//! response type is empty.
+//! Log entries are opaque bytes, which are stored, replicated and forwarded as they are, and only decoded when the
+//! state machine applies them. Replies never travel through Raft, because each node computes its own, so the response
+//! type is empty.
 
 use std::fmt;
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 #[doc(hidden)]
 pub use crate::aliases::raft::*;
 
-/// Id of a node in Raft: random, made together with its data directory, never used again.
+/// A node's Raft id. It is generated randomly with the data directory, and never reused.
 pub type NodeId = u64;
 
 /// One encoded [`crate::command::Batch`]. See [`crate::codec`] for its envelope.
@@ -31,12 +31,12 @@ impl fmt::Display for EncodedBatch {
     }
 }
 
-/// Name and address of a node. Raft's configuration holds them, so every node knows how to reach the others.
+/// A node's name and address. They are part of Raft's membership, so every node knows how to reach the others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Peer {
     /// Name that the operator gave the node, such as its host name or pod name.
     pub name: String,
-    /// `host:port` at which the node listens for its peers.
+    /// The `host:port` where the node listens for its peers.
     pub addr: String,
 }
 
@@ -46,7 +46,6 @@ impl fmt::Display for Peer {
     }
 }
 
-/// openraft's response type for an applied entry: nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EmptyApplyResponse;
 
@@ -57,14 +56,13 @@ impl fmt::Display for EmptyApplyResponse {
 }
 
 openraft::declare_raft_types!(
-    /// The types, chosen once.
+    /// The openraft type configuration.
     pub TypeConfig:
         D = EncodedBatch,
         R = EmptyApplyResponse,
         NodeId = NodeId,
         Node = Peer,
-        // The standard rule of Raft: at most one leader per term. openraft's default allows several, ordered by their
-        // ids.
+        // Standard Raft: at most one leader per term. openraft's default allows several, ordered by id.
         LeaderId = openraft::impls::leader_id_std::LeaderId<u64, NodeId>,
 );
 

@@ -1,7 +1,6 @@
-//! Timer coalescing: periodic checks run at multiples of their period, counted from one instant for the whole process.
+//! Coalesces timers by aligning periodic checks to multiples of their period, counted from one process-wide instant.
 //!
-//! Waking a thread costs more than most checks do. This way, checks with the periods 100, 200 and 500 ms share their
-//! wake-ups.
+//! Waking a thread costs more than most checks do, and this lets checks every 100, 200 and 500 ms share their wake-ups.
 
 use std::{mem, sync::LazyLock, time::Duration};
 
@@ -16,7 +15,7 @@ pub fn next_tick(period: Duration) -> Sleep {
     sleep_until(now + time_to_next_tick(now - origin, period))
 }
 
-/// Ticks at once, and then like [`next_tick`]. A tick stays due when its wait is cancelled.
+/// Ticks immediately, and then like [`next_tick`]. Cancelling a wait does not lose the tick.
 pub struct Ticker {
     period: Duration,
     due: Instant,
@@ -27,7 +26,7 @@ impl Ticker {
         Self { period, due: Instant::now() }
     }
 
-    /// Waits for the next tick, and returns the time at which it was due.
+    /// Waits for the next tick, and returns when it was due.
     pub async fn tick(&mut self) -> Instant {
         sleep_until(self.due).await;
         mem::replace(&mut self.due, next_tick(self.period).deadline())

@@ -1,7 +1,7 @@
-//! Reader for all files that people write or copy: settings, certificates, keys, secrets and tokens.
+//! Reads the files that people write or copy: settings, certificates, keys, secrets and tokens.
 //!
-//! Editors, shells and secret stores change such files. A changed file gives the same result as the clean one, or an error
-//! that names the change. Each file of this kind is read with [`read`], and then as one of three things:
+//! Editors, shells and secret stores often mangle such files. A mangled file either gives the same result as the clean
+//! one, or an error that says what happened. Each file is loaded with [`read`], and then parsed as one of:
 //!
 //! - [`text`]: lines of text, such as settings.
 //! - [`pem()`]: certificates and keys.
@@ -27,20 +27,20 @@ pub use self::{
 #[doc(hidden)]
 pub use crate::aliases::user_file::*;
 
-/// Largest size of a file, in bytes. A bundle with all public authorities has a quarter of it.
+/// A bundle of all public certificate authorities takes a quarter of this.
 const USER_FILE_BYTES_MAX: u64 = 1 << 20;
-/// Shortest text that [`redacted_path`] may hide.
+/// [`redacted_path`] never hides a shorter path.
 const REDACTED_PATH_LEN_MIN: usize = 32;
-/// Byte-order mark that some editors put before a text.
+/// Some editors put this at the start of a file.
 pub const BYTE_ORDER_MARK: &str = "\u{feff}";
 
-/// Returns the content of a file.
+/// Reads a file, up to a size limit.
 ///
 /// # Errors
-/// The cause, as the end of a sentence that begins with the file's name. Use [`redacted_path`] for that name.
+/// The cause, phrased to follow the file's name in a sentence. Use [`redacted_path`] for that name.
 pub fn read(file: &Path) -> Result<Vec<u8>, String> {
     let mut content = Vec::new();
-    // Devices and pipes have no size that could be compared before.
+    // Limit the read itself, because devices and pipes have no size to check first.
     let opened = File::open(file).and_then(|file| file.take(USER_FILE_BYTES_MAX + 1).read_to_end(&mut content));
     match opened {
         Ok(_) if content.len() as u64 > USER_FILE_BYTES_MAX => {
@@ -51,10 +51,10 @@ pub fn read(file: &Path) -> Result<Vec<u8>, String> {
     }
 }
 
-/// Returns the text of a file without its byte-order mark. PowerShell and Notepad write UTF-16.
+/// Decodes UTF-8, or the UTF-16 that PowerShell and Notepad write, and strips any byte-order mark.
 ///
 /// # Errors
-/// The cause, as the end of a sentence that begins with the file's name. It contains nothing of the content.
+/// The cause, phrased to follow the file's name in a sentence. It never quotes the content.
 pub fn text(content: &[u8]) -> Result<String, String> {
     if let Some(hint) = der_conversion_hint(content) {
         return Err(hint.to_owned());
@@ -82,7 +82,7 @@ fn decode_utf16(content: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, Stri
     }
 }
 
-/// Names the command that writes a binary certificate or key as text. `None` if the content is neither.
+/// If the content is a binary certificate or key, says how to convert it to PEM.
 fn der_conversion_hint(content: &[u8]) -> Option<&'static str> {
     match Der::detect(content)? {
         Der::Certificate => {
@@ -100,7 +100,7 @@ fn der_conversion_hint(content: &[u8]) -> Option<&'static str> {
     }
 }
 
-/// Kind of a certificate or key in binary form (DER).
+/// The kind of a certificate or key in binary (DER) form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Der {
     Certificate,
@@ -110,16 +110,16 @@ pub enum Der {
 }
 
 impl Der {
-    /// Recognizes the kind by the first bytes, so the rest may be missing.
+    /// Detects the kind from the first element of the outer ASN.1 sequence, so the rest may be missing.
     pub fn detect(content: &[u8]) -> Option<Self> {
         let inner = match content {
             [0x30, 0x81, _, inner @ ..] | [0x30, 0x82, _, _, inner @ ..] | [0x30, 0..=0x7f, inner @ ..] => inner,
             _ => return None,
         };
         match inner {
-            // The id of an algorithm.
+            // An algorithm identifier.
             [0x30, _, 0x06, ..] => Some(Self::PublicKey),
-            // A version.
+            // A version number.
             [0x02, 0x01, 0..=1, ..] => Some(Self::PrivateKey),
             [0x02, 0x01, 3, ..] => Some(Self::Archive),
             // The modulus of an RSA key.
@@ -130,8 +130,8 @@ impl Der {
     }
 }
 
-/// The path of a file with secrets, as errors show it. People sometimes give the secret itself instead of a path, and
-/// no error may repeat that. So a long text is redacted if none of the directories in it exists.
+/// Formats the path of a secret file for errors. People sometimes pass the secret itself instead of a path, and no
+/// error may repeat it, so a long path is redacted if none of its directories exist.
 pub fn redacted_path(file: &Path) -> String {
     let text = file.to_string_lossy();
     let mut directories = file.ancestors().filter(|directory| directory.parent().is_some());

@@ -1,9 +1,8 @@
-//! Our own structs for openraft's types, as they are stored in the log and sent to peers.
+//! Stable mirrors of openraft's types, for storing in the log and sending to peers.
 //!
-//! openraft changes its types between versions, and bincode depends on the order of fields. openraft's own serde
-//! derives would tie our files to one version of it. Fields of these structs are never reordered, removed or added (a
-//! change is a new struct under a new kind), and enums grow only at their end. Converting them to openraft's types
-//! checks openraft's conditions.
+//! openraft's types change between versions and bincode depends on field order, so openraft's serde derives would tie
+//! moim's files to one version. Never reorder, add or remove fields here (define a new struct under a new envelope kind
+//! instead), and only add enum variants at the end. Converting to openraft's types validates the values.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -24,7 +23,7 @@ type LeaderId = LeaderIdOf<TypeConfig>;
 type CommittedLeaderId = CommittedLeaderIdOf<TypeConfig>;
 type Membership = openraft::Membership<NodeId, Peer>;
 
-/// Term and vote of a node. `committed` is true once a quorum has granted the vote.
+/// A node's term and vote. `committed` is true once a quorum has granted the vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireVote {
     pub term: u64,
@@ -32,8 +31,8 @@ pub struct WireVote {
     pub committed: bool,
 }
 
-/// Id of a log entry: the term in which it was proposed, and its index, counted from 0. `node` is not read: it is 0, or
-/// the leader's id in files of the first version. A term has only one leader.
+/// A log entry's term and zero-based index. `node` is ignored, because a term has only one leader. It is 0, except in
+/// the first version's files, where it is the leader's id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireLogId {
     pub term: u64,
@@ -41,14 +40,12 @@ pub struct WireLogId {
     pub index: u64,
 }
 
-/// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireEntry {
     pub id: WireLogId,
     pub payload: WirePayload,
 }
 
-/// Contents of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WirePayload {
     /// Proposed by each new leader, to commit the entries before it.
@@ -59,7 +56,7 @@ pub enum WirePayload {
     Membership(WireMembership),
 }
 
-/// Voters, and the addresses of all nodes. There are two sets of voters while a change is being made. A node that is
+/// The voters, and the addresses of all nodes. There are two sets of voters during a membership change. A node that is
 /// only in `nodes` is a learner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WireMembership {
@@ -140,7 +137,7 @@ impl From<&Membership> for WireMembership {
     }
 }
 
-/// Refused when a set of voters is empty or a voter has no address.
+/// Fails if a set of voters is empty or a voter has no address.
 impl TryFrom<WireMembership> for Membership {
     type Error = Error;
 
@@ -235,7 +232,7 @@ mod tests {
         assert!(Membership::try_from(wire).is_err());
     }
 
-    /// These bytes are on disks. A change of them needs a new kind.
+    /// These bytes are on users' disks, so changing them needs a new envelope kind.
     #[test]
     fn the_encoding_of_a_log_entry_does_not_change() {
         let id = WireLogId { node: 7, ..SAMPLE_LOG_ID };

@@ -1,12 +1,12 @@
-//! The part of WebSocket framing (RFC 6455, section 5.2) that is needed to recognise a frame that a server writes:
-//! unmasked, in one piece. Payload bytes are never interpreted.
+//! Just enough WebSocket framing (RFC 6455, section 5.2) to build and edit a server's unmasked, unfragmented frames,
+//! and to handle a client's small text frames. Payloads are never interpreted.
 
 use bytes::Bytes;
 
-/// A close frame with code 1012, "service restart" (RFC 6455's registry): the client should reconnect.
+/// A close frame with code 1012, "service restart", which tells the client to reconnect.
 pub const CLOSE_RESTART_FRAME: [u8; 4] = [0x88, 0x02, 0x03, 0xf4];
 
-/// The reason with which a packet of more than `max` bytes is rejected.
+/// The reason given for rejecting a packet of more than `max` bytes.
 pub fn packet_too_large_reason(max: usize) -> String {
     format!("Payload too large: at most {max} bytes")
 }
@@ -30,7 +30,7 @@ const MASK_BIT: u8 = 0x80;
 const CONTINUATION_OPCODE: u8 = 0;
 const TEXT_OPCODE: u8 = 1;
 
-/// Length on the wire of an unmasked frame with `payload` bytes of payload, header included.
+/// Total length of an unmasked frame with a payload of this length.
 pub const fn unmasked_frame_bytes(payload: usize) -> usize {
     let header = match payload {
         0..126 => 2,
@@ -43,8 +43,7 @@ pub const fn unmasked_frame_bytes(payload: usize) -> usize {
 /// Builds the text frame for `payload`, as a server writes it.
 ///
 /// # Panics
-/// Panics if `payload` is longer than 65,535 bytes. The packets for which this function is made, such as CONNECT
-/// replies, are shorter.
+/// If `payload` is longer than 65,535 bytes. This is meant for short packets, such as CONNECT replies.
 pub fn text_frame(payload: &[u8]) -> Vec<u8> {
     let length = u16::try_from(payload.len()).expect("moim's own packets are far below 64 KiB");
     let mut frame = Vec::with_capacity(unmasked_frame_bytes(payload.len()));
@@ -68,7 +67,7 @@ pub(crate) fn write_text_frame_header(frames: &mut Vec<u8>, length: u16) {
 /// Builds the text frame for `payload`, as a client writes it. The mask is zero, so the payload is readable.
 ///
 /// # Panics
-/// The same as [`text_frame`].
+/// As for [`text_frame`].
 pub fn masked_text_frame(payload: &[u8]) -> Vec<u8> {
     let mut frame = text_frame(payload);
     let header = frame.len() - payload.len();
@@ -77,13 +76,13 @@ pub fn masked_text_frame(payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// Length on the wire of a small text frame that a client writes, with `payload` bytes of payload.
+/// Total length of a client's text frame with a payload of this length, which must be below 126.
 pub const fn masked_frame_bytes(payload: usize) -> usize {
     2 + 4 + payload
 }
 
-/// Payload of a text frame from a client. `None` unless `frame` is exactly one such frame with fewer than 126 bytes of
-/// payload.
+/// Unmasks a client's text frame. Returns `None` unless `frame` is exactly one such frame, with a payload under 126
+/// bytes.
 pub fn unmask_text_frame(frame: &[u8]) -> Option<Vec<u8>> {
     let (header, rest) = frame.split_at_checked(2)?;
     let (mask, payload) = rest.split_at_checked(4)?;
@@ -92,36 +91,36 @@ pub fn unmask_text_frame(frame: &[u8]) -> Option<Vec<u8>> {
     is_valid.then(|| payload.iter().zip(mask.iter().cycle()).map(|(byte, mask)| byte ^ mask).collect())
 }
 
-/// Parses the first two bytes of one frame of a client's text message. Returns the length of its payload, and true if it
-/// ends the message. `None` for any other frame, and for one with 126 bytes of payload or more.
+/// Parses the first two bytes of a fragment of a client's text message. Returns its payload length, and whether it ends
+/// the message. `None` for any other frame, or a payload of 126 bytes or more.
 pub(crate) fn parse_text_fragment_header([first, second]: [u8; 2], begins_message: bool) -> Option<(usize, bool)> {
     let opcode = if begins_message { TEXT_OPCODE } else { CONTINUATION_OPCODE };
     let length = second.checked_sub(MASK_BIT).filter(|length| *length < 126)?;
     (first & !FIN_BIT == opcode).then_some((length.into(), first & FIN_BIT != 0))
 }
 
-/// A packet as a frame carries it.
+/// The contents of a frame.
 pub enum FramedPacket<'a> {
     Text(&'a [u8]),
     Attachment,
-    /// A close frame without a code, which is no packet. socketioxide writes one when it ends a session.
+    /// A close frame without a code, rather than a packet. socketioxide writes one when it ends a session.
     EmptyCloseFrame,
 }
 
 /// A change to an outbound packet.
 pub enum PacketEdit {
-    /// Another packet is written instead. An empty one removes the packet, because no packet is empty.
+    /// Writes this packet instead. An empty one just removes the original.
     Replace(Vec<u8>),
-    /// One more packet is written after it.
+    /// Writes this packet after the original.
     Append(Vec<u8>),
-    /// These frames are written instead. Applies only to a WebSocket.
+    /// Writes these frames instead. Only applies to a WebSocket.
     ReplaceWithFrames(Bytes),
 }
 
 /// Applies `edit` to each packet in `written`. Returns `None` if nothing changes.
 ///
-/// `written` must begin at the start of a frame. This function walks from frame to frame, so that the same bytes inside
-/// a message are never taken for a frame.
+/// `written` must begin at a frame boundary. This walks from frame to frame, so that bytes inside a message are never
+/// mistaken for a frame.
 pub fn edit_framed_packets(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<PacketEdit>) -> Option<Vec<u8>> {
     let mut edited: Option<Vec<u8>> = None;
     let mut at = 0;
@@ -153,7 +152,7 @@ pub fn edit_framed_packets(written: &[u8], edit: impl Fn(FramedPacket<'_>) -> Op
     edited
 }
 
-/// Lengths of the header and of the whole unmasked frame at the start of `bytes`; `None` if the frame is incomplete.
+/// Returns the header length and total length of the first unmasked frame in `bytes`, or `None` if it is incomplete.
 fn header_and_frame_lengths(bytes: &[u8]) -> Option<(usize, usize)> {
     let second = *bytes.get(1)?;
     let (header, payload) = match second & !MASK_BIT {

@@ -1,22 +1,21 @@
-//! The head of a Socket.IO packet: its type, the number of its attachments, and its namespace.
+//! Parses the head of a Socket.IO packet: its type, attachment count and namespace.
 //!
 //! ```text
 //! 452-/g,7["hi",…]
 //! 4                   Engine.IO: a message
 //!  5                  Socket.IO: an event with attachments
 //!   2-                two of them
-//!     /g,             the namespace; missing for "/"
-//!        7["hi",…]    the id of an ack, and the arguments
+//!     /g,             the namespace, omitted for "/"
+//!        7["hi",…]    the ack id, and the arguments
 //! ```
 
-/// Type of a packet. Events and acks with attachments have a digit of their own on the wire.
+/// A packet's type. On the wire, events and acks with attachments use separate digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PacketKind {
     Connect,
     Disconnect,
     Event,
     Ack,
-    /// CONNECT_ERROR
     ConnectError,
 }
 
@@ -24,18 +23,16 @@ pub enum PacketKind {
 pub struct SocketIoPacketHead<'a> {
     pub kind: PacketKind,
     pub attachments: usize,
-    /// The namespace. It ends at a comma or at the end of the packet, as socketioxide reads it.
+    /// As in socketioxide, the namespace ends at a comma or at the end of the packet.
     pub ns: &'a [u8],
     /// Bytes after the head. `None` if the packet ends within its namespace.
     pub rest: Option<&'a [u8]>,
 }
 
-/// Reason why the head of a packet cannot be parsed.
 #[derive(Debug, PartialEq, Eq)]
 pub enum PacketHeadError {
-    /// The available bytes end before the packet's namespace.
+    /// The bytes end before the namespace.
     Incomplete,
-    /// The packet is not a Socket.IO packet.
     NotSocketIo,
 }
 
@@ -44,14 +41,15 @@ pub fn is_ack_packet(packet: &[u8]) -> bool {
     SocketIoPacketHead::read(packet).is_ok_and(|head| head.kind == PacketKind::Ack)
 }
 
-/// True if the start of a client's text packet shows that it is neither a Socket.IO packet, nor one of Engine.IO's own.
+/// True if the start of a client's text packet shows that it is neither Socket.IO nor an Engine.IO close, ping, pong or
+/// upgrade.
 pub(crate) fn is_foreign_packet(packet: &[u8]) -> bool {
     !matches!(packet, [b'1' | b'2' | b'3' | b'5', ..])
         && SocketIoPacketHead::read(packet) == Err(PacketHeadError::NotSocketIo)
 }
 
 impl<'a> SocketIoPacketHead<'a> {
-    /// Parses the head of a packet, from the whole packet or from a prefix of it.
+    /// Parses the head from a whole packet or a prefix of one.
     pub fn read(packet: &'a [u8]) -> Result<Self, PacketHeadError> {
         let (kind, rest) = match packet {
             [] | [b'4'] => return Err(PacketHeadError::Incomplete),
@@ -90,8 +88,7 @@ fn parse_attachment_count(rest: &[u8]) -> Result<(usize, &[u8]), PacketHeadError
     }
 }
 
-/// A namespace as written in a packet: nothing for `/`, else its name and a comma (Socket.IO protocol, packet
-/// encoding).
+/// Formats a namespace as it appears in a packet: nothing for `/`, otherwise its name and a comma.
 pub struct NamespacePrefix<'a>(pub &'a str);
 
 impl NamespacePrefix<'_> {

@@ -1,19 +1,17 @@
-//! Bodies of long-polling: functions that list, join, split and replace their packets.
+//! Lists, joins, splits and replaces the packets in a long-polling body.
 //!
-//! All functions are pure and take whole bodies. A body is one packet, or several with a record separator between them
-//! (Engine.IO protocol 4, HTTP long-polling). No packet contains a separator, because JSON escapes it and binary data
-//! is base 64.
+//! All functions are pure and take whole bodies. In Engine.IO protocol 4, a body is one or more packets joined by a
+//! record separator. No packet contains that byte, because JSON escapes it and binary data is base64.
 
 use bytes::Bytes;
 
 use super::frame::{FramedPacket, PacketEdit, unmasked_frame_bytes};
 
-/// Separator between two packets of a body.
 const PACKET_SEPARATOR: u8 = 0x1e;
 
-/// The body that ends a waiting poll without a message: one packet, noop.
+/// A noop packet, which ends a waiting poll without a message.
 pub const NOOP_PACKET: &[u8] = b"6";
-/// The body that ends a session: one packet, close.
+/// A close packet, which ends the session.
 pub const CLOSE_PACKET: &[u8] = b"1";
 
 /// Applies `edit` to each packet of `body`. `None` if nothing changes.
@@ -28,7 +26,7 @@ pub fn edit_body_packets(body: &[u8], edit: impl Fn(FramedPacket<'_>) -> Option<
     })
 }
 
-/// Replaces each packet of `body` for which there is a `replacement`. `None` if there is none.
+/// Replaces each packet with its `replacement`, if it has one. Returns `None` if nothing changes.
 pub(crate) fn replace_body_packets(body: &[u8], replacement: impl Fn(&[u8]) -> Option<Vec<u8>>) -> Option<Vec<u8>> {
     let mut replaced: Option<Vec<u8>> = None;
     let mut at = 0;
@@ -49,22 +47,21 @@ pub(crate) fn replace_body_packets(body: &[u8], replacement: impl Fn(&[u8]) -> O
     replaced
 }
 
-/// Size that the packets of `body` would have as WebSocket frames. Queued packets are counted in the same way.
+/// The size of `body`'s packets as WebSocket frames, which is also how queued packets are counted.
 pub fn body_size_as_frames(body: &[u8]) -> usize {
     body_packets(body).map(|packet| unmasked_frame_bytes(packet.len())).sum()
 }
 
-/// The packets of `body`.
 pub fn body_packets(body: &[u8]) -> impl Iterator<Item = &[u8]> {
     body.split(is_packet_separator)
 }
 
-/// Joins packets to a body, and leaves out empty ones.
+/// Joins packets into a body, skipping empty ones.
 pub fn join_packets<'a>(packets: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     packets.filter(|packet| !packet.is_empty()).collect::<Vec<_>>().join(&PACKET_SEPARATOR)
 }
 
-/// Splits `body` into its first packets, at most `most` of them, and the others.
+/// Splits `body` into its first `most` packets and the rest.
 pub fn split_body_after_packets(mut body: Bytes, most: usize) -> (Bytes, Bytes) {
     match body.iter().enumerate().filter(|(_, byte)| is_packet_separator(byte)).nth(most - 1) {
         None => (body, Bytes::new()),

@@ -1,5 +1,5 @@
-//! Further requests between nodes. They have their own enums, because a new variant of the public
-//! [`PeerRequest`](super::PeerRequest) would break programs that match it. These enums also grow only at their end.
+//! Newer node-to-node requests. They have their own enums, because adding a variant to the public
+//! [`PeerRequest`](super::PeerRequest) would break code that matches on it. Add variants only at the end.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ pub enum Response {
     Connects(usize),
 }
 
-/// Returns `None` if no response came in time, or if the node does not know the request.
+/// Returns `None` on a timeout, or if the node does not know the request.
 pub async fn send(store: &Store, node: NodeId, request: &Request, timeout: Duration) -> Option<Response> {
     decode(&super::send_bytes(store, node, encode(request)?, timeout).await?)
 }

@@ -1,4 +1,4 @@
-//! Requests between nodes whose types belong to a higher layer. They travel as JSON, so they can gain fields.
+//! Node-to-node requests whose types belong to a higher layer. They are sent as JSON, so that they can gain fields.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use serde::{Serialize, de::DeserializeOwned};
 /// First byte of these messages. A node that cannot decode one responds with `PeerResponse::Unknown`.
 const VERSION: u8 = 3;
 
-/// Returns `None` if no response came in time, or if the node does not know the request.
+/// Returns `None` on a timeout, or if the node does not know the request.
 pub(crate) async fn send<T: DeserializeOwned>(
     store: &Store,
     node: NodeId,

@@ -1,4 +1,5 @@
-//! The JSON encoding in which released versions send and expect the admin's requests. Only a cluster with such a node uses it.
+//! The JSON encoding that older releases use for admin requests. It is only needed while a cluster contains such a
+//! node.
 
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::DeserializeOwned, ser::Error};
@@ -6,17 +7,17 @@ use serde_json::value::RawValue;
 
 use super::PeerRequest;
 
-/// A value as JSON text, which can gain fields in a later version. It is a string in bincode, and the value itself in JSON.
+/// A value encoded as JSON, so that later versions can add fields. It is a string in bincode, and is inlined in JSON.
 #[derive(Clone, Debug, PartialEq)]
 pub struct JsonText(String);
 
 impl JsonText {
     pub fn of(value: &impl Serialize) -> Self {
-        // Plain data is always encoded. The receiver would fail to parse an empty text.
+        // Plain data always encodes. If not, the receiver just fails to parse the empty text.
         Self(serde_json::to_string(value).unwrap_or_default())
     }
 
-    /// `None` if the value is no `T`: a node of another version may send values that this one does not know.
+    /// Returns `None` if the value is not a `T`, which can happen if it comes from another version.
     pub fn parse<T: DeserializeOwned>(&self) -> Option<T> {
         decode_legacy_json(self.0.as_bytes())
     }
@@ -42,13 +43,13 @@ impl<'de> Deserialize<'de> for JsonText {
     }
 }
 
-/// True for the requests that released versions know only in JSON. The list is complete: no later request has that form.
+/// True for the requests that older releases know only in JSON. No later request has that form, so this list is final.
 pub fn needs_legacy_json(request: &PeerRequest) -> bool {
     use PeerRequest::{About, Check, Drain, Emit, HandOver, Transport, Undrain, Upgrade};
     matches!(request, About | Transport(_) | Drain { .. } | Undrain | HandOver { .. } | Emit(_) | Upgrade | Check)
 }
 
-/// True unless the first byte is a version byte. That is a control character, which JSON does not allow.
+/// True unless the message starts with a version byte, which is a control character that JSON forbids.
 pub fn is_legacy_json(bytes: &[u8]) -> bool {
     let is_version_byte = |byte: &u8| (1..b' ').contains(byte) && !b"\t\n\r".contains(byte);
     !bytes.first().is_some_and(is_version_byte)

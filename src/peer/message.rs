@@ -1,7 +1,7 @@
 //! Notices, requests and responses that nodes send each other above the store.
 //!
-//! Enums grow only at their end, and structs do not change, because bincode is not self-describing. A value that has to grow travels
-//! as [`JsonText`]. The types belong to this module, so that a new release of a library cannot change the format.
+//! bincode is not self-describing, so structs never change and enums only grow at the end. A value that must evolve is
+//! sent as [`JsonText`]. The types are defined here so that a library update cannot change the format.
 
 use std::net::IpAddr;
 
@@ -20,19 +20,19 @@ use socketioxide_core::{
 
 use super::{JsonText, PeerSendError};
 
-/// A message on the bus, without a response. A node ignores one that it does not know.
+/// A one-way message on the bus. A node ignores any that it does not know.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum PeerNotice {
     /// An event for sockets in socketioxide's rooms.
     Broadcast { ns: String, to: SocketSelection, volatile: bool, event: PeerEvent },
-    /// An event for the receivers in a room of the chat.
+    /// An event for the receivers in a chat room.
     Volatile(VolatileRoomEvent),
-    /// A node's settings that decide which clients are admitted, by name.
+    /// A node's settings that control which clients it admits, as name-value pairs.
     Access { node: String, settings: Vec<(String, String)> },
 }
 
-/// A request to another node. A node responds to one that it does not know with [`PeerResponse::Unknown`].
-/// New requests go into `peer::extension`.
+/// A request to another node, which responds with [`PeerResponse::Unknown`] if it does not know it. Add new requests to
+/// `peer::extension` instead.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum PeerRequest {
@@ -87,13 +87,13 @@ pub enum PeerRequest {
     },
     /// Describe this node.
     About,
-    /// Report the kind of transport that this session has.
+    /// Report this session's kind of transport.
     Transport(SessionEpoch),
     Drain {
         force: bool,
     },
     Undrain,
-    /// Transfer the leadership, to this node or to any other voter.
+    /// Transfer the leadership to `to`, or else to any other voter.
     HandOver {
         to: Option<NodeId>,
     },
@@ -101,20 +101,20 @@ pub enum PeerRequest {
     Emit(JsonText),
     /// Upgrade this node in place.
     Upgrade,
-    /// Check the settings with which this node would restart.
+    /// Check the settings that this node would restart with.
     Check,
     /// Return the newest events up to this position.
     Events {
         scope: EventScope,
         upto: Position,
     },
-    /// Report whether this node has a batch at the webhook.
+    /// Report whether this node has a webhook batch in flight.
     WebhookInFlight,
     /// Like `Check`, and report what a restart or an upgrade in place would change.
     Plan {
         in_place: bool,
     },
-    /// Respond when this node has played this position.
+    /// Respond once this node has played the log to its sockets up to this position.
     AwaitPlay(Position),
 }
 
@@ -142,14 +142,14 @@ pub enum PeerResponse {
     Described(Vec<SocketDescription>),
     About(JsonText),
     Transport(Option<String>),
-    /// The request is refused because it would not be safe, with the reason.
+    /// The request would not be safe, for this reason.
     Refused(String),
-    /// The request cannot be carried out now, with the reason.
+    /// The request cannot be carried out now, for this reason.
     Unavailable(String),
     Emitted {
         sockets: usize,
     },
-    /// The node cannot be upgraded in place and has to be restarted, with the reason.
+    /// The node must be restarted rather than upgraded in place, for this reason.
     NeedsRestart(String),
     /// `None` if the node has not applied the requested position.
     Events(Option<BackfillPage>),
@@ -157,7 +157,7 @@ pub enum PeerResponse {
     Plan(JsonText),
 }
 
-/// A socket, as the handlers of other nodes see it.
+/// A socket, as seen by handlers on other nodes.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct SocketDescription {
     pub sid: String,
@@ -168,12 +168,11 @@ pub struct SocketDescription {
     pub data: String,
 }
 
-/// Selection of sockets.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct SocketSelection {
     pub rooms: Vec<String>,
     pub except: Vec<String>,
-    /// True for all sockets of the namespace, if no rooms are named.
+    /// Selects all sockets in the namespace, if no rooms are named.
     pub all: bool,
     /// Public sid of a single socket.
     pub one: Option<String>,
@@ -186,7 +185,7 @@ pub struct PeerEvent {
     pub attachments: Vec<Bytes>,
 }
 
-/// An event of the chat that may be lost.
+/// A chat event that may be lost.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct VolatileRoomEvent {
     pub ns: Namespace,
@@ -196,7 +195,6 @@ pub struct VolatileRoomEvent {
     pub body: String,
 }
 
-/// Outcome of an ack.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AckOutcome {
     Data(PeerEvent),

@@ -1,5 +1,5 @@
-//! A store node as a child process: this binary again. It reads requests as lines on standard input, and responds to
-//! each with one line.
+//! Runs a store node in a child process of the benchmark. The node reads one request per line from standard input, and
+//! responds to each with one line.
 
 use std::{
     io::{BufRead, Write},
@@ -16,15 +16,15 @@ use tokio::net::TcpListener;
 
 use crate::load_generator::{self, WriteStallProbe};
 
-/// Environment variables of a child: its data directory, the address at which to listen, and the secret of the cluster.
+/// Environment variables that give a child its data directory, listen address and cluster secret.
 pub const DATA_DIR_VAR: &str = "MOIM_BENCH_DATA";
 pub const LISTEN_ADDR_VAR: &str = "MOIM_BENCH_LISTEN";
 pub const CLUSTER_SECRET_VAR: &str = "MOIM_BENCH_SECRET";
 
-/// Number of entries after which a snapshot is due. It is smaller than in the server, so that a run has some snapshots.
+/// Lower than the server's setting, so that a run includes some snapshots.
 const ENTRIES_PER_SNAPSHOT: u64 = 20_000;
 
-/// Runs until standard input ends.
+/// Runs until standard input is closed.
 pub fn main(data: PathBuf) {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     let listen = std::env::var(LISTEN_ADDR_VAR).expect("an address to listen at");
@@ -47,7 +47,7 @@ pub fn main(data: PathBuf) {
 
 fn print_response_line(line: &str) {
     let mut out = std::io::stdout().lock();
-    // This fails when the parent is gone, and then the input ends as well.
+    // This only fails if the parent has exited, which also closes the input.
     if writeln!(out, "{line}").is_ok() {
         _ = out.flush();
     }
@@ -73,7 +73,7 @@ fn bench_store_config(data: PathBuf, peer: String, join: Vec<String>) -> StoreCo
     }
 }
 
-/// A minimal player: it completes all tickets.
+/// Stands in for the server's player: resolves every ticket and delivers nothing.
 async fn run_noop_player(mut feeds: Feeds) {
     while let Some(play) = feeds.plays.recv().await {
         if let Play::Commands(commands) = play {

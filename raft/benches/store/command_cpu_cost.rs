@@ -1,4 +1,4 @@
-//! Cost of a command without a cluster: encoding, decoding and applying on one thread.
+//! Measures the CPU cost of encoding, decoding and applying a command on one thread, without a cluster.
 
 use std::time::Instant;
 
@@ -10,7 +10,7 @@ use moim_raft::{
 
 use crate::load_generator;
 
-/// Number of commands in a batch, about as many as 256 proposers make.
+/// Roughly the batch size that 256 proposers produce.
 const COMMANDS_PER_BATCH: u64 = 128;
 const USER_COUNT: u64 = 8192;
 
@@ -21,7 +21,7 @@ pub struct CommandCpuCost {
     pub apply: f64,
 }
 
-/// Measures joins of 8192 users, in the same order as [`load::measure_join_cpu_cost`].
+/// Measures joins by `USER_COUNT` users, using the load generator's commands.
 pub fn measure_join_cpu_cost(batches: u64) -> CommandCpuCost {
     let mut state = State::default();
     let mut sequence = 1;

@@ -1,5 +1,4 @@
-//! A link with a delay, as there is between machines. It shows if a write waits for a peer twice, which loopback alone
-//! hides.
+//! A TCP proxy that adds network latency. It reveals writes that wait for a peer twice, which loopback would hide.
 
 use std::{
     io::{self, Read, Write},
@@ -9,11 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Bytes that were read, and the time at which they are forwarded.
+/// When to forward a chunk, and its bytes.
 type DelayedChunk = (Instant, Vec<u8>);
 
-/// Starts a proxy to `target` with a delay in each direction, and returns its address. It runs until the process ends.
-/// Returns the address of the target itself if there is no delay.
+/// Starts a proxy that delays traffic to and from `target`, and returns its address. It runs until the process exits.
+/// If `delay` is zero, returns `target` itself.
 pub fn start_delay_proxy(target: String, delay: Duration) -> String {
     if delay.is_zero() {
         return target;

@@ -1,6 +1,6 @@
-//! etcd in comparison, if it is installed: three nodes on loopback, used over the JSON gateway (HTTP/1.1 with kept
-//! connections). Its figures include the gateway and the way from another process. Ours are proposed in the same
-//! process.
+//! Benchmarks etcd for comparison, if it is installed: three nodes on loopback, accessed through the JSON gateway
+//! (HTTP/1.1 with keep-alive). Its figures include the gateway and a hop from another process, whereas moim's commands
+//! are proposed in-process.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},
@@ -14,7 +14,7 @@ use std::{
 const ETCD_LEADER_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for etcd to settle after its election.
 const ETCD_SETTLE_DELAY: Duration = Duration::from_secs(1);
-/// Length of a value in characters of base 64, about 160 bytes.
+/// About 160 bytes once decoded.
 const ETCD_VALUE_BASE64_CHARS: usize = 212;
 
 pub struct EtcdCluster {
@@ -26,7 +26,6 @@ struct EtcdNode {
     client: String,
 }
 
-/// Results of the puts.
 pub struct EtcdPutStats {
     pub rate: f64,
     pub p50_ms: f64,
@@ -55,12 +54,12 @@ impl EtcdCluster {
         Some(Self { nodes })
     }
 
-    /// CPU seconds that all nodes have used together.
+    /// Total CPU seconds used by all nodes.
     pub fn cpu_seconds(&self) -> f64 {
         self.nodes.iter().map(|node| crate::process_cluster::process_cpu_seconds(node.child.id())).sum()
     }
 
-    /// Writes through the leader, with this many clients.
+    /// Writes through the leader from `clients` concurrent clients.
     pub fn measure_puts(&self, clients: usize, time: Duration) -> EtcdPutStats {
         let leader = self.leader_address();
         let from = Instant::now() + time / 10;
@@ -119,7 +118,7 @@ impl Drop for EtcdNode {
     }
 }
 
-/// A connection with one request at a time.
+/// An HTTP connection that sends one request at a time.
 struct EtcdConnection(BufReader<TcpStream>);
 
 impl EtcdConnection {
@@ -149,7 +148,6 @@ impl EtcdConnection {
     }
 }
 
-/// An address that is free at the moment.
 fn unused_loopback_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     listener.local_addr().expect("bound").to_string()

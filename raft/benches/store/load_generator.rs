@@ -1,4 +1,4 @@
-//! Load for a node, proposed inside its own process as chat handlers do.
+//! Generates load on a node by proposing commands in-process, as the chat handlers do.
 
 use std::{
     fmt,
@@ -14,14 +14,13 @@ use tokio::{sync::oneshot, task::JoinSet, time::sleep};
 
 /// Number of concurrent calls while sessions are opened and resumed.
 const CONCURRENT_SESSION_CALLS: u64 = 512;
-/// Number of losses in one command, as when many transports end at once.
+/// Batch size of `Command::Lost`, as when many transports close at once.
 const LOST_SESSIONS_PER_COMMAND: usize = 1000;
-/// Number of rooms. Each user joins them in a different order.
+/// Each user joins the rooms in a different order.
 const ROOM_COUNT: u64 = 5000;
-/// Delay before a write that was not accepted is retried.
 const WRITE_RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// Results of many proposers.
+/// Combined results of all proposers.
 pub struct LoadStats {
     done: u64,
     failed: u64,
@@ -52,7 +51,7 @@ pub async fn open_sessions(store: &Store, sessions: Range<u64>) -> String {
     propose_per_session(store, sessions, open_session_command).await
 }
 
-/// Resumes the sessions for the first time.
+/// Resumes the sessions, which must still be in their first generation.
 pub async fn resume_sessions(store: &Store, sessions: Range<u64>) -> String {
     let command =
         |i| Command::Resume { read: nth_session_epoch(i), ns: bench_namespace(), user: nth_user(i), pid: nth_pid(i) };
@@ -98,7 +97,7 @@ async fn propose_per_session(
     format!("ms={} failed={failed}", begun.elapsed().as_millis())
 }
 
-/// Proposes a command until it is accepted. Also returns true if it was retried.
+/// Proposes a command until it is accepted. Returns the reply, and whether it latencies_us a retry.
 async fn propose_with_retry(store: &Store, command: Command) -> (Reply, bool) {
     let mut retried = false;
     loop {
@@ -110,8 +109,8 @@ async fn propose_with_retry(store: &Store, command: Command) -> (Reply, bool) {
     }
 }
 
-/// Runs proposers that share the sessions. Each joins its users to one room after another. The first tenth of the time
-/// is not counted.
+/// Splits the sessions among concurrent proposers, which join their users to one room after another. The first tenth of
+/// `time` is a warm-up and is not counted.
 pub async fn measure_join_load(store: &Store, sessions: Range<u64>, proposers: u64, time: Duration) -> LoadStats {
     let from = Instant::now() + time / 10;
     let until = Instant::now() + time;
@@ -155,7 +154,7 @@ async fn run_join_proposer(store: Store, users: Vec<u64>, from: Instant, until: 
     (latencies_us, failed)
 }
 
-/// A client that writes without a pause, retries writes that were not accepted, and records its longest wait.
+/// A client that writes continuously, retries failed writes, and records its longest wait.
 pub struct WriteStallProbe {
     stop: oneshot::Sender<()>,
     done: oneshot::Receiver<String>,
@@ -170,7 +169,7 @@ impl WriteStallProbe {
             let mut gap = Duration::ZERO;
             let mut last = Instant::now();
             while stopped.try_recv().is_err() {
-                // Joining a room again counts as a write, and is idempotent.
+                // Rejoining a room is idempotent but still counts as a write.
                 let command = Command::Join { by: nth_session_epoch(session), room: nth_room(session) };
                 match store.propose_and_wait(command).await {
                     Ok(_) => {
@@ -196,7 +195,7 @@ pub fn open_session_command(i: u64) -> Command {
     Command::Open { sid: nth_sid(i), ns: bench_namespace(), user: nth_user(i), guest: false, pid: nth_pid(i) }
 }
 
-/// The `round`-th join of a user, which is to a different room each time.
+/// The `round`-th join of a user. Each round picks a different room.
 pub fn join_room_command(user: u64, round: u64) -> Command {
     Command::Join { by: nth_session_epoch(user), room: nth_room(user + round * 613) }
 }

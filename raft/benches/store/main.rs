@@ -1,16 +1,16 @@
-//! Figures of the store: three nodes as processes on one machine, with real syncs.
+//! Benchmarks the store with three node processes on one machine and real disk syncs.
 //!
 //! ```text
 //! cargo bench -p moim-raft --bench store [-- [--quick] [--json] [ROW..]]
 //! ```
 //!
-//! Each figure is printed beside its limit, and beside a raw figure of the machine from about the same moment, because
-//! other machines, and other load on this one, change both. CPU time is that of all three nodes together, with their
-//! proposers; it is the figure that other load disturbs least. Exits with 1 if a limit is exceeded.
+//! Results depend on the machine and its load, so each figure is printed with its limit and with a raw baseline
+//! measured at about the same time. CPU time covers all three nodes and their proposers, and is the figure least
+//! affected by other load. The exit code is 1 if a limit is missed.
 //!
-//! Rows: `alone`, `one`, `far`, `encrypted`, `join`, `session`, `transfer`, `kill`, `etcd` (if it is installed); without a name, all
-//! of them. `--quick` measures for a shorter time. Each row has its own cluster, whose nodes must have the same state
-//! at the end.
+//! The rows are `alone`, `one`, `far`, `encrypted`, `join`, `session`, `transfer`, `kill` and `etcd` (if installed).
+//! All run by default, and `--quick` shortens them. Each row starts a new cluster, whose nodes must end up with the
+//! same state.
 
 mod child_node;
 mod command_cpu_cost;
@@ -31,12 +31,12 @@ use report::{
     BenchReportRow,
 };
 
-/// Number of proposers in the rows with many.
+/// Number of proposers in the concurrent rows.
 const PROPOSER_COUNT: usize = 256;
 /// Number of sessions whose users join rooms.
 const SESSION_COUNT: u64 = 8192;
 
-/// See the reason in `Cargo.toml`.
+/// `Cargo.toml` explains the choice of allocator.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -96,7 +96,7 @@ impl StoreBench {
         Duration::from_secs(if self.quick { 2 } else { 6 })
     }
 
-    /// Measures and prints the raw sync speed of the disk at this moment.
+    /// Measures and prints the disk's current raw sync speed.
     fn measure_disk_baseline(&mut self) -> BaselineTiming {
         let raw =
             raw_io_baseline::measure_raw_fsync(Path::new(env!("CARGO_TARGET_TMPDIR")), self.measurement_time() / 6);
@@ -105,7 +105,7 @@ impl StoreBench {
         raw
     }
 
-    /// Cost of a join on a single node that neither waits nor sends.
+    /// Measures the cost of a join without disk or network.
     fn measure_command_cost(&mut self) {
         let cost = command_cpu_cost::measure_join_cpu_cost(if self.quick { 1000 } else { 4000 });
         let note = format!("encoding {:.2} us, decoding {:.2} us", cost.encode, cost.decode);
@@ -116,13 +116,12 @@ impl StoreBench {
         self.measure_write_latency("one proposer", Duration::ZERO);
     }
 
-    /// One proposer on nodes with a delay between them, as between machines. It shows if a write needs more than one
-    /// round trip.
+    /// Adds network latency between the nodes, to reveal writes that need more than one round trip.
     fn measure_delayed_links(&mut self) {
         self.measure_write_latency("one proposer, 1 ms apart", Duration::from_millis(1));
     }
 
-    /// Latency of one proposer on the leader, alternating with a raw sync and a raw round trip.
+    /// Measures the latency of one proposer on the leader, alternating with a raw sync and a raw round trip.
     fn measure_write_latency(&mut self, what: &str, delay: Duration) {
         let mut cluster = BenchCluster::start_with_link_delay(3, delay);
         let leader = cluster.leader();
@@ -152,7 +151,7 @@ impl StoreBench {
         cluster.compare_states_and_stop();
     }
 
-    /// Cost of encrypted links: alternates between two clusters, of which one has a secret.
+    /// Measures the cost of encrypted links by alternating between a cluster with a secret and one without.
     fn measure_encryption(&mut self) {
         let mut clusters = [BenchCluster::start(3), BenchCluster::start_encrypted(3)].map(|mut cluster| {
             let leader = cluster.leader();
@@ -196,7 +195,7 @@ impl StoreBench {
             node,
             &format!("join {from} {SESSION_COUNT} {PROPOSER_COUNT} {}", self.measurement_time().as_millis()),
         );
-        // The first tenth of the time is not in the count of joins.
+        // The count of joins excludes the warm-up, which is the first tenth of the time.
         let cpu = cluster.cpu_time().since(&before).format_per_call(stats["done"] * 10.0 / 9.0);
         let row = BenchReportRow::new(format!("{what}: joins"), stats["rate"], "/s").with_bound(AtLeast(bound));
         self.print_row(
@@ -210,7 +209,7 @@ impl StoreBench {
         cluster.compare_states_and_stop();
     }
 
-    /// Sessions are opened and lost on the leader, and resumed on another node.
+    /// Opens and loses sessions on the leader, then resumes them on a follower.
     fn measure_session_commands(&mut self) {
         let count = if self.quick { 20_000 } else { 100_000 };
         let mut cluster = BenchCluster::start(3);
@@ -232,7 +231,7 @@ impl StoreBench {
         cluster.compare_states_and_stop();
     }
 
-    /// Longest wait of a client on a third node during a leadership transfer.
+    /// Measures the longest wait of a client on a third node during a leadership transfer.
     fn measure_leader_transfers(&mut self) {
         let gaps = self.measure_write_stalls(9, |cluster, leader| {
             cluster.request_figures(leader, "transfer");
@@ -249,7 +248,7 @@ impl StoreBench {
         self.print_row(row.with_bound(Below(1500.0)).with_note(note));
     }
 
-    /// Disrupts the leader once in each round. Returns a writer's longest wait of each round in milliseconds, sorted.
+    /// Disrupts the leader once per round. Returns each round's longest write stall in milliseconds, sorted.
     fn measure_write_stalls(&mut self, rounds: usize, disrupt: impl Fn(&mut BenchCluster, usize)) -> Vec<f64> {
         let mut cluster = BenchCluster::start(3);
         let mut gaps = Vec::new();

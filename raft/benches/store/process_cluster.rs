@@ -1,4 +1,4 @@
-//! Three nodes as processes on loopback, controlled by the parent.
+//! Starts and controls a cluster of child processes on loopback.
 
 use std::{
     collections::HashMap,
@@ -16,20 +16,20 @@ use crate::{
     delayed_link,
 };
 
-/// Timeout of each wait. Nothing here takes that long, even on a busy machine.
+/// Far longer than any wait should take, even on a busy machine.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
-/// Ticks per second in the kernel's process accounting, on every Linux.
+/// The unit of process times in `/proc`, which is the same on every Linux.
 const CPU_TICKS_PER_SECOND: f64 = 100.0;
 
 pub struct BenchCluster {
     dir: TempDir,
-    /// Address at which each node listens, and the one that the others use.
+    /// Each node's listen address, and the address that its peers dial.
     listen: Vec<String>,
     peers: Vec<String>,
     nodes: Vec<BenchNodeProcess>,
-    /// Secret of the nodes. They encrypt their links if there is one.
+    /// If this is not empty, the nodes encrypt their links.
     secret: &'static str,
-    /// Number of sessions that were opened so far. The next ones get higher numbers.
+    /// Number of sessions opened so far, which is also the next session's number.
     sessions: u64,
 }
 
@@ -43,8 +43,8 @@ struct BenchNodeProcess {
 pub type BenchNodeFigures = HashMap<String, f64>;
 
 impl BenchCluster {
-    /// Starts the nodes and waits until all have started and one leads. The data is below cargo's target directory,
-    /// because `/tmp` may not be on a disk.
+    /// Starts the nodes and waits for a leader. The data goes in cargo's target directory, because `/tmp` may not be on
+    /// a disk.
     pub fn start(size: usize) -> Self {
         Self::start_with_link_delay(size, Duration::ZERO)
     }
@@ -112,7 +112,6 @@ impl BenchCluster {
         self.find_leader().expect("it has just settled")
     }
 
-    /// A node that does not lead.
     pub fn follower(&mut self) -> usize {
         (self.leader() + 1) % self.nodes.len()
     }
@@ -124,7 +123,7 @@ impl BenchCluster {
         line.split_whitespace().map(|word| pair(word).unwrap_or_else(|| panic!("{request}: {line}"))).collect()
     }
 
-    /// Opens new sessions on a node. Returns the number of the first.
+    /// Opens `count` sessions on a node, and returns the number of the first.
     pub fn open_sessions(&mut self, node: usize, count: u64) -> u64 {
         let from = self.sessions;
         self.sessions += count;
@@ -133,7 +132,7 @@ impl BenchCluster {
         from
     }
 
-    /// CPU time that all nodes have used together.
+    /// Total CPU time used by all nodes.
     pub fn cpu_time(&self) -> CpuTimeByThread {
         let mut total = CpuTimeByThread::default();
         for node in &self.nodes {
@@ -159,12 +158,12 @@ impl BenchCluster {
         self.wait_until_ready();
     }
 
-    /// Stops all nodes, and checks that they have the same state.
+    /// Checks that all nodes have the same state, and stops them.
     pub fn compare_states_and_stop(mut self) {
         assert!(self.states_match(), "the nodes' states differ");
     }
 
-    /// Waits until all nodes have applied as much as the first of them, and compares their hashes.
+    /// Waits until all nodes have caught up with the most advanced one, and compares their hashes.
     fn states_match(&mut self) -> bool {
         let begun = Instant::now();
         let index = (0..self.nodes.len()).map(|i| self.request_figures(i, "status")["applied"]).fold(0.0, f64::max);
@@ -198,7 +197,7 @@ impl Drop for BenchNodeProcess {
     }
 }
 
-/// CPU seconds by the purpose of the threads.
+/// CPU seconds, by kind of thread.
 #[derive(Clone, Copy, Default)]
 pub struct CpuTimeByThread {
     log: f64,
@@ -228,12 +227,11 @@ impl CpuTimeByThread {
         Self { log, checkpoint, other: self.other - before.other }
     }
 
-    /// Seconds of all threads.
     pub fn total(&self) -> f64 {
         self.log + self.checkpoint + self.other
     }
 
-    /// Formats the microseconds per call, for this many calls.
+    /// Formats the microseconds per call, given `count` calls.
     pub fn format_per_call(&self, count: f64) -> String {
         let each = |seconds: f64| seconds * 1e6 / count;
         let all = each(self.total());

@@ -1,4 +1,4 @@
-//! Raw figures of this machine, with which ours are compared.
+//! Measures this machine's raw disk and network latency, as a baseline for the store's figures.
 
 use std::{
     fs::OpenOptions,
@@ -13,7 +13,7 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 
 use crate::delayed_link;
 
-/// Size of one write and of one message, about that of a command.
+/// Roughly the size of a command.
 const BASELINE_PAYLOAD_BYTES: usize = 200;
 
 /// Microseconds per call, and calls per second.
@@ -25,7 +25,7 @@ pub struct BaselineTiming {
 }
 
 impl BaselineTiming {
-    /// Repeats a call for this long.
+    /// Calls `once` repeatedly for `time`.
     fn measure(time: Duration, mut once: impl FnMut()) -> Self {
         let begun = Instant::now();
         let mut latencies_us = Vec::new();
@@ -40,7 +40,7 @@ impl BaselineTiming {
     }
 }
 
-/// Appends to a file and syncs it, again and again.
+/// Repeatedly appends to a file and syncs it.
 pub fn measure_raw_fsync(dir: &Path, time: Duration) -> BaselineTiming {
     measure_fsync_of_file(&dir.join("sync"), time)
 }
@@ -68,9 +68,8 @@ fn measure_fsync_of_file(path: &Path, time: Duration) -> BaselineTiming {
     raw
 }
 
-/// Sends a message and waits for the response, over a connection that takes `delay` in each direction. Both threads
-/// block, and each has its own core: on a shared one this would measure the switch between them, which is a tenth of
-/// what a peer costs.
+/// Measures an echo over a connection with `delay` in each direction. Each end has its own core, because on a shared
+/// core this would measure a context switch, which costs a tenth of a real round trip.
 pub fn measure_tcp_round_trip(time: Duration, delay: Duration) -> BaselineTiming {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
     let address = delayed_link::start_delay_proxy(listener.local_addr().expect("bound").to_string(), delay);
@@ -94,7 +93,7 @@ pub fn measure_tcp_round_trip(time: Duration, delay: Duration) -> BaselineTiming
     })
 }
 
-/// Pins this thread to that core if it exists.
+/// Pins the current thread to `core`, if it exists.
 fn pin_to_core(core: usize) {
     let mut cores = CpuSet::new();
     cores.set(core);

@@ -1,14 +1,12 @@
-//! Rows of the report: each has a figure, its limit, and a raw figure of the machine.
+//! Formats the benchmark's results. Each row shows a figure, its limit and its ratio to a raw baseline.
 
-/// One figure.
 pub struct BenchReportRow {
     pub label: String,
     pub figure: f64,
     pub unit: &'static str,
     pub bound: Option<BenchPassLimit>,
-    /// Ratio of the figure to a raw one, and the name of the raw one.
+    /// The figure divided by a baseline, and that baseline's name.
     pub ratio: Option<(f64, &'static str)>,
-    /// Remark on the figure.
     pub note: String,
 }
 

@@ -1,7 +1,7 @@
 //! Turns a backup into the records of an export.
 //!
-//! An export is made from a backup, because that is consistent, and has nothing that ends with a session. The tables of
-//! rooms have the same order, so one merge join reads them room by room, and memory does not grow with the state.
+//! Exports start from a backup because it is consistent and contains no session data. All per-room tables sort by room,
+//! so a single merge join reads them room by room, and memory does not grow with the state.
 
 mod room_reader;
 mod selection;
@@ -19,26 +19,26 @@ use crate::{
     state::{Ban, MembershipSpans, NameSet, Profile, StoredReadMark, decode_state_value},
 };
 
-/// A verified backup from which records are read.
+/// A verified backup that is ready to be exported.
 pub struct ExportSource {
     tables: SnapshotTables,
     made_at: Stamp,
 }
 
 impl ExportSource {
-    /// Reads the whole backup once.
+    /// Verifies the backup by reading it once.
     ///
     /// # Errors
-    /// `Refused` when it is damaged or cut short.
+    /// `Refused` if it is damaged or truncated.
     pub fn open(backup: &Backup) -> Result<Self> {
         let tables = backup.open_rows()?.into_tables().map_err(|error| damaged_backup_error(error.why()))?;
         Ok(Self { tables, made_at: backup.about.made_at })
     }
 
-    /// Passes the selected records to `write`, in the order in which an import needs them.
+    /// Passes the selected records to `write`, in the order that an import needs.
     ///
     /// # Errors
-    /// `Refused` when the backup cannot be read. Errors of `write` are returned as they are.
+    /// `Refused` if the backup cannot be read. Errors from `write` are returned unchanged.
     pub fn for_each(
         &self,
         selection: &ExportSelection,

@@ -1,14 +1,14 @@
-//! The file of a backup.
+//! Reads and writes backup files.
 //!
 //! ```text
-//! moim backup 1⏎                 name, and number of the format
+//! moim backup 1⏎                 name and format version
 //! [length][envelope: header]     origin and contents
-//! [a snapshot]                   the durable rows of the state, in parts of a megabyte, each with its checksum
+//! [a snapshot]                   the state's durable rows, in checksummed parts of a megabyte
 //! ```
 //!
-//! Invariants: a file that is truncated, damaged or of a newer format is refused when it is read to its end, and each
-//! reader does that before it writes anything. The formats of released versions stay readable forever: a change is a
-//! new number in the first line.
+//! A truncated, damaged or newer file is refused by the time it is read to the end, and every reader reads that far
+//! before writing anything. Released formats stay readable forever, so any change needs a new version in the first
+//! line.
 
 use std::{
     fs::File,
@@ -32,21 +32,19 @@ use crate::{
     wire::{WireMembership, WireStoredMembership},
 };
 
-/// Start of the first line, before the number of the format.
+/// Start of the first line, before the format version.
 const BACKUP_MAGIC_PREFIX: &str = "moim backup ";
 const BACKUP_FORMAT_VERSION: u32 = 1;
-/// Bytes of the longest first line.
 const MAGIC_LINE_BYTES_MAX: u64 = 32;
-/// Bytes of the longest [`BackupHeader`].
 const BACKUP_HEADER_BYTES_MAX: u32 = 4096;
 
-/// Origin and contents of a backup. They are stored, so a change needs a new format.
+/// A backup's origin and contents. This is stored, so changing it needs a new format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupHeader {
     pub cluster: ClusterId,
-    /// Program that wrote the file, followed by " (stale)" if the newest data may be missing.
+    /// The binary that wrote the file, followed by " (stale)" if the newest data may be missing.
     pub version: String,
-    /// Wall clock time at which the backup was begun.
+    /// Wall clock time when the backup started.
     pub made_at: Stamp,
     /// Time of day of the last command.
     pub clock: Stamp,
@@ -56,7 +54,7 @@ pub struct BackupHeader {
     pub counts: BackupCounts,
 }
 
-/// Suffix of the version in a backup that one node has written without contacting the others.
+/// Appended to the version if a node wrote the backup without contacting the others.
 pub const STALE_BACKUP_VERSION_SUFFIX: &str = " (stale)";
 
 impl BackupHeader {
@@ -82,20 +80,20 @@ pub(super) fn write_backup<W: Write>(
     writer.finish()
 }
 
-/// Point of a snapshot that has rows alone, because a backup contains no log and no nodes.
+/// The snapshot header for a backup, which has rows but no log or nodes.
 fn applied_point_without_log(durable: &DurableRows) -> AppliedPoint {
     let membership = WireStoredMembership { id: None, membership: WireMembership { voters: vec![], nodes: vec![] } };
     AppliedPoint { applied: None, membership, hash: durable.checksum().hash, pairs: durable.checksum().pairs }
 }
 
-/// A backup whose header was read.
+/// An open backup whose header has been read.
 #[derive(Debug)]
 pub struct Backup {
-    /// Name in messages.
+    /// Used in error messages.
     path: PathBuf,
     file: File,
     pub about: BackupHeader,
-    /// Offset at which the snapshot begins.
+    /// Offset of the snapshot in `file`.
     rows_offset: u64,
 }
 
@@ -103,12 +101,12 @@ impl Backup {
     /// Reads the header.
     ///
     /// # Errors
-    /// `Refused` when the file cannot be read, is no backup, damaged, or from a newer version.
+    /// `Refused` if the file is unreadable, not a backup, damaged, or from a newer version.
     pub fn open(path: &Path) -> Result<Self> {
         Self::from_file(BufReader::new(File::open(path).map_err(|e| read_error(path, &e))?), path)
     }
 
-    /// Like [`Backup::open`], for a regular file that is open. `name` stands for it in messages.
+    /// Like [`Backup::open`], for a regular file that is already open. `name` is used in error messages.
     #[doc(hidden)]
     pub fn from_file(mut input: BufReader<File>, name: &Path) -> Result<Self> {
         let about = read_preamble(&mut input, name)?;
@@ -132,10 +130,10 @@ impl Backup {
         self.file.metadata().map_or(0, |file| file.len())
     }
 
-    /// Reads the whole file.
+    /// Verifies the backup by reading the whole file.
     ///
     /// # Errors
-    /// `Refused` when it is damaged or cut short.
+    /// `Refused` if it is damaged or truncated.
     pub fn check(&self) -> Result<()> {
         self.summarize_rows().map(|_| ())
     }
@@ -151,7 +149,7 @@ impl Backup {
         }
     }
 
-    /// Begins to read the rows. All readers share the file's offset, so only the newest one may be used.
+    /// Starts reading the rows. All readers share the file's offset, so only the newest may be used.
     pub(super) fn open_rows(&self) -> Result<SnapshotReader> {
         let failed = |e: io::Error| read_error(&self.path, &e);
         let mut input = BufReader::new(self.file.try_clone().map_err(failed)?);
@@ -186,7 +184,7 @@ fn read_preamble(input: &mut impl BufRead, path: &Path) -> Result<BackupHeader> 
     Ok(about)
 }
 
-/// Reads the first line without its line feed; `None` if there is no short one.
+/// Reads the first line without its line feed. Returns `None` if it is too long, unterminated or not UTF-8.
 fn read_magic_line(input: &mut impl BufRead) -> io::Result<Option<String>> {
     let mut line = Vec::new();
     input.take(MAGIC_LINE_BYTES_MAX).read_until(b'\n', &mut line)?;

@@ -1,14 +1,13 @@
-//! Recovers the last node of a cluster whose majority is permanently lost: the node starts a new cluster with all its
-//! data.
+//! Recovers from the permanent loss of a majority, by starting a new cluster with all the data of one surviving node.
 //!
 //! Invariants:
 //!
-//! - Nothing changes in the directory while another voter responds, or a learner has a leader. Votes may have moved since this
-//!   node stopped.
-//! - The new cluster has every entry of the log, whether this node knew it to be committed or not: the lost majority may have
-//!   acknowledged it.
-//! - The old files are only read, until the new node is complete. The log is applied to a copy, because an entry that
-//!   was never committed must not get into the old node's state.
+//! - The directory is left alone while another voter responds or a learner has a leader. Learners matter because votes
+//!   may have moved since this node stopped.
+//! - The new cluster includes every log entry, even those not known to be committed, because the lost majority may have
+//!   acknowledged them.
+//! - The old files are only read until the new node is complete. The log is applied to a copy, because an uncommitted
+//!   entry must never reach the old node's state.
 
 use std::{path::Path, pin::pin, sync::Arc};
 
@@ -59,11 +58,11 @@ use crate::{
 pub struct SurvivingNode {
     files: NodeFiles,
     pub cluster: ClusterId,
-    /// The other nodes of the cluster, as this node knew them last.
+    /// The cluster's other nodes, as last known to this one.
     pub others: Vec<OldClusterPeer>,
     /// Name and address of this node.
     pub me: Peer,
-    /// Index of the last entry of its log, and the time of its last command.
+    /// Index of its last log entry, and the time of its last command.
     pub last: (u64, Stamp),
 }
 
@@ -76,7 +75,7 @@ pub struct OldClusterPeer {
 }
 
 impl OldClusterPeer {
-    /// True if the listener at this node's last known address is this node, or may be it.
+    /// True if the listener at the peer's last known address is, or could be, that peer.
     fn is_up(&self, listener: &ListenerAtAddress) -> bool {
         match listener {
             // Another node may run at that address by now.
@@ -87,7 +86,7 @@ impl OldClusterPeer {
     }
 }
 
-/// A new cluster, begun with everything that its first node held.
+/// A new cluster, started from the surviving node's data.
 #[derive(Debug)]
 pub struct RecoveredCluster {
     pub cluster: ClusterId,
@@ -98,7 +97,7 @@ impl SurvivingNode {
     /// Opens the directory as the node itself would.
     ///
     /// # Errors
-    /// `Refused` when there is no node of a cluster in it, the node runs, or its files are damaged.
+    /// `Refused` if it holds no cluster member, the node is running, or its files are damaged.
     pub fn open(data: &Path) -> BoxFuture<'_, Result<Self>> {
         async move {
             if !data.join(identity::IDENTITY_FILE).exists() {
@@ -179,7 +178,7 @@ impl SurvivingNode {
             .await
     }
 
-    /// Refuses if a node that this one knew as a learner is in a cluster with a majority.
+    /// Refuses if a node last known as a learner is in a cluster with a majority.
     pub(crate) async fn check_no_learner_has_leader(&self) -> Result<()> {
         let learners = self.others.iter().filter(|other| !other.voter);
         let probes = learners.map(async |other| reports_majority(&other.peer.addr, other.id).await.then_some(other));
@@ -193,11 +192,11 @@ impl SurvivingNode {
         )))
     }
 
-    /// Makes the directory that of the first node of a new cluster. Call it only if no other voter can ever come back.
+    /// Turns this node into the first node of a new cluster. Call it only if no other voter can ever return.
     ///
     /// # Errors
-    /// `Refused` while another voter responds, or its name cannot be resolved, or a learner has a leader. The directory is
-    /// unchanged after any error.
+    /// `Refused` if another voter responds or its name cannot be resolved, or if a learner has a leader. The directory
+    /// is unchanged after any error.
     pub fn recover(self) -> LocalBoxFuture<'static, Result<RecoveredCluster>> {
         async move {
             for (voter, listener) in self.probe_others().await.into_iter().filter(|(other, _)| other.voter) {
@@ -214,7 +213,7 @@ impl SurvivingNode {
             let size =
                 snapshots.newest_header().and_then(|(path, _)| path.metadata().ok()).map_or(0, |file| file.len());
             check_space_for_node(&directory.path, size + log.entry_bytes())?;
-            // The checkpoint holds committed entries only, so a snapshot of it changes nothing for the old node.
+            // The checkpoint holds only committed entries, so snapshotting it is harmless to the old node.
             let newest = snapshots.newest_header().and_then(|(_, point)| point.index());
             if initial_state.point.as_ref().and_then(|point| point.index()) > newest {
                 checkpoints.snapshot().await.map_err(Error::fatal)??;
@@ -243,13 +242,12 @@ impl SurvivingNode {
     }
 }
 
-/// Reads a row of the table `meta`.
 fn read_meta_row<T: DeserializeOwned + Default>(kv: &Kv, name: &str) -> Result<T> {
     Ok(kv.get(&keys::meta_row_key(name)).map(|row| decode_state_value(&row)).transpose()?.unwrap_or_default())
 }
 
-/// Applies the whole log to the newest snapshot, in a separate directory. Returns a function that opens the resulting
-/// state; it can be called repeatedly while the file exists.
+/// Applies the whole log on top of the newest snapshot, in `scratch`. Returns a function that opens the resulting
+/// state, which can be called repeatedly while the file exists.
 async fn replay_log_onto_snapshot(
     log: &Log,
     snapshots: Snapshots,

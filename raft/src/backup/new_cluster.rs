@@ -1,4 +1,4 @@
-//! Creates a new cluster from the durable rows of an earlier one: writes all files of its first node, then installs
+//! Creates a new cluster from an earlier one's durable rows, by writing all files of its first node and then installing
 //! them.
 
 use std::path::Path;
@@ -21,16 +21,15 @@ use crate::{
     wire::{WireLogId, WireMembership, WireStoredMembership, WireVote},
 };
 
-/// The entry at which the new log begins. It stands for the whole state.
+/// The first entry of the new log, which stands for the whole state.
 const NEW_CLUSTER_FIRST_LOG_ID: WireLogId = WireLogId { term: 1, node: 0, index: 1 };
-/// Size of the new node's files, as a multiple of its snapshot's size. They are the snapshot and the checkpoint built
-/// from it.
+/// Size of the new node's files (the snapshot and the checkpoint built from it), as a multiple of the snapshot's.
 const NODE_TO_SNAPSHOT_SIZE_RATIO: u64 = 3;
 
-/// Prepares the first node of a new cluster, with these rows, and installs it. The directory is unchanged until the
-/// installation commits. Returns the new cluster's id.
+/// Prepares and installs the first node of a new cluster with these rows, and returns the cluster's id. The directory
+/// is unchanged until the installation commits.
 ///
-/// `peer` is the name and address that the node is known by until it starts.
+/// `peer` is the node's name and address until it first starts.
 pub(super) async fn create_cluster_from_rows(
     successor: SuccessorNode<'_>,
     durable: &DurableRows,
@@ -43,8 +42,8 @@ pub(super) async fn create_cluster_from_rows(
     let snapshots = Snapshots::open(&dir.join("snapshots"))?;
     snapshots
         .write_from_callback(&initial_applied_point(stored.node, peer, durable), |file| durable.copy_to(rows, file))?;
-    // The checkpoint is built on another thread, because opening sled needs most of a stack. Otherwise the first start
-    // would have to build it, which takes as long.
+    // Build the checkpoint now, or the first start would have to. This needs its own thread, because opening sled takes
+    // most of a stack.
     let state = dir.join("state");
     let build = move || {
         let (mut checkpoints, loaded) = Checkpoints::open(&state, &snapshots)?;
@@ -59,13 +58,13 @@ pub(super) async fn create_cluster_from_rows(
     Ok(cluster)
 }
 
-/// Fails when the disk has no free space for the files of a state of this size.
+/// Fails if the disk lacks space for a node whose snapshot takes `bytes`.
 pub(super) fn check_space_for_node(dir: &Path, bytes: u64) -> Result<()> {
     let nearest = dir.ancestors().find(|dir| dir.exists()).unwrap_or(Path::new("."));
     disk::check_free_space(nearest, bytes.saturating_mul(NODE_TO_SNAPSHOT_SIZE_RATIO))
 }
 
-/// Refusal while the name of an old node cannot be resolved, because that node may be up.
+/// The error for an old node whose name cannot be resolved, and which may therefore still be up.
 pub(super) fn unresolved_node_refusal(addr: &str) -> Error {
     Error::refused(format!(
         "name resolution of {addr} fails, so a node may be up there, which would cause a split brain. Fix DNS, or put \
@@ -84,8 +83,8 @@ fn initial_applied_point(node: NodeId, peer: Peer, durable: &DurableRows) -> App
     }
 }
 
-/// Writes a log that continues after the snapshot. The vote is that of the term in which the snapshot was "written", so
-/// the node leads in a later one.
+/// Writes a log that continues after the snapshot. The vote carries the snapshot's term, so the node leads in a later
+/// one.
 async fn write_initial_log(dir: &Path, node: NodeId) -> Result<()> {
     let mut log = Log::open(dir, wal::WalOptions::default())?;
     let vote = WireVote { term: NEW_CLUSTER_FIRST_LOG_ID.term, node, committed: true };

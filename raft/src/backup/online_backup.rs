@@ -1,4 +1,4 @@
-//! A backup of a running cluster, from a snapshot that a node has just written.
+//! Backs up a running cluster from a fresh snapshot of one node.
 
 use std::io::Write;
 
@@ -15,7 +15,7 @@ use crate::{
     store::Store,
 };
 
-/// A backup that is ready to be written. Its snapshot takes disk space until it is dropped.
+/// A backup that is ready to be written. Its snapshot occupies disk space until this is dropped.
 pub struct TakenBackup {
     pub about: BackupHeader,
     durable: DurableRows,
@@ -24,7 +24,7 @@ pub struct TakenBackup {
 }
 
 impl TakenBackup {
-    /// Reads the snapshot once, which takes a while.
+    /// Scans the snapshot through the first reader, which is slow, and keeps the second for `write`.
     fn from_snapshot(
         [first, rows]: [SnapshotReader; 2],
         reserve: ReserveGuard,
@@ -46,17 +46,17 @@ impl TakenBackup {
         })
     }
 
-    /// Writes the file, a part at a time, and reads the snapshot for the second time. Memory does not grow with it.
+    /// Streams the backup to `out` in constant memory, reading the snapshot a second time.
     ///
     /// # Errors
-    /// `Unavailable` when the receiver has gone.
+    /// `Unavailable` if the receiver has disconnected.
     pub fn write(self, out: impl Write) -> Result<()> {
         write_backup(out, &self.about, &self.durable, self.rows).map(|_| ())
     }
 }
 
 impl Store {
-    /// Takes a backup that has everything which was acknowledged anywhere before the call. `version` names the program.
+    /// Takes a backup that contains everything acknowledged by any node before the call. `version` names the binary.
     ///
     /// # Errors
     /// `Unavailable` without a quorum, or without free space for one more snapshot.
@@ -73,8 +73,8 @@ impl Store {
         .boxed()
     }
 
-    /// Takes a backup of the data that this node has, which may lack the newest commands. The backup needs no quorum,
-    /// and is marked as stale.
+    /// Takes a backup of this node's data, which may lack the newest commands. It needs no quorum, and is marked as
+    /// stale.
     ///
     /// # Errors
     /// `Unavailable` without free space for one more snapshot.

@@ -29,7 +29,7 @@ use crate::{
     state::Predecessor,
 };
 
-/// A backup that was restored.
+/// The result of a restore.
 #[derive(Debug)]
 pub struct RestoredBackup {
     pub about: BackupHeader,
@@ -37,19 +37,19 @@ pub struct RestoredBackup {
     pub cluster: ClusterId,
 }
 
-/// Makes `data` the directory of the first node of a new cluster, with everything that the backup holds. `old` are peer
-/// addresses of the cluster that it is to replace.
+/// Restores a backup into `data`, as the first node of a new cluster. `old` lists the peer addresses of the cluster
+/// being replaced.
 ///
 /// # Errors
-/// `Refused`, before anything is written, when the file is damaged, truncated or from a newer version, when the directory
-/// is not empty, or when a node is at one of the addresses. `Unavailable` when the disk has too little free space. The
-/// directory is unchanged after any error.
+/// `Refused`, before anything is written, if the file is damaged, truncated or from a newer version, the directory is
+/// not empty, or a node is up at an old address. `Unavailable` if the disk is too full. The directory is unchanged
+/// after any error.
 pub fn restore<'a>(file: &'a Path, data: &'a Path, old: &'a [String]) -> BoxFuture<'a, Result<RestoredBackup>> {
     async move { Backup::open(file)?.restore(data, old).await }.boxed()
 }
 
 impl Backup {
-    /// Like [`restore`], for a backup that is open.
+    /// Like [`restore`], for an open backup.
     #[doc(hidden)]
     pub fn restore<'a>(self, data: &'a Path, old: &'a [String]) -> BoxFuture<'a, Result<RestoredBackup>> {
         async move {
@@ -64,7 +64,7 @@ impl Backup {
             )]
             durable.add_predecessor(Predecessor::new(cluster, position, clock, wall_clock(), false))?;
             let directory = DataDirectory::acquire(data)?;
-            // Somebody may have started a node there meanwhile.
+            // Check again under the lock, in case a node was started there meanwhile.
             check_directory_empty(&directory.path)?;
             // The node sets its own name and address when it starts.
             let cluster = create_cluster_from_rows(
@@ -80,8 +80,8 @@ impl Backup {
     }
 }
 
-/// Refuses while a node of any cluster is at one of these addresses: there would be two chats. An address that accepts
-/// connections but does not respond counts too, because a node that hangs there may resume.
+/// Refuses if a node of any cluster is up at one of these addresses, to prevent a split brain. An address that accepts
+/// connections without responding counts too, because a hung node may resume.
 async fn check_old_nodes_down(addrs: &[String]) -> Result<()> {
     let probes = addrs.iter().map(async |addr| (addr, identify_listener_at_address(addr).await));
     for (addr, listener) in join_all(probes).await {

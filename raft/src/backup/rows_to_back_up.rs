@@ -1,8 +1,8 @@
-//! The durable part of a state: everything but nodes, sessions and what ends with them.
+//! Selects the rows that a backup keeps: everything except nodes, sessions and the data that ends with them.
 //!
-//! The rows are read twice, in key order, so memory does not grow with the state. [`DurableRows::scan_snapshot`] determines
-//! which of them are kept, and their checksum; [`DurableRows::copy_to`] then copies them. Memory only holds the few
-//! rows of the table `meta`, the guests, and the rooms that have no members but a session.
+//! The snapshot is read twice in key order, so that memory does not grow with the state. [`DurableRows::scan_snapshot`]
+//! selects the rows and computes their checksum, and [`DurableRows::copy_to`] copies them. Only the small `meta` table,
+//! the guests, and rooms occupied only by sessions stay in memory.
 
 use std::{
     borrow::Cow,
@@ -32,8 +32,7 @@ use crate::{
     },
 };
 
-/// Tables of nodes and sessions, an index that depends on them, and the outbox. A new table that is not named here is part of
-/// each backup.
+/// Node and session tables, an index that depends on them, and the outbox. Any table not listed here is backed up.
 const BACKUP_EXCLUDED_TABLES: [Table; 34] = [
     Table::Nodes,
     Table::DeclaredLimits,
@@ -70,10 +69,10 @@ const BACKUP_EXCLUDED_TABLES: [Table; 34] = [
     Table::WorkerResumes,
     Table::Outbox,
 ];
-/// Tables whose keys begin with a user, and whose rows end with the session of a guest.
+/// Tables keyed by user. A guest's rows in them end with its session.
 const PER_USER_TABLES: [Table; 5] =
     [Table::JoinedRooms, Table::GrantedRooms, Table::ReadMarks, Table::UserConversations, Table::Blocks];
-/// Tables in which a room without members and entries still has rows.
+/// Tables that can have rows for a room without members or entries.
 const PER_ROOM_TABLES: [Table; 8] = [
     Table::Rooms,
     Table::MemberEventCounts,
@@ -84,7 +83,7 @@ const PER_ROOM_TABLES: [Table; 8] = [
     Table::Imports,
     Table::ImportKeys,
 ];
-/// Rows of the table `meta` that are about nodes and their sessions.
+/// The `meta` rows that describe nodes and their sessions.
 const NODE_META_KEYS: [&str; 11] = [
     "drain",
     "expected",
@@ -99,8 +98,7 @@ const NODE_META_KEYS: [&str; 11] = [
     AVAILABILITY_ROW,
 ];
 
-/// Contents of a backup, and the number of sessions that it leaves out. They are stored, so a change needs a new format
-/// of the file.
+/// What a backup contains, and how many sessions it omits. This is stored, so changing it needs a new file format.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupCounts {
     pub rooms: u64,
@@ -108,11 +106,11 @@ pub struct BackupCounts {
     pub members: u64,
     pub messages: u64,
     pub bans: u64,
-    /// Sessions that the state had, and the backup has not.
+    /// Sessions that were left out.
     pub sessions: u64,
 }
 
-/// The durable rows of a state, as a first pass over the state has found them.
+/// The result of the first pass over a snapshot.
 #[derive(Debug, Default)]
 pub struct DurableRows {
     meta: BTreeMap<KeyBytes, ValueBytes>,
@@ -120,7 +118,7 @@ pub struct DurableRows {
     guests: BTreeSet<Vec<u8>>,
     /// Number of guests in each room, by `ns\0room\0`.
     guests_per_room: BTreeMap<Vec<u8>, u64>,
-    /// Rooms in which nothing is left without sessions and guests.
+    /// Rooms that are empty once sessions and guests are removed.
     empty_rooms: EmptyRooms,
     checksum: KvChecksum,
     pub counts: BackupCounts,
@@ -136,10 +134,10 @@ struct EmptyRoomRows {
 }
 
 impl DurableRows {
-    /// Scans a whole snapshot: the first pass.
+    /// The first pass: scans a whole snapshot.
     ///
     /// # Errors
-    /// `Refused` when it is damaged.
+    /// `Refused` if it is damaged.
     pub fn scan_snapshot(snapshot: SnapshotReader) -> Result<Self> {
         let mut rows = Self::default();
         let mut maybe_empty = BTreeMap::new();
@@ -148,7 +146,7 @@ impl DurableRows {
         Ok(rows)
     }
 
-    /// Copies the durable rows of the same snapshot, in key order: the second pass.
+    /// The second pass: copies the durable rows of the same snapshot, in key order.
     pub fn copy_to(&self, snapshot: SnapshotReader, to: &mut dyn KeyValueSink) -> Result<()> {
         self.meta.iter().try_for_each(|(key, value)| to.push(key, value))?;
         snapshot.for_each(|key, value| match self.kept_value(key, value)? {
@@ -197,8 +195,8 @@ impl DurableRows {
         self.meta.insert(keys::meta_row_key(name), encode_state_value(value));
     }
 
-    /// Processes a row of the first pass. The rows that it depends on are in tables before its own, except for empty
-    /// rooms.
+    /// Processes a row in the first pass. Any rows it depends on are in earlier tables, except those that decide
+    /// whether a room is empty.
     fn scan_row(&mut self, key: &[u8], value: &[u8], maybe_empty: &mut EmptyRooms) -> Result<()> {
         if is_key_in_table(key, Table::Meta) {
             if !NODE_META_KEYS.iter().any(|name| *keys::meta_row_key(name) == *key) {
@@ -242,7 +240,7 @@ impl DurableRows {
                 maybe_empty.insert(room_or_user_prefix(key), empty);
             }
         } else if is_key_in_table(key, Table::Conversations) {
-            // A sweep deletes an empty conversation, together with its pair.
+            // Keep an empty conversation, because a sweep deletes it later together with its pair.
             maybe_empty.remove(&room_or_user_prefix(key));
         } else if PER_ROOM_TABLES.iter().any(|table| is_key_in_table(key, *table))
             && let Some(empty) = maybe_empty.get_mut(&room_or_user_prefix(key))
@@ -265,8 +263,8 @@ impl DurableRows {
         Ok(())
     }
 
-    /// Excludes empty rooms, as the state deletes a room when the last one has left it: the end of their history is
-    /// remembered in one value.
+    /// Drops empty rooms, just as the state deletes a room when its last member leaves. The `swept` row records where
+    /// their history ended.
     fn exclude_empty_rooms(&mut self, empty: EmptyRooms) -> Result<()> {
         let mut swept: Position = self.read_meta("swept")?.unwrap_or_default();
         for empty in empty.values() {
@@ -282,7 +280,7 @@ impl DurableRows {
         Ok(())
     }
 
-    /// The value with which a row is kept, or `None` if it is excluded. Rows of `meta` are copied separately.
+    /// Returns the value to back up for a row, or `None` if it is excluded. `meta` rows are copied separately.
     fn kept_value<'a>(&self, key: &[u8], value: &'a [u8]) -> Result<Option<Cow<'a, [u8]>>> {
         let is_excluded = is_key_in_table(key, Table::Meta)
             || BACKUP_EXCLUDED_TABLES.iter().any(|table| is_key_in_table(key, *table))
@@ -306,7 +304,7 @@ impl DurableRows {
         Ok(Some(encode_state_value(&record).into_vec().into()))
     }
 
-    /// True if a row ends with the session of a guest.
+    /// True if the row belongs to a guest.
     fn is_guest_row(&self, key: &[u8]) -> bool {
         let owner = match key.split_first() {
             Some(_) if PER_USER_TABLES.iter().any(|table| is_key_in_table(key, *table)) => room_or_user_prefix(key),

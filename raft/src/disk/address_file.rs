@@ -1,7 +1,6 @@
-//! The last good addresses of the names that a node uses. With them it starts, or is upgraded in place, while its name server
-//! is dead.
+//! Caches resolved host names on disk, so that a node can start or upgrade in place while DNS is down.
 //!
-//! Each line has a name and its addresses. The file is only a cache, so whatever cannot be read is ignored.
+//! Each line holds a name and its last good addresses. Anything unreadable is ignored.
 
 use std::path::Path;
 
@@ -10,7 +9,7 @@ use crate::{error::Result, resolver::KnownAddresses};
 
 pub(super) const ADDRESS_FILE: &str = "addresses";
 
-/// Reads the file of a data directory. Blocks.
+/// Reads the cache in the `data` directory. Blocks.
 pub fn read(data: &Path) -> KnownAddresses {
     let bytes = read_if_exists(&data.join(ADDRESS_FILE)).ok().flatten().unwrap_or_default();
     let parse = |line: &str| {
@@ -20,7 +19,7 @@ pub fn read(data: &Path) -> KnownAddresses {
     String::from_utf8_lossy(&bytes).lines().filter_map(parse).collect()
 }
 
-/// Replaces the file of a data directory. Blocks.
+/// Replaces the cache in the `data` directory. Blocks.
 ///
 /// # Errors
 /// If the disk fails or is full.

@@ -1,49 +1,57 @@
-//! Checkpoints: the applied state in sled. A checkpoint is derived data and can always be rebuilt.
+//! Stores the applied state in sled. This *checkpoint* is derived data, and can always be rebuilt.
 //!
 //! ```text
 //! state/CURRENT      the number of the current directory, or "rebuilding"
-//! state/7/           sled: all pairs of one point of the log, and that point
-//! state/7/journal    the changes of the checkpoints since that point
-//! state/size         the bytes of all pairs, as an estimate for the next start
+//! state/7/           sled: all key-value pairs at one point in the log, and that point
+//! state/7/journal    the changes since that point
+//! state/size         the total size of the pairs, as an estimate for the next start
 //! state/unusable     the number of a directory that was found damaged
-//! state/aside/       the last damaged directory, kept for examination while the disk has space
+//! state/aside/       the last damaged directory, kept for inspection while the disk has space
 //! state/scratch      written briefly, to probe whether the disk responds
 //! ```
 //!
-//! The log and the snapshot files are the primary data. The checkpoint saves a start from applying all of the log
-//! again, and saves memory.
+//! The log and snapshots are the primary data. The checkpoint only saves memory, and spares a start from reapplying the
+//! whole log.
 //!
-//! sled writes a whole leaf for each change. Two things keep that cheap when changes are scattered over a large state. Most
-//! checkpoints only append to the `journal`, and are merged into sled together later (`merge_policy`). And leaves with long values
-//! are kept small (`leaf_split`). Invariants:
-//! - sled and the journal together hold the state at one point of the log between two checkpoints. One thread writes to them, and
-//!   does one thing at a time: it writes a checkpoint, writes a snapshot of the present one (the next checkpoint waits), or
-//!   installs a received snapshot.
-//! - A checkpoint is atomic: a start finds all of its changes and its point, or none of them.
-//! - sled alone is an older checkpoint, or has no point during a merge. So a version without a journal never misreads it.
-//! - No guarantee depends on sled. A start uses the checkpoint at once and verifies it in the background. Damage that
-//!   is found at any time ends the node with a clear message, and the next start rebuilds the checkpoint by itself.
-//! - An installed snapshot goes to a new directory, which takes effect as soon as `CURRENT` names it. The old one is
-//!   deleted when it has no readers any more. The same holds when sled is reopened to free memory (`reopen`), and when
-//!   its files are rewritten without deleted pairs (`rewrite`).
+//! sled rewrites a whole leaf for each change. To keep scattered changes cheap, most checkpoints only append to the
+//! `journal` and are merged into sled later (`merge_policy`), and leaves with long values are kept small
+//! (`leaf_split`). Invariants:
+//! - Between checkpoints, sled and the journal together hold the state at one point in the log. A single thread writes
+//!   them, one job at a time: it writes a checkpoint, snapshots the current one, or installs a received snapshot.
+//! - A checkpoint is atomic: a start finds all of its changes and its point, or none.
+//! - sled alone holds an older checkpoint, or no point during a merge, so a version without journals never misreads it.
+//! - No guarantee depends on sled. A start uses the checkpoint immediately and verifies it in the background. Any
+//!   damage stops the node with a clear message, and the next start rebuilds the checkpoint.
+//! - An installed snapshot goes into a new directory, which takes effect once `CURRENT` names it. The old one is
+//!   deleted after its last reader. Reopening sled to free memory (`reopen`) and purging deleted pairs (`rewrite`) work
+//!   the same way.
 //!
 //! # Workarounds for sled
 //!
-//! sled is pinned to one version. After an update, check this table against its source. A workaround can be removed
-//! once sled has the change in the last column. The journal is not listed, because any tree that rewrites whole leaves needs one.
+//! sled is pinned. After updating it, check each workaround against its source, and remove those whose upstream fix has
+//! landed. The journal is not listed, because any tree that rewrites whole leaves needs one.
 //!
-//! | module | sled | moim | upstream change that would end this |
-//! | --- | --- | --- | --- |
-//! | `leaf_repair` | overwrites the last byte of a leaf that compresses to exactly 65,529 bytes | **searches sled's files for such leaves** after each flush, and writes them again with another size | `<` instead of `<=` at the 16-bit bound of `overhead_for_size` |
-//! | `exec_filter` | runs the `sync` command twice when it opens, which waits for every disk of the machine | opens it on a thread whose seccomp filter forbids exec | both calls are removed |
-//! | `sled_directory` | never syncs its `durability_cookie` file, so without that command a power cut can leave it empty | syncs the file in `open_sled_files` | the file is synced when it is created |
-//! | `sled_directory` | flushes whenever a handle is dropped, if its flush thread is disabled | enables the thread, with an interval that never elapses | a mode with explicit flushes only |
-//! | `sled_watchdog`, `thread_scheduling_delay` | searches damaged files forever for a missing leaf, while holding locks | marks the checkpoint as damaged, and exits the process | bounded retry loops that return an error, above all in `page_in` |
-//! | `leak_guard` | flushes when it closes. That hangs after a failed flush, and aborts the process if it fails itself | closes it only after a successful flush, and leaks the handle otherwise | closing neither flushes nor aborts |
-//! | `leaf_split` | splits a leaf only by its number of keys, so long values make leaves of megabytes | **inserts filler keys** to force a split, and removes them before the flush | `split_if_full` also splits by bytes |
-//! | `reopen`, `bulk_load` | never evicts a leaf that it has written | reopens it to free the memory, on hard links if there are readers | a flush clears `max_unflushed_epoch` |
-//! | `large_rows` | caches 512 leaves whatever their size | counts the large rows that were read, and reopens it | a cache that keeps to its limit in bytes |
-//! | `scan` | reports reads to its cache in groups of 32 per handle, so a scan's last leaves are never evicted | looks up some of the scan's keys through a long-lived handle | a dropped handle reports its remaining reads |
+//! - `leaf_repair`: sled overwrites the last byte of a leaf that compresses to exactly 65,529 bytes. moim **searches
+//!   sled's files** for such leaves after each flush, and resizes them. Fix: `<` instead of `<=` at the 16-bit bound of
+//!   `overhead_for_size`.
+//! - `exec_filter`: sled runs the `sync` command twice on opening, which waits for every disk. moim opens it on a
+//!   thread whose seccomp filter forbids exec. Fix: remove both calls.
+//! - `sled_directory`: sled never syncs its `durability_cookie`, so without that command a power cut can leave it
+//!   empty. moim syncs it in `open_sled_files`. Fix: sync it on creation.
+//! - `sled_directory`: without its flush thread, sled flushes whenever a handle is dropped. moim enables the thread
+//!   with an interval that never elapses. Fix: a mode with only explicit flushes.
+//! - `sled_watchdog`, `thread_scheduling_delay`: sled searches damaged files forever for a missing leaf, holding locks.
+//!   moim marks the checkpoint as damaged and exits. Fix: bounded retries, above all in `page_in`.
+//! - `leak_guard`: sled flushes on closing, which hangs after a failed flush and aborts if it fails itself. moim closes
+//!   it only after a successful flush, and otherwise leaks it. Fix: closing neither flushes nor aborts.
+//! - `leaf_split`: sled splits leaves only by key count, so long values make megabyte leaves. moim forces splits with
+//!   **filler keys**, removed before the flush. Fix: `split_if_full` also splits by bytes.
+//! - `reopen`, `bulk_load`: sled never evicts a leaf that it has written. moim reopens it, on hard links if it has
+//!   readers. Fix: a flush clears `max_unflushed_epoch`.
+//! - `large_rows`: sled caches 512 leaves whatever their size. moim measures the large rows read, and reopens it. Fix:
+//!   a cache that respects its byte limit.
+//! - `scan`: each handle reports reads to the cache in groups of 32, so a scan's last leaves are never evicted. moim
+//!   looks up some scanned keys through a long-lived handle. Fix: report the rest on drop.
 
 mod bulk_load;
 mod checksum_verifier;
@@ -106,8 +114,8 @@ use writer::{CheckpointJob, CheckpointWriter};
 #[doc(hidden)]
 pub use crate::aliases::disk_checkpoint::*;
 
-/// A point of the log at which a checkpoint or snapshot was taken, and the checksum of its pairs. The value is stored,
-/// so fields may only be added at the end.
+/// The log position of a checkpoint or snapshot, and the checksum of its pairs. This is stored, so fields may only be
+/// added at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AppliedPoint {
     pub applied: Option<WireLogId>,
@@ -126,23 +134,22 @@ impl AppliedPoint {
     }
 }
 
-/// Progress of the checkpoints since the start.
 #[derive(Clone, Debug, Default)]
 struct CheckpointProgress {
     written: u64,
     /// The first failure, which is fatal for the node.
     failure: Option<String>,
-    /// True once all pairs were read back and match the checksum, whether they were found at the start or built since.
+    /// True once all pairs, whether loaded at startup or built since, have been read back and match the checksum.
     verified: bool,
 }
 
-/// Health of sled's files. Every user of the files watches it and reports to it.
+/// Shared health of sled's files. Everything that uses them watches it and reports to it.
 #[derive(Clone, Debug)]
 pub struct SledHealth {
     progress: Arc<watch::Sender<CheckpointProgress>>,
     read_heartbeat: SledCallHeartbeat,
     write_heartbeat: SledCallHeartbeat,
-    /// Time that the writing thread has waited for a processor.
+    /// How long the writer thread has waited for a CPU.
     cpu_wait: ThreadCpuWait,
     pub(crate) state_size: StateSize,
 }
@@ -159,20 +166,18 @@ impl SledHealth {
         }
     }
 
-    /// Waits for the first failure, which is fatal for the node. If sled hangs, the watchdog exits the process and this
-    /// does not return.
+    /// Waits for the first failure, which is fatal for the node. If sled hangs, the watchdog exits the process instead.
     pub async fn failure(&self) -> String {
         let mut progress = self.progress.subscribe();
         let failed = progress.wait_for(|progress| progress.failure.is_some()).await;
         failed.ok().and_then(|progress| progress.failure.clone()).unwrap_or_default()
     }
 
-    /// The first failure, if there was one.
     pub fn failed(&self) -> Option<String> {
         self.progress.borrow().failure.clone()
     }
 
-    /// Runs `work`, which reads the checkpoint. A read of damaged files panics, and this returns the damage as an error instead.
+    /// Runs `work`, which reads the checkpoint, and turns a panic caused by damaged files into an error.
     pub(crate) async fn catch_damage<T>(&self, work: impl Future<Output = Result<T>>) -> Result<T> {
         AssertUnwindSafe(work).catch_unwind().await.unwrap_or_else(|panic| match self.failed() {
             Some(why) => Err(Error::fatal(why)),
@@ -180,7 +185,7 @@ impl SledHealth {
         })
     }
 
-    /// True if all pairs that were found at the start were read back and match the checksum.
+    /// True once the pairs loaded at startup have been verified against the checksum.
     pub fn is_verified(&self) -> bool {
         self.progress.borrow().verified
     }
@@ -208,7 +213,7 @@ impl SledHealth {
     }
 }
 
-/// Handle on the thread that writes to sled.
+/// Handle to the thread that writes to sled.
 pub struct Checkpoints {
     jobs: Option<Sender<CheckpointJob>>,
     thread: Option<JoinHandle<()>>,
@@ -218,7 +223,7 @@ pub struct Checkpoints {
     stopping: Arc<AtomicBool>,
 }
 
-/// State from which a start continues.
+/// The state that a node starts from.
 pub struct LoadedCheckpoint {
     pub kv: Kv,
     /// `None` before the first checkpoint.
@@ -226,16 +231,16 @@ pub struct LoadedCheckpoint {
 }
 
 impl Checkpoints {
-    /// Opens the checkpoint below `dir`, or the newest usable snapshot if that is newer; it is built into a checkpoint
-    /// first. The pairs are not read here: a background task verifies their checksum.
+    /// Opens the checkpoint in `dir`, first rebuilding it from the newest usable snapshot if that is newer. The pairs
+    /// are verified later, in the background.
     ///
     /// # Errors
-    /// `Fatal` when the disk fails.
+    /// `Fatal` if the disk fails.
     pub fn open(dir: &Path, snapshots: &Snapshots) -> Result<(Self, LoadedCheckpoint)> {
         Self::open_with_timeouts(dir, snapshots, SledTimeouts::default())
     }
 
-    /// Like [`Checkpoints::open`], with these timeouts for sled.
+    /// Like [`Checkpoints::open`], with custom timeouts for sled.
     pub fn open_with_timeouts(
         dir: &Path,
         snapshots: &Snapshots,
@@ -260,12 +265,12 @@ impl Checkpoints {
         Ok((checkpoints, LoadedCheckpoint { kv, point }))
     }
 
-    /// Number of checkpoints that were written since the start.
+    /// Number of checkpoints written since opening.
     pub fn written(&self) -> u64 {
         self.health.progress.borrow().written
     }
 
-    /// True while a checkpoint is waiting or being written. Changes that are made meanwhile go into the next one.
+    /// True while a checkpoint is queued or being written. Changes made meanwhile go into the next one.
     pub fn is_busy(&self) -> bool {
         self.requested > self.written()
     }
@@ -276,8 +281,8 @@ impl Checkpoints {
         self.send_job(CheckpointJob::Checkpoint(changes, point));
     }
 
-    /// Merges the checkpoints that were requested so far into sled, where earlier versions find them too. This is the only merge that
-    /// also begins during a stop.
+    /// Merges all requested checkpoints into sled, where older versions can read them. This is the only merge that
+    /// still starts during shutdown.
     pub(crate) fn merge(&self) {
         self.send_job(CheckpointJob::Merge);
     }
@@ -287,12 +292,12 @@ impl Checkpoints {
         self.stopping.store(true, Ordering::Relaxed);
     }
 
-    /// Drops changes on the writer thread, because that takes time and the thread is off the critical path.
+    /// Drops `changes` on the writer thread, to keep that slow work off the critical path.
     pub fn discard(&self, changes: Arc<Overlay>) {
         self.send_job(CheckpointJob::Discard(changes));
     }
 
-    /// Writes a snapshot of the checkpoint that was requested last. The next checkpoint waits until it is complete.
+    /// Writes a snapshot of the last requested checkpoint. The next checkpoint waits for it.
     pub fn snapshot(&self) -> oneshot::Receiver<Result<(PathBuf, AppliedPoint)>> {
         self.send_job_with_response(CheckpointJob::Snapshot)
     }
@@ -302,7 +307,8 @@ impl Checkpoints {
         self.send_job_with_response(CheckpointJob::Export)
     }
 
-    /// Copies the pairs to new files and deletes the old ones, which may hold deleted pairs. Checkpoints continue.
+    /// Copies the pairs to new files and deletes the old ones, which may still hold deleted pairs. Checkpoints continue
+    /// meanwhile.
     pub fn rewrite(&self) -> oneshot::Receiver<Result<()>> {
         self.send_job_with_response(CheckpointJob::Rewrite)
     }
@@ -311,16 +317,15 @@ impl Checkpoints {
         &self.health.state_size
     }
 
-    /// Replaces the state by a received snapshot, which becomes one of the node's own. `Refused` when the file is
-    /// damaged or of another point than `expected`; nothing has changed then.
+    /// Replaces the state with a received snapshot, and keeps that snapshot. If the file is damaged or not at the
+    /// `expected` point, returns `Refused` and changes nothing.
     pub fn install(&self, file: &Path, expected: Option<LogId>) -> oneshot::Receiver<Result<LoadedCheckpoint>> {
         let file = file.to_path_buf();
         let expected = expected.as_ref().map(WireLogId::from);
         self.send_job_with_response(|respond| CheckpointJob::Install { file, expected, respond })
     }
 
-    /// Drops the view that an installation has replaced, and deletes its directory. The old pairs can be read until
-    /// then.
+    /// Drops the state that [`Checkpoints::install`] replaced, and deletes its directory. It stays readable until then.
     pub fn retire(&self, before: Kv) {
         self.send_job(CheckpointJob::Retire(Box::new(before)));
     }
@@ -336,17 +341,17 @@ impl Checkpoints {
 
     fn send_job(&self, job: CheckpointJob) {
         if let Some(jobs) = &self.jobs {
-            // If the thread is gone, it has reported the reason.
+            // If the thread has exited, it has already reported why.
             _ = jobs.send(job);
         }
     }
 
-    /// Waits until no checkpoint is waiting or being written.
+    /// Waits until no checkpoint is queued or being written.
     pub async fn wait_idle(&self) -> Result<()> {
         self.requested_are_written().await
     }
 
-    /// Waits for the checkpoints that were requested so far.
+    /// Waits for the checkpoints requested so far.
     pub(crate) fn requested_are_written(&self) -> impl Future<Output = Result<()>> + use<> {
         let requested = self.requested;
         let mut progress = self.health.progress.subscribe();
@@ -364,7 +369,7 @@ impl Checkpoints {
         self.health.clone()
     }
 
-    /// Writes the checkpoints that are waiting, then ends the thread.
+    /// Writes the queued checkpoints, then stops the thread.
     pub fn close(&mut self) {
         self.begin_stop();
         self.jobs = None;

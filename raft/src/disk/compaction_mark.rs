@@ -1,4 +1,4 @@
-//! The file that records a node's last compaction, so that one which was missed or interrupted runs after the next start.
+//! Records a node's last compaction, so that a missed or interrupted one runs after the next start.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use crate::{command::Position, disk, error::Result};
 
 const COMPACTION_MARK_FILE: &str = "compacted";
 
-/// Position up to which deleted data has left this directory. An unreadable file only causes one more compaction.
+/// Deleted data has been purged up to this position. An unreadable file only causes one extra compaction.
 pub fn read_compaction_mark(data: &Path) -> Position {
     let bytes = disk::read_if_exists(&data.join(COMPACTION_MARK_FILE)).ok().flatten().unwrap_or_default();
     Position(String::from_utf8_lossy(&bytes).parse().unwrap_or_default())

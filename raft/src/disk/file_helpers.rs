@@ -11,16 +11,15 @@ use std::{
 
 use crate::error::{Error, Result};
 
-/// Free space that a large file must leave for the log and the checkpoints written meanwhile: one part in this
-/// many of the disk, within the two bounds. An estimate.
+/// A large file must leave 1/32 of the disk free, within the two bounds, for the log and checkpoints written meanwhile.
+/// This is an estimate.
 const DISK_HEADROOM_DIVISOR: u64 = 32;
 const DISK_HEADROOM_BYTES_MIN: u64 = 2 << 20;
 const DISK_HEADROOM_BYTES_MAX: u64 = 64 << 20;
-/// Delay between two attempts to get a lock.
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// Replaces the contents of `path` atomically: the file is old or new, never a mix, even after a power cut. Only this
-/// user can read the file. It is written under a temporary name, synced and renamed, and then the directory is synced.
+/// Replaces the contents of `path` atomically, even across a power cut: writes and syncs a temporary file, renames it,
+/// and syncs the directory. Only the owner can read the file.
 pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
     let mut temp_path = path.as_os_str().to_owned();
     temp_path.push(".tmp");
@@ -34,7 +33,6 @@ pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<()> {
     sync_parent_dir(path)
 }
 
-/// Contents of a file; `None` if it does not exist.
 pub fn read_if_exists(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -49,7 +47,6 @@ pub fn remove_file_if_exists(path: &Path) -> Result<()> {
     }
 }
 
-/// Deletes a directory if it exists.
 pub fn remove_dir_if_exists(path: &Path) -> Result<()> {
     match fs::remove_dir_all(path) {
         Err(e) if e.kind() != io::ErrorKind::NotFound => Err(fatal_io_error("remove", path, &e)),
@@ -57,8 +54,8 @@ pub fn remove_dir_if_exists(path: &Path) -> Result<()> {
     }
 }
 
-/// Empties all files below `path`. Unlike a deletion, that also frees the space of files that are still open. Symbolic and hard links
-/// are skipped, because their contents have another owner.
+/// Empties all files under `path`. Unlike deletion, this frees the space of files that are still open. Symbolic and
+/// hard links are skipped, because their contents are shared.
 pub fn truncate_files(path: &Path) -> io::Result<()> {
     let metadata = fs::symlink_metadata(path)?;
     if metadata.is_dir() {
@@ -69,15 +66,15 @@ pub fn truncate_files(path: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes a creation, renaming or removal in the directory of `path` survive a power cut.
+/// Syncs the directory that contains `path`, so that a creation, rename or removal survives a power cut.
 pub fn sync_parent_dir(path: &Path) -> Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     File::open(parent).and_then(|directory| directory.sync_all()).map_err(|e| fatal_io_error("sync", parent, &e))
 }
 
-/// Retries `open` while another process holds the file's lock. That may happen briefly: a process that is being started
-/// holds its parent's files until it runs its own program, and a killed one holds its own until it is gone. Returns
-/// `WouldBlock` if the file is still locked after `timeout`. Blocks.
+/// Retries `open` while another process holds the file's lock. That can happen briefly: a forked child holds its
+/// parent's files until it execs, and a killed process holds its own until it exits. Blocks, and returns `WouldBlock`
+/// after `timeout`.
 pub fn retry_while_locked<T>(timeout: Duration, open: impl Fn() -> io::Result<T>) -> io::Result<T> {
     let began = Instant::now();
     loop {
@@ -90,12 +87,12 @@ pub fn retry_while_locked<T>(timeout: Duration, open: impl Fn() -> io::Result<T>
     }
 }
 
-/// Converts an I/O error into a fatal error of the node that names the path.
+/// Converts an I/O error into a fatal error that names the path.
 pub fn fatal_io_error(what: &str, path: &Path, error: &io::Error) -> Error {
     Error::fatal(format!("cannot {what} {}: {error}", path.display()))
 }
 
-/// Capacity of a file system, and the part of it that this process may still use.
+/// Capacity of a file system, and how much of it this process may still use.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct DiskCapacity {
     pub bytes: u64,
@@ -106,7 +103,7 @@ pub struct DiskCapacity {
 }
 
 impl DiskCapacity {
-    /// Capacity of the file system that a directory is on. `None` if the system does not report it.
+    /// Queries the file system that contains `dir`. Returns `None` if that fails.
     pub fn of(dir: &Path) -> Option<Self> {
         let stats = rustix::fs::statvfs(dir).ok()?;
         Some(Self {
@@ -117,17 +114,17 @@ impl DiskCapacity {
         })
     }
 
-    /// Free space that [`check_free_space`] demands beside the file.
+    /// Space that [`check_free_space`] requires in addition to the file.
     pub fn headroom_bytes(&self) -> u64 {
         (self.bytes / DISK_HEADROOM_DIVISOR).clamp(DISK_HEADROOM_BYTES_MIN, DISK_HEADROOM_BYTES_MAX)
     }
 }
 
-/// Checks that this many bytes fit on the disk and leave some free space for other files.
+/// Checks that `bytes` fit on the disk, with headroom for other files.
 ///
 /// # Errors
-/// `Unavailable` when they do not. If the file system cannot be queried, the check passes: the write will reveal a full
-/// disk.
+/// `Unavailable` if they do not. If the file system cannot be queried, the check passes and the write will reveal a
+/// full disk.
 pub fn check_free_space(dir: &Path, bytes: u64) -> Result<()> {
     let Some(disk) = DiskCapacity::of(dir) else { return Ok(()) };
     let left = disk.free_bytes;

@@ -1,4 +1,4 @@
-//! The parts of a snapshot or a journal: envelopes, each after its length in four bytes, big-endian.
+//! Frames the parts of a snapshot or journal file. Each part is a four-byte big-endian length, then an envelope.
 
 use std::{
     io::{self, Read, Write},
@@ -17,10 +17,10 @@ pub fn write_part(out: &mut impl Write, envelope: &[u8]) -> io::Result<()> {
     out.write_all(envelope)
 }
 
-/// Reads the next part of the file `path`.
+/// Reads the next part. `path` is only used in errors.
 ///
 /// # Errors
-/// `Refused` when the part is incomplete or damaged.
+/// `Refused` if the part is incomplete or damaged.
 pub fn read_part<T: DeserializeOwned>(kind: EnvelopeKind, input: &mut impl Read, path: &Path) -> Result<T> {
     let io = |e: io::Error| match e.kind() {
         io::ErrorKind::UnexpectedEof => Error::refused(format!("{} is truncated", path.display())),

@@ -1,6 +1,7 @@
-//! The marker: a file beside a data directory that reveals when the directory was lost, or replaced by an old copy of itself.
+//! The *marker* is a file beside a data directory. It reveals when the directory was lost or replaced by an older copy.
 //!
-//! The file is text, with one line for the cluster and one for each node that has run in the directory, newest last:
+//! The file is text, with one line for the cluster and one for each node that has run in the directory, newest last. An
+//! *incarnation* numbers a node's lives.
 //!
 //! ```text
 //! abcdefghijklmnop
@@ -9,15 +10,14 @@
 //!
 //! Invariants:
 //!
-//! * The marker lags behind the directory, and is never ahead of it: an incarnation or an applied index is recorded only
-//!   after the directory has synced it. So a directory that is behind its marker is an older copy. A crash cannot cause that.
-//! * A node on an older copy does not start. Its vote could make a majority that lacks acknowledged commands.
-//! * A copy of a directory at another path has no marker, and starts. So does a directory whose marker was deleted by an
-//!   operator.
-//! * Fencing: a node that was given up for a successor gets an incarnation that it can never reach, so no copy of it
-//!   starts.
+//! * The marker is never ahead of the directory, because an incarnation or applied index is recorded only after the
+//!   directory has synced it. A directory that is behind its marker must therefore be an older copy, not a crash
+//!   victim.
+//! * A node refuses to start on an older copy, because its vote could form a majority that lacks acknowledged commands.
+//! * A directory without a marker starts, whether it was copied to another path or an operator deleted the marker.
+//! * A node that was replaced by a successor is fenced with an unreachable incarnation, so that no copy of it starts.
 //!
-//! The first version wrote only the first line. Lines that this version does not know are dropped.
+//! The first version wrote only the first line. Unknown lines are dropped.
 
 use std::{
     fmt, fs, io,
@@ -37,14 +37,13 @@ use crate::{
     raft::NodeId,
 };
 
-/// Number of nodes that are remembered for one directory. Each one but the newest is a disk that was lost.
+/// Every node but the newest stands for a lost disk.
 const FOLDER_MARKER_NODES_MAX: usize = 8;
-/// Incarnation that fences a node which was given up.
 const FENCED_INCARNATION: u64 = u64::MAX;
-/// Interval at which a running node updates its marker. A copy of the directory that lags by less is not recognised.
+/// A copy of the directory that lags by less than this goes undetected.
 const MARKER_UPDATE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Progress of one node, as far as its directory has synced it.
+/// The progress of one node that its directory has synced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct MarkerNodeProgress {
     node: NodeId,
@@ -62,12 +61,12 @@ struct FolderMarkerContents {
 #[derive(Debug)]
 pub struct FolderMarker {
     path: PathBuf,
-    /// Contents of the file. Locked while it is written.
+    /// The file's contents. The lock is held during writes.
     contents: Mutex<Option<FolderMarkerContents>>,
 }
 
 impl FolderMarker {
-    /// Opens the marker of the directory `dir`. The last part of the path must be a name.
+    /// Opens the marker of `dir`, which must end in a name rather than `.` or `..`.
     pub fn open(dir: &Path) -> Result<Self> {
         let path = path(dir);
         match fs::read(&path) {
@@ -88,7 +87,7 @@ impl FolderMarker {
         self.contents.lock().as_ref().map(|contents| contents.cluster.clone())
     }
 
-    /// Records that the directory belongs to that cluster. The marker is synced when this returns.
+    /// Durably records that the directory belongs to `cluster`.
     pub fn set_cluster(&self, cluster: &str) -> Result<()> {
         let mut held = self.contents.lock();
         if held.as_ref().is_some_and(|contents| contents.cluster == cluster) {
@@ -97,7 +96,7 @@ impl FolderMarker {
         self.write(&mut held, FolderMarkerContents { cluster: cluster.to_owned(), nodes: Vec::new() })
     }
 
-    /// Records that the directory continues with a new node in another cluster, and fences all earlier nodes.
+    /// Records that the directory now holds a new node in another cluster, and fences all earlier nodes.
     pub(crate) fn fence_old_nodes(&self, old: Option<NodeId>, cluster: &str) -> Result<()> {
         let mut held = self.contents.lock();
         if held.as_ref().is_some_and(|contents| contents.cluster == cluster) {
@@ -132,7 +131,7 @@ impl FolderMarker {
         loop {
             sleep(MARKER_UPDATE_INTERVAL).await;
             let applied = *applied.borrow();
-            // Entries can be applied before this node's own disk has them, if other nodes have committed them.
+            // An entry that other nodes have committed can be applied before it reaches this node's disk.
             if !log.is_stored(applied) {
                 continue;
             }
@@ -151,7 +150,7 @@ impl FolderMarker {
     /// Checks that the directory was started at least as often as the marker has recorded.
     ///
     /// # Errors
-    /// `Refused` when it was not, so that it is an older copy.
+    /// `Refused` if not, which means that it is an older copy.
     pub fn check_incarnation(&self, dir: &Path, node: NodeId, incarnation: u64) -> Result<()> {
         match self.progress_of(node).incarnation {
             FENCED_INCARNATION => Err(Error::refused(format!(
@@ -169,10 +168,10 @@ impl FolderMarker {
         }
     }
 
-    /// Checks that the directory reaches the last index that the node is known to have applied.
+    /// Checks that the directory's log reaches the last index that the node is known to have applied.
     ///
     /// # Errors
-    /// `Refused` when it does not, so that it is an older copy.
+    /// `Refused` if not, which means that it is an older copy.
     pub fn check_applied(&self, dir: &Path, node: NodeId, reaches: u64) -> Result<()> {
         match self.progress_of(node).applied {
             last if reaches < last => {
@@ -197,8 +196,7 @@ impl FolderMarker {
         self.contents.lock().as_ref().map(|contents| contents.progress_of(node)).unwrap_or_default()
     }
 
-    /// Updates the line of a node. Nothing is recorded before there is a cluster, because nothing relies on the directory
-    /// yet.
+    /// Updates a node's line. Does nothing before there is a cluster, because nothing relies on the directory yet.
     fn update_node(&self, node: NodeId, change: impl FnOnce(&mut MarkerNodeProgress)) -> Result<()> {
         let mut held = self.contents.lock();
         let Some(mut contents) = held.clone() else { return Ok(()) };
@@ -221,8 +219,8 @@ impl FolderMarker {
     }
 }
 
-/// Refuses a data directory beside which no marker can be created. The check comes first, because a node that failed later
-/// would have joined a cluster already.
+/// Refuses a data directory if no marker can be created beside it. This is checked early, so that the node fails before
+/// it joins a cluster.
 pub(crate) fn check_folder_marker_writable(dir: &Path) -> Result<()> {
     let marker = path(dir);
     if marker.exists() {
@@ -255,7 +253,7 @@ pub(crate) fn warn_marker_not_updated(error: &Error) {
     tracing::warn!("moim cannot detect if an old copy of the data directory is used: {}", error.why());
 }
 
-/// Path of the marker: `<data>.cluster`. The file is outside of the directory, so that it survives the loss of the directory.
+/// The marker's path, `<data>.cluster`. It is outside the directory so that it survives the directory's loss.
 pub fn path(dir: &Path) -> PathBuf {
     let mut name = dir.file_name().unwrap_or_default().to_owned();
     name.push(".cluster");

@@ -1,17 +1,17 @@
 //! The ordered key-value view that the state machine works on.
 //!
 //! ```text
-//! put, delete ──▶ overlay: what changed since the last checkpoint began        in memory
-//!                 frozen:  what a checkpoint is writing at this moment, per checkpoint
-//! get, scan  ◀──  checkpoint: the last one that was written                       in the memtable and in sled, or nothing at all
+//! put, delete ──▶ overlay:    changes since the last checkpoint began      in memory
+//!                 frozen:     changes that checkpoints are writing now     in memory
+//! get, scan  ◀──  checkpoint: the last one written, if any                 in the memtable and sled
 //! ```
 //!
 //! Invariants:
-//! - A read checks the overlay, then the frozen changes (newest first), then the checkpoint. The first layer that has
-//!   the key decides, and a deletion (tombstone) counts. So it makes no difference when checkpoints begin or end.
-//! - Everything is in the overlay if there is no checkpoint (tests, small tools). Nothing else differs.
-//! - The hash is a sum over all pairs. It depends neither on the order of changes nor on when checkpoints and snapshots
-//!   were taken. Equal contents have equal hashes.
+//! - A read checks the overlay, then the frozen changes (newest first), then the checkpoint. The first layer with a
+//!   value or tombstone for the key wins, so the timing of checkpoints never affects a result.
+//! - Without a checkpoint (in tests and small tools), everything stays in the overlay. Nothing else differs.
+//! - The hash is a sum over all pairs, so equal contents have equal hashes, whatever the order of changes and the
+//!   timing of checkpoints and snapshots.
 
 mod cache;
 mod cost;
@@ -46,11 +46,10 @@ pub use crate::aliases::disk_kv::*;
 /// Approximate memory overhead of one change, in addition to its bytes.
 const KV_CHANGE_OVERHEAD_BYTES: usize = 128;
 
-/// A key. Most keys are short enough to be stored inline. The cost of a search is mostly memory access, and comparing
-/// an inline key needs none beyond the map's own.
+/// Most keys fit inline. That speeds up searches, whose cost is mostly memory access.
 pub type KeyBytes = SmallVec<[u8; 56]>;
 
-/// A value. It has no spare capacity, because a changed value replaces it.
+/// Values need no spare capacity, because they are replaced rather than grown.
 pub type ValueBytes = Box<[u8]>;
 
 /// Bytes of a key or a value, in memory or in the checkpoint.
@@ -76,7 +75,7 @@ impl Deref for KvBytes<'_> {
 pub struct Overlay {
     map: BTreeMap<KeyBytes, Option<ValueBytes>>,
     bytes: usize,
-    /// [`Kv::growth`] at the time when these changes were frozen.
+    /// [`Kv::growth`] when these changes were frozen.
     pub(super) growth: i64,
 }
 
@@ -94,7 +93,7 @@ impl Overlay {
         earlier
     }
 
-    /// Like [`Overlay::set`] with a deletion, but only for a key that has a change already.
+    /// Turns a key's change into a deletion, and returns that earlier change. Does nothing if the key has none.
     fn take(&mut self, key: &[u8]) -> Option<Option<ValueBytes>> {
         let earlier = self.map.get_mut(key)?.take();
         self.bytes -= earlier.as_ref().map_or(0, |value| value.len());
@@ -116,20 +115,20 @@ impl Overlay {
     }
 }
 
-/// Pairs of plain bytes. `keys.rs` gives them their meaning.
+/// Key-value pairs of plain bytes, whose meaning is defined in `keys.rs`.
 #[derive(Debug, Default)]
 pub struct Kv {
     overlay: Overlay,
     /// Changes that checkpoints are writing, oldest first.
     frozen: VecDeque<Arc<Overlay>>,
-    /// Changes that sled may lack. It has those of each frozen overlay that was dropped.
+    /// Changes that may not be in sled yet, including those of every popped overlay.
     memtable: Arc<Memtable>,
     checkpoint: Option<CheckpointReader>,
-    /// Cache of the checkpoint's pairs. A `RefCell` is enough, because all readers hold the lock of the state.
+    /// A `RefCell` is enough, because all readers hold the state's lock.
     cache: RefCell<CheckpointRowCache>,
     gaps: RefCell<CheckpointGapCache>,
     tables: TableUse,
-    /// Result of [`Kv::merged_position`] since the memtable was last replaced.
+    /// Caches [`Kv::merged_position`] until the memtable is replaced.
     merged_position: OnceCell<Option<SledBytes>>,
     sum: KvChecksum,
     meter: CostMeter,
@@ -173,14 +172,14 @@ impl KvChecksum {
     }
 
     pub fn remove(&mut self, key: &[u8], value: &[u8]) {
-        // A damaged checkpoint may hold fewer pairs than were counted. The hash reveals that.
+        // A damaged checkpoint may hold fewer pairs than were counted, which the hash will reveal.
         self.pairs = self.pairs.wrapping_sub(1);
         self.hash = self.hash.wrapping_sub(hash_key_value_pair(key, value));
     }
 }
 
 impl Kv {
-    /// A view of a checkpoint whose pairs have this sum.
+    /// A view of a checkpoint whose pairs have the checksum `sum`.
     pub fn backed_by_checkpoint(checkpoint: CheckpointReader, sum: KvChecksum) -> Self {
         Self { memtable: checkpoint.memtable(), checkpoint: Some(checkpoint), sum, ..Self::default() }
     }
@@ -217,7 +216,7 @@ impl Kv {
         self.memtable.get(key).unwrap_or_else(|| self.checkpoint.as_ref()?.get(key))
     }
 
-    /// Runs `read` without adding to the cache, so that rows that will not be needed again soon do not evict others.
+    /// Runs `read` without filling the cache, so that one-off reads do not evict other rows.
     pub fn without_caching<T>(&self, read: impl FnOnce() -> T) -> T {
         self.cache.borrow_mut().is_read_only = true;
         let result = read();
@@ -242,8 +241,7 @@ impl Kv {
         }
     }
 
-    /// Like [`Kv::put`], for a key that is known not to exist. It saves the search, which is expensive in the
-    /// checkpoint.
+    /// Like [`Kv::put`], for a key that is known not to exist. This skips an expensive checkpoint lookup.
     pub fn put_new(&mut self, key: KeyBytes, value: ValueBytes) {
         debug_assert!(self.find(&key).is_none(), "the hash would count it twice");
         self.tables.record_write(&key);
@@ -253,7 +251,8 @@ impl Kv {
         self.overlay.set(key, Some(value));
     }
 
-    /// The value of a key that changed since the last checkpoint began. One search is enough to read and replace it.
+    /// Returns a value that changed since the last checkpoint began, so that it can be read and replaced with one
+    /// lookup.
     pub fn value_in_overlays<'a>(&'a mut self, key: &'a [u8]) -> Option<ChangedValue<'a>> {
         let Overlay { map, bytes, .. } = &mut self.overlay;
         let value = map.get_mut(key)?.as_mut()?;
@@ -261,7 +260,7 @@ impl Kv {
         Some(ChangedValue { key, value, bytes, sum: &mut self.sum, meter: &mut self.meter })
     }
 
-    /// Takes the pair that a change replaces out of the checksum and the cache. Returns the length of its value, if there is one.
+    /// Removes a key's old pair from the checksum and the cache, and returns its value's length if it existed.
     /// `earlier` is the key's previous change in the overlay.
     fn subtract_former_pair(&mut self, key: &[u8], earlier: Option<&Option<ValueBytes>>) -> Option<usize> {
         let former = match earlier.or_else(|| self.frozen.iter().rev().find_map(|layer| layer.map.get(key))) {
@@ -274,7 +273,7 @@ impl Kv {
         Some(former.len())
     }
 
-    /// Deletes a key; true if it existed.
+    /// Deletes a key, and returns true if it existed.
     pub fn delete(&mut self, key: &[u8]) -> bool {
         if !self.may_have_rows(key) {
             self.meter.count_read(key, &[]);
@@ -292,12 +291,12 @@ impl Kv {
         true
     }
 
-    /// Collects each key with one of these first bytes that is created or deleted from now on.
+    /// Starts collecting the keys that are created or deleted in these tables, which are given by their first bytes.
     pub(crate) fn watch_tables(&mut self, tables: &'static [&'static [u8]]) {
         self.watch.tables = tables;
     }
 
-    /// Returns the keys that were collected since the last call.
+    /// Returns the keys collected since the last call.
     pub(crate) fn take_watched_keys(&mut self) -> Vec<KeyBytes> {
         std::mem::take(&mut self.watch.keys)
     }
@@ -307,7 +306,7 @@ impl Kv {
         self.scan_from(prefix, Bound::Included(prefix))
     }
 
-    /// Like [`Kv::scan`], beginning at `from`, which must not lie before the prefix.
+    /// Like [`Kv::scan`], starting at `from`, which must not sort before the prefix.
     pub fn scan_from(&self, prefix: &[u8], from: Bound<&[u8]>) -> Scan<'_> {
         if !self.may_have_rows(prefix) {
             return Scan::new(false, &self.meter);
@@ -316,13 +315,13 @@ impl Kv {
         self.scan_layers((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
     }
 
-    /// Like [`Kv::scan_from`], but only for the pairs that have changed since the last merge into sled. It reads no leaf.
+    /// Like [`Kv::scan_from`], but only over the pairs changed since the last merge into sled, so it reads no leaves.
     pub(crate) fn scan_unmerged_from(&self, prefix: &[u8], from: Bound<&[u8]>) -> Scan<'_> {
         let end = merged_scan::prefix_upper_bound(prefix);
         self.scan_memory((from, end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)), false)
     }
 
-    /// The state's encoded position at the last merge into sled, or a later one. It is read once for each checkpoint.
+    /// The state's encoded position at the last merge into sled, or later. It is read once per checkpoint.
     pub(crate) fn merged_position(&self, position_key: &[u8]) -> Option<&[u8]> {
         let checkpoint = self.checkpoint.as_ref()?;
         self.merged_position.get_or_init(|| checkpoint.get(position_key)).as_deref()
@@ -341,7 +340,7 @@ impl Kv {
         self.sum
     }
 
-    /// Net change of the bytes of all keys and values since this view was made.
+    /// Net change in the size of all keys and values since this view was created.
     pub fn growth(&self) -> i64 {
         self.meter.growth()
     }
@@ -351,7 +350,7 @@ impl Kv {
         self.meter.total()
     }
 
-    /// Memory that changes take until a checkpoint holds them, roughly.
+    /// Approximate memory used by changes that are not yet checkpointed.
     pub fn changed_bytes(&self) -> usize {
         self.overlays_newest_first().map(|layer| layer.bytes).sum()
     }
@@ -361,15 +360,16 @@ impl Kv {
         self.overlay.map.len()
     }
 
-    /// Freezes and returns the changes since the last call, for a checkpoint. Reads see them until [`Kv::pop_frozen_overlay`].
+    /// Freezes and returns the changes since the last call, for a checkpoint. Reads still see them until
+    /// [`Kv::pop_frozen_overlay`].
     pub fn freeze(&mut self) -> Arc<Overlay> {
         let frozen = Arc::new(Overlay { growth: self.growth(), ..std::mem::take(&mut self.overlay) });
         self.frozen.push_back(frozen.clone());
         frozen
     }
 
-    /// Removes the oldest frozen changes, because the checkpoint has them now. They are returned so that the caller can
-    /// drop them off the critical path.
+    /// Removes the oldest frozen changes once the checkpoint holds them. They are returned so that the caller can drop
+    /// them off the critical path.
     pub fn pop_frozen_overlay(&mut self) -> Option<Arc<Overlay>> {
         self.gaps.get_mut().clear();
         self.merged_position.take();
@@ -388,7 +388,6 @@ impl Kv {
         kv
     }
 
-    /// All changes in memory, newest first.
     fn overlays_newest_first(&self) -> impl Iterator<Item = &Overlay> {
         std::iter::once(&self.overlay).chain(self.frozen.iter().rev().map(Arc::as_ref))
     }
@@ -431,8 +430,7 @@ impl Kv {
     }
 }
 
-/// Hashes a pair, with the key as the seed for the hash of the value. If both were hashed separately, swapping two
-/// values would not change the sum.
+/// Seeds the value's hash with the key's. With separate hashes, swapping two values would not change the sum.
 fn hash_key_value_pair(key: &[u8], value: &[u8]) -> u128 {
     xxh3_128_with_seed(value, xxh3_64(key))
 }

@@ -1,6 +1,6 @@
-//! A node's record of the cluster's last backup: one line with its time.
+//! Records the time of the cluster's last backup, in a one-line file.
 //!
-//! A file that cannot be read counts as no record, because the other nodes have the record too.
+//! An unreadable file is treated as missing, because the other nodes keep the same record.
 
 use std::path::Path;
 
@@ -9,13 +9,13 @@ use crate::{command::Stamp, error::Result};
 
 pub(super) const LAST_BACKUP_FILE: &str = "last-backup";
 
-/// Reads the file of a data directory. Blocks.
+/// Reads the time from the `data` directory. Blocks.
 pub fn read(data: &Path) -> Option<Stamp> {
     let bytes = read_if_exists(&data.join(LAST_BACKUP_FILE)).ok()??;
     str::from_utf8(&bytes).ok()?.trim().parse().ok()
 }
 
-/// Replaces the file of a data directory. Blocks.
+/// Stores the time in the `data` directory. Blocks.
 ///
 /// # Errors
 /// If the disk fails or is full.

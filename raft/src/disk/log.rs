@@ -1,19 +1,19 @@
-//! Raft's log and vote: openraft's storage traits, implemented on the write-ahead log in [`crate::disk::wal`].
+//! Stores Raft's log and vote, by implementing openraft's storage traits on the write-ahead log in
+//! [`crate::disk::wal`].
 //!
 //! Requirements of openraft 0.10 (`RaftLogStorage`, `RaftLogReader`):
 //!
-//! * All writes are one sequence, votes included. Here each of them changes the entries in memory and is queued for the
-//!   disk under the same lock, so both always have the same order.
-//! * An entry can be read as soon as `append` returns. It counts as stored when its callback is called, which is after
-//!   the sync.
-//! * `save_vote` returns after the sync. `truncate_after` and `purge` need not wait for it: later writes follow them in
-//!   the file, so a crash that undoes one of them also undoes everything that was built on it.
-//!   The same holds for a vote that only records that its candidate has won: term and candidate are on disk already.
-//! * The purged id is the last id after a purge beyond the last entry.
+//! * All writes, including votes, form one sequence. Each write updates memory and is queued for the disk under the
+//!   same lock, so both see the same order.
+//! * An entry is readable as soon as `append` returns, and counts as stored when its callback runs after the sync.
+//! * `save_vote` returns after the sync. `truncate_after` and `purge` need not wait: later writes follow them in the
+//!   file, so a crash that undoes them also undoes everything built on them. Nor does a vote that only records that its
+//!   candidate won, since the term and candidate are already on disk.
+//! * After a purge beyond the last entry, the purged id counts as the last id.
 //!
-//! The newest entries are in memory, bounded by [`WalOptions::cache_bytes`] and by the queue for the disk. Memory holds
-//! only the position of an older entry, in 16 bytes. The entry itself is read from its file, and its checksum is
-//! verified. A wrong checksum is fatal, like a failed write.
+//! The newest entries are kept in memory, bounded by [`WalOptions::cache_bytes`] and the write queue. For an older
+//! entry, memory holds only a 16-byte location, and reads go to its file. A wrong checksum there is fatal, like a
+//! failed write.
 
 mod deferred_payloads;
 mod in_memory_tail;
@@ -56,23 +56,23 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::disk_log::*;
 
-/// Largest size of one read for replication or apply, which then request the rest. A longer entry is read alone.
+/// Limits one read for replication or `apply`, which then ask for the rest. A larger entry is read alone.
 pub const READ_BYTES_MAX: u64 = 4 << 20;
 
-/// The log of one node. Clones are the same log. openraft owns one of them and is the only writer.
+/// A shared handle to a node's log. openraft holds one clone and is the only writer.
 #[derive(Clone)]
 pub struct Log(Arc<LogInner>);
 
 struct LogInner {
     dir: PathBuf,
     wal: Wal,
-    /// Shared with the queued writes, which record their positions here once they are written.
+    /// Shared with the queued writes, which record their file positions here when they complete.
     tail: Arc<Mutex<LogTail>>,
     /// See [`Log::defer_payloads`].
     defers_payloads: AtomicBool,
 }
 
-/// Replays one record of the file. Entries are decoded, so that one of a later version is refused at the start.
+/// Replays one record at startup. Entries are decoded, so that one from a later version is refused immediately.
 fn replay_wal_record(tail: &mut LogTail, record: WalRecord<'_>, position: WalPosition) -> Result<()> {
     match record {
         WalRecord::Entry { index, .. } => {
@@ -89,11 +89,9 @@ fn replay_wal_record(tail: &mut LogTail, record: WalRecord<'_>, position: WalPos
 }
 
 impl Log {
-    /// Opens the log in the directory `dir`. The directory is created if it is missing, its parent is not. Blocks while it
-    /// reads.
+    /// Opens the log in `dir`, creating that directory but not its parent. Blocks while it reads.
     ///
-    /// Refused if the log is damaged, in use, or shorter than what was acknowledged. The message is one line and says
-    /// what to do.
+    /// Returns `Refused`, with a one-line remedy, if the log is damaged, in use, or shorter than what was acknowledged.
     pub fn open(dir: &Path, options: WalOptions) -> Result<Self> {
         let mut tail = LogTail::new(options.cache_bytes);
         let wal = Wal::open(dir, options, |record, position| replay_wal_record(&mut tail, record, position))?;
@@ -106,16 +104,16 @@ impl Log {
         Ok(Self(Arc::new(LogInner { dir: dir.to_path_buf(), wal, tail, defers_payloads: AtomicBool::new(false) })))
     }
 
-    /// Writes what is queued and ends the thread. Later writes fail. Must be called after openraft has shut down.
+    /// Writes what is queued and stops the thread. Later writes fail, so call this after openraft has shut down.
     ///
-    /// Fatal if the log had failed before.
+    /// Returns `Fatal` if the log had already failed.
     pub async fn close(&self) -> Result<()> {
         let log = self.clone();
         tokio::task::spawn_blocking(move || log.0.wal.close()).await.map_err(Error::fatal)?
     }
 
-    /// Waits for the first disk error, which is fatal: the process has to exit. Never returns if the log works or was
-    /// closed without an error.
+    /// Waits for the first disk error, when the process must exit. Never returns if there is none, even after
+    /// closing.
     pub async fn wait_for_failure(&self) -> Error {
         let mut failure = self.0.wal.failure();
         if let Ok(why) = failure.wait_for(Option::is_some).await {
@@ -124,7 +122,7 @@ impl Log {
         std::future::pending().await
     }
 
-    /// Size of all files of the log, in bytes.
+    /// Total size of the log's files.
     pub fn size_bytes(&self) -> u64 {
         self.0.wal.bytes()
     }
@@ -134,28 +132,26 @@ impl Log {
         self.lock_tail().bytes_after(index)
     }
 
-    /// Size of all entries, in bytes.
     pub fn entry_bytes(&self) -> u64 {
         self.lock_tail().entry_bytes()
     }
 
-    /// Lowest index from which the entries up to `last` have no more than `bytes` together; `last + 1` if there is
-    /// none.
+    /// The lowest index such that the entries from there to `last` fit in `bytes`, or `last + 1` if none fit.
     pub fn first_index_within_bytes(&self, last: u64, bytes: u64) -> u64 {
         self.lock_tail().first_index_within_bytes(last, bytes)
     }
 
-    /// True if the entry at `index` is on the disk, or was there and is purged.
+    /// True if the entry at `index` is on disk, or was purged.
     pub fn is_stored(&self, index: u64) -> bool {
         self.lock_tail().is_entry_durable(index)
     }
 
-    /// Index of the last entry. Purged entries count.
+    /// Index of the last entry, even if it was purged.
     pub fn last_index(&self) -> Option<u64> {
         self.lock_tail().last_log_id().map(|id| id.index)
     }
 
-    /// Makes a truncation below the commit point an error from now on. Only a repair before the start may do that.
+    /// From now on, truncating committed entries is an error. Only a repair before startup may do that.
     pub(crate) fn protect_committed(&self) {
         self.lock_tail().protects_committed = true;
     }
@@ -164,7 +160,7 @@ impl Log {
         self.lock_tail().last_log_id()
     }
 
-    /// Last entry that this log holds or has purged, and knows to be committed.
+    /// The last entry known to be committed, even if it was purged.
     pub(crate) fn committed(&self) -> Option<LogId> {
         let tail = self.lock_tail();
         tail.committed.max(tail.purged)
@@ -184,8 +180,8 @@ impl Log {
         }
     }
 
-    /// True if both claims of a heartbeat's ack hold: this node has no later vote, and the leader's entry `prev` is on
-    /// its disk. A log that ends in the leader's term is a prefix of the leader's.
+    /// True if this node may ack a heartbeat: it has no later vote, and the leader's entry `prev` is on its disk. A log
+    /// that ends in the leader's term is a prefix of the leader's log.
     pub(crate) fn confirms_heartbeat(&self, leader: Vote, prev: Option<LogId>) -> bool {
         let tail = self.lock_tail();
         let is_prefix = tail.last_log_id().is_some_and(|last| last.leader_id.term == leader.leader_id().term);
@@ -201,13 +197,13 @@ impl Log {
         self.0.wal.request_sync();
     }
 
-    /// Begins a new file. Returns an index such that a purge up to it removes all earlier files.
+    /// Starts a new segment file. Purging up to the returned index removes all earlier files.
     pub(crate) async fn start_segment(&self) -> Result<u64> {
         self.0.wal.start_segment().await.map_err(Error::fatal)?;
         Ok(self.last_index().unwrap_or_default())
     }
 
-    /// True if the entries up to `index` are purged. Their files are removed after [`Log::wait_for_removals`].
+    /// True if the entries up to `index` are purged. Their files may remain until [`Log::wait_for_removals`].
     pub(crate) fn is_purged(&self, index: u64) -> bool {
         self.lock_tail().purged.is_some_and(|purged| purged.index >= index)
     }
@@ -216,7 +212,7 @@ impl Log {
         self.0.wal.wait_for_removals().await.map_err(Error::fatal)
     }
 
-    /// Number of entries in memory, and number of all entries.
+    /// Returns the number of cached entries, and of all entries.
     pub fn counts(&self) -> (usize, usize) {
         self.lock_tail().cached_and_total_entries()
     }
@@ -225,7 +221,7 @@ impl Log {
         self.0.tail.lock()
     }
 
-    /// Reads the entries of `start..end` that the log holds: up to `limit` bytes, but at least one entry.
+    /// Reads the existing entries in `start..end`: up to `limit` bytes, but at least one entry.
     async fn read_entries(&self, start: u64, end: u64, limit: u64) -> io::Result<Vec<LogEntry>> {
         loop {
             let LogReadPlan { first, stored, cached } = self.lock_tail().plan_read(start, end, limit);
@@ -239,7 +235,7 @@ impl Log {
                     entries.extend(cached);
                     return Ok(entries);
                 }
-                // The file was purged while it was being read.
+                // The file was purged during the read, so plan it again.
                 Err(_) if self.lock_tail().starts_after(first) => {}
                 Err(e) => {
                     self.0.wal.fail(&e);
@@ -270,7 +266,7 @@ impl RaftLogReader<TypeConfig> for Log {
         self.read_entries(start, end, READ_BYTES_MAX).await
     }
 
-    /// Reads in parts, because the range may be larger than the memory.
+    /// Reads in parts, because the range may not fit in memory.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = io::Result<LogEntry>> + OptionalSend
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -316,7 +312,7 @@ impl RaftLogStorage<TypeConfig> for Log {
         let previous_vote = {
             let mut tail = self.lock_tail();
             tail.vote_sync = VoteSync::Pending;
-            // If openraft was shut down meanwhile, nobody waits for this.
+            // The receiver is gone if openraft has shut down meanwhile.
             self.0.wal.submit(records, permit, WalJobCallback::new(|outcome| drop(done.send(outcome.map(|_| ())))));
             tail.vote.replace(*vote)
         };
@@ -415,7 +411,7 @@ fn decode_log_id(body: &[u8]) -> Result<LogId> {
     Ok(codec::from_body::<WireLogId>(body)?.into())
 }
 
-/// Refused if the entry is too long to be read back.
+/// Returns `Refused` if the entry would be too long to read back.
 fn encode_log_entry(entry: &LogEntry) -> Result<WalRecord<'static>> {
     let body = codec::body(&WireEntry::from(entry))?;
     if body.len() > codec::ENVELOPE_BODY_BYTES_MAX {

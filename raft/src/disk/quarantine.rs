@@ -1,6 +1,6 @@
-//! The last damaged checkpoint and the last damaged snapshot, which are kept for examination.
+//! Deletes the last damaged checkpoint and snapshot, which are otherwise kept for inspection.
 //!
-//! Each is as large as the state, and the node never reads it. So both are deleted as soon as the disk is short of space.
+//! Each is as large as the state and the node never reads it, so both go as soon as disk space runs low.
 
 use std::path::Path;
 
@@ -10,21 +10,21 @@ use crate::error::Result;
 pub(super) const SLED_QUARANTINE_DIR: &str = "aside";
 pub(super) const SNAPSHOT_QUARANTINE_FILE: &str = "damaged";
 
-/// Deletes the quarantined checkpoint for lack of space.
+/// Deletes the quarantined checkpoint to free space.
 pub(super) fn reclaim_checkpoint_space(state_dir: &Path) {
     reclaim_space(&state_dir.join(SLED_QUARANTINE_DIR), |_| remove_quarantined_sled_dir(state_dir));
 }
 
-/// Deletes the quarantined snapshot for lack of space. Only a running node may do that: after a failed start, the snapshot can be all
-/// that is left of the data.
+/// Deletes the quarantined snapshot to free space. Only a running node may do this, because after a failed start it may
+/// be all that is left of the data.
 pub(super) fn reclaim_snapshot_space(snapshot_dir: &Path) {
     reclaim_space(&snapshot_dir.join(SNAPSHOT_QUARANTINE_FILE), remove_file_if_exists);
 }
 
-/// Deletes the quarantined checkpoint, if there is one.
 pub(super) fn remove_quarantined_sled_dir(state_dir: &Path) -> Result<()> {
     let path = state_dir.join(SLED_QUARANTINE_DIR);
-    // A sled that was found damaged at this start is never closed. If the truncation fails, the next restart frees the space.
+    // Truncate first, because a sled instance found damaged at this start is never closed. If that fails, the next
+    // restart frees the space.
     _ = truncate_files(&path);
     remove_dir_if_exists(&path)
 }
@@ -95,7 +95,7 @@ mod tests {
         assert_eq!([hard, symbolic].map(|file| file.metadata().unwrap().len()), [1 << 20; 2]);
     }
 
-    /// Starts on a damaged checkpoint of this size, and returns true if that is kept.
+    /// Starts from a damaged checkpoint of `mib` MiB, and returns true if it is kept.
     fn start_keeps_checkpoint(data: &Path, mib: usize) -> bool {
         let state = data.join("state");
         let snapshots = Snapshots::open(&data.join("snapshots")).unwrap();

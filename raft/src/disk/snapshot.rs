@@ -1,15 +1,15 @@
-//! Snapshot files. Each holds the whole state at one point of the log, and is what Raft sends to a node that is too far
-//! behind.
+//! Manages a node's snapshot files. Each holds the whole state at one point in the log, and Raft sends it to nodes that
+//! are too far behind.
 //!
 //! ```text
-//! [header envelope] [rows envelope] … [end envelope]      each after its length in four bytes, big-endian
-//! row: shared, rest, [rest of the key], length, [value]   a key omits the prefix that it shares with the one before
+//! [header envelope] [rows envelope] … [end envelope]      each preceded by its length (u32, big-endian)
+//! row: shared, rest, [rest of the key], length, [value]   a key omits the prefix shared with the previous key
 //! ```
 //!
-//! Rows are written in parts of about a megabyte, in key order, each with its checksum. The header holds the point and
-//! the checksum of all pairs, and the end holds the checksum of what was written. A file is written under a temporary
-//! name, synced and renamed, and its directory is synced. So a file with its final name is complete; it is still verified
-//! before a node uses it. Writer and reader never have more than one part in memory.
+//! Rows are written in key order, in checksummed parts of about a megabyte, and only one part is in memory at a time.
+//! The header holds the point and the checksum of all pairs, and the end holds the checksum of what was written. A file
+//! is synced under a temporary name and then durably renamed, so one with its final name is complete. It is still
+//! verified before use.
 
 mod file;
 mod row_encoding;
@@ -38,8 +38,8 @@ use crate::{
 #[doc(hidden)]
 pub use crate::aliases::disk_snapshot::*;
 
-/// Number of files that are kept: the newest, and the one before it in case the newest is damaged. The log reaches back
-/// to that one (see `retention`).
+/// The newest file, and the previous one in case the newest is damaged. The log reaches back to the older one (see
+/// `cluster::log_retention`).
 const SNAPSHOTS_KEPT: usize = 2;
 
 /// The directory of a node's snapshots.
@@ -63,16 +63,16 @@ impl Snapshots {
         &self.dir
     }
 
-    /// Notifies of each write that fails from now on. Raft does not report these.
+    /// Subscribes to failed writes, which Raft does not report.
     pub(crate) fn write_failures(&self) -> watch::Receiver<Option<Error>> {
         self.last_failure.subscribe()
     }
 
-    /// Writes the pairs of a point, which must be in key order, as a file. Returns its path.
+    /// Writes a snapshot of `pairs`, which must be in key order, and returns its path.
     ///
     /// # Errors
-    /// `Refused` when the pairs do not match the checksum in `point`. `Unavailable` when the disk is full; the
-    /// unfinished file is deleted then. Errors among the pairs are returned as they are.
+    /// `Refused` if the pairs do not match the checksum in `point`. `Unavailable` if the disk is full, in which case
+    /// the unfinished file is deleted. Errors in `pairs` are returned unchanged.
     pub fn write<B: AsRef<[u8]>>(
         &self,
         pairs: impl Iterator<Item = Result<(B, B)>>,
@@ -81,8 +81,8 @@ impl Snapshots {
         self.write_from_callback(point, |file| push_pairs(pairs, file))
     }
 
-    /// Like [`Snapshots::write`], but the file is deleted at once, so it takes space only while its readers exist. There are
-    /// two of them, because a backup reads it twice.
+    /// Like [`Snapshots::write`], but unlinks the file, so that it only takes space while its readers exist. There are
+    /// two because a backup reads it twice.
     pub(crate) fn write_unnamed<B: AsRef<[u8]>>(
         &self,
         pairs: impl Iterator<Item = Result<(B, B)>>,
@@ -94,7 +94,7 @@ impl Snapshots {
         disk::remove_file_if_exists(&path).and(readers)
     }
 
-    /// Deletes all files but the newest one, and the quarantined file.
+    /// Deletes everything except the newest snapshot, including the quarantined file.
     pub(crate) fn remove_all_but_newest(&self) -> Result<()> {
         let newest = self.newest_header().map(|(path, _)| path);
         let quarantined = self.dir.join(SNAPSHOT_QUARANTINE_FILE);
@@ -115,7 +115,7 @@ impl Snapshots {
         let written = write_snapshot_file(&temp_path, point, fill)
             .and_then(|()| rename().map_err(|e| snapshot_write_error("rename", &temp_path, &e)));
         if let Err(error) = &written {
-            // If this fails, the next snapshot of the same point overwrites the file, or the next start deletes it.
+            // If this fails, a retry overwrites the file or the next start deletes it.
             _ = fs::remove_file(&temp_path);
             self.last_failure.send_replace(Some(error.clone()));
         }
@@ -126,7 +126,7 @@ impl Snapshots {
         Ok(path)
     }
 
-    /// Adds a received file, which must have been read and found complete.
+    /// Adds a received file, which must already be verified.
     pub fn add_received(&self, received: &Path, point: &AppliedPoint) -> Result<PathBuf> {
         let path = self.path_of(point);
         fs::rename(received, &path).map_err(|e| disk::fatal_io_error("rename", received, &e))?;
@@ -135,7 +135,7 @@ impl Snapshots {
         Ok(path)
     }
 
-    /// Renames a damaged file, so that it can be examined. It replaces the one that was quarantined before.
+    /// Sets a damaged file aside for inspection, replacing any earlier one.
     pub fn quarantine(&self, damaged: &Path) -> Result<()> {
         fs::rename(damaged, self.dir.join(SNAPSHOT_QUARANTINE_FILE))
             .map_err(|e| disk::fatal_io_error("move aside", damaged, &e))?;
@@ -159,12 +159,12 @@ impl Snapshots {
         paths
     }
 
-    /// Path and point of the newest file. Only its header is read.
+    /// Path and point of the newest file, read from its header.
     pub fn newest_header(&self) -> Option<(PathBuf, AppliedPoint)> {
         self.headers().next()
     }
 
-    /// Paths and points of the complete files, newest first. Files without a readable header are left out.
+    /// Paths and points of the complete files, newest first. Skips files with an unreadable header.
     pub fn headers(&self) -> impl Iterator<Item = (PathBuf, AppliedPoint)> {
         self.newest_first().into_iter().filter_map(|path| {
             let point = SnapshotReader::open(&path).ok()?.point().clone();
@@ -188,7 +188,7 @@ impl Snapshots {
     fn remove_old(&self) {
         let paths = self.paths();
         for path in &paths[..paths.len().saturating_sub(SNAPSHOTS_KEPT)] {
-            // The file may still be in transfer to a peer, which can read it to the end.
+            // A transfer to a peer that has the file open can still read it to the end.
             _ = fs::remove_file(path);
         }
     }

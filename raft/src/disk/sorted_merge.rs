@@ -1,8 +1,8 @@
-//! Merges two layers of rows that are in key order.
+//! Merges two sorted layers of rows into one.
 
 use std::{cmp::Ordering, iter};
 
-/// Merges two sequences whose keys are in the given `order`. A key that both have gets its value from `newer`.
+/// Merges two sequences whose keys are sorted by `order`. If both contain a key, `newer` wins.
 pub fn merge_sorted<K, V>(
     older: impl Iterator<Item = (K, V)>,
     newer: impl Iterator<Item = (K, V)>,

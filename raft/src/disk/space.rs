@@ -1,13 +1,13 @@
-//! Free disk space: how a node reacts before it runs out.
+//! Monitors free disk space, so that a node can react before it runs out.
 //!
-//! A node exits when its log cannot be written. So it stops accepting work while some space is still free: it refuses
-//! commands that add data, transfers leadership (see `leadership`) and is not ready. Deletions still work, and so do
-//! compactions and backups (`compaction_reserve`). It resumes by itself once there is free space again. It continues to
-//! write what its leader replicates, because the other nodes would have to wait for a follower that refused entries.
+//! A node exits if it cannot write its log, so it backs off while some space is left: it refuses commands that add
+//! data, transfers leadership (see `leadership`) and turns unready. Deletions, compactions and backups still work
+//! (`compaction_reserve`), and it resumes automatically once space is freed. It keeps accepting replicated entries,
+//! because the other nodes would otherwise have to wait for it.
 //!
-//! Invariants: the thresholds have hysteresis, so a node near one of them does not switch back and forth. A start has
-//! to write some files (an incarnation, sled's own). So the data directory has a [reserve](RESERVE_BYTES) that is deleted
-//! when a node starts on a full disk.
+//! The thresholds have hysteresis, so that a node near one does not flap. Starting up writes a few files (the
+//! incarnation, and sled's), so the data directory holds a [reserve](RESERVE_BYTES) that is deleted when a node starts
+//! on a full disk.
 
 mod compaction_reserve;
 mod usage;
@@ -43,18 +43,18 @@ pub use crate::aliases::disk_space::*;
 pub const RESERVE_BYTES: u64 = 4 << 20;
 
 const SPACE_RESERVE_FILE: &str = "reserve";
-/// Free space below which a leader appends nothing at all. The log preallocates this much at a time.
+/// With less free space, a leader appends nothing at all. The log preallocates this much at a time.
 const EXHAUSTED_FREE_BYTES: u64 = 1 << 20;
 const DISK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Usage in percent above which a file system counts as low on space, and as full.
+/// The usage percentages above which a disk counts as low on space (`warn`) and as full (`stop`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskThresholds {
     pub warn: u64,
     pub stop: u64,
 }
 
-/// Hysteresis: a state that was entered above one of the [`DiskThresholds`] is left this many percent below it.
+/// Usage must fall this many percentage points below one of the [`DiskThresholds`] to leave its level.
 const DISK_HYSTERESIS_PERCENT: u64 = 5;
 
 impl Default for DiskThresholds {
@@ -75,7 +75,7 @@ pub(crate) enum DiskSpaceLevel {
 }
 
 impl DiskThresholds {
-    /// State of a file system of which `used` percent are in use, and which was in the state `before`.
+    /// Returns the new level, given the previous one and the percentage `used`.
     fn classify(self, before: DiskSpaceLevel, used: u64) -> DiskSpaceLevel {
         let is_above = |threshold: u64, was_above: bool| {
             used > threshold || (was_above && used + DISK_HYSTERESIS_PERCENT >= threshold)
@@ -90,7 +90,7 @@ impl DiskThresholds {
     }
 }
 
-/// Monitors the free space on the file system of the data directory. Cheap to clone.
+/// Monitors the free space on the data directory's file system. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct SpaceMonitor(Arc<SpaceMonitorInner>);
 
@@ -98,22 +98,22 @@ struct SpaceMonitorInner {
     dir: PathBuf,
     thresholds: DiskThresholds,
     free_space: watch::Sender<DiskSpaceLevel>,
-    /// Resource of which the disk has the least left.
     scarcest: Mutex<DiskResource>,
-    /// Time at which `free_space` last changed.
+    /// When `free_space` last changed.
     changed_at: Mutex<Instant>,
     is_exhausted: AtomicBool,
     would_snapshot_fill: AtomicBool,
     state: StateSize,
-    /// Locked during file operations, so never on a thread of the runtime.
+    /// Held during file operations, so never lock it on a runtime thread.
     reserve: Mutex<CompactionReserve>,
 }
 
 impl SpaceMonitor {
-    /// Deletes the compaction reserve until the first poll, and the other one if the disk is full.
+    /// Deletes the compaction reserve, which the first poll restores. If the disk is full, also deletes the start
+    /// reserve.
     ///
     /// # Errors
-    /// `Fatal` when the file system cannot be queried.
+    /// `Fatal` if the file system cannot be queried.
     pub fn make_space_for_start(dir: &Path, thresholds: DiskThresholds) -> Result<()> {
         let usage = DiskUsage::of(dir, 0).map_err(|e| disk::fatal_io_error("read the free space in", dir, &e))?;
         // A start may have to rebuild the checkpoint.
@@ -138,23 +138,23 @@ impl SpaceMonitor {
         }))
     }
 
-    /// Free space as compaction sees it: a disk without space for an ordinary snapshot is low, even below the warning.
+    /// The level as compaction sees it: a disk too full for a snapshot is `Low`, even below the warning threshold.
     pub fn level(&self) -> DiskSpaceLevel {
         let least = if self.would_snapshot_fill_disk() { DiskSpaceLevel::Low } else { DiskSpaceLevel::Enough };
         least.max(*self.0.free_space.borrow())
     }
 
-    /// Time for which the disk has been full; `None` unless it is.
+    /// How long the disk has been full, if it is.
     pub fn full_for(&self) -> Option<Duration> {
         (self.level() == DiskSpaceLevel::None).then(|| self.0.changed_at.lock().elapsed())
     }
 
-    /// True during the first moment of a full disk, in which the reserve must not be released.
+    /// True just after the disk has filled up, while the reserve must not be released yet.
     pub fn has_just_filled(&self) -> bool {
         self.full_for().is_some_and(|time| time < compaction_reserve::RESERVE_RELEASE_DELAY)
     }
 
-    /// True if so little is free that even deletions could fill the disk, which would end the node.
+    /// True if even deletions could fill the disk, which would stop the node.
     pub fn is_exhausted(&self) -> bool {
         self.0.is_exhausted.load(Ordering::Relaxed)
     }
@@ -170,7 +170,7 @@ impl SpaceMonitor {
         disk::check_free_space(&self.0.dir, self.0.state.checkpoint_margin_bytes())
     }
 
-    /// Space that a snapshot needs, with the checkpoint before it.
+    /// Space needed for a snapshot and the checkpoint before it.
     pub fn snapshot_bytes(&self) -> u64 {
         self.state_bytes() + self.0.state.pending_disk_bytes()
     }
@@ -180,12 +180,12 @@ impl SpaceMonitor {
         self.0.would_snapshot_fill.load(Ordering::Relaxed)
     }
 
-    /// Releases the reserve for one more copy of the state. Blocks.
+    /// Releases the compaction reserve, so that another copy of the state fits. Blocks.
     pub fn release_reserve(&self) -> ReserveGuard {
         self.0.reserve.lock().release()
     }
 
-    /// Reason why the node accepts no work; `None` unless the disk is full.
+    /// Explains why the node accepts no work, if the disk is full.
     pub fn full_reason(&self) -> Option<String> {
         let DiskThresholds { stop, .. } = self.0.thresholds;
         let scarcest = *self.0.scarcest.lock();
@@ -203,7 +203,7 @@ impl SpaceMonitor {
         })
     }
 
-    /// Warning that the disk will soon be full; `None` while there is enough space, and when it is full already.
+    /// Warns that the disk will soon be full, if it is low but not full yet.
     pub fn low_warning(&self) -> Option<String> {
         let DiskThresholds { warn, stop } = self.0.thresholds;
         let scarcest = *self.0.scarcest.lock();
@@ -222,11 +222,11 @@ impl SpaceMonitor {
         self.full_reason().map_or(Ok(()), |why| Err(Error::unavailable(why)))
     }
 
-    /// Polls the usage of the disk. Never returns.
+    /// Polls the disk usage forever.
     pub async fn run(self) {
         loop {
             let space = self.clone();
-            // Runs on another thread, so that a file system that hangs does not block anything else.
+            // Use a blocking thread, so that a hung file system stalls nothing else.
             if let Err(e) = tokio::task::spawn_blocking(move || space.poll_usage()).await {
                 tracing::error!("the free space on the disk cannot be read: {e}");
             }
@@ -234,7 +234,7 @@ impl SpaceMonitor {
         }
     }
 
-    /// Classifies the usage now. Blocks.
+    /// Measures the usage, updates the level and adjusts both reserves. Blocks.
     pub fn poll_usage(&self) {
         let reserve = self.0.reserve.lock();
         let unallocated = reserve.unallocated_bytes();
@@ -287,7 +287,7 @@ fn has_reserve_file(dir: &Path) -> bool {
     fs::metadata(dir.join(SPACE_RESERVE_FILE)).is_ok_and(|file| file.len() == RESERVE_BYTES)
 }
 
-/// Writes real zeros, because a file with holes reserves nothing.
+/// Writes real zeros, because a sparse file reserves nothing.
 fn create_reserve_file(path: &Path) -> io::Result<()> {
     let mut file = File::create(path)?;
     let written = file.write_all(&vec![0; RESERVE_BYTES as usize]).and_then(|()| file.sync_data());

@@ -1,7 +1,7 @@
-//! Size of the state's pairs, from which the free space for a snapshot and for the reserve follows.
+//! Tracks the size of the state, which determines how much disk space snapshots and the reserve need.
 //!
-//! Each scan of a whole checkpoint measures the size, and apply reports the growth since. A start continues with the size that was
-//! stored beside the checkpoint, or else with that of the newest snapshot, until the checkpoint is verified.
+//! Each full scan of the checkpoint measures the size, and `apply` reports the growth since. Until the checkpoint is
+//! verified, a starting node uses the size stored beside it, or else that of the newest snapshot.
 
 use std::sync::{
     Arc,
@@ -10,7 +10,7 @@ use std::sync::{
 
 use tokio::sync::Notify;
 
-/// Change of the size after which the free space is checked at once.
+/// A change of this size triggers an immediate check of the free space.
 const SIZE_NOTIFY_STEP_BYTES: i64 = 512 << 10;
 
 /// Size of the state. Clones share it.
@@ -19,7 +19,7 @@ pub(crate) struct StateSize(Arc<StateSizeInner>);
 
 #[derive(Debug, Default)]
 struct StateSizeInner {
-    /// Size at the point from which the growth counts.
+    /// The size at zero growth.
     base: AtomicI64,
     applied_growth: AtomicI64,
     checkpointed_growth: AtomicI64,
@@ -30,7 +30,7 @@ struct StateSizeInner {
 }
 
 impl StateSize {
-    /// Bytes of all keys and values.
+    /// Total size of all keys and values.
     pub fn bytes(&self) -> u64 {
         (self.0.base.load(Relaxed) + self.0.applied_growth.load(Relaxed)).max(0) as u64
     }
@@ -40,19 +40,21 @@ impl StateSize {
         (self.0.base.load(Relaxed) + self.0.checkpointed_growth.load(Relaxed)).max(0) as u64
     }
 
-    /// Disk space that the next checkpoint may add: twice the growth, which may be in both the journal and sled for a moment.
+    /// Disk space that the next checkpoint may add: twice the growth, which can briefly be in both the journal and
+    /// sled.
     pub fn pending_disk_bytes(&self) -> u64 {
         2 * (self.0.applied_growth.load(Relaxed) - self.0.checkpointed_growth.load(Relaxed)).max(0) as u64
     }
 
-    /// Disk space to keep free for checkpoints. A merge copies the journal, and writes each changed leaf as a whole to another
-    /// slot, so even a deletion takes space. The largest merge so far shows how much. No merge writes more than the state.
+    /// Disk space to keep free for checkpoints. A merge copies the journal and rewrites each changed leaf in a new
+    /// slot, so even deletions take space. The estimate is based on the largest merge so far, and capped because no
+    /// merge writes more than the state.
     pub fn checkpoint_margin_bytes(&self) -> u64 {
         let merge = self.0.journal.load(Relaxed) + 2 * self.0.largest_merge.load(Relaxed);
         self.pending_disk_bytes() + (self.bytes() * 3 / 2).min(merge)
     }
 
-    /// Records the size of the journal, and that of the leaves which its merge is expected to write.
+    /// Records the journal's size, and how much merging it is expected to write.
     pub fn record_journal(&self, bytes: u64, merge_bytes: u64) {
         self.0.journal.store(bytes, Relaxed);
         self.0.largest_merge.fetch_max(merge_bytes, Relaxed);

@@ -1,45 +1,42 @@
 //! A write-ahead log: an ordered stream of records in numbered files, synced in groups by one thread (group commit).
 //!
-//! The log holds Raft's entries and vote, on which every guarantee depends. So it is small, and refuses to start rather
-//! than guess.
+//! Every guarantee depends on this log, because it holds Raft's entries and vote. It is therefore kept small, and
+//! refuses to open rather than guess. Its files are called *segments*, and a *job* is a list of records to write.
 //!
 //! # Invariants
 //!
-//! * A job completes with `Ok` only after everything up to it was synced. Jobs complete in the order of submission.
-//! * A commit point is a hint, and nobody waits for it. It is written with the next group or when the mark moves, after
-//!   the entries that it covers.
-//! * The first error of a write or sync is fatal: that job and all later ones get it. Nothing is retried.
+//! * Jobs complete in submission order, and succeed only after everything up to them is synced.
+//! * A commit point is a hint that nobody waits for. It is written after the entries that it covers, with the next
+//!   group or when the mark (see below) moves.
+//! * The first failed write or sync is fatal, and fails that job and all later ones. Nothing is retried.
 //! * A segment is synced before the next one is created. The directory is synced when a file is created or removed.
-//! * The last segment may end with zeros ([`WalOptions::ahead_bytes`]); no record consists of zeros. Older segments, and
-//!   the last one of a log that was closed, end with their last record.
-//! * Each segment starts with the vote, the purge and the commit point of that time, and with the range of indexes in
-//!   the log. So a file can be removed as soon as its entries are purged, and a missing file is noticed.
+//! * The last segment may end with zeros ([`WalOptions::ahead_bytes`]), which are never a valid record. Older segments,
+//!   and the last one of a closed log, end with their last record.
+//! * Each segment starts with the current vote, purge, commit point and index range, so that a file can be removed once
+//!   its entries are purged, and a missing file is noticed.
 //!
-//! # Damage that is found at opening
+//! # Damage found on opening
 //!
-//! A crash may damage the end of the log, where it was not synced yet. If anything else is not as it was written, the
-//! log refuses to open and gives the reason in one line. Three things distinguish the two cases:
+//! A crash may damage the unsynced end of the log. Any other damage makes the log refuse to open, with a one-line
+//! reason. Three things tell the two cases apart:
 //!
-//! 1. Each group starts with an empty record, which is written only after the group before it was synced. So damaged
-//!    bytes that have such a record after them were synced once.
-//! 2. Each segment names the length of the one before it.
-//! 3. The *mark*, a separate file, holds a position up to which the log was synced. It is moved and synced at each new
-//!    segment, at [`Wal::close`], at opening, and no later than [`WalOptions::mark_every`] after a write. A log that is
-//!    shorter than that, or has lost its last segment, refuses to open.
+//! 1. Each group starts with an empty record, written only after the previous group was synced. Damaged bytes before
+//!    such a record were therefore once synced.
+//! 2. Each segment records the length of the previous one.
+//! 3. The *mark*, a separate file, records how far the log was synced. It advances on opening, with each new segment,
+//!    in [`Wal::close`], and within [`WalOptions::mark_every`] of a write. A log that ends before the mark, or has lost
+//!    its last segment, refuses to open.
 //!
-//! Some damage is *not* found if the process ended without [`Wal::close`]. It concerns what was written since the mark
-//! was last moved, so at most [`WalOptions::mark_every`] (one second), or the time of ten syncs on a slow disk:
+//! If the process exits without [`Wal::close`], two kinds of damage after the mark go *undetected*. They affect at most
+//! the last [`WalOptions::mark_every`] (one second) of writes, or ten sync times on a slow disk:
 //!
-//! * damage to the last group: it looks like a write that a crash has interrupted, and is dropped as one;
-//! * the loss of whole groups after the mark, because the file was truncated or its end overwritten with zeros: the log
-//!   looks as if it had never been longer.
+//! * damage to the last group, which looks like an interrupted write and is dropped;
+//! * the loss of whole groups, if the file was truncated or its end zeroed, which looks like a shorter log.
 //!
-//! Either needs a disk that loses synced data, or somebody who changes the files. Both are found after [`Wal::close`],
-//! and before the mark.
+//! Both take a disk that loses synced data, or somebody editing the files.
 //!
-//! The header of a record has its own checksum, which also covers the position at which the record was written. So a
-//! damaged length cannot swallow the records that follow, and old bytes at the end of a file are never mistaken for a
-//! record.
+//! A record's header has its own checksum, which also covers the record's position. A damaged length therefore cannot
+//! swallow later records, and stale bytes at the end of a file are never mistaken for a record.
 
 mod flusher;
 mod log_summary;
@@ -78,29 +75,28 @@ use crate::error::{Error, Result};
 #[doc(hidden)]
 pub use crate::aliases::disk_wal::*;
 
-/// Bytes that may be queued for the disk. Beyond that, [`Wal::reserve_queue`] waits: backpressure on the writer.
+/// With this many bytes queued, [`Wal::reserve_queue`] waits, applying backpressure to the writer.
 pub const WAL_QUEUE_BYTES_MAX: usize = 64 << 20;
 /// A group is closed once it has this many bytes. The remaining jobs form the next group.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
 
-/// Reason why the log had to stop, in one line.
+/// A one-line reason why the log stopped.
 pub type LogFailure = Arc<str>;
 /// Syncs a segment's data.
 pub type SyncFn = Arc<dyn Fn(&File) -> io::Result<()> + Send + Sync>;
 
 #[derive(Clone)]
 pub struct WalOptions {
-    /// A new segment begins when the last one has this many bytes. A segment can be longer by one group.
+    /// A new segment begins once the current one reaches this size, which it can overshoot by one group.
     pub segment_bytes: u64,
-    /// Memory for the newest entries in [`crate::disk::log`], including its own overhead. Older entries are read from the
-    /// files.
+    /// Memory for caching the newest entries in [`crate::disk::log`], including overhead. Older ones are read from
+    /// disk.
     pub cache_bytes: usize,
-    /// Number of zeros that are preallocated after the end of the log. A sync is faster by a third when the file does
-    /// not grow.
+    /// How many zeros to preallocate past the end of the log. A sync is a third faster if the file does not grow.
     pub ahead_bytes: u64,
-    /// Interval at which the mark is moved: the most that it may lag behind the log.
+    /// How often the mark advances, and so the most that it lags behind the log.
     pub mark_every: Duration,
-    /// Syncs a file: [`File::sync_data`]. Tests replace it to count, delay or fail syncs.
+    /// Defaults to [`File::sync_data`]. Tests replace it to count, delay or fail syncs.
     pub sync: SyncFn,
 }
 
@@ -122,14 +118,14 @@ impl fmt::Debug for WalOptions {
     }
 }
 
-/// Reserved capacity in the queue. It is released when the job that holds it completes.
+/// Reserved queue capacity, released when its job completes.
 pub struct WalQueuePermit(#[allow(dead_code, reason = "held for its drop")] OwnedSemaphorePermit);
 
 type WalWrittenFn = dyn FnOnce(io::Result<WalPosition>) + Send;
 
-/// Callback that gets the outcome of a job exactly once. It runs on the flusher thread, so it must not block. The
-/// position is that of the job's first record; the others follow without a gap. The position has no meaning for a
-/// commit point. If the callback is dropped without a call, the job counts as failed because the log is closed.
+/// Receives a job's outcome exactly once. It runs on the flusher thread, so it must not block. The position is that of
+/// the job's first record, and the others follow contiguously; it is meaningless for a commit point. Dropping the
+/// callback fails the job, as the log is closed.
 pub struct WalJobCallback(Option<Box<WalWrittenFn>>);
 
 impl WalJobCallback {
@@ -137,7 +133,7 @@ impl WalJobCallback {
         Self(Some(Box::new(call)))
     }
 
-    /// Used for jobs whose outcome nobody waits for.
+    /// For jobs that nobody waits for.
     pub fn none() -> Self {
         Self(None)
     }
@@ -160,11 +156,11 @@ impl Drop for WalJobCallback {
 /// Records that are written together, in order.
 struct WalJob {
     records: Vec<WalRecord<'static>>,
-    /// Position of the first record, once it was written.
+    /// Position of the first record, once it is written.
     position: WalPosition,
-    /// True if the file is synced even if there are no records.
+    /// Sync the file even if there are no records.
     forces_sync: bool,
-    /// True if the group of this job begins a new segment.
+    /// Start a new segment before this job's group.
     starts_segment: bool,
     callback: WalJobCallback,
     _permit: WalQueuePermit,
@@ -191,7 +187,7 @@ impl WalJob {
     }
 }
 
-/// Progress of the file, or the progress that a record needs.
+/// How far the flusher has got, or must get before a record may be written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct WalWriteProgress {
     /// Index after the last entry.
@@ -202,7 +198,7 @@ struct WalWriteProgress {
 
 impl WalWriteProgress {
     fn has_reached(self, other: Self) -> bool {
-        // The index alone is not enough: the entry there may be one that a waiting job truncates.
+        // The index alone is not enough, because a queued job may truncate the entry there.
         self.next_index >= other.next_index && self.jobs >= other.jobs
     }
 }
@@ -210,8 +206,8 @@ impl WalWriteProgress {
 /// The newest commit point, while it waits to be written.
 #[derive(Default)]
 struct PendingCommitPoint {
-    /// The commit point, and the progress that the file needs before the point may be written. A point that is written
-    /// earlier would refer to other entries.
+    /// The record, and the progress required before it may be written. Any earlier, it would refer to different
+    /// entries.
     committed: Option<(WalWriteProgress, WalRecord<'static>)>,
     /// True while the flusher thread sleeps until a job arrives.
     flusher_idle: bool,
@@ -228,11 +224,11 @@ impl PendingCommitPoint {
     }
 }
 
-/// An open log. See the module.
+/// An open write-ahead log.
 pub struct Wal {
     queue: Mutex<Option<Sender<WalJob>>>,
     hint: Arc<Mutex<PendingCommitPoint>>,
-    /// Number of jobs since the log was opened. Changed under the lock of the queue.
+    /// Number of jobs since the log was opened. Only changed under the queue's lock.
     jobs: AtomicU64,
     thread: Mutex<Option<JoinHandle<()>>>,
     queue_capacity: Arc<Semaphore>,
@@ -242,11 +238,11 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Opens the log in `dir` and passes every record to `visit`, in order, with its position. A missing directory or log
-    /// is created. Blocks while it reads, and has one segment in memory at a time.
+    /// Opens or creates the log in `dir`, and passes every record and its position to `visit`, in order. Blocks while
+    /// it reads, one segment at a time.
     ///
-    /// Refused if the log is damaged, in use, or shorter than what was synced. An error of `visit` is returned as it
-    /// is.
+    /// Returns `Refused` if the log is damaged, in use, or shorter than what was synced. Errors from `visit` are
+    /// returned unchanged.
     pub fn open(
         dir: &Path,
         options: WalOptions,
@@ -288,7 +284,7 @@ impl Wal {
         })
     }
 
-    /// Waits until `bytes` more may be queued. If that is more than the whole queue, it waits for the whole queue.
+    /// Waits until `bytes` fit in the queue. A request larger than the queue waits until it is empty.
     pub async fn reserve_queue(&self, bytes: usize) -> WalQueuePermit {
         let permits = bytes.clamp(1, WAL_QUEUE_BYTES_MAX) as u32;
         WalQueuePermit(
@@ -296,15 +292,15 @@ impl Wal {
         )
     }
 
-    /// Queues records, to be written in this order after all earlier ones. Never blocks. A record must not be longer
-    /// than [`record::BODY_BYTES_MAX`].
+    /// Queues records to be written after all earlier ones. Never blocks. No record may exceed
+    /// [`record::BODY_BYTES_MAX`].
     ///
     /// A record that would leave a gap is a bug, and stops the log with an error.
     pub fn submit(&self, records: Vec<WalRecord<'static>>, permit: WalQueuePermit, done: WalJobCallback) {
         self.queue_job(WalJob::new(records, permit, done));
     }
 
-    /// Queues a sync without a write, which measures the disk. Does nothing if the queue is full.
+    /// Queues a sync without a write, to measure the disk. Does nothing if the queue is full.
     pub(super) fn request_sync(&self) {
         if let Ok(permit) = Arc::clone(&self.queue_capacity).try_acquire_owned() {
             let job = WalJob::new(Vec::new(), WalQueuePermit(permit), WalJobCallback::none());
@@ -312,15 +308,15 @@ impl Wal {
         }
     }
 
-    /// Begins a new segment, so that a purge of all present entries removes every file that holds one.
+    /// Starts a new segment, so that purging all current entries removes every file that holds any.
     pub(super) async fn start_segment(&self) -> io::Result<()> {
-        // The queued entries are written first, or they could share a group with this job and get into the new segment.
+        // Flush the queued entries first, or they could share this job's group and land in the new segment.
         self.run_empty_job(false).await?;
         self.run_empty_job(true).await
     }
 
-    /// Waits until the files that earlier purges made obsolete are removed. That happens after their group has completed, so
-    /// this waits for one more.
+    /// Waits until the files that earlier purges made obsolete are removed. That happens after their group completes,
+    /// hence the second job.
     pub(super) async fn wait_for_removals(&self) -> io::Result<()> {
         self.run_empty_job(false).await?;
         self.run_empty_job(false).await
@@ -341,9 +337,8 @@ impl Wal {
         }
     }
 
-    /// Records that all entries up to `index`, as submitted so far, are committed. The record `committed` is written to
-    /// the file later. The thread is woken only if it would otherwise sleep forever, because waking it each time would
-    /// cost as much as a message to a peer.
+    /// Records that the entries submitted so far are committed up to `index`. `committed` is written later. The thread
+    /// is only must_wake if it would otherwise sleep forever, because a wake-up costs as much as a message to a peer.
     pub async fn queue_commit_point(&self, index: u64, committed: WalRecord<'static>) {
         let must_wake = {
             let mut hint = self.hint.lock();
@@ -356,12 +351,12 @@ impl Wal {
         }
     }
 
-    /// Size of all files, in bytes.
+    /// Total size of all files.
     pub fn bytes(&self) -> u64 {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    /// The first error, which is fatal; `None` while there was none.
+    /// Subscribes to the first error, which is fatal.
     pub fn failure(&self) -> watch::Receiver<Option<LogFailure>> {
         self.failure.subscribe()
     }
@@ -377,8 +372,8 @@ impl Wal {
         });
     }
 
-    /// Writes what is queued, moves the mark to the end, and ends the thread. Later jobs get an error. Blocks.
-    /// Idempotent.
+    /// Writes what is queued, moves the mark to the end, and stops the thread. Later jobs fail. Blocking and
+    /// idempotent.
     pub fn close(&self) -> Result<()> {
         drop(self.queue.lock().take());
         if let Some(thread) = self.thread.lock().take() {
@@ -398,9 +393,9 @@ impl Drop for Wal {
     }
 }
 
-/// True if the directory contains a log, intact or not. Once a log was opened there, the directory always has a segment.
+/// True if the directory contains a log, intact or not. A log always has at least one segment.
 ///
-/// Fatal if the directory cannot be read.
+/// Returns `Fatal` if the directory cannot be read.
 pub fn folder_has_wal(dir: &Path) -> Result<bool> {
     match segment::list_segment_numbers(dir) {
         Ok(numbers) => Ok(!numbers.is_empty()),
@@ -409,7 +404,7 @@ pub fn folder_has_wal(dir: &Path) -> Result<bool> {
     }
 }
 
-/// The error of a log that does not open: what is wrong, and what to do.
+/// The error for a damaged log, with advice on what to do.
 fn damaged_wal_error<T>(dir: &Path, what: impl fmt::Display) -> Result<T> {
     Err(Error::refused(format!(
         "the log in {} is damaged: {what}. Move the data directory aside and start with an empty one, so that this \
@@ -429,7 +424,7 @@ mod tests {
             committed: Some((progress(5, 3), WalRecord::Committed(b"4".into()))),
             flusher_idle: false,
         };
-        // The second case: the file still has entries of an earlier term, which a queued job will truncate.
+        // In the second case, the file still has entries of an earlier term that a queued job will truncate.
         for early in [progress(4, 3), progress(9, 2)] {
             assert!(hint.writable_record(early).is_none() && hint.take_writable(early).is_none());
         }

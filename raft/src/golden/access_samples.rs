@@ -1,4 +1,4 @@
-//! Samples of the commands and values of level 8: the access rule, user events, presence changes and trimmed authors.
+//! Golden samples for level 8: the access rule, user events, presence changes and the authors of trimmed messages.
 
 use super::{
     check_golden_body, check_golden_variants,

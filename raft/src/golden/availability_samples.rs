@@ -1,4 +1,4 @@
-//! Samples of the commands and values of level 20, which move votes between nodes.
+//! Golden samples for level 20: the commands and values that move votes between nodes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Samples of the commands and values that serve the application's backend.
+//! Golden samples of the commands and values for the application's backend: webhooks, events, posts and room data.
 
 use super::{
     check_golden_body, check_golden_variants,

@@ -1,4 +1,4 @@
-//! Samples of the commands and values of level 6: changes of messages, read marks, direct conversations and profiles.
+//! Golden samples for level 6: message changes, read marks, direct conversations and profiles.
 
 use super::{
     check_golden_body,

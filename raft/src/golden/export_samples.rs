@@ -1,4 +1,4 @@
-//! Samples of the command and the rows with which an export is imported.
+//! Golden samples of the command and rows used to import an export.
 
 use super::{
     check_golden_body, check_golden_variants,

@@ -1,5 +1,5 @@
-//! Seeded mutation fuzzing of every sample: bytes from a peer or a disk are decoded or refused, and never make a node
-//! panic.
+//! Fuzzes the decoders with seeded mutations of every golden sample. Bytes from a peer or a disk may be refused, but
+//! must never cause a panic.
 //!
 //! `scripts/fuzz.sh` runs it for hours.
 
@@ -12,13 +12,13 @@ use std::{
 use super::GoldenCase;
 use crate::{error::Result, seeded_rng::FaultRng};
 
-/// Time budget and largest number of attempts for each type in an ordinary run.
+/// Time limit and attempt limit for each type in an ordinary run.
 const DEFAULT_FUZZ_BUDGET: (Duration, u64) = (Duration::from_millis(100), 3_000);
 
 /// Bytes that start a multi-byte varint, and boundary values.
 const BOUNDARY_BYTE_VALUES: [u8; 8] = [0, 1, 0x7f, 0x80, 251, 252, 253, 255];
 
-/// A random index into `len` items; zero if there are none.
+/// A random index below `len`, or zero if `len` is zero.
 fn random_index(random: &mut FaultRng, len: usize) -> usize {
     random.below(len.max(1) as u64) as usize
 }

@@ -1,4 +1,4 @@
-//! Samples of the commands and values from level 10 on that concern the history of rooms.
+//! Golden samples for room history since level 10: limits, grace periods and imports.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Samples of the values that are backfilled.
+//! Golden samples of the values that track backfills: of the user index, and of the room and user totals.
 
 use super::{check_golden_body, check_golden_variants};
 use crate::state::{

@@ -1,4 +1,4 @@
-//! Samples of everything that nodes send to each other.
+//! Golden samples of everything that nodes send to each other.
 
 use bytes::Bytes;
 

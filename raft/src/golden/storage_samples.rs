@@ -1,5 +1,4 @@
-//! Samples of everything that is on disks: commands, entries and records of the log, values of the state, small
-//! files.
+//! Golden samples of what is stored on disk: commands, log entries and records, state values and small files.
 
 use std::fs;
 
@@ -282,7 +281,7 @@ fn wal_records_match_golden_files() {
         out
     };
     let decode = |bytes: &[u8]| {
-        // A record borrows its bytes, so they are leaked. The test's process ends soon.
+        // A record borrows its bytes, so leak them. That is harmless in a test.
         let (kind, body) =
             parse(bytes.to_vec().leak(), GOLDEN_RECORD_OFFSET).ok_or_else(|| Error::refused("not a whole record"))?;
         WalRecord::read(kind, body)?.ok_or_else(|| Error::refused("the record in front of a group"))
@@ -341,7 +340,7 @@ fn snapshot_file_matches_golden_file() {
     GoldenCase { name: "snapshot", samples, encode, decode }.check();
 }
 
-/// A stored state value is a format byte followed by these bytes. Both sled and snapshots hold such values.
+/// A stored state value, in sled or a snapshot, is a format byte followed by the bytes checked here and below.
 #[test]
 fn room_entries_match_golden_files() {
     let message = RoomEntryBody::Message { text: "\"hi\"".to_owned(), mid: Some("3f2a".to_owned()) };

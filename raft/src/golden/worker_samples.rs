@@ -1,4 +1,4 @@
-//! Samples of the commands and values that serve workers.
+//! Golden samples of the commands and values for workers.
 
 use super::{
     check_golden_body, check_golden_variants,

@@ -1,10 +1,11 @@
-//! Tells a file that was deleted from one whose directory is missing.
+//! Tells a deleted file apart from one whose directory has gone missing.
 //!
-//! An operator deletes a file to end its key. A directory that is missing is a fault, and must end none. An unmounted volume
-//! leaves its mount point behind, so an empty directory counts as missing if it is another one than the file was in.
+//! An operator deletes a key file to revoke the key, but a missing directory is a fault and must revoke nothing. An
+//! unmounted volume leaves its mount point behind, so an empty directory counts as missing unless it is the very one
+//! that held the file.
 //!
-//! A file that is mounted alone, as containers often do, stays readable after the host has deleted or replaced it. Only its
-//! link count shows that.
+//! A bind-mounted file, common in containers, stays readable after the host deletes or replaces it. Only its link count
+//! reveals that.
 
 use std::{
     fs,
@@ -14,14 +15,14 @@ use std::{
 
 use super::link_chain;
 
-/// Finds out whether one file was deleted.
+/// Detects the deletion of one file.
 #[derive(Clone, Default)]
 pub(super) struct DeletionDetector {
-    /// The directories of the file and of the links to it, when it was last read. Empty if it never was.
+    /// The directories that held the file and its links at the last successful read, if any.
     directories: Vec<DirectoryId>,
-    /// True if the file does not exist, while its directory does.
+    /// True if the file is missing but its directory exists.
     pub is_deleted: bool,
-    /// Number of consecutive polls at which the file had a link count of 0.
+    /// Number of consecutive polls that metadata a link count of 0.
     unlinked_polls: u8,
 }
 
@@ -32,7 +33,7 @@ struct DirectoryId {
 }
 
 impl DeletionDetector {
-    /// Takes note of an attempt to read `file`.
+    /// Records an attempt to read `file`.
     pub fn observe(&mut self, file: &Path, was_read: bool) {
         let directories = Vec::from_iter(link_chain(file).map(|file| directory_of(&file)));
         self.is_deleted = !was_read
@@ -45,7 +46,8 @@ impl DeletionDetector {
         self.unlinked_polls = if is_unlinked { self.unlinked_polls.saturating_add(1) } else { 0 };
     }
 
-    /// True once when a mount still shows a deleted file. That takes two polls, because one poll can race with a rename.
+    /// True for a single poll when a mount still shows a deleted file. It waits for the second sighting, because the
+    /// first can race with a rename.
     pub fn has_found_stale_mount(&self) -> bool {
         self.unlinked_polls == 2
     }
@@ -58,7 +60,7 @@ impl DirectoryId {
 }
 
 fn directory_of(file: &Path) -> PathBuf {
-    // A bare file name has an empty parent, which names no directory.
+    // A bare file name has an empty parent, which is not a valid path.
     Path::new(".").join(file.parent().unwrap_or(file))
 }
 
@@ -127,7 +129,7 @@ mod tests {
         assert!(is_deleted());
     }
 
-    /// The path of an open file behaves like a mount of that file, and needs no root.
+    /// An open file's `/dev/fd` path behaves like a bind mount, and needs no root.
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
     fn a_deleted_file_that_stays_readable_is_reported_once() {

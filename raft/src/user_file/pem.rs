@@ -1,19 +1,21 @@
-//! Certificates and keys as text.
+//! Extracts PEM certificates and keys from a file, however they were pasted into it.
 
 use super::text;
 
 const PEM_BEGIN_MARKER: &str = "-----BEGIN ";
 const PEM_END_MARKER: &str = "-----END ";
 const PEM_DASHES: &str = "-----";
-/// `-----BEGIN` in base 64, as `kubectl get secret -o yaml` shows a key.
+/// `-----BEGIN` in base64, which is how `kubectl get secret -o yaml` shows a key.
 const BASE64_PEM_BEGIN_MARKER: &str = "LS0tLS1CRUdJTi";
 
-/// Returns all blocks of PEM in a file in their usual form, and nothing else. Returns an empty text if there are none.
+/// Returns a file's PEM blocks in canonical form, without any surrounding text. The result is empty if there are none.
 ///
-/// Variables and JSON have `\n` instead of line ends, YAML indents each line, and shells put everything on one line.
+/// This undoes the literal `
+/// ` of variables and JSON, YAML's indentation, and a shell's joining of lines.
 ///
 /// # Errors
-/// The same as for [`text`]. Text beside the blocks may have any encoding, because programs write names of certificates there.
+/// As for [`text`], except that text outside the blocks may have any encoding, because tools write certificate names
+/// there.
 pub fn pem(content: &[u8]) -> Result<String, String> {
     let text = match text(content) {
         Err(_) if contains_bytes(content, PEM_BEGIN_MARKER.as_bytes()) => String::from_utf8_lossy(content).into_owned(),
@@ -47,7 +49,7 @@ fn next_pem_marker(text: &str) -> Option<(&'static str, usize)> {
         .min_by_key(|(_, at)| *at)
 }
 
-/// Appends the lines between two markers. Those of an encrypted key begin with headers, and an empty line after them.
+/// Appends the lines between two markers. An encrypted key starts with headers and a blank line, which are preserved.
 fn append_pem_body(text: &str, clean: &mut String) {
     if text.contains(": ") {
         text.trim().lines().for_each(|line| clean.extend([line.trim(), "\n"]));

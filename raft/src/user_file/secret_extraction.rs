@@ -1,7 +1,7 @@
-//! A single secret or token.
+//! Extracts a single secret or token from the text that it was pasted in.
 
-/// Returns a secret or token without what people and programs write around it: white space, invisible characters,
-/// comments, quotes, and a name before it as in `NAME=` and `name: `.
+/// Strips what people and tools write around a secret or token: whitespace, invisible characters, comments, quotes, and
+/// a leading `NAME=` or `name: `.
 pub fn extract_bare_secret(text: &str) -> &str {
     let mut value = trim_invisible(text);
     loop {
@@ -13,14 +13,14 @@ pub fn extract_bare_secret(text: &str) -> &str {
     }
 }
 
-/// Removes white space and invisible characters at both ends.
+/// Trims whitespace and invisible characters.
 fn trim_invisible(text: &str) -> &str {
     text.trim_matches(|c: char| {
         c.is_whitespace() || matches!(c, '\u{feff}' | '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{ad}')
     })
 }
 
-/// Removes the first line if it is a comment and others follow.
+/// Removes the first line if it is a comment and more lines follow.
 fn strip_leading_comment_line(text: &str) -> &str {
     match text.split_once('\n') {
         Some((comment, rest)) if comment.starts_with('#') => rest,
@@ -28,14 +28,14 @@ fn strip_leading_comment_line(text: &str) -> &str {
     }
 }
 
-/// Removes white space and quotes around a text.
+/// Removes surrounding whitespace and quotes.
 pub fn unquoted(text: &str) -> &str {
     let text = trim_invisible(text);
     let inside = |quote| text.strip_prefix(quote).and_then(|text| text.strip_suffix(quote));
     inside('"').or_else(|| inside('\'')).unwrap_or(text)
 }
 
-/// Removes a name such as `JWT_SECRET=` or `secret: `. The `=` at the end of base 64 follows no name.
+/// Removes a prefix such as `JWT_SECRET=` or `secret: `, without mistaking base64 padding for an assignment.
 fn strip_variable_name(text: &str) -> &str {
     let line = text.strip_prefix("export ").unwrap_or(text);
     let end = line.find(|c: char| !c.is_ascii_alphanumeric() && !matches!(c, '_' | '-' | '.')).unwrap_or(line.len());

@@ -1,6 +1,7 @@
-//! The file watcher: polls files that people edit, and has them reloaded when they change.
+//! Polls files that people edit, and reloads them when they change.
 //!
-//! The watcher compares contents and not modification times, because a mounted secret changes behind a symbolic link.
+//! The watcher compares contents rather than modification times, because a mounted secret changes behind a symbolic
+//! link.
 
 use std::{fmt, future::pending, path::PathBuf, sync::Arc, time::Duration};
 
@@ -13,7 +14,7 @@ use tokio::{
 
 use super::deletion::DeletionDetector;
 
-/// The content of a file, or the reason why it cannot be [read](super::read).
+/// A file's content, or why it cannot be [read](super::read).
 pub type FileReadResult = Result<Vec<u8>, String>;
 
 /// Files that are reloaded together, and their last contents.
@@ -21,29 +22,29 @@ pub type FileReadResult = Result<Vec<u8>, String>;
 pub struct FileWatcher {
     files: Vec<PathBuf>,
     contents: Vec<FileReadResult>,
-    /// One for each file.
+    /// One per file.
     deletions: Vec<DeletionDetector>,
     interval: Duration,
-    /// Name of the files in the log line about a SIGHUP. `None` if the watcher ignores that signal.
+    /// What to call the files when logging a SIGHUP. `None` if the watcher ignores that signal.
     sighup_subject: Option<&'static str>,
-    /// Error of the last reload, until the next one.
+    /// The last reload's error, if it failed.
     error: Option<String>,
-    /// The error that was logged last. A file that stays broken is reported once. Clones share it.
+    /// The last error logged, so that a file that stays broken is reported once. Shared by clones.
     logged: Arc<Mutex<Option<String>>>,
 }
 
-// `logged` is only ever replaced as a whole, so a panic cannot leave it half updated.
+// `logged` is only ever replaced whole, so a panic cannot leave it half updated.
 impl std::panic::UnwindSafe for FileWatcher {}
 impl std::panic::RefUnwindSafe for FileWatcher {}
 
 impl FileWatcher {
-    /// Reads the files. The caller loads their [`contents`](Self::contents), so no later change is missed.
+    /// Reads the files. The caller should load these [`contents`](Self::contents), so that no later change is missed.
     pub fn open(files: Vec<PathBuf>, interval: Duration) -> Self {
         let mut deletions = vec![DeletionDetector::default(); files.len()];
         Self { contents: read_all_files(&files, &mut deletions), files, deletions, interval, ..Self::default() }
     }
 
-    /// Makes the watcher also poll at once on SIGHUP. `subject` names the files in the log.
+    /// Also polls immediately on SIGHUP. `subject` names the files in the log.
     pub fn with_sighup(self, subject: &'static str) -> Self {
         Self { sighup_subject: Some(subject), ..self }
     }
@@ -52,24 +53,24 @@ impl FileWatcher {
         &self.files
     }
 
-    /// The contents of the files, in their order.
+    /// The contents of the files, in the same order.
     pub fn contents(&self) -> &[FileReadResult] {
         &self.contents
     }
 
-    /// The reason why the running clone of this watcher cannot use the files now.
+    /// Why the running clone of this watcher currently cannot use the files.
     pub fn reload_error(&self) -> Option<String> {
         self.logged.lock().clone()
     }
 
-    /// True if the file at this index does not exist, while its directory does. A missing directory is a fault, not a deletion.
+    /// True if the file at `index` is missing but its directory exists. A missing directory is a fault, not a deletion.
     pub fn is_deleted(&self, index: usize) -> bool {
         self.deletions[index].is_deleted
     }
 
     /// Calls `reload` with the contents of all files whenever one of them changes. Never returns.
     ///
-    /// `warn` gets each error of `reload` once. The caller logs it, so that a log filter for the caller's module shows it.
+    /// Each error from `reload` is passed to `warn` once, so that it is logged under the caller's module.
     pub async fn run(self, mut reload: impl FnMut(&[FileReadResult]) -> Result<(), String>, warn: fn(&str)) {
         self.poll_forever(|watcher, contents, is_signaled| {
             let is_same = contents == watcher.contents && watcher.error.is_none();
@@ -86,7 +87,7 @@ impl FileWatcher {
         .await;
     }
 
-    /// Calls `on_poll` after each poll, also if nothing has changed, so that it can debounce a deletion. Never returns.
+    /// Calls `on_poll` after every poll, even if nothing changed, so that it can debounce a deletion. Never returns.
     pub async fn report_each_poll(self, mut on_poll: impl FnMut(&Self)) {
         self.poll_forever(|watcher, contents, _| {
             watcher.contents = contents;
@@ -95,7 +96,7 @@ impl FileWatcher {
         .await;
     }
 
-    /// Polls the files. `on_poll` gets their new contents, and whether a SIGHUP has caused the poll.
+    /// Passes each poll's contents to `on_poll`, along with whether a SIGHUP triggered it.
     async fn poll_forever(mut self, mut on_poll: impl FnMut(&mut Self, Vec<FileReadResult>, bool)) {
         if self.files.is_empty() {
             return pending().await;
@@ -106,7 +107,7 @@ impl FileWatcher {
                 Some(()) = async { sighup.as_mut()?.recv().await } => true,
                 () = sleep(self.interval) => false,
             };
-            // The files are read on another thread, because a file system may hang.
+            // Read on a blocking thread, because a file system may hang.
             let files = self.files.clone();
             let mut deletions = self.deletions.clone();
             let read = spawn_blocking(move || (read_all_files(&files, &mut deletions), deletions));
@@ -116,9 +117,9 @@ impl FileWatcher {
         }
     }
 
-    /// Reloads the contents if they have changed. Returns an error that has to be logged now.
+    /// Reloads the contents if they have changed. Returns an error if it should be logged now.
     ///
-    /// Errors are debounced if there are several files: the next poll may find that a key has followed its certificate.
+    /// With several files, an error is held back for one poll, in case a key is replaced just after its certificate.
     fn reload_if_changed(
         &mut self,
         contents: Vec<FileReadResult>,
@@ -138,7 +139,7 @@ impl FileWatcher {
 }
 
 impl fmt::Debug for FileWatcher {
-    /// Leaves out the contents, because they are secrets.
+    /// Omits the contents, because they are secret.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("FileWatcher").field(&self.files).finish()
     }
@@ -174,8 +175,8 @@ mod tests {
 
     use super::*;
 
-    /// Polls files with these contents. They are valid if they are all "a" or all "b". Returns whether they were reloaded, and the
-    /// error for the log.
+    /// Simulates a poll that finds `texts`, which are valid if all are "a" or all are "b". Returns whether they were
+    /// reloaded, and the error to log.
     fn poll_watcher_with_contents(
         watcher: &mut FileWatcher,
         texts: &[&str],

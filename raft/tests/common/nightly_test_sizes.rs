@@ -1,4 +1,4 @@
-//! Sizes of tests that `scripts/nightly.sh` repeats with more data.
+//! Lets `scripts/nightly.sh` run tests with more data.
 
 /// Returns `nightly` under `MOIM_TEST_NIGHTLY=1 cargo test …`, and `short` otherwise.
 pub fn test_size<T>(short: T, nightly: T) -> T {

@@ -1,8 +1,8 @@
-//! Raises the open file limit of each test program that includes this module. A store keeps about 90 files open, so a
+//! Raises the open file limit of each test binary that includes this module. A store keeps about 90 files open, so a
 //! few concurrent clusters exceed the usual limit of 1,024.
 //!
-//! If the hard limit is low too, each test runs in its own process. Fewer threads would not be enough, because files
-//! accumulate: a store that has failed, as many tests intend, keeps them open until its process ends.
+//! If the hard limit is also low, each test runs in its own process. Fewer threads would not help, because many tests
+//! make a store fail, and a failed store keeps its files open until the process exits.
 
 #[path = "process_per_test.rs"]
 mod process_per_test;
@@ -11,10 +11,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// The highest soft limit that macOS always accepts.
 const MACOS_OPEN_MAX: u64 = 10_240;
-/// The lowest open file limit at which all tests of a program can share one process.
+/// Below this limit, a binary's tests cannot share one process.
 const SHARED_PROCESS_FILES_MIN: u64 = 20_000;
 
-/// The loader calls the functions in this section before `main`. libtest has no setup hook.
+/// libtest has no setup hook, but the loader calls the functions in this section before `main`.
 #[used]
 #[cfg_attr(target_os = "macos", unsafe(link_section = "__DATA,__mod_init_func"))]
 #[cfg_attr(not(target_os = "macos"), unsafe(link_section = ".init_array"))]

@@ -1,9 +1,8 @@
-//! Reserved loopback addresses, at which only this program listens.
+//! Reserves loopback addresses for this test binary.
 //!
-//! Each address is reserved by a socket that is bound and never listens. So the kernel gives its port to no other
-//! program, even while its node is stopped, and a node can still listen there. Probing a port and closing it again
-//! would not work: a child process that is being spawned at that moment has a copy of the socket, and keeps the port
-//! for some milliseconds.
+//! Each address is held by a socket that is bound but never listens. A node can still listen there, but the kernel
+//! gives the port to no other process, even while the node is stopped. Probing a port and closing it would not work,
+//! because a child being spawned at that moment inherits the socket and holds the port for a few milliseconds.
 
 #![allow(dead_code, reason = "each program uses its part")]
 
@@ -19,17 +18,17 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Sockets that keep the addresses reserved until the program exits.
+/// Keeps the addresses reserved until the process exits.
 static RESERVED_SOCKETS: Mutex<Vec<TcpSocket>> = Mutex::new(Vec::new());
 
-/// Only Linux lets a listener share its address with a bound socket, so other systems release the port again.
+/// Only Linux lets a listener share its address with a bound socket, so elsewhere the port is released.
 fn keep_reserved(socket: TcpSocket) {
     if cfg!(target_os = "linux") {
         RESERVED_SOCKETS.lock().expect("no panic").push(socket);
     }
 }
 
-/// Reserves a port together with the ports at these offsets from it, and returns the former.
+/// Reserves a base port and the ports at these offsets from it, and returns the base.
 pub fn reserve_port_group(offsets: &[u16]) -> u16 {
     loop {
         let port = reserve_address().port();
@@ -44,14 +43,12 @@ pub fn reserve_port_group(offsets: &[u16]) -> u16 {
 /// Reserves this port. Returns `None` if it is in use.
 fn reserve_port(port: u16) -> Option<TcpSocket> {
     let socket = TcpSocket::new_v4().expect("a socket");
-    // `SO_REUSEADDR` is set after the bind, because with it the bind would also take a port that another program has
-    // reserved.
+    // Set `SO_REUSEADDR` only after binding, or the bind could take a port that another process has reserved.
     socket.bind((Ipv4Addr::LOCALHOST, port).into()).ok()?;
     socket.set_reuseaddr(true).expect("an option");
     Some(socket)
 }
 
-/// Reserves a loopback address.
 pub fn reserve_address() -> SocketAddr {
     let socket = TcpSocket::new_v4().expect("a socket");
     // Listeners set this option too, so they may share the port with this socket.
@@ -66,8 +63,8 @@ pub fn reserve_addresses(count: usize) -> Vec<SocketAddr> {
     (0..count).map(|_| reserve_address()).collect()
 }
 
-/// Listens at an address again, and retries while it is in use. The previous listener is closed, but a child process
-/// that was being spawned at that moment may still have a copy of it.
+/// Listens at an address again, retrying while it is in use. A child that was being spawned when the previous listener
+/// closed may still hold a copy of it.
 pub async fn listen(address: impl ToSocketAddrs) -> TcpListener {
     let free = async {
         loop {

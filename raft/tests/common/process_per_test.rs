@@ -1,4 +1,4 @@
-//! Runs each selected test of this program in its own process, and reports the results in libtest's format.
+//! Runs each selected test of this binary in its own process, and reports the results in libtest's format.
 
 use std::{
     env, io,
@@ -7,7 +7,7 @@ use std::{
     thread,
 };
 
-/// The environment variable that marks this module's child processes, which run libtest as usual.
+/// Marks the child processes, which run libtest as usual.
 const CHILD_VARIABLE: &str = "MOIM_TEST_OWN_PROCESS";
 
 #[derive(Clone, Copy, PartialEq)]
@@ -17,7 +17,7 @@ enum Outcome {
     Ignored,
 }
 
-/// Returns the program's exit code, or `None` if libtest should handle the arguments in this process.
+/// Returns the exit code, or `None` if libtest should handle the arguments in this process.
 pub fn run() -> io::Result<Option<i32>> {
     let args: Vec<_> = env::args().skip(1).collect();
     if env::var_os(CHILD_VARIABLE).is_some() || args.iter().any(|arg| arg == "--list") {

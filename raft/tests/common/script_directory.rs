@@ -1,7 +1,7 @@
-//! Runs a directory of golden scripts, below the crate's `tests/scripts`.
+//! Runs a directory of golden scripts under the crate's `tests/scripts`.
 //!
-//! A script is a list of commands. Each block is followed by its output. `UPDATE_GOLDENFILES=1 cargo
-//! test golden_scripts` writes the current output; read the difference before you commit it.
+//! A script consists of blocks of commands, each followed by its expected output.
+//! `UPDATE_GOLDENFILES=1 cargo test golden_scripts` updates that output; review the diff before committing it.
 
 use std::{fs, path::Path};
 

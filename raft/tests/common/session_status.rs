@@ -1,4 +1,4 @@
-//! The stage of a session's life, for assertions.
+//! Summarizes a session's status for assertions: attached to a node, lost (without a transport), or absent.
 
 use moim_raft::{command::Sid, state::State};
 

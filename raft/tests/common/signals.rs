@@ -1,4 +1,4 @@
-//! Signals for child processes. The `kill` program is not installed on every machine.
+//! Sends signals to child processes without the `kill` command, which some machines lack.
 
 pub use rustix::process::Signal;
 use rustix::process::{Pid, kill_process};

@@ -1,4 +1,5 @@
-//! Temporary directories for tests. They are in memory, where a sync takes no time and no other program interferes.
+//! Temporary directories for tests, in memory if possible, where syncs are instant and other processes do not
+//! interfere.
 
 #![allow(dead_code, reason = "each program uses its part")]
 
@@ -6,8 +7,7 @@ use std::{env, path::Path};
 
 use tempfile::TempDir;
 
-/// Creates a temporary directory, in memory if there is enough free space for large states. Only a power cut shows the
-/// difference to a disk.
+/// Uses `/dev/shm` if large states fit there. Only a power cut could tell it from a disk.
 pub fn temp_dir() -> TempDir {
     const TMPFS_FREE_BYTES_MIN: u64 = 4 << 30;
     let shm = Path::new("/dev/shm");

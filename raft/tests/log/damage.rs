@@ -1,4 +1,5 @@
-//! Damage to the files of the log: either everything that was acknowledged is there, or the log refuses to open.
+//! Damages the log's files, and checks that the log either keeps everything acknowledged or refuses to open. The *mark*
+//! is a file that records how far the log was synced, and a *group* is the records of one sync.
 
 use std::{
     fs, io,
@@ -16,7 +17,7 @@ use crate::{
     temp_directory,
 };
 
-/// Size of a segment, so small that every bit can be tried.
+/// Small enough that every bit can be flipped.
 const SEGMENT_BYTES: u64 = 600;
 
 /// Writes at least three segments, with votes, a truncation, a purge and commit points, all acknowledged.
@@ -37,7 +38,7 @@ async fn write_sample_log(dir: &Path) -> (LogTestRig, LogContents) {
     (rig, written)
 }
 
-/// The files of a log that is to be damaged, and the contents that it must have.
+/// A log to damage, a backup of its files, and its expected contents.
 struct LogDamageFixture {
     dir: TempDir,
     backup: TempDir,
@@ -46,7 +47,7 @@ struct LogDamageFixture {
 }
 
 impl LogDamageFixture {
-    /// A log after [`moim_raft::disk::log::Log::close`]. The mark is at its end.
+    /// A cleanly closed log, whose mark is at its end.
     async fn after_close() -> Self {
         let dir = temp_directory::temp_dir();
         let (rig, written) = write_sample_log(&dir.path().join("log")).await;
@@ -55,7 +56,7 @@ impl LogDamageFixture {
         Self::new(dir, written)
     }
 
-    /// A log as a killed process leaves it: copied while it was open, with the mark somewhere before its end.
+    /// A log as a killed process leaves it: copied while open, with the mark before its end.
     async fn after_kill() -> Self {
         let dir = temp_directory::temp_dir();
         let (rig, written) = write_sample_log(&dir.path().join("log")).await;
@@ -81,7 +82,7 @@ impl LogDamageFixture {
         fs::read(self.last_segment()).unwrap()
     }
 
-    /// Opens the log with `bytes` as the contents of `path` (or without that file), then restores the file.
+    /// Replaces the file at `path` with `bytes` (or deletes it), opens the log, and restores the file.
     async fn open_with_replaced_file(&self, path: &Path, bytes: Option<&[u8]>) -> Result<LogContents, String> {
         let dir = self.dir.path().join("log");
         match bytes {
@@ -160,8 +161,8 @@ async fn assert_bit_flips_refused(n: usize) {
     }
 }
 
-/// A kill leaves the mark behind the end of the log. So damage to the last group may look like a torn write, but damage
-/// to an earlier one may not.
+/// After a kill the mark lags behind the log, so damage to the last group may pass for a torn write. Damage to an
+/// earlier group must not.
 #[tokio::test]
 async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
     let fixture = LogDamageFixture::after_kill().await;
@@ -177,14 +178,14 @@ async fn a_killed_log_with_any_bit_flipped_loses_no_more_than_its_last_group() {
         }
         bytes[bit / 8] ^= 1 << (bit % 8);
     }
-    // The size of the groups depends on timing, but all others end before the first such bit.
+    // Group sizes depend on timing, but all earlier groups end before the first bit that looked torn.
     let torn = torn.expect("the last group may look torn") / 8;
     let contents = fixture.open_with_replaced_file(fixture.last_segment(), Some(&bytes[..torn])).await;
     assert_eq!(contents.as_ref(), Ok(&without_last), "cut at {torn} of {}", bytes.len());
 }
 
-/// A truncated file looks as if it had never been longer. Only the mark reveals the loss, and here it is at the
-/// beginning of the segment.
+/// A truncated file looks like a shorter log. Only the mark reveals the loss, and here it is at the start of the
+/// segment.
 #[tokio::test]
 async fn truncated_killed_log_keeps_its_prefix_or_is_refused_below_the_mark() {
     let fixture = LogDamageFixture::after_kill().await;
@@ -241,7 +242,7 @@ async fn log_opens_with_zeros_garbage_or_old_records_in_its_unsynced_tail() {
     }
 }
 
-/// Zeros that a killed log had preallocated after its end are no damage. A closed log ends with its last record.
+/// The zeros preallocated after a killed log's end are not damage. Closing the log trims them.
 #[tokio::test]
 async fn preallocated_zeros_are_overwritten() {
     let fixture = LogDamageFixture::after_kill().await;
@@ -258,11 +259,11 @@ async fn preallocated_zeros_are_overwritten() {
     assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, written);
 }
 
-/// If the same blocks held this log before, a power cut can make old groups appear after its end.
+/// If the same disk blocks held an earlier log, a power cut can expose its groups after the end of this one.
 #[tokio::test]
 async fn records_of_an_earlier_log_at_the_same_offset_are_ignored() {
     let dirs = [temp_directory::temp_dir(), temp_directory::temp_dir()];
-    // Read while the logs are open, so that both have the same groups.
+    // The files are read while the logs are open, so that both have the same groups.
     let rigs = dirs.each_ref().map(|dir| LogTestRig::new(Log::open(dir.path(), options(1 << 20)).unwrap()));
     let [mut earlier, mut current] = rigs;
     for index in 0..9 {
@@ -294,7 +295,7 @@ async fn torn_log_accepts_appends_and_reopens() {
     assert_eq!(LogContents::read_from(&Log::open(&dir, options(SEGMENT_BYTES)).unwrap()).await, written);
 }
 
-/// A crash after the file of a new segment was created and before the mark was moved into it.
+/// Simulates a crash after a new segment's file was created, but before the mark moved into it.
 #[tokio::test]
 async fn unfinished_segment_is_recreated() {
     for partial_header in [&b""[..], b"moim-wal\0\0", &[0; 100]] {

@@ -1,4 +1,4 @@
-//! Memory of the log: its newest entries, within a limit. The others are read from the files and verified.
+//! Tests that the log caches only its newest entries, and reads and verifies the others from disk.
 
 use std::{fs, ops::Range, path::Path, sync::mpsc};
 
@@ -59,7 +59,7 @@ async fn reopened_log_indexes_all_entries_but_caches_none() {
     assert_eq!(log.try_get_log_entries(..).await.unwrap(), expected_entries(1, 0..300));
 }
 
-/// The last entry was truncated at the end, so only the file knows the term of the one before it.
+/// After a final truncation, only the file knows the term of the new last entry.
 #[tokio::test]
 async fn a_log_that_ends_in_a_truncation_knows_its_last_id_after_a_start() {
     let dir = temp_directory::temp_dir();
@@ -76,7 +76,7 @@ async fn a_log_that_ends_in_a_truncation_knows_its_last_id_after_a_start() {
     assert_eq!(LogContents::read_from(&log).await, written);
 }
 
-/// Apply reads the whole log after a start: in parts, each of which begins after the last one.
+/// After a start, `apply` reads the whole log in consecutive parts.
 #[tokio::test]
 async fn apply_reads_a_long_log_in_parts() {
     let dir = temp_directory::temp_dir();
@@ -96,11 +96,11 @@ async fn apply_reads_a_long_log_in_parts() {
     assert!(none.is_empty());
 }
 
-/// A conflict is resolved while both versions of an entry still wait for the disk.
+/// Resolves a conflict while both versions of an entry are still queued for the disk.
 #[tokio::test]
 async fn entries_that_replace_queued_entries_are_read_from_the_file() {
     let dir = temp_directory::temp_dir();
-    // Dropped after the gate, because the log waits for the sync that waits at the gate.
+    // Declared first so that it is dropped after the gate, which blocks the sync that it waits for.
     let mut log;
     let (open_gate, gate) = mpsc::channel::<()>();
     let gate = std::sync::Mutex::new(gate);

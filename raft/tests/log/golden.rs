@@ -1,4 +1,4 @@
-//! Logs that released versions have written must open forever. Never change one of these directories.
+//! Checks that logs written by released versions still open. Never change their directories in `tests/golden`.
 
 use std::{fs, path::Path};
 
@@ -10,7 +10,7 @@ use crate::{
     temp_directory,
 };
 
-/// Runs the operations that are in the golden directory.
+/// Repeats the operations that produced the golden directory.
 async fn write_golden_log_records(rig: &mut LogTestRig) {
     rig.vote(1).await;
     rig.append(1, 0..6).await;

@@ -1,4 +1,4 @@
-//! A log together with a model of what it has acknowledged.
+//! A test rig that pairs a log with a model of what it has acknowledged.
 #![allow(dead_code, reason = "each test uses its part")]
 
 use std::{
@@ -21,8 +21,7 @@ use openraft::{
 };
 use tokio::sync::oneshot;
 
-/// Options with which time alone does not move the mark, and almost nothing is kept in memory, so that reads use the
-/// files.
+/// Options that never move the sync mark on a timer, and cache almost nothing, so that reads go to the files.
 pub fn options(segment_bytes: u64) -> WalOptions {
     WalOptions {
         segment_bytes,
@@ -52,7 +51,7 @@ pub fn entry(term: u64, index: u64) -> LogEntry {
     WireEntry { id: WireLogId { term, node: 1, index }, payload }.try_into().unwrap()
 }
 
-/// Contents of a log, or the expected contents. Commit points are hints and left out.
+/// The actual or expected contents of a log. Commit points are only hints, and are left out.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogContents {
     /// The term and payload at each index.
@@ -74,7 +73,7 @@ impl LogContents {
         Self { entries, purged: state.last_purged_log_id, vote }
     }
 
-    /// True if these contents equal `whole`, except that entries at the end may be missing.
+    /// True if this equals `whole`, except that trailing entries may be missing.
     pub fn is_prefix_of(&self, whole: &Self) -> bool {
         self.vote == whole.vote
             && self.purged == whole.purged
@@ -89,7 +88,7 @@ fn term_and_payload(entry: LogEntry) -> (u64, Bytes) {
     }
 }
 
-/// A log with a model of its contents. Every call waits until it is acknowledged, and only then changes `expected`.
+/// Each call updates `expected` only after the log has acknowledged it.
 pub struct LogTestRig {
     pub log: Log,
     pub expected: LogContents,
@@ -130,7 +129,7 @@ impl LogTestRig {
     }
 }
 
-/// Appends without waiting; the receiver gets the outcome.
+/// Appends without waiting, and returns a receiver for the outcome.
 pub async fn queue_append(
     log: &mut Log,
     term: u64,

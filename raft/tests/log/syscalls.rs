@@ -1,4 +1,4 @@
-//! System calls of the log under `strace`: the order of writes and syncs, and an injected error at each of them.
+//! Runs the log under `strace`, to check the order of its writes and syncs and to inject errors into them.
 
 use std::{
     collections::{HashMap, HashSet},
@@ -15,11 +15,11 @@ use crate::{
     temp_directory,
 };
 
-/// Size of a segment, so small that files are created and removed all the time.
+/// Small enough that files are constantly created and removed.
 const SEGMENT_BYTES: u64 = 300;
 const ENTRY_COUNT: u64 = 40;
 
-/// Run by the tests below under `strace`: writes, votes and purges until it is done or fails.
+/// The tests below run this under `strace`. It appends and purges until it is done or fails.
 #[tokio::test]
 #[ignore = "a child of other tests"]
 async fn child_that_writes() {
@@ -91,7 +91,7 @@ async fn an_error_at_the_nth_write_or_sync_is_final_and_loses_nothing_acknowledg
     assert!(hits_per_fault.values().all(|times| *times >= 4), "the faults must hit: {hits_per_fault:?}");
 }
 
-/// One system call. A write is listed when it begins, a sync when it has ended.
+/// A write is recorded when it begins, and a sync when it returns.
 #[derive(Debug)]
 enum TracedSyscall {
     Created(String),
@@ -102,7 +102,7 @@ enum TracedSyscall {
     Acknowledged,
 }
 
-/// Beginning of a write that consists of zeros. A group has a one in its fifth byte.
+/// How `strace` shows the start of a write of zeros. A group's fifth byte is 1, so it never matches.
 const ZERO_WRITE_PREFIX: &str = r#", "\0\0\0\0\0"#;
 
 /// Reads the output of `strace -f -y`. A call that another thread interrupts is split into two lines.
@@ -124,7 +124,7 @@ fn parse_strace_output(trace: &str) -> Vec<TracedSyscall> {
             Some(file) if call.starts_with("openat") && call.contains("O_CREAT") && !resumed => {
                 out.push(TracedSyscall::Created(file))
             }
-            // Preallocated zeros for later groups, for which nobody waits.
+            // Ignore preallocated zeros, which nobody waits for.
             Some(_) if write && call.contains(ZERO_WRITE_PREFIX) => {}
             Some(file) if write && !resumed => out.push(TracedSyscall::Wrote(file)),
             Some(file) if sync && done => out.push(TracedSyscall::Synced(file)),
@@ -190,7 +190,7 @@ async fn files_and_directory_are_synced_in_order_and_nothing_is_acknowledged_bef
     assert_eq!(acknowledged, ENTRY_COUNT, "{trace}");
 }
 
-/// The system may treat the pages as written after a failed sync, and the next sync succeeds without writing them.
+/// After a failed sync, the kernel may treat the pages as clean, so that the next sync succeeds without writing them.
 #[tokio::test]
 #[ignore = "needs strace"]
 async fn data_of_a_failed_sync_is_rewritten_at_reopening() {

@@ -1,4 +1,4 @@
-//! Writes of the log: groups, fatal errors, conflicts, removed files, and a random history compared with a model.
+//! Tests writing to the log: group commit, fatal errors, conflicts, purges, and random operations against a model.
 
 use std::{
     env,
@@ -25,7 +25,7 @@ use crate::{
     temp_directory,
 };
 
-/// Options with which each sync first calls `gate`.
+/// Options that call `gate` before each sync.
 fn options_with_sync_hook(
     segment_bytes: u64,
     gate: impl Fn(&File) -> io::Result<()> + Send + Sync + 'static,
@@ -41,7 +41,7 @@ async fn appends_queued_during_a_sync_are_batched_and_complete_in_order() {
     let gate = std::sync::Mutex::new(gate);
     let syncs = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&syncs);
-    // The first sync waits until everything is queued. Later ones find no gate.
+    // The first sync blocks until everything is queued. After that, the gate is open.
     let options = options_with_sync_hook(1 << 20, move |_| {
         counted.fetch_add(1, Ordering::SeqCst);
         let _ = gate.lock().unwrap().recv();
@@ -134,7 +134,7 @@ async fn writes_to_a_closed_log_fail() {
     assert!(outcome.unwrap_err().to_string().contains("closed"));
 }
 
-/// Run by the tests below in its own process: writes until it fails.
+/// The tests below run this in a child process. It writes until it fails.
 #[tokio::test]
 #[ignore = "a child of other tests"]
 async fn child_that_writes() {
@@ -154,7 +154,8 @@ async fn child_that_writes() {
     assert!(queue_append(&mut log, 1, 0..1).await.is_err());
 }
 
-/// The kernel writes as much as it may and then refuses, as on a full disk. That leaves a real torn write.
+/// With a file size limit, the kernel writes what fits and then fails, as on a full disk. That leaves a real torn
+/// write.
 #[tokio::test]
 async fn a_full_disk_stops_the_log_and_loses_nothing_acknowledged() {
     let dir = temp_directory::temp_dir();
@@ -193,8 +194,8 @@ async fn a_killed_process_loses_nothing_acknowledged() {
     assert!(recovered.entries.len() >= acknowledged, "{}", recovered.entries.len());
 }
 
-/// Entries of an older term replace newer ones across the end of a segment. They can be read, also after the log was
-/// opened again.
+/// Entries of an older term replace newer ones across a segment boundary. They must be readable before and after
+/// reopening.
 #[tokio::test]
 async fn entries_that_replace_a_longer_conflicting_tail_are_readable() {
     for (segment_bytes, cache_bytes) in [1, 300, 1 << 20].into_iter().flat_map(|s| [0, 700, 1 << 20].map(|c| (s, c))) {
@@ -287,7 +288,7 @@ async fn one_read_is_bounded_in_bytes_but_never_empty() {
     assert_eq!(log.try_get_log_entries(0..4).await.unwrap().len(), 4);
 }
 
-/// A small random number generator that is deterministic for its seed.
+/// A small deterministic random number generator (an LCG).
 struct SeededRng(u64);
 
 impl SeededRng {

@@ -1,4 +1,4 @@
-//! The merge join over the tables whose keys begin with a room.
+//! Reads a backup room by room for an export, as a merge join over the tables whose keys begin with a room.
 
 use std::collections::{BTreeMap, btree_map::Entry};
 
@@ -19,10 +19,10 @@ use crate::{
     },
 };
 
-/// The number is fixed, so that the records do not depend on where the stored pages were split.
+/// Fixed, so that the records do not depend on where the stored pages were split.
 const IMPORT_KEYS_PER_RECORD: usize = 128;
 
-/// A stored page of import keys, after its upper bound.
+/// A stored page of import keys: its upper bound, then the keys.
 type ImportKeyPage = ((u64, u64), Vec<(u64, u64)>);
 
 pub struct RoomReader<'a> {
@@ -118,7 +118,7 @@ impl<'a> RoomReader<'a> {
 
     fn read_members(&mut self, ns: &Namespace, room: &Room, filter: &mut RecordFilter) -> Result<()> {
         let [events, members] = [Table::MemberEvents, Table::Members].map(|table| keys::per_room_key(table, ns, room));
-        // A room has a bounded number of member events.
+        // These fit in memory, because a room keeps a bounded number of member events.
         let mut times = BTreeMap::new();
         while let Some(RoomEntry { position, at, .. }) = self.next_value(&events)? {
             times.insert(position, at);

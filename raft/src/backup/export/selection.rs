@@ -1,11 +1,11 @@
-//! Decides which records are in an export.
+//! Decides which records go into an export.
 //!
-//! - A namespace or a room comes with the bans of its members, and a conversation with the blocks between its users. The
+//! - A namespace or room includes its members' bans, and a conversation includes the blocks between its users. The
 //!   import decides which of them apply to its cluster.
-//! - The export of a user has its conversations, and otherwise only what the user has done itself. Its right to read any
-//!   other room depends on a token, which the state does not know.
-//! - An operator can edit a user's message after the user has lost access. The state does not know who has made an edit, so
-//!   the content is withheld unless the user had access then.
+//! - A user's export contains their conversations, but from other rooms only what they did themselves. Their right to
+//!   read those rooms depends on a token, which the state does not know.
+//! - An operator can edit a message after its author has lost access. The state does not record who made an edit, so
+//!   the content is withheld unless the author still had access at the time.
 
 use std::collections::BTreeMap;
 
@@ -17,7 +17,7 @@ use crate::{
     state::RoomName,
 };
 
-/// The part of a chat that is exported. `None` selects all.
+/// The part of a chat to export. `None` selects everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExportSelection {
     pub ns: Option<Namespace>,
@@ -25,15 +25,14 @@ pub struct ExportSelection {
     pub user: Option<User>,
 }
 
-/// Passes the selected records on.
+/// Forwards the selected records to `write`, and drops the rest.
 pub struct RecordFilter<'a> {
     selection: &'a ExportSelection,
     write: &'a mut dyn FnMut(ExportRecord) -> Result<()>,
-    /// Banned users, each with true if its ban is selected.
+    /// Banned users, and whether each one's ban is selected.
     bans: BTreeMap<User, bool>,
-    /// Position up to which the selected user is known to have had access to each room.
+    /// For each room, the last position where the selected user is known to have had access.
     access_ends: BTreeMap<RoomName, Position>,
-    /// The room that was begun last.
     room: Option<CurrentRoom>,
     /// Number of messages whose content was withheld.
     pub withheld: u64,
@@ -41,10 +40,10 @@ pub struct RecordFilter<'a> {
 
 struct CurrentRoom {
     name: RoomName,
-    /// The room's own record, until it is written. A room in which nothing is selected is left out.
+    /// The room's header record, until it is written. It is omitted if nothing in the room is selected.
     unwritten: Option<Box<ExportedRoom>>,
     conversation_users: Vec<User>,
-    /// The only user whose messages are selected, if not all are.
+    /// If set, only this user's messages are selected.
     only_author: Option<User>,
 }
 
@@ -59,7 +58,7 @@ impl<'a> RecordFilter<'a> {
         }
     }
 
-    /// Records a membership, which has lasted until `left` if it has ended. Call this after all bans are added.
+    /// Records a membership, with its end in `left` if it has ended. Call this after adding all bans.
     pub fn add_membership(&mut self, user: &User, room: RoomName, left: Option<Position>) {
         if self.selection.user.as_ref() == Some(user) && !self.bans.contains_key(user) {
             self.access_ends.insert(room, left.unwrap_or(Position(u64::MAX)));
@@ -84,7 +83,7 @@ impl<'a> RecordFilter<'a> {
         self.room = Some(CurrentRoom { name, unwritten: Some(about.into()), conversation_users, only_author });
     }
 
-    /// Writes a room that has only its data.
+    /// Writes the current room if it has data but none of its items were selected.
     pub fn end_room(&mut self) -> Result<()> {
         let unwritten = self.room.as_ref().and_then(|room| room.unwritten.as_ref());
         if unwritten.is_some_and(|about| about.data.is_some()) { self.write_in_room(None) } else { Ok(()) }
@@ -95,7 +94,7 @@ impl<'a> RecordFilter<'a> {
         let Some(CurrentRoom { name, only_author: Some(user), conversation_users, .. }) = &self.room else {
             return self.write_in_room(Some(RoomItem::Message(message)));
         };
-        // An operator can post under any name, also in the conversation of two others.
+        // An operator can post under any name, even in a conversation between two other users.
         if !conversation_users.is_empty() && !conversation_users.contains(user) {
             return Ok(());
         }
@@ -118,7 +117,7 @@ impl<'a> RecordFilter<'a> {
         })
     }
 
-    /// Takes any item but a message.
+    /// Accepts any item except a message.
     pub fn push_room_item(&mut self, item: RoomItem) -> Result<()> {
         let is_selected = match &item {
             RoomItem::Member { user, .. } => {
@@ -158,7 +157,7 @@ impl<'a> RecordFilter<'a> {
         }
     }
 
-    /// Writes the current room's own record unless that is done, and then the item.
+    /// Writes the current room's header record if it is still pending, and then the item.
     fn write_in_room(&mut self, item: Option<RoomItem>) -> Result<()> {
         let Some(CurrentRoom { name: (ns, room), unwritten, .. }) = &mut self.room else { return Ok(()) };
         let begin = unwritten.take().map(|about| ExportRecord::Room { ns: ns.clone(), room: room.clone(), about });

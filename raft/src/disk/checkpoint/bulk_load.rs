@@ -1,7 +1,7 @@
-//! Bulk load: fills a new directory of sled with the pairs of a snapshot, or of another directory.
+//! Fills a new sled directory with the pairs of a snapshot or of another directory.
 //!
-//! Invariants: memory does not grow with the number of pairs. The directory has no readers yet, so it can be flushed, closed
-//! and opened again at any time.
+//! Memory does not grow with the number of pairs. The directory has no readers yet, so it can be flushed and reopened
+//! at any time.
 
 use std::{
     cell::Cell,
@@ -22,13 +22,13 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Fewest bytes of pairs between two flushes. These pairs are in memory twice until they are flushed.
+/// Minimum bytes between flushes. Unflushed pairs are held in memory twice.
 const BULK_LOAD_FLUSH_BYTES: usize = 4 << 20;
-/// Bytes of pairs after which sled is closed and opened again, because it never frees a leaf that it has written.
+/// sled is reopened after this many bytes, because it never frees a leaf that it has written.
 const REOPEN_SLED_AFTER_BYTES: usize = 64 << 20;
 
-/// Loads a snapshot into the directory. The pairs are verified and on disk when this returns; after an error, some of
-/// them may be there. Progress is reported to `heartbeat`.
+/// Loads a snapshot into `path`, reporting progress to `heartbeat`. On success the pairs are verified and on disk. An
+/// error may leave some of them behind.
 pub fn load_snapshot_into_sled(
     path: &Path,
     reader: SnapshotReader,
@@ -46,15 +46,14 @@ pub fn load_snapshot_into_sled(
 }
 
 pub struct SledBulkLoader {
-    /// `None` only while the files are being opened again.
+    /// `None` only while sled is being reopened.
     db: Option<SledDb>,
     path: PathBuf,
     heartbeat: SledCallHeartbeat,
     batch: SplittingBatch,
-    /// Bytes since the last flush, and since the files were opened.
     unflushed_bytes: usize,
     bytes_since_open: usize,
-    /// True once a call of sled has failed.
+    /// True once a sled call has failed.
     has_failed: Cell<bool>,
 }
 
@@ -103,7 +102,7 @@ impl SledBulkLoader {
         self.unflushed_bytes
     }
 
-    /// Writes the point of the pairs, and syncs the directory.
+    /// Records the log position of the pairs, and syncs the directory.
     pub fn finish(mut self, point: AppliedPoint) -> Result<SledDirectory> {
         self.apply_batch()?;
         let point = SledPoint::At(Some(point));
@@ -155,7 +154,7 @@ impl Drop for SledBulkLoader {
     }
 }
 
-/// Opens sled's files without a timeout, because [`open_sled_db`] may wait for every disk of the machine.
+/// Opens sled without a timeout, because [`open_sled_db`] may wait for every disk on the machine.
 fn open_sled_without_watchdog(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDb> {
     heartbeat.run_unwatched(|| open_sled_db(path))
 }

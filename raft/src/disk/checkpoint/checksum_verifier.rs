@@ -1,8 +1,7 @@
-//! Verifies the checksum of the pairs that a start used unchecked: in the background, one batch at a time between
-//! checkpoints.
+//! Verifies the checkpoint's checksum in the background after a start, one batch at a time between checkpoints.
 //!
-//! Pairs are read in key order and added to a sum. A checkpoint also changes the sum for keys that were read already;
-//! the other keys are read later, with their new values. So at the end the sum is that of the newest point.
+//! Pairs are read in key order and added to a running sum. When a checkpoint changes a key that was already read, the
+//! sum is corrected. Later keys are simply read with their new values, so the final sum matches the newest point.
 
 use std::time::{Duration, Instant};
 
@@ -12,12 +11,12 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Throttle: verification takes one part in this many of the thread's time.
+/// Limits verification to a quarter of the thread's time.
 const VERIFY_DUTY_CYCLE_DIVISOR: u32 = 4;
 
 pub struct CheckpointVerifier {
     sum: KvChecksum,
-    /// The sum contains all keys up to this one.
+    /// The sum covers all keys up to this one.
     cursor: Vec<u8>,
     pub delay: Duration,
     /// Size of the pairs in the sum.
@@ -50,7 +49,7 @@ impl CheckpointVerifier {
         Ok(())
     }
 
-    /// Reads the next batch. Returns true at the end, if the pairs match the checksum.
+    /// Reads the next batch. Returns true once all pairs are read and match the checksum.
     ///
     /// # Errors
     /// `Refused` if they do not.

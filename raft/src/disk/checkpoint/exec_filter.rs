@@ -1,20 +1,20 @@
-//! Keeps sled from running the program `sync`.
+//! Stops sled from running the `sync` command.
 //!
-//! sled runs `sync` twice when it opens its files, which waits for every disk of the machine. No setting prevents that,
-//! but sled continues if the program does not start. So it is opened on a thread that cannot start programs. A change of
-//! `PATH` would affect all threads of an application.
+//! sled runs `sync` twice on opening, which waits for every disk on the machine. No setting prevents that, but sled
+//! continues if the command fails to start, so moim opens it on a thread that cannot exec. Changing `PATH` instead
+//! would affect all of an application's threads.
 //!
-//! sled does not need `sync`: it syncs a leaf before its metadata names it, and writes and syncs all metadata again when
-//! it opens. The exception is its cookie, which `open_sled_files` syncs.
+//! sled does not need `sync`: it syncs each leaf before its metadata refers to it, and rewrites and syncs all metadata
+//! on opening. The exception is its cookie, which `open_sled_files` syncs.
 
 use std::{io, panic::resume_unwind, thread};
 
-/// Stack of the thread. Opening sled takes most of the usual 2 MiB in a debug build.
+/// In a debug build, opening sled takes most of the default 2 MiB.
 const OPENING_STACK_BYTES: usize = 8 << 20;
 
-/// Runs `open` on a thread that cannot start programs, and waits for it. Without seccomp, the thread is an ordinary one.
+/// Runs `open` on a thread that cannot exec, and waits for it. Without seccomp, the thread is unrestricted.
 pub fn run_without_exec<T: Send>(open: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
-    // The global pool starts here, because an application may use it too, and new threads inherit the filter.
+    // Start rayon's global pool first. Its threads would inherit the filter, and the application may use them too.
     rayon_core::current_num_threads();
     thread::scope(|scope| {
         let builder = thread::Builder::new().name("checkpoint open".to_owned()).stack_size(OPENING_STACK_BYTES);
@@ -29,8 +29,8 @@ pub fn run_without_exec<T: Send>(open: impl FnOnce() -> io::Result<T> + Send) ->
     })
 }
 
-/// Makes `execve` fail on this thread and its children. It uses `prctl`, because systemd's `@system-service` does not
-/// allow the call `seccomp` in all versions.
+/// Makes `execve` fail on this thread and its children. Uses `prctl`, because some versions of systemd's
+/// `@system-service` forbid the `seccomp` syscall.
 #[cfg(target_os = "linux")]
 fn deny_exec_on_this_thread() -> io::Result<()> {
     use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_K, BPF_LD, BPF_RET, BPF_W};
@@ -45,7 +45,7 @@ fn deny_exec_on_this_thread() -> io::Result<()> {
     ];
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     rustix::thread::set_no_new_privs(true)?;
-    // SAFETY: `program` and `filter` are valid during the call, in which the kernel copies them.
+    // SAFETY: `program` and `filter` outlive the call, and the kernel copies them.
     match unsafe {
         libc::prctl(libc::PR_SET_SECCOMP, libc::c_ulong::from(libc::SECCOMP_MODE_FILTER), &raw const program)
     } {

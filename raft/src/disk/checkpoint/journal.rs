@@ -1,15 +1,15 @@
-//! The journal: a file with the checkpoints that are not merged into sled yet.
+//! The journal: an append-only file of the checkpoints that are not yet merged into sled.
 //!
 //! ```text
 //! [base] [rows] … [commit] [rows] … [commit] …        each a part of `disk::file_parts`
 //! ```
 //!
 //! Invariants:
-//! - A checkpoint counts once its commit is in the file. A start uses the checkpoints before the first damaged part, and applies
-//!   the log from there.
-//! - The journal counts only together with the sled that it continues. An earlier version ignores the file and writes to sled,
-//!   after which the base differs from sled's point.
-//! - The file lies in sled's directory, so a compaction by any version deletes it.
+//! - A checkpoint counts once its commit is in the file. A start uses the checkpoints before the first damaged part,
+//!   and reapplies the log from there.
+//! - A journal is valid only for the sled state that it continues. An older version ignores the file and writes to sled
+//!   directly, so the base then no longer matches sled's point.
+//! - The file is in sled's directory, so a compaction by any version deletes it.
 
 use std::{
     fs::File,
@@ -34,14 +34,14 @@ pub const JOURNAL_FILE: &str = "journal";
 /// One part of the file. It is stored, so variants may only be added at the end.
 #[derive(Serialize, Deserialize)]
 enum JournalPart {
-    /// The point of sled when the journal began.
+    /// sled's point when the journal began.
     Base(Option<AppliedPoint>),
     /// A block of the [memtable](super::memtable).
     Rows(Bytes),
     Commit(AppliedPoint),
 }
 
-/// The journal of one directory. The default is that of a directory without the file.
+/// The journal of one directory. The default value means that there is no file.
 #[derive(Clone, Default)]
 pub struct Journal {
     /// Length of the file up to its last commit.
@@ -50,7 +50,7 @@ pub struct Journal {
 }
 
 impl Journal {
-    /// Appends a checkpoint that leads from the point `from` to the point `to`, and syncs it. The memtable does not change.
+    /// Appends and syncs a checkpoint with the changes between the points `from` and `to`. The memtable is unchanged.
     pub fn append(
         &mut self,
         dir: &Path,
@@ -87,7 +87,7 @@ impl Journal {
     }
 }
 
-/// A journal as a start finds it.
+/// A journal read from disk, not yet checked against sled.
 pub struct StoredJournal {
     journal: Journal,
     base: Option<AppliedPoint>,
@@ -133,7 +133,7 @@ impl StoredJournal {
         Some(Self { journal, base, commits })
     }
 
-    /// Returns the journal and its last point, if it continues the sled that has this point.
+    /// Returns the journal and its last point, if it continues from sled's point.
     pub fn continuing(mut self, sled: &SledPoint) -> Option<(Journal, AppliedPoint)> {
         let continues = match sled {
             SledPoint::At(point) => self.base == *point,

@@ -1,11 +1,11 @@
 //! A Bloom filter of the [memtable](super::memtable)'s keys.
 //!
-//! Most lookups are for keys that the memtable lacks, and its binary search misses the CPU cache at nearly every step.
-//! All bits of a key lie in one word, so the filter costs a single miss.
+//! Most lookups are for keys that are not in the memtable, and its binary search misses the CPU cache at nearly every
+//! step. The filter keeps all bits of a key in one word, so it costs a single miss.
 
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Size of the filter, 512 KiB. It gives about 2% false positives for the 300,000 keys of a full journal.
+/// 512 KiB, which gives about 2% false positives for the 300,000 keys of a full journal.
 const FILTER_WORDS: usize = 1 << 16;
 
 /// An empty filter takes no memory.

@@ -1,17 +1,17 @@
-//! Measures the large rows that were read from one instance of sled.
+//! Measures the large rows read from one sled instance.
 //!
-//! sled's cache keeps 512 leaves whatever their size, which is gigabytes if the rows are large. Only a [reopening](super::reopen)
-//! frees them.
+//! sled caches 512 leaves whatever their size, which can be gigabytes if the rows are large. Only
+//! [reopening](super::reopen) sled frees them.
 
 use std::{collections::HashSet, sync::Arc};
 
 use parking_lot::Mutex;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// Size of a value from which 512 leaves exceed the capacity of the cache.
+/// With values this large, 512 leaves exceed the cache's capacity.
 const LARGE_VALUE_BYTES: usize = 2 << 10;
 
-/// Size of the large rows. A row counts once, however often it is read. Clones share the count.
+/// Total size of the distinct large rows read. Clones share the total.
 #[derive(Clone, Default)]
 pub struct LargeRowMeter(Arc<Mutex<LargeRows>>);
 

@@ -1,13 +1,13 @@
 //! Leaks the handle of a sled directory that must not be closed.
 //!
-//! Closing the last handle flushes. That flush waits forever after a failed one, writes what remains of a failed
-//! checkpoint, and aborts the process if it fails itself.
+//! Dropping sled's last handle flushes. After a failure, that flush can hang forever or write the remains of a failed
+//! checkpoint, and it aborts the process if it fails itself.
 
 use std::{mem::ManuallyDrop, ops::Deref};
 
 use super::sled_directory::SledDb;
 
-/// A handle that is leaked on every early return and every panic, until it is [disarmed](Self::disarm).
+/// A handle that is leaked on an early return or panic, unless it was [disarmed](Self::disarm).
 pub struct LeakGuard(ManuallyDrop<SledDb>);
 
 impl LeakGuard {
@@ -15,7 +15,7 @@ impl LeakGuard {
         Self(ManuallyDrop::new(db))
     }
 
-    /// Keeps the directory open until the process ends, whatever happens to its other handles.
+    /// Keeps the directory open until the process exits, whatever happens to its other handles.
     pub fn leak(db: SledDb) {
         Self::new(db);
     }

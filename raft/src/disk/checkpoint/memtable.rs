@@ -1,11 +1,11 @@
-//! The memtable: the changes of the [journal](super::journal) in memory, in key order.
+//! The memtable: the [journal](super::journal)'s changes, held in memory and sorted by key.
 //!
 //! ```text
-//! row: [u32 length of the key][u32 length of the value, or all ones for a deletion][key][value]      little-endian
+//! row: [u32 key length][u32 value length, or all ones for a deletion][key][value]      little-endian
 //! ```
 //!
-//! The rows stay in the blocks in which the journal stores them, so a start only has to sort an index. A memtable never changes.
-//! Each checkpoint makes a new one that shares the blocks, so readers need no lock.
+//! Rows stay in the journal's blocks, so a start only has to sort an index. A memtable is immutable, so readers need no
+//! lock: each checkpoint creates a new one that shares the blocks.
 
 use std::{
     fmt, iter,
@@ -18,12 +18,12 @@ use bytes::Bytes;
 use super::{SledBytes, key_filter::KeyFilter};
 use crate::disk::kv::KeyRange;
 
-/// Size of the rows after which a block ends.
+/// A block ends once it reaches this size.
 const BLOCK_BYTES: usize = 256 << 10;
 const ROW_HEADER_BYTES: usize = 8;
 const TOMBSTONE_LENGTH: u32 = u32::MAX;
 
-/// A key with its new value, or with `None` if it was deleted.
+/// A key and its new value, or `None` if it was deleted.
 pub type Change<'a> = (&'a [u8], Option<&'a [u8]>);
 
 #[derive(Default)]
@@ -32,7 +32,7 @@ pub struct Memtable {
     /// The newest row of each key, in key order.
     index: Vec<RowAddress>,
     filter: KeyFilter,
-    /// Number of times that a scan has stepped over a deleted key.
+    /// How often scans have stepped over a deleted key.
     skipped_tombstones: AtomicU64,
 }
 
@@ -43,7 +43,7 @@ struct RowAddress {
 }
 
 impl Memtable {
-    /// Returns a memtable that also has the rows of these blocks. A later row replaces an earlier one with the same key.
+    /// Returns a new memtable with these blocks added. A later row replaces an earlier one with the same key.
     pub fn with_blocks(&self, added: &[Bytes]) -> Self {
         let mut rows = Vec::new();
         let mut filter = self.filter.clone();
@@ -55,7 +55,7 @@ impl Memtable {
                 offset += row_bytes((key, value));
             }
         }
-        // The sort is stable, and only has to merge: the rows of each checkpoint are in order.
+        // The sort is stable, and cheap because each checkpoint's rows are already in order.
         rows.sort_by_key(|(key, _)| *key);
         let mut index = Vec::with_capacity(self.index.len() + rows.len());
         let mut older = self.index.as_slice();
@@ -75,7 +75,7 @@ impl Memtable {
         }
     }
 
-    /// The change of a key, if it has one: its new value, or `None` for a deletion.
+    /// Returns `None` if the key is unchanged, and `Some(None)` if it was deleted.
     pub fn get(&self, key: &[u8]) -> Option<Option<SledBytes>> {
         if !self.filter.may_contain(key) {
             return None;
@@ -134,7 +134,7 @@ impl fmt::Debug for Memtable {
     }
 }
 
-/// Size of a change in a block.
+/// Encoded size of a change.
 pub fn row_bytes((key, value): Change<'_>) -> usize {
     ROW_HEADER_BYTES + key.len() + value.map_or(0, <[u8]>::len)
 }

@@ -1,31 +1,32 @@
 //! Decides whether a checkpoint is appended to the journal, or merged into sled together with the journal.
 //!
-//! A merge writes each leaf that has a change, so it costs about the same whether a room has one new message or ten. It is due once
-//! the journal is as large as the leaves that the last merge has written. So scattered changes are collected, and changes that
-//! fill their leaves go to sled at once.
+//! A merge rewrites every changed leaf, so it costs about the same whether a room has one new message or ten. It is due
+//! once the journal is as large as the leaves that the last merge wrote. Scattered changes thus accumulate, while
+//! changes that fill their leaves go straight to sled.
 //!
-//! A disk that is short of space postpones a merge, because a compaction needs that space, and needs no merge. The larger the journal,
-//! the less that counts, because the memtable needs a bound.
+//! Low disk space postpones a merge, because a compaction needs that space and works without merging. The postponement
+//! is limited, to bound the memtable.
 
-/// Size of the journal at which a merge is due however much it writes. It keeps the memtable small, and a start quick.
+/// At this size a merge is due whatever it costs, to keep the memtable small and starts fast.
 const JOURNAL_FULL_BYTES: u64 = 32 << 20;
-/// Size of the journal at which a merge is due even on a full disk.
+/// At this size a merge is due even on a full disk.
 const JOURNAL_BYTES_MAX: u64 = 2 * JOURNAL_FULL_BYTES;
-/// Guess for the first merge after a start: the bytes that it writes for each pair of the state.
+/// Estimated cost of the first merge after a start, per pair in the state.
 const FIRST_MERGE_BYTES_PER_PAIR: u64 = 32;
 
-/// The changes that wait for a merge.
+/// The changes waiting to be merged.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MergeBacklog {
-    /// Size of the journal with the new checkpoint.
+    /// Size of the journal, including the new checkpoint.
     pub journal_bytes: u64,
-    /// Steps of scans over deleted keys, which only a merge removes. Each takes about as long as a byte of a merge.
+    /// How often scans stepped over deleted keys, which only a merge removes. A step takes about as long as merging a
+    /// byte.
     pub skipped_tombstones: u64,
-    /// True if sled has a part of the changes. An earlier version cannot use it until the merge is complete.
+    /// True if sled holds only some of the changes. An older version cannot use it until the merge completes.
     pub was_interrupted: bool,
 }
 
-/// Free space of the disk, in ascending order.
+/// What the free disk space is enough for, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum MergeSpace {
     TooLittle,
@@ -40,13 +41,13 @@ pub struct MergePolicy {
 }
 
 impl MergePolicy {
-    /// The policy before the first merge into a state with this many pairs.
+    /// The initial policy for a state with this many pairs.
     pub fn for_pairs(pairs: u64) -> Self {
         Self { merge_bytes: pairs.saturating_mul(FIRST_MERGE_BYTES_PER_PAIR).min(JOURNAL_FULL_BYTES) }
     }
 
-    /// Records the size of the leaves that a merge has written. The estimate falls slowly, because a merge is also small if it
-    /// comes early, as it does before a snapshot.
+    /// Records the size of the leaves that a merge wrote. The estimate falls slowly, because a merge may be small only
+    /// because it ran early, as it does before a snapshot.
     pub fn record_merge(&mut self, written: u64) {
         self.merge_bytes = written.max(self.merge_bytes / 4 * 3);
     }

@@ -1,4 +1,4 @@
-//! Reads sled's pairs. A handle of sled is `Send` but not `Sync`, so the reader has another one than the writer.
+//! Reads pairs from sled. A sled handle is `Send` but not `Sync`, so the reader and the writer each have their own.
 
 use std::{
     cell::RefCell,
@@ -25,7 +25,7 @@ pub type SledBytes = sled::InlineArray;
 /// The pairs in sled. The newest checkpoint consists of these and the changes in the memtable.
 #[derive(Clone)]
 pub struct CheckpointReader {
-    /// A scan holds the lock until it ends, and its thread may read other pairs meanwhile.
+    /// Reentrant, because a scan holds the lock throughout and its thread may read other pairs meanwhile.
     source: Arc<ReentrantMutex<RefCell<SledDirectory>>>,
     health: SledHealth,
 }
@@ -35,13 +35,13 @@ impl CheckpointReader {
         Self { source: Arc::new(ReentrantMutex::new(RefCell::new(directory))), health: health.clone() }
     }
 
-    /// Makes this reader and its clones read another directory with the same pairs. None of them has a handle on the
-    /// previous one when this returns.
+    /// Switches this reader and its clones to another directory with the same pairs, and drops their handle to the old
+    /// one.
     pub(super) fn switch_to(&self, directory: &SledDirectory) {
         let _previous = self.source.lock().replace(directory.clone());
     }
 
-    /// Waits for the running reads of other threads, and makes new ones wait until the result is dropped.
+    /// Waits for other threads' reads to finish, and blocks new ones until the guard is dropped.
     pub(super) fn pause_reads(&self) -> impl Sized + use<'_> {
         self.source.lock()
     }
@@ -50,7 +50,7 @@ impl CheckpointReader {
         self.source.lock().borrow_mut().journal = journal.clone();
     }
 
-    /// The changes of the written checkpoints that sled may lack.
+    /// The checkpointed changes that may not be in sled yet.
     pub(crate) fn memtable(&self) -> Arc<Memtable> {
         self.source.lock().borrow().journal.memtable.clone()
     }
@@ -84,8 +84,8 @@ impl CheckpointReader {
         })
     }
 
-    /// Runs a read of sled. The result must be correct, because a wrong one would make this node's state diverge. So
-    /// damage ends the reader with a panic, and through [`SledHealth`] the node.
+    /// Runs a read against sled. A wrong result would make this node's state diverge, so damage causes a panic, and
+    /// stops the node through [`SledHealth`].
     fn read_or_panic<T>(&self, read: impl FnOnce() -> io::Result<T>) -> T {
         let what = match self.health.read_heartbeat.watch_call(|| catch_unwind(AssertUnwindSafe(read))) {
             Ok(Ok(value)) => return value,
@@ -93,7 +93,7 @@ impl CheckpointReader {
             Err(_) => "sled panicked".to_owned(),
         };
         self.health.report_damage(&self.source.lock().borrow().path, &what);
-        // The damage is logged above. An ordinary panic would print another message with a backtrace.
+        // Unlike `panic!`, this prints no message or backtrace. The damage is already logged.
         resume_unwind(Box::new(what));
     }
 }

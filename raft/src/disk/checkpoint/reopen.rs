@@ -1,14 +1,13 @@
 //! Reopens sled to free its memory, while readers continue.
 //!
-//! sled never evicts a leaf that it has written, and keeps too many [large ones](super::large_rows) that it has read.
-//! Only closing it frees them. Opening takes time in proportion to the
-//! state, and a directory can be open only once. So a second instance is opened on hard links to the same files, and
-//! replaces the first when it is ready.
+//! sled never evicts a leaf that it has written, and caches too many [large ones](super::large_rows) that it has read.
+//! Only closing it frees them. But opening takes time proportional to the state, and a directory can be open only once.
+//! A second instance is therefore opened on hard links to the same files, and takes over when it is ready.
 //!
 //! Invariants:
 //! - The first instance is flushed before the links are made, and closed before the second one writes a leaf.
 //! - Closing flushes once more. That may copy leaves to free slots, but overwrites none that the second instance uses.
-//! - Each instance has its own metadata after opening. So both directories are intact until `CURRENT` names the second.
+//! - Each instance has its own metadata once open, so both directories are intact until `CURRENT` names the second.
 
 use std::{collections::BTreeSet, ffi::OsString, fs, io, path::Path};
 
@@ -23,19 +22,19 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Size of the written leaves above which sled is reopened. sled reports their compressed size, so prose takes up to twice as much
-/// memory.
+/// sled is reopened after writing this many bytes of leaves. That is their compressed size, so prose takes up to twice
+/// as much memory.
 const WRITTEN_LEAVES_BYTES_MAX: u64 = 96 << 20;
-/// Size of the large rows that were read above which sled is reopened.
+/// sled is reopened after this many bytes of large rows were read.
 pub const LARGE_ROWS_BYTES_MAX: u64 = 96 << 20;
-/// Memory of a leaf with ordinary messages.
+/// Memory used by a leaf of ordinary messages.
 const TYPICAL_LEAF_BYTES: u64 = 16 << 10;
-/// Size from which the unused slots of a few leaves matter for the disk. sled reuses slots only in groups, or when it opens.
+/// With leaves this large, even a few unused slots waste disk space. sled reuses slots only in groups, or on opening.
 const LARGE_LEAF_BYTES: u64 = 128 << 10;
 
-/// True if the leaves that sled has written take too much memory, or may have left much of the disk unused.
-/// `changed_bytes` is the size of all changes since it was opened. They keep their neighbours in memory too, but only
-/// in leaves that were both read from the disk and written.
+/// True if the leaves that sled has written take too much memory, or may be wasting disk space. `changed_bytes` is the
+/// size of all changes since opening. A change also keeps its neighbours in memory, but only if its leaf was read from
+/// disk.
 pub fn is_reopen_due(db: &SledDb, changed_bytes: u64, state_bytes: u64) -> bool {
     let stats = db.stats().cache;
     let written = stats.flush_sum.objects_flushed;
@@ -44,7 +43,7 @@ pub fn is_reopen_due(db: &SledDb, changed_bytes: u64, state_bytes: u64) -> bool 
     wastes_disk || changed_bytes + written.min(stats.cache_misses) * leaf_bytes >= WRITTEN_LEAVES_BYTES_MAX
 }
 
-/// Opens a second instance on the files of `current`, which must be flushed. Nothing has changed after an error.
+/// Opens a second instance on the files of `current`, which must be flushed. An error leaves everything unchanged.
 pub fn open_linked_copy(current: &SledDirectory) -> Result<SledDirectory> {
     let path = state_directory::next_sled_dir_path(current.parent(), Some(&current.path));
     let open = || {
@@ -61,8 +60,8 @@ pub fn open_linked_copy(current: &SledDirectory) -> Result<SledDirectory> {
     open().inspect_err(|_| _ = disk::remove_dir_if_exists(&path))
 }
 
-/// Links all files below `from` into the new directory `to`. sled merges its metadata files once after a flush, on a thread
-/// of its own, so this repeats until the names have not changed meanwhile.
+/// Hard-links all files under `from` into the new directory `to`. sled merges its metadata files in the background
+/// after a flush, so this retries until the file names are stable.
 fn link_directory(from: &Path, to: &Path) -> io::Result<()> {
     loop {
         let names = file_names(from)?;

@@ -1,7 +1,7 @@
 //! Rewrites the checkpoint into a new directory, because sled's files keep deleted pairs in their free slots.
 //!
-//! Pairs are copied in key order, one batch at a time between checkpoints. A checkpoint also changes the copy for keys
-//! that were copied already; the other keys are copied later, with their new values.
+//! Pairs are copied in key order, one batch at a time between checkpoints. When a checkpoint changes a key that was
+//! already copied, it updates the copy too. Later keys are simply copied with their new values.
 
 use std::path::PathBuf;
 
@@ -18,18 +18,18 @@ use crate::{
 
 pub struct CheckpointRewrite {
     loader: SledBulkLoader,
-    /// The copy has all keys up to this one.
+    /// All keys up to this one have been copied.
     cursor: Vec<u8>,
     /// Dropped after the loader, which writes when it closes.
     unfinished: UnfinishedDirectory,
 }
 
-/// Deletes a directory when it is dropped, unless the path was taken out.
+/// Deletes a directory on drop, unless its path was cleared.
 struct UnfinishedDirectory(Option<PathBuf>);
 
 impl Drop for UnfinishedDirectory {
     fn drop(&mut self) {
-        // The next start deletes what is left.
+        // If this fails, the next start cleans up.
         if let Some(path) = &self.0 {
             _ = disk::remove_dir_if_exists(path);
         }
@@ -44,7 +44,7 @@ impl CheckpointRewrite {
         Ok(Self { loader, cursor: sled_directory::APPLIED_POINT_KEY.to_vec(), unfinished })
     }
 
-    /// Applies the changes of a checkpoint to the pairs that were copied already.
+    /// Applies a checkpoint's changes to the pairs that were already copied.
     pub fn apply(&mut self, changes: &Overlay) -> Result<()> {
         changes.iter().take_while(|(key, _)| **key <= *self.cursor).try_for_each(|(key, value)| match value {
             Some(value) => self.loader.push(key, value),
@@ -52,12 +52,12 @@ impl CheckpointRewrite {
         })
     }
 
-    /// Copies the next batch. Returns true if all pairs are copied.
+    /// Copies the next batch. Returns true once all pairs are copied.
     ///
     /// # Errors
-    /// `Unavailable` before the disk runs full, because that would end the node.
+    /// `Unavailable` if the disk is about to fill up, which would stop the node.
     pub fn copy_batch(&mut self, current: &SledDirectory) -> Result<bool> {
-        // sled pads a leaf by as much as a half, after it has compressed even random text by about a quarter.
+        // sled compresses even random text by about a quarter, then pads the leaf by up to half: 3/4 * 3/2 = 9/8.
         disk::check_free_space(&current.path, self.loader.unflushed_bytes() as u64 * 9 / 8)?;
         let Some(batch) = current.read_batch(&mut self.cursor)? else { return Ok(true) };
         batch.iter().try_for_each(|(key, value)| self.loader.push(key, value))?;

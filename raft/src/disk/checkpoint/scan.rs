@@ -1,8 +1,8 @@
-//! A scan of sled whose leaves can be evicted afterwards.
+//! Scans sled in a way that lets it evict the scanned leaves.
 //!
-//! Each handle of sled reports the leaves that it has read to the cache, in groups of 32. A scan has a handle of its own, which
-//! ends with an incomplete group, so these leaves would stay in memory forever. This scan therefore also looks up some of its
-//! keys through a long-lived handle.
+//! Each sled handle reports the leaves that it reads to the cache in groups of 32. A scan has its own handle and never
+//! reports its last, incomplete group, so those leaves would stay in memory forever. To report them, this scan also
+//! looks up some of its keys through a long-lived handle.
 
 use std::{io, ops::Bound};
 
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::disk::kv::KeyRange;
 
-/// Rows between two lookups. A leaf that is missed has fewer rows, so it is nearly empty.
+/// Rows between lookups. Only a nearly empty leaf has fewer rows and can be missed.
 const LOOKUP_INTERVAL_ROWS: usize = LEAF_PAIRS / 4;
 
 pub type SledPair = (SledBytes, SledBytes);

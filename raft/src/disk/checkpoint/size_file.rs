@@ -1,7 +1,7 @@
-//! The file with the size of the newest checkpoint, so that a start knows how much disk space the state needs.
+//! Stores the size of the newest checkpoint, so that a starting node knows how much disk space the state needs.
 //!
-//! The file is only an estimate: it is not synced, and an earlier version does not update it. The verification of the checkpoint
-//! corrects the size.
+//! This is only an estimate, because the file is not synced and older versions do not update it. Verifying the
+//! checkpoint corrects it.
 
 use std::{
     fs,
@@ -16,7 +16,7 @@ use crate::{
 
 const SIZE_FILE: &str = "size";
 
-/// Reads the size from the directory `dir`. `None` if the file is missing or damaged.
+/// Reads the size stored in `dir`. Returns `None` if the file is missing or damaged.
 pub fn read(dir: &Path) -> Option<u64> {
     codec::decode(EnvelopeKind::Meta, &fs::read(dir.join(SIZE_FILE)).ok()?).ok().map(u64::from_be_bytes)
 }
@@ -30,7 +30,7 @@ pub fn read_or_estimate(dir: &Path, snapshots: &Snapshots) -> u64 {
     read(dir).or_else(snapshot_bytes).unwrap_or(0)
 }
 
-/// Overwrites the file in place, which needs no free space. So the size is stored with a fixed length.
+/// Overwrites the file in place. The size has a fixed-length encoding, so this needs no free space.
 pub fn write(dir: &Path, bytes: u64) -> io::Result<()> {
     let contents = codec::encode_with_envelope(EnvelopeKind::Meta, &bytes.to_be_bytes())?;
     let mut file = fs::File::options().create(true).truncate(false).write(true).open(dir.join(SIZE_FILE))?;

@@ -1,4 +1,4 @@
-//! One open directory: an instance of sled and its journal.
+//! Opens, reads and writes one checkpoint directory, which holds a sled instance and its journal.
 
 use std::{
     fs, io, iter,
@@ -27,39 +27,36 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Key of the row that holds the point. No table begins with this byte, so it lies before all pairs and is not one of
-/// them.
+/// Key of the row that holds the applied point. No table begins with this byte, so it sorts before all pairs.
 pub const APPLIED_POINT_KEY: &[u8] = &[0];
 
-/// Pairs in one leaf. Small leaves make random changes and short scans cheaper, because a scan copies the whole leaf it
-/// begins in. Large leaves compress better. A hundred rows took 8 µs to read with 128, and 24 µs with 1024.
+/// Pairs per leaf. Large leaves compress better, but small ones make random changes and short scans cheaper, because a
+/// scan copies its whole first leaf. Reading 100 rows took 8 µs with 128, and 24 µs with 1024.
 pub const SLED_LEAF_FANOUT: usize = 128;
-/// Smallest number of pairs in most leaves: a full leaf is split in halves.
+/// Most leaves hold at least this many pairs, because a full leaf is split in half.
 pub const LEAF_PAIRS: usize = SLED_LEAF_FANOUT / 2;
-/// Cache for leaves that were only read. A leaf that was written stays in memory until sled is
-/// [reopened](super::reopen). sled counts roughly: it may use up to four times as much.
+/// Cache for leaves that were only read; written ones stay in memory until sled is [reopened](super::reopen). sled's
+/// accounting is rough, and it may use four times this much.
 const SLED_CACHE_BYTES: usize = 64 << 20;
-/// Interval of sled's own flush thread, so long that it never runs. If the thread were switched off, a dropped handle
-/// would flush.
+/// Long enough that sled's flush thread never runs. Disabling the thread would make every dropped handle flush.
 const SLED_FLUSH_INTERVAL_MS: usize = 1 << 50;
-/// Timeout for the lock of a directory. A directory that stays locked for longer is unusable.
+/// A directory that stays locked for longer is unusable.
 pub const SLED_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Level of zstd. Higher ones save little on such small pairs.
+/// Higher levels save little on such small pairs.
 const ZSTD_LEVEL: i32 = 1;
-/// Directory in which sled keeps the files with its leaves.
+/// The subdirectory that holds sled's leaves.
 pub const SLED_LEAF_DIRECTORY: &str = "slabs";
 
 /// Pairs in one batch of a bulk load.
 pub const SLED_BATCH_PAIRS: usize = 1024;
-/// Bytes of pairs after which a batch of a long scan ends.
+/// A long scan reads batches of this size.
 const SCAN_BATCH_BYTES: usize = 512 << 10;
-/// Bytes that a deleted key counts in such a batch. The scan has to read its former value from sled.
+/// How much a deleted key counts towards a batch, since the scan still reads its old value from sled.
 const SCAN_TOMBSTONE_BYTES: usize = 1 << 10;
 
 pub type SledDb = sled::Db<SLED_LEAF_FANOUT>;
 pub type SledRows = sled::Iter<SLED_LEAF_FANOUT>;
 
-/// An open directory.
 #[derive(Clone)]
 pub struct SledDirectory {
     pub db: SledDb,
@@ -85,12 +82,11 @@ impl SledDirectory {
         CheckpointReader::new(self.clone(), health)
     }
 
-    /// The directory of all directories.
+    /// The directory that contains all sled directories.
     pub fn parent(&self) -> &Path {
         self.path.parent().expect("made below a directory")
     }
 
-    /// Creates an empty directory.
     pub fn create(path: PathBuf) -> Result<Self> {
         let db = open_sled_db(&path)?;
         Ok(Self::new(db, path, SledPoint::At(None)))
@@ -101,11 +97,11 @@ impl SledDirectory {
         self.journal.memtable.get(key).map_or_else(read_sled, Ok)
     }
 
-    /// Reads the next pairs after `cursor`, and advances it. A scan of all pairs begins at [`APPLIED_POINT_KEY`], and ends with
-    /// `None`. A batch is empty if the journal has deleted all of its pairs.
+    /// Reads the next pairs after `cursor`, and advances it. A full scan starts at [`APPLIED_POINT_KEY`] and ends with
+    /// `None`. A batch is empty if the journal deleted all of its pairs.
     ///
     /// # Errors
-    /// `Refused`, because the directory is damaged.
+    /// `Refused` if the directory is damaged.
     pub fn read_batch(&self, cursor: &mut Vec<u8>) -> Result<Option<Vec<SledPair>>> {
         let range = (Bound::Excluded(cursor.as_slice()), Bound::Unbounded);
         let mut scan = SledScan::new(self, range, false, |key| _ = self.db.get(key));
@@ -131,7 +127,7 @@ impl SledDirectory {
         Ok(Some(batch))
     }
 
-    /// Returns the size of the leaves that were written.
+    /// Returns the size of the leaves written.
     pub fn flush(&self, reader: &CheckpointReader, heartbeat: &SledCallHeartbeat) -> Result<u64> {
         flush_and_repair(&self.db, &self.path, Some(reader), heartbeat).map_err(|e| sled_error("write", &self.path, &e))
     }
@@ -151,33 +147,33 @@ impl SledDirectory {
         Ok(())
     }
 
-    /// Writes the changes that lead to `point` to the journal's file.
+    /// Appends the changes up to `point` to the journal file.
     pub fn append_to_journal(&mut self, blocks: impl Iterator<Item = Bytes>, point: &AppliedPoint) -> Result<()> {
         self.journal.append(&self.path, self.point.as_ref(), blocks, point)?;
         self.point = Some(point.clone());
         Ok(())
     }
 
-    /// Number of leaves that were read from the disk since sled was opened.
+    /// Number of leaves read from disk since sled was opened.
     pub fn leaves_read(&self) -> u64 {
         self.db.stats().cache.cache_misses
     }
 }
 
-/// Converts an error of sled into a fatal error of the node.
+/// Converts a sled error into a fatal error.
 pub fn sled_error(what: &str, path: &Path, error: &io::Error) -> Error {
     disk::fatal_io_error(&format!("{what} the checkpoint"), path, &io::Error::new(error.kind(), sled_error_text(error)))
 }
 
-/// Text of an error without the source locations that sled puts in front. They are paths on the machine that built
-/// sled, and are of no use to an operator.
+/// Strips the source locations that sled puts before an error. They are paths on the build machine, and useless to an
+/// operator.
 pub fn sled_error_text(error: &io::Error) -> String {
     let text = error.to_string();
     text.rsplit(" -> ").next().unwrap_or_default().to_owned()
 }
 
-/// Opens sled's files. It waits for the lock, because a process that is being started may briefly hold that of a
-/// directory which was just closed.
+/// Opens sled, waiting for its lock. A process that is being spawned can briefly hold the lock of a directory that was
+/// just closed.
 pub fn open_sled_db(path: &Path) -> Result<SledDb> {
     open_sled_files(path).map_err(|e| sled_error("open", path, &e))
 }
@@ -192,13 +188,13 @@ fn open_sled_files(path: &Path) -> io::Result<SledDb> {
     let is_new = !cookie.exists();
     let db = run_without_exec(|| disk::retry_while_locked(SLED_LOCK_TIMEOUT, || config.open().map(Box::new)))?;
     if is_new {
-        // sled never syncs this file, and does not open if a power cut has left it empty.
+        // sled never syncs this file, and fails to open if a power cut leaves it empty.
         fs::File::open(cookie)?.sync_all()?;
     }
     Ok(*db)
 }
 
-/// Opens sled and its journal. `Refused` when they are damaged.
+/// Opens sled and its journal. Returns `Refused` if they are damaged.
 pub fn load_sled_dir_with_journal(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
     // Read the journal while sled opens, because clients wait for both during an upgrade in place.
     let (directory, stored) = thread::scope(|scope| {
@@ -218,7 +214,7 @@ pub fn load_sled_dir_with_journal(path: &Path, heartbeat: &SledCallHeartbeat) ->
     }
 }
 
-/// Opens sled's own files and reads their point, which `heartbeat` watches. `Refused` when they are damaged.
+/// Opens sled without its journal, and reads its point under the watchdog. Returns `Refused` if the files are damaged.
 pub fn load_sled_dir(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledDirectory> {
     let io = |e| classify_sled_open_error(path, &e);
     let db = LeakGuard::new(open_sled_files(path).map_err(io)?);
@@ -229,8 +225,8 @@ pub fn load_sled_dir(path: &Path, heartbeat: &SledCallHeartbeat) -> Result<SledD
     }
 }
 
-/// Classifies an error of opening. sled writes when it opens, so a full disk or a missing permission does not mean that
-/// the files are damaged.
+/// sled writes on opening, so a full disk or a missing permission is fatal but does not mean that the files are
+/// damaged.
 fn classify_sled_open_error(path: &Path, error: &io::Error) -> Error {
     use io::ErrorKind::{PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
     let failed = sled_error("open", path, error);

@@ -1,4 +1,4 @@
-//! The point of the log that sled's own pairs have, without the [journal](super::journal).
+//! Records which point in the log sled's pairs correspond to, ignoring the [journal](super::journal).
 
 use super::{
     AppliedPoint,
@@ -9,15 +9,15 @@ use crate::{
     error::{Error, Result},
 };
 
-/// Key of the row that replaces the point during a merge. It lies before all other keys. An earlier version finds pairs without a
-/// point then, and rebuilds the checkpoint.
+/// Replaces the point's row during a merge, and sorts before all other keys. An older version then sees pairs without a
+/// point, and rebuilds the checkpoint.
 const MERGE_TARGET_KEY: &[u8] = &[];
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SledPoint {
-    /// sled has exactly the pairs of this point. `None` before the first merge.
+    /// sled holds exactly the pairs at this point. `None` before the first merge.
     At(Option<AppliedPoint>),
-    /// sled has a part of the changes up to this point. The journal has all of them.
+    /// sled holds some of the changes up to this point. The journal holds them all.
     MergingTo(AppliedPoint),
 }
 

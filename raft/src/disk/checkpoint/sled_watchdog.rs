@@ -1,14 +1,12 @@
-//! The watchdog that exits the process when sled hangs.
+//! Exits the process when sled hangs.
 //!
-//! sled was seen to search damaged files forever for a leaf that does not exist, without an error. The thread that
-//! searches holds locks that all other threads need, and only the end of the process stops it. So a watchdog thread
-//! checks that calls into sled return. If one does not, it logs why, marks the checkpoint as damaged and exits the
-//! process. The next start rebuilds the checkpoint.
+//! sled can search damaged files forever for a leaf that does not exist. The searching thread holds locks that all
+//! others need, and only exiting stops it. A watchdog thread therefore checks that calls into sled return. If one does
+//! not, it logs why, marks the checkpoint as damaged and exits, and the next start rebuilds the checkpoint.
 //!
-//! Invariants: a slow machine ends no process. Storage or processors that many nodes share may stall for a minute, and
-//! all of the nodes would end at once, each with an intact checkpoint. So a call is not charged with the time in which
-//! the disk has stalled, the writing thread waits for a processor, or the process is paused. That can postpone the exit
-//! by minutes, so the watchdog warns of a slow call early, whatever its cause.
+//! A slow machine must never trigger this. Shared storage or CPUs can stall for a minute, which would kill many healthy
+//! nodes at once. Time therefore does not count while the disk is stalled, the writer thread waits for a CPU, or the
+//! process is paused. Since that can delay the exit by minutes, the watchdog warns early about any slow call.
 
 use std::{
     fs::{self, File},
@@ -28,9 +26,9 @@ use super::{SledHealth, state_directory};
 /// Timeouts for calls into sled.
 #[derive(Clone, Copy, Debug)]
 pub struct SledTimeouts {
-    /// Timeout for reading one pair. That reads at most one page from the disk, so only a broken disk takes this long.
+    /// For reading one pair. That touches at most one page, so only a broken disk takes this long.
     pub read: Duration,
-    /// Timeout for a checkpoint, or for a part of a snapshot.
+    /// For writing a checkpoint, or one part of a snapshot.
     pub write: Duration,
 }
 
@@ -40,17 +38,15 @@ impl Default for SledTimeouts {
     }
 }
 
-/// A disk that takes longer than this for one small write has stalled.
+/// A disk counts as stalled if one small write takes this long.
 const DISK_STALL_THRESHOLD: Duration = Duration::from_secs(1);
-/// File that is written to probe the disk.
 const DISK_PROBE_FILE: &str = "scratch";
 
-/// Exit code of a process that is ended because of sled.
 const SLED_FAILURE_EXIT_CODE: i32 = 1;
-/// Delay of that exit. Another thread may write the log, and a library cannot flush it.
+/// Gives a logging thread time to write before the exit, since a library cannot flush the logger.
 const LOG_FLUSH_DELAY: Duration = Duration::from_millis(200);
 
-/// Heartbeat of one user of sled: a counter that is odd during a call.
+/// Tracks the calls of one sled user, with a counter that is odd during a call.
 #[derive(Clone, Debug, Default)]
 pub struct SledCallHeartbeat(Arc<AtomicU64>);
 
@@ -62,12 +58,13 @@ impl SledCallHeartbeat {
         result
     }
 
-    /// Runs a part of a call that may take any time. The counter is even meanwhile, as it is between two calls.
+    /// Runs a part of a watched call that may take arbitrarily long. The counter is even meanwhile, as it is between
+    /// calls.
     pub fn run_unwatched<T>(&self, part: impl FnOnce() -> T) -> T {
         self.watch_call(part)
     }
 
-    /// Reports that a long call makes progress.
+    /// Reports that a long call is making progress.
     pub fn report_progress(&self) {
         self.0.fetch_add(2, Ordering::Relaxed);
     }
@@ -77,7 +74,7 @@ impl SledCallHeartbeat {
     }
 }
 
-/// Polls the heartbeats of sled's users until the other end of `closed` is dropped.
+/// Polls the reader's and writer's heartbeats until the sender of `closed` is dropped.
 pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts, closed: &Receiver<()>) {
     let poll_interval = timeout.read / 8;
     let mut calls = [
@@ -94,8 +91,8 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
                 dir.display()
             );
         }
-        // Poll intervals are counted instead of reading a clock, which keeps running while the process is paused. The
-        // writer thread's wait is subtracted for readers too, because they may need a lock that it holds.
+        // Count poll intervals, because a clock keeps running while the process is paused. The writer's CPU wait is
+        // subtracted for readers too, because they may need a lock that it holds.
         let before = mem::replace(&mut waited, health.cpu_wait.total());
         let elapsed = poll_interval.saturating_sub(waited.saturating_sub(before));
         if find_stuck_sled_call(&mut calls, elapsed, || is_disk_responsive(dir)).is_some() {
@@ -108,9 +105,9 @@ pub fn run_sled_watchdog(dir: &Path, health: &SledHealth, timeout: SledTimeouts,
     }
 }
 
-/// Adds `elapsed` to the calls, and returns the duration of one that has timed out. The disk is probed from half of the
-/// timeout on. If it has stalled, the durations of all calls are reset: so a call that waited for a disk which has just
-/// recovered does not count as stuck.
+/// Adds `elapsed` to each call, and returns the duration of one that has timed out. Once a call is halfway to its
+/// timeout, the disk is probed. A stall resets all durations, so that waiting for the disk does not count as being
+/// stuck.
 fn find_stuck_sled_call(
     calls: &mut [WatchedSledCall],
     elapsed: Duration,
@@ -120,7 +117,7 @@ fn find_stuck_sled_call(
     if calls.iter().any(|call| call.stuck_for >= call.timeout / 2) && !probe_disk() {
         calls.iter_mut().for_each(|call| call.stuck_for = Duration::ZERO);
     }
-    // A call may have ended while the disk was probed.
+    // A call may have returned during the probe.
     calls.iter_mut().for_each(|call| call.add_elapsed(Duration::ZERO));
     calls.iter().find(|call| call.stuck_for >= call.timeout).map(|call| call.stuck_for)
 }
@@ -142,7 +139,7 @@ struct WatchedSledCall {
     heartbeat: SledCallHeartbeat,
     timeout: Duration,
     last_count: u64,
-    /// Duration of the current call since its last progress.
+    /// Time since the current call last made progress.
     stuck_for: Duration,
 }
 
@@ -151,7 +148,7 @@ impl WatchedSledCall {
         Self { heartbeat: heartbeat.clone(), timeout, last_count: heartbeat.counter_value(), stuck_for: Duration::ZERO }
     }
 
-    /// Adds time to the current call. Its duration is reset if it has made progress or has ended.
+    /// Adds `elapsed` to `stuck_for`, or resets it if the call has made progress or returned.
     fn add_elapsed(&mut self, elapsed: Duration) {
         let count = self.heartbeat.counter_value();
         let is_waiting = count == self.last_count && !count.is_multiple_of(2);
@@ -159,7 +156,7 @@ impl WatchedSledCall {
         self.stuck_for = if is_waiting { self.stuck_for + elapsed } else { Duration::ZERO };
     }
 
-    /// Adds time to the current call, and returns its duration if it has just reached the timeout.
+    /// Like `add_elapsed`, but returns `stuck_for` if it has just reached the timeout.
     fn poll_timeout_once(&mut self, elapsed: Duration) -> Option<Duration> {
         let was_in_time = self.stuck_for < self.timeout;
         self.add_elapsed(elapsed);

@@ -1,4 +1,4 @@
-//! Measures how long a thread has waited for a processor. Only Linux reports it.
+//! Measures how long a thread has waited for a CPU. Only Linux reports this.
 
 use std::{
     fs::File,
@@ -7,19 +7,18 @@ use std::{
     time::Duration,
 };
 
-/// The scheduler's statistics of one thread. Any thread may read them.
+/// One thread's scheduler statistics, readable from any thread.
 #[derive(Clone, Debug, Default)]
 pub struct ThreadCpuWait(Arc<OnceLock<File>>);
 
 impl ThreadCpuWait {
-    /// Makes the calling thread the one that is measured.
     pub fn measure_this_thread(&self) {
         if let Ok(file) = File::open("/proc/thread-self/schedstat") {
             _ = self.0.set(file);
         }
     }
 
-    /// Total time in which the thread was ready to run and did not. Zero if the system does not report it.
+    /// Total time that the thread was runnable but not running. Zero if the system does not report it.
     pub fn total(&self) -> Duration {
         let mut line = [0; 64];
         let length = self.0.get().and_then(|file| file.read_at(&mut line, 0).ok()).unwrap_or(0);
@@ -27,8 +26,7 @@ impl ThreadCpuWait {
     }
 }
 
-/// Parses a line of `schedstat`: nanoseconds on a processor, nanoseconds of waiting for one, and the number of time
-/// slices.
+/// A `schedstat` line lists the nanoseconds spent running, those spent waiting, and the number of time slices.
 fn parse_schedstat_wait(line: &[u8]) -> Option<Duration> {
     str::from_utf8(line).ok()?.split_whitespace().nth(1)?.parse().ok().map(Duration::from_nanos)
 }

@@ -1,4 +1,5 @@
-//! The single thread that writes to sled and to the journal.
+//! The only thread that writes to sled and the journal. It runs [`CheckpointJob`]s in order, and between them verifies
+//! or rewrites the checkpoint in batches.
 
 mod merge;
 
@@ -36,18 +37,16 @@ use crate::{
     wire::WireLogId,
 };
 
-/// Advice for a disk that failed.
 const DISK_FAILURE_ADVICE: &str =
     "Free up space or repair the disk, then start this node again: acknowledged writes are safe";
 
-/// Interval at which an idle thread checks the memory that reads have taken.
+/// How often the idle thread checks how much memory reads have used.
 const READ_MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Nice value of this thread: the higher, the lower its priority.
+/// Higher values mean lower priority.
 #[cfg(target_os = "linux")]
 const CHECKPOINT_THREAD_NICENESS: i32 = 5;
 
-/// A request to the thread. Requests are executed in order.
 pub enum CheckpointJob {
     Checkpoint(Arc<Overlay>, AppliedPoint),
     Merge,
@@ -64,14 +63,14 @@ pub struct CheckpointWriter {
     snapshots: Snapshots,
     health: SledHealth,
     stopping: Arc<AtomicBool>,
-    /// `None` once all pairs were read and match the checksum.
+    /// `None` once the checksum is verified.
     verifier: Option<CheckpointVerifier>,
     /// A clone of the state's reader.
     reader: CheckpointReader,
-    /// Size of all changes that were merged since sled was opened.
+    /// Size of all changes merged since sled was opened.
     changed_bytes: u64,
     merge_policy: MergePolicy,
-    /// The rewrite that is under way, and its requester.
+    /// The rewrite in progress, and where to send its result.
     rewrite: Option<(CheckpointRewrite, oneshot::Sender<Result<()>>)>,
 }
 
@@ -202,7 +201,7 @@ impl CheckpointWriter {
         self.stopping.load(Ordering::Relaxed)
     }
 
-    /// Passes a changed journal on to the readers, and to the reserve of disk space.
+    /// Tells the readers and the disk space reserve about a changed journal.
     fn publish_journal(&self) {
         self.reader.set_journal(&self.current.journal);
         self.health.state_size.record_journal(self.current.journal.bytes, self.merge_policy.merge_bytes);
@@ -213,7 +212,8 @@ impl CheckpointWriter {
     }
 
     fn write_snapshot(&mut self) -> Result<(PathBuf, AppliedPoint)> {
-        // A start without the journal, as after a rollback, has to rebuild a sled that is older than the snapshot.
+        // Merge first, or a start without the journal (as after a rollback) would find sled older than the snapshot and
+        // rebuild it.
         if !self.is_stopping() {
             self.merge_journal()?;
         }
@@ -221,12 +221,12 @@ impl CheckpointWriter {
         let bytes = Cell::new(0);
         let count = |(key, value): &SledPair| bytes.set(bytes.get() + (key.len() + value.len()) as u64);
         let path = self.snapshots.clone().write(self.all_rows().map(|row| row.inspect(count)), &point)?;
-        // Writing the snapshot has read all pairs, and they match the checksum.
+        // Writing the snapshot read all pairs and verified their checksum.
         self.set_verified(bytes.get());
         Ok((path, point))
     }
 
-    /// Reads all pairs. There may be very many, so this is cancelled when the node is stopping.
+    /// Reads all pairs. This can take long, so it fails if the node is stopping.
     fn all_rows(&mut self) -> impl Iterator<Item = Result<SledPair>> {
         let mut cursor = APPLIED_POINT_KEY.to_vec();
         let mut batch = Vec::new().into_iter();
@@ -255,7 +255,7 @@ impl CheckpointWriter {
         Ok(())
     }
 
-    /// Records that all pairs, of this size, match the checksum.
+    /// Records that the checksum matches, and that the pairs take `bytes` in total.
     fn set_verified(&mut self, bytes: u64) {
         self.health.state_size.record_scan(bytes);
         self.store_state_size();
@@ -263,7 +263,7 @@ impl CheckpointWriter {
         self.health.progress.send_modify(|progress| progress.verified = true);
     }
 
-    /// Frees the large rows that were read, if they take too much memory.
+    /// Reopens sled if the large rows read from it take too much memory.
     fn free_large_rows(&mut self) -> Result<()> {
         if self.current.large_rows.bytes() >= reopen::LARGE_ROWS_BYTES_MAX { self.reopen() } else { Ok(()) }
     }
@@ -282,7 +282,8 @@ impl CheckpointWriter {
         Ok(())
     }
 
-    /// Runs a step of the rewrite, if there is one. An error ends only the rewrite, because nothing relies on it yet.
+    /// Runs a step of the rewrite, if there is one. An error only cancels the rewrite, because nothing relies on it
+    /// yet.
     fn with_rewrite<T>(&mut self, step: impl FnOnce(&mut CheckpointRewrite, &SledDirectory) -> Result<T>) -> Option<T> {
         let (rewrite, _) = self.rewrite.as_mut()?;
         let error = match step(rewrite, &self.current) {
@@ -312,7 +313,7 @@ impl CheckpointWriter {
         Ok(())
     }
 
-    /// Continues in another directory with the same pairs, and deletes the previous one.
+    /// Switches to another directory with the same pairs, and deletes the old one.
     fn switch_to(&mut self, copy: SledDirectory) -> Result<()> {
         self.reader.switch_to(&copy);
         let SledDirectory { db, path, .. } = mem::replace(&mut self.current, copy);
@@ -323,9 +324,8 @@ impl CheckpointWriter {
         disk::remove_dir_if_exists(&path)
     }
 
-    /// Installs a snapshot. A start can continue from the directory after each step: with the old state before
-    /// `add_received`, and once the file has its final name, by building the new state again. The old directory stays
-    /// until it is retired.
+    /// Installs a snapshot. A crash is safe at any step: before `add_received`, the next start uses the old state, and
+    /// after it, rebuilds the new one. The old directory stays until it is retired.
     fn install_snapshot(&mut self, file: &Path, expected: Option<WireLogId>) -> Result<LoadedCheckpoint> {
         let dir = self.current.parent().to_path_buf();
         let built = state_directory::build_sled_from_snapshot(
@@ -358,9 +358,9 @@ impl CheckpointWriter {
     }
 }
 
-/// Lowers the priority of this thread. A checkpoint may take seconds, but a commit should take milliseconds. The p99
-/// latency of three nodes on two cores, with 256 proposers on a follower, fell by a quarter, and 10 % more joins were
-/// applied. The priority is not lower still, because apply waits for checkpoints that are far behind.
+/// Lets commits, which should take milliseconds, run ahead of checkpoints, which may take seconds. With three nodes on
+/// two cores and 256 proposers on a follower, this cut p99 latency by a quarter and applied 10% more joins. The
+/// priority is no lower because `apply` waits for checkpoints that fall far behind.
 fn lower_thread_priority() {
     // Other systems would change the priority of the whole process.
     #[cfg(target_os = "linux")]
@@ -369,8 +369,8 @@ fn lower_thread_priority() {
     }
 }
 
-/// Responds to a request, and returns the error if it is one that ends the thread. The requester gets the error too,
-/// and may end the node first.
+/// Sends a job's result to its requester, and also returns the error unless it is harmless. That stops this thread,
+/// although the requester may stop the node first.
 fn send_checkpoint_job_result<T>(
     respond: oneshot::Sender<Result<T>>,
     result: Result<T>,

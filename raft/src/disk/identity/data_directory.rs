@@ -1,4 +1,4 @@
-//! A data directory: the checks that a path is usable as one, its lock, and its marker.
+//! Validates and locks a node's data directory, and opens the [marker](folder_marker) beside it.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -22,13 +22,12 @@ use crate::{
 };
 
 pub(super) const DATA_DIRECTORY_LOCK_FILE: &str = "lock";
-/// Timeout for acquiring the lock of a directory.
 const DIRECTORY_LOCK_TIMEOUT: Duration = Duration::from_millis(500);
-/// Timeout for the previous process to exit, when a node starts.
+/// How long a starting node waits for the previous process to exit.
 const PREDECESSOR_EXIT_TIMEOUT: Duration = Duration::from_secs(5);
-/// `lost+found`: some file systems create it in their root. Ignored.
+/// Some file systems create this in their root.
 pub(super) const LOST_AND_FOUND: &str = "lost+found";
-/// Names that may exist in a directory without an identity file: those that a node creates, and that of a file system.
+/// The names allowed in a directory without an identity file: a node's own files, and `lost+found`.
 const DATA_DIRECTORY_ALLOWED_NAMES: [&str; 12] = [
     DATA_DIRECTORY_LOCK_FILE,
     disk::address_file::ADDRESS_FILE,
@@ -55,11 +54,10 @@ pub(crate) struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// Locks the directory, which is created if it is missing, and finishes installing a successor node that is ready in
-    /// it.
+    /// Creates the directory if needed, locks it, and finishes installing any successor node that is ready in it.
     ///
     /// # Errors
-    /// `Refused` when another process uses the directory, it belongs to something else, or no marker can be created beside it.
+    /// `Refused` if another process uses the directory, it holds foreign files, or no marker can be created beside it.
     pub fn acquire(path: impl Into<PathBuf>) -> Result<Self> {
         let path = path_ending_in_name(path.into())?;
         refuse_foreign_directory(&path)?;
@@ -71,7 +69,7 @@ impl DataDirectory {
         Ok(Self { path, marker, lock })
     }
 
-    /// Unlocks the directory, once nothing in this process writes to it any more. Dropping does the same.
+    /// Unlocks the directory, as dropping does. Call this only after the last write to it.
     pub fn unlock(&self) {
         if let Err(e) = self.lock.unlock() {
             tracing::warn!("the lock on {} is held until this process exits: {e}", self.path.display());
@@ -85,7 +83,7 @@ impl Drop for DataDirectory {
     }
 }
 
-/// Waits until no other process uses the directory: the previous process may still be exiting.
+/// Waits until no other process uses the directory, since the previous one may still be exiting.
 ///
 /// # Errors
 /// `Unavailable` if the directory is still in use after [`PREDECESSOR_EXIT_TIMEOUT`].
@@ -102,7 +100,7 @@ pub(crate) async fn wait_until_directory_unlocked(dir: &Path) -> Result<()> {
     }
 }
 
-/// Time since a node first opened this directory, by the wall clock. The lock file has that time, because it is never written.
+/// Wall clock time since a node first opened this directory. The lock file is never written, so its mtime tells.
 #[expect(clippy::disallowed_methods, reason = "a file's time is by the wall clock")]
 pub(crate) fn data_directory_age(dir: &Path) -> Option<Duration> {
     dir.join(DATA_DIRECTORY_LOCK_FILE).metadata().ok()?.modified().ok()?.elapsed().ok()
@@ -118,11 +116,11 @@ pub(crate) fn is_unused(path: &Path) -> bool {
     list_file_names(path).is_ok_and(|names| names.iter().all(is_ignored))
 }
 
-/// Checks that a new node may be made in a directory, and writes nothing. A node that has only waited for a cluster holds no
-/// data, so its directory counts as empty.
+/// Checks, without writing anything, that a new node may be created in a directory. The directory of a node that never
+/// joined a cluster holds no data, and counts as empty.
 ///
 /// # Errors
-/// `Refused` when it is not empty.
+/// `Refused` if it is not empty.
 pub(crate) fn check_directory_empty(path: &Path) -> Result<()> {
     const EMPTY_DIRECTORY_IGNORED_NAMES: [&str; 3] = [DATA_DIRECTORY_LOCK_FILE, LOST_AND_FOUND, SUCCESSOR_STAGING_DIR];
     let names = list_file_names(path)?;
@@ -144,10 +142,10 @@ pub(crate) fn check_directory_empty(path: &Path) -> Result<()> {
     )))
 }
 
-/// Deletes an unfinished successor node, if the directory has a node to continue with.
+/// Deletes an unfinished successor node, if the directory has a node to fall back on.
 ///
 /// # Errors
-/// `Refused` when it has none: a backup was being restored into an empty directory.
+/// `Refused` if it has none, which means that a restore into an empty directory was interrupted.
 pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Result<()> {
     let unfinished = path.join(SUCCESSOR_STAGING_DIR);
     if !unfinished.exists() {
@@ -163,7 +161,7 @@ pub(super) fn discard_unfinished_successor(path: &Path, has_node: bool) -> Resul
     )))
 }
 
-/// Lists the file names in a directory; none if the directory is missing.
+/// Lists the file names in a directory. A missing directory counts as empty.
 fn list_file_names(path: &Path) -> Result<Vec<String>> {
     let failed = |e: io::Error| data_directory_error(path, "list", &e);
     let files = match fs::read_dir(path) {
@@ -174,7 +172,7 @@ fn list_file_names(path: &Path) -> Result<Vec<String>> {
     Ok(files.iter().map(|file| file.file_name().to_string_lossy().into_owned()).collect())
 }
 
-/// Refuses a directory that holds other people's files, before anything is written or locked there; and one that has lost
+/// Refuses, before anything is written or locked, a directory that holds foreign files. Also refuses one that has lost
 /// its identity file, because its log needs the old id.
 fn refuse_foreign_directory(dir: &Path) -> Result<()> {
     let names = list_file_names(dir)?;
@@ -214,8 +212,8 @@ fn missing_identity_error(dir: &Path, leftover: &Path) -> Error {
     ))
 }
 
-/// Creates the directory. Only its owner may read it, because it holds users' messages. A mounted volume may belong to
-/// another user who lets this one write; its mode cannot be changed then, and is the operator's choice.
+/// Creates a directory that only its owner can read, because it holds users' messages. If it is a volume owned by
+/// another user, its mode cannot be changed and is left to the operator.
 fn create_private_directory(dir: &Path) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     match fs::set_permissions(dir, fs::Permissions::from_mode(0o700)) {
@@ -228,7 +226,7 @@ fn create_private_directory(dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Returns a path to the directory that ends in a name, because the marker is named after it. `.` and `..` are no names.
+/// Resolves a path like `.` or `..` to one that ends in a name, because the marker is named after the directory.
 fn path_ending_in_name(dir: PathBuf) -> Result<PathBuf> {
     match dir.file_name() {
         Some(_) => Ok(dir),

@@ -1,4 +1,4 @@
-//! The identity of a directory across several openings.
+//! Tests that a data directory keeps its identity across restarts, and that lost, stale or foreign ones are refused.
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
@@ -147,7 +147,7 @@ fn foreign_directory_is_refused_and_left_unchanged() {
     assert!(why.starts_with("refused") && why.contains("it contains letter"), "{why}");
     assert_eq!(fs::read_dir(temp.path()).unwrap().count(), 1);
     assert_eq!(fs::metadata(temp.path()).unwrap().permissions().mode() & 0o777, 0o755);
-    // These names come from the root of a disk, and from a first start that was interrupted.
+    // A disk's root, or an interrupted first start, leaves these names behind.
     fs::remove_file(temp.path().join("letter")).unwrap();
     for name in ["lost+found", "reserve", "identity.tmp"] {
         fs::write(temp.path().join(name), "").unwrap();

@@ -1,19 +1,18 @@
-//! A cache of rows that were read from the checkpoint.
+//! Caches rows read from the checkpoint.
 //!
-//! Every command reads the same few rows repeatedly, above all its session, and a search in sled costs ten times as
-//! much as one in memory. Invariants: an entry is the checkpoint's value for that key, and a change of the key
-//! invalidates the entry before the next checkpoint is written. Missing keys are not cached: they are rarely read twice
-//! (was this user ever in that room?), and so a new key has no entry to invalidate.
+//! Commands read the same few rows repeatedly, above all their session, and a sled lookup costs ten times as much as
+//! one in memory. An entry always equals the checkpoint's value, because changing a key invalidates it before the next
+//! checkpoint. Missing keys are not cached: they are rarely read twice, and this way a new key has no entry to
+//! invalidate.
 
 use std::collections::HashMap;
 
 use super::KeyBytes;
 use crate::disk::checkpoint::SledBytes;
 
-/// Largest number of entries. All are removed when there are more. That is rare, and rows that are still needed are
-/// soon cached again.
+/// A full cache is simply cleared. That is rare, and hot rows soon return.
 const CACHED_ROWS_MAX: usize = 65_536;
-/// Longest cached value. It also bounds the cache in bytes: 16 MiB and the keys.
+/// This bounds the cache at 16 MiB plus the keys.
 const CACHED_VALUE_BYTES_MAX: usize = 256;
 
 #[derive(Debug, Default)]
@@ -24,7 +23,7 @@ pub struct CheckpointRowCache {
 }
 
 impl CheckpointRowCache {
-    /// The checkpoint's value for the key, which `read` returns if it is not cached.
+    /// Returns the cached value, or calls `read` on a miss.
     pub fn get(&mut self, key: &[u8], read: impl FnOnce() -> Option<SledBytes>) -> Option<SledBytes> {
         if let Some(cached) = self.rows.get(key) {
             return Some(cached.clone());
@@ -39,7 +38,7 @@ impl CheckpointRowCache {
         Some(value)
     }
 
-    /// Invalidates the entry of a key that changes, and returns its value.
+    /// Invalidates a changed key's entry, and returns its value.
     pub fn take(&mut self, key: &[u8]) -> Option<SledBytes> {
         self.rows.remove(key)
     }

@@ -1,15 +1,16 @@
-//! Counts the bytes that are stored and read. All rows pass here, so a new table or command is counted by itself.
+//! Counts the bytes stored and read. Every row passes through here, so new tables and commands are counted
+//! automatically.
 //!
-//! The counts belong to one node. They depend on its caches and checkpoints, so `apply` must never decide by them.
+//! The counts depend on this node's caches and checkpoints, so `apply` must never base a decision on them.
 
 use std::{
     ops::Sub,
     sync::atomic::{AtomicU64, Ordering::Relaxed},
 };
 
-/// Bytes that a stored row takes besides its key and value, roughly.
+/// Approximate size of a stored row beyond its key and value.
 const STORED_ROW_OVERHEAD_BYTES: i64 = 64;
-/// Bytes that take about as long to copy and encode as one row takes to find.
+/// Finding a row takes about as long as copying and encoding this many bytes.
 const READ_ROW_OVERHEAD_BYTES: usize = 256;
 
 /// Cost of some work on the state, in bytes.
@@ -31,10 +32,10 @@ impl Sub for Cost {
 /// Running total of the cost.
 #[derive(Debug, Default)]
 pub(super) struct CostMeter {
-    /// Net change of the bytes of keys and values, and of the number of rows.
+    /// Net change in the size of keys and values, and in the number of rows.
     bytes: i64,
     rows: i64,
-    /// Atomic only so that the meter is `Sync`: all readers hold the lock of the state.
+    /// Atomic only to make the meter `Sync`. All readers hold the state's lock.
     read: AtomicU64,
 }
 
@@ -47,7 +48,7 @@ impl CostMeter {
         self.bytes
     }
 
-    /// Counts a change of a row by the lengths of its value. `None` stands for no row.
+    /// Counts a write, given the value's length before and after. `None` means that the row does not exist.
     pub fn count_write(&mut self, key: &[u8], before: Option<usize>, after: Option<usize>) {
         let size = |value: Option<usize>| value.map_or(0, |value| key.len() + value) as i64;
         self.bytes += size(after) - size(before);

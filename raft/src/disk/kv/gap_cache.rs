@@ -1,28 +1,28 @@
-//! A cache of the ranges of keys in which sled has no row.
+//! Caches *gaps*: key ranges where sled has no rows.
 //!
-//! A scan of sled copies a whole leaf even if it finds nothing, and most scans of a replay find nothing there: they look
-//! for rows that are newer than the checkpoint. Invariant: a row that a merge writes into a cached gap is in a frozen
-//! overlay or in the view's memtable, and the cache is cleared when either is dropped.
+//! A sled scan copies a whole leaf even if it finds nothing, which is typical of a replay's scans for rows newer than
+//! the checkpoint. A stale gap is harmless: any row that a merge writes into it is still in a frozen overlay or the
+//! memtable, and the cache is cleared when either is dropped.
 
 use std::{collections::BTreeMap, ops::Bound};
 
 use super::{KeyBytes, KeyRange};
 
-/// Largest number of gaps. All are removed when there are more.
+/// A full cache is simply cleared.
 const CACHED_GAPS_MAX: usize = 4096;
 
-/// The lowest key of each gap, and the key of the row that ends it; `None` if no row follows.
+/// Maps each gap's lowest key to the key of the next row, if there is one.
 #[derive(Debug, Default)]
 pub struct CheckpointGapCache(BTreeMap<KeyBytes, Option<KeyBytes>>);
 
 impl CheckpointGapCache {
-    /// True if the range is known to have no row.
+    /// True if the range is known to be empty.
     pub fn covers(&self, (from, to): KeyRange<'_>) -> bool {
         let nearest = self.0.range(..=lowest_key(from)).next_back();
         nearest.is_some_and(|(_, next_row)| is_past_end(next_row.as_deref(), to))
     }
 
-    /// Records the first row that a scan without an end has found, if it shows that the range has none.
+    /// Records a gap if `next_row`, the first row at or after the range's start, is past its end.
     pub fn record(&mut self, (from, to): KeyRange<'_>, next_row: Option<&[u8]>) {
         if is_past_end(next_row, to) {
             if self.0.len() >= CACHED_GAPS_MAX {
@@ -37,7 +37,7 @@ impl CheckpointGapCache {
     }
 }
 
-/// True if a key lies after the end of a range. `None` lies after all keys.
+/// True if `key` is past the end of a range. `None` sorts after all keys.
 pub fn is_past_end(key: Option<&[u8]>, end: Bound<&[u8]>) -> bool {
     key.is_none_or(|key| match end {
         Bound::Included(end) => key > end,

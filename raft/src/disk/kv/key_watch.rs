@@ -1,10 +1,10 @@
-//! Collects the keys that are created and deleted in some tables, so that an index of them is updated in one place.
+//! Collects the keys created and deleted in selected tables, so that their index can be updated in one place.
 
 use super::KeyBytes;
 
 #[derive(Debug, Default)]
 pub(super) struct KeyWatch {
-    /// First bytes of the keys to collect.
+    /// Groups of tables to watch. A table is the first byte of a key.
     pub tables: &'static [&'static [u8]],
     pub keys: Vec<KeyBytes>,
 }

@@ -5,9 +5,8 @@ use std::ops::Bound;
 use super::{Change, CostMeter, KvBytes};
 use crate::disk::sorted_merge::merge_sorted;
 
-/// Begin and end of a range of keys.
 pub type KeyRange<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
-/// A key of a layer with its value, or with `None` if it was deleted.
+/// A layer's key and value, or `None` if it was deleted.
 pub type KvLayerRow<'a> = (KvBytes<'a>, Option<KvBytes<'a>>);
 
 /// Iterator over pairs in ascending or descending key order.
@@ -23,7 +22,7 @@ impl<'a> Scan<'a> {
         Self { rows: None, reverse: back, meter }
     }
 
-    /// Adds the next older layer, whose rows are in the order of the scan.
+    /// Adds the next older layer, whose rows must already be in scan order.
     pub(super) fn add_layer(&mut self, rows: impl Iterator<Item = KvLayerRow<'a>> + 'a) {
         let reverse = self.reverse;
         let order = move |a: &KvBytes<'a>, b: &KvBytes<'a>| if reverse { b[..].cmp(a) } else { a[..].cmp(b) };
@@ -64,7 +63,7 @@ pub(super) fn prefix_upper_bound(prefix: &[u8]) -> Option<Vec<u8>> {
     Some(end)
 }
 
-/// True if a range is empty. A `BTreeMap` panics on some of these.
+/// True if a range is empty. `BTreeMap::range` panics on some such ranges.
 pub(super) fn is_empty_range(range: KeyRange<'_>) -> bool {
     match range {
         (Bound::Included(from), Bound::Included(to)) => from > to,

@@ -1,7 +1,7 @@
-//! Remembers which tables are empty, so that reading them costs no search.
+//! Remembers which tables are empty, so that reads can skip them.
 //!
-//! Most commands look for rows of features that a cluster may never use, such as bans, grants and conversations. A table
-//! is the first byte of a key. Invariant: a table that is recorded as empty has no row in any layer.
+//! Most commands check for features that a cluster may never use, such as bans, grants and conversations. A table is
+//! the first byte of a key. One that is recorded as empty has no rows in any layer.
 
 use std::cell::Cell;
 
@@ -23,7 +23,7 @@ impl TableUse {
         }
     }
 
-    /// False if the table of this key or prefix is empty. `is_in_checkpoint` is called at most once for each table.
+    /// False if the table of this key or prefix is empty. `is_in_checkpoint` is called at most once per table.
     pub fn may_have_rows(&self, key: &[u8], is_in_checkpoint: impl FnOnce(u8) -> bool) -> bool {
         let Some(&table) = key.first() else { return true };
         let cached = &self.0[usize::from(table)];

@@ -1,11 +1,11 @@
-//! Deferred payloads: apply reads each batch from the log just before it needs it.
+//! Bounds memory by loading each entry's batch from the log only just before it is applied.
 //!
-//! openraft collects all entries that it is about to apply, and up to 1,024 more, whatever their size. A node whose apply
-//! is behind would hold gigabytes. So openraft gets these entries with empty batches, and the state machine loads them.
-//! A real batch is never empty, because it has an envelope.
+//! openraft collects all entries that it is about to apply, plus up to 1,024 more, whatever their size. On a node that
+//! has fallen behind, that could be gigabytes. openraft therefore receives these entries with empty batches, and the
+//! state machine loads the real ones. A real batch is never empty, because it has an envelope.
 //!
-//! An entry that has left the log's cache is read from its file twice. openraft needs each entry's term and kind, which
-//! the log's index in memory does not have.
+//! An entry that is no longer cached is read from disk twice, because openraft needs its term and kind, which the
+//! in-memory index lacks.
 
 use std::{collections::VecDeque, io, sync::atomic::Ordering};
 
@@ -16,7 +16,7 @@ use super::{Log, READ_BYTES_MAX};
 use crate::raft::{EncodedBatch, LogEntry};
 
 impl Log {
-    /// Makes `entries_stream` omit the batches from now on. openraft uses that function only for apply.
+    /// Makes `entries_stream` omit batches from now on. openraft only uses that stream for applying.
     pub(crate) fn defer_payloads(&self) -> PayloadLoader {
         self.0.defers_payloads.store(true, Ordering::Relaxed);
         PayloadLoader { log: self.clone(), read_ahead: VecDeque::new() }
@@ -31,12 +31,12 @@ pub(super) fn remove_payload(entry: &mut LogEntry) {
 
 pub(crate) struct PayloadLoader {
     log: Log,
-    /// Committed entries after the last one that was loaded, up to [`READ_BYTES_MAX`].
+    /// Up to [`READ_BYTES_MAX`] of committed entries that follow the last one loaded.
     read_ahead: VecDeque<LogEntry>,
 }
 
 impl PayloadLoader {
-    /// Returns the entry with its batch. Entries must be loaded in the order of the log.
+    /// Returns the entry with its batch. Entries must be loaded in log order.
     pub async fn load(&mut self, entry: LogEntry) -> io::Result<LogEntry> {
         if !matches!(&entry.payload, EntryPayload::Normal(EncodedBatch(batch)) if batch.is_empty()) {
             return Ok(entry);

@@ -1,11 +1,11 @@
-//! The log in memory: the vote, the position of each entry, and the newest entries themselves.
+//! The in-memory part of the Raft log: the vote, each entry's location on disk, and a cache of the newest entries.
 //!
-//! Pure. Invariants:
+//! This module does no I/O. Invariants:
 //!
-//! * There is an [`LogEntryLocation`] of 16 bytes for each entry of the log. The entries in memory are the last ones.
-//! * Everything is found by index, and ids are never compared. So entries of an older term that replace newer ones are
-//!   read like any others. A truncation removes locations and entries alike.
-//! * An entry is evicted from memory only after it is in the file, and its location then holds its position.
+//! * Every entry has a 16-byte [`LogEntryLocation`]. The cached entries are always the last ones.
+//! * Lookups use indexes and never compare log ids, so entries of an older term may replace newer ones. A truncation
+//!   removes both locations and cached entries.
+//! * An entry is evicted only after it is written and its location is known.
 
 use std::{collections::VecDeque, time::Instant};
 
@@ -17,30 +17,30 @@ use crate::{
 /// Memory overhead of an entry, in addition to its bytes.
 const LOG_ENTRY_OVERHEAD_BYTES: u64 = size_of::<LogEntry>() as u64;
 
-/// Position of an entry in the files. Its length is the difference to the end of the entry before it.
+/// Where an entry is in the files. Its length is its `end` minus the previous entry's.
 #[derive(Clone, Copy, Debug)]
 struct LogEntryLocation {
-    /// Number of the segment; 0 while the entry is queued.
+    /// The segment number, or 0 while the entry is queued.
     segment: u32,
-    /// Offset in the file. While the entry is queued, the id of its append.
+    /// The offset in the file, or the id of its append while the entry is queued.
     offset: u32,
-    /// Total size of all entries up to the end of this one, counted from the first entry that this process saw.
+    /// Cumulative size up to and including this entry, counted from the first entry that this process saw.
     end: u64,
 }
 
 const _: () = assert!(size_of::<LogEntryLocation>() == 16);
 
-/// One append that is queued for the file.
+/// An append that is waiting to be written.
 #[derive(Clone, Copy, Debug)]
 pub struct QueuedAppend {
     first: u64,
     count: usize,
     append_id: u32,
-    /// Total size of all entries before it, as in [`LogEntryLocation::end`].
+    /// Cumulative size of the entries before it, as in [`LogEntryLocation::end`].
     start_bytes: u64,
 }
 
-/// Sources for a read: first extents in the files, then entries in memory.
+/// How to serve a read: first the `stored` extents from disk, then the `cached` entries.
 #[derive(Debug, Default)]
 pub struct LogReadPlan {
     pub first: u64,
@@ -48,7 +48,7 @@ pub struct LogReadPlan {
     pub cached: Vec<LogEntry>,
 }
 
-/// Time at which the vote reached the disk.
+/// When the vote reached the disk.
 #[derive(Clone, Copy)]
 pub enum VoteSync {
     BeforeStart,
@@ -56,7 +56,6 @@ pub enum VoteSync {
     At(Instant),
 }
 
-/// The log in memory. See the module.
 pub struct LogTail {
     pub vote: Option<Vote>,
     pub vote_sync: VoteSync,
@@ -66,7 +65,7 @@ pub struct LogTail {
     last: Option<LogId>,
     /// Index of the first location.
     first: u64,
-    /// Total size of all entries before it, as in [`LogEntryLocation::end`].
+    /// Cumulative size of the entries before `first`, as in [`LogEntryLocation::end`].
     bytes_before_first: u64,
     locations: VecDeque<LogEntryLocation>,
     cached: VecDeque<LogEntry>,
@@ -75,7 +74,7 @@ pub struct LogTail {
 }
 
 impl LogTail {
-    /// An empty log. It keeps this many bytes of entries in memory, besides those that are queued.
+    /// An empty log that caches `cache_bytes` of entries, plus any that are still queued.
     pub fn new(cache_bytes: usize) -> Self {
         Self {
             vote: None,
@@ -97,12 +96,12 @@ impl LogTail {
         self.last
     }
 
-    /// Index of the next entry. `None` if there never was an entry: then any index will do.
+    /// Index of the next entry. `None` if there has never been an entry, in which case any index will do.
     pub fn next_index(&self) -> Option<u64> {
         Some(self.last?.index + 1)
     }
 
-    /// Appends entries, each with the size of its record. They must follow the last entry.
+    /// Appends entries, which must follow the last one. `bytes` yields the size of each one's record.
     pub fn append(&mut self, entries: Vec<LogEntry>, bytes: impl Iterator<Item = usize>) -> QueuedAppend {
         if self.locations.is_empty()
             && let Some(entry) = entries.first()
@@ -123,8 +122,8 @@ impl LogTail {
         QueuedAppend { first, count, append_id: self.last_append_id, start_bytes: start }
     }
 
-    /// Records that an append was written at `position`; entries that were truncated since are skipped. Then evicts
-    /// entries that exceed the cache limit and are in the files.
+    /// Records that an append was written at `position`, skipping entries that have since been truncated. Then shrinks
+    /// the cache to its limit.
     pub fn mark_written(&mut self, queued: QueuedAppend, position: WalPosition) {
         for index in queued.first.max(self.first)..queued.first + queued.count as u64 {
             let at = (index - self.first) as usize;
@@ -153,7 +152,7 @@ impl LogTail {
         }
     }
 
-    /// Adds an entry that was found in the file. `bytes` is the size of its record.
+    /// Adds an entry that was read at startup. `bytes` is the size of its record.
     pub fn add_recovered(
         &mut self,
         index: u64,
@@ -172,12 +171,12 @@ impl LogTail {
         Ok(())
     }
 
-    /// Extent of the last entry, once the whole file was read.
+    /// Extent of the last entry. Call this after recovery.
     pub fn last_extent(&self) -> Option<WalRecordExtent> {
         self.locations.len().checked_sub(1).map(|at| self.record_extent_at(at))
     }
 
-    /// Sets the id of the last entry, once the whole file was read. If there is none, the purged id is the last one.
+    /// Sets the last entry's id after recovery. Without entries, the purged id is the last.
     pub fn set_last_log_id(&mut self, last: Option<LogId>) {
         self.last = last.or(self.purged);
     }
@@ -191,7 +190,7 @@ impl LogTail {
         self.last = last;
     }
 
-    /// Removes the entries up to this id. Returns those that were in memory, because freeing many takes a while.
+    /// Removes the entries up to `upto`. Returns the cached ones, so that the caller can free them outside the lock.
     pub fn purge(&mut self, upto: LogId) -> VecDeque<LogEntry> {
         let removed = ((upto.index + 1).saturating_sub(self.first) as usize).min(self.locations.len());
         let removed_from_cache = removed.saturating_sub(self.locations.len() - self.cached.len());
@@ -210,7 +209,7 @@ impl LogTail {
         freed
     }
 
-    /// Plans a read of the entries in `start..end` that exist: up to `limit` bytes, but at least one entry.
+    /// Plans a read of the existing entries in `start..end`: up to `limit` bytes, but at least one entry.
     pub fn plan_read(&self, start: u64, end: u64, limit: u64) -> LogReadPlan {
         let first = start.max(self.first);
         let end = end.min(self.end_index());
@@ -239,17 +238,15 @@ impl LogTail {
         self.cumulative_bytes_at_end() - self.cumulative_bytes_before(at.min(self.locations.len()))
     }
 
-    /// Size of all entries, in bytes.
     pub fn entry_bytes(&self) -> u64 {
         self.cumulative_bytes_at_end() - self.bytes_before_first
     }
 
-    /// Lowest index from which the entries up to `last` have no more than `bytes` together; `last + 1` if there is
-    /// none.
+    /// The lowest index such that the entries from there to `last` fit in `bytes`, or `last + 1` if none fit.
     pub fn first_index_within_bytes(&self, last: u64, bytes: u64) -> u64 {
         let at = ((last + 1).saturating_sub(self.first) as usize).min(self.locations.len());
         let end = self.cumulative_bytes_before(at);
-        // An entry begins where the one before it ends.
+        // Binary search for the first entry that fits.
         let fits = |at: usize| end - self.cumulative_bytes_before(at) <= bytes;
         let mut low = 0;
         let mut high = at;
@@ -269,7 +266,6 @@ impl LogTail {
         }
     }
 
-    /// Number of entries in memory, and number of all entries.
     pub fn cached_and_total_entries(&self) -> (usize, usize) {
         (self.cached.len(), self.locations.len())
     }
@@ -282,14 +278,14 @@ impl LogTail {
         self.locations.back().map_or(self.bytes_before_first, |location| location.end)
     }
 
-    /// Total size of the entries before the one at this position of `locations`.
+    /// Cumulative size of the entries before `locations[at]`.
     fn cumulative_bytes_before(&self, at: usize) -> u64 {
         at.checked_sub(1)
             .and_then(|before| self.locations.get(before))
             .map_or(self.bytes_before_first, |location| location.end)
     }
 
-    /// Position in `locations` of the first entry that is in memory; `None` if none is.
+    /// Index into `locations` of the first cached entry.
     fn first_cached_offset(&self) -> Option<usize> {
         (!self.cached.is_empty()).then(|| self.locations.len() - self.cached.len())
     }
@@ -313,7 +309,7 @@ mod tests {
         indexes.map(|index| WireEntry { id: id(index), payload: WirePayload::Blank }.try_into().unwrap()).collect()
     }
 
-    /// Entries of ten bytes each.
+    /// Appends entries of ten bytes each.
     fn append_blank_entries(tail: &mut LogTail, term: u64, indexes: std::ops::Range<u64>) -> QueuedAppend {
         let count = indexes.clone().count();
         tail.append(blank_entries(term, indexes), std::iter::repeat_n(10, count))

@@ -1,4 +1,4 @@
-//! One snapshot file, written and read in a single pass.
+//! Writes and reads one snapshot file, each in a single pass. The parent module describes the format.
 
 use std::{
     collections::BTreeMap,
@@ -21,8 +21,7 @@ use crate::{
     wire::WireLogId,
 };
 
-/// Number of parts between two syncs. Syncing a large file only at its end would delay the log, which is on the same
-/// disk.
+/// Syncing a large file only at the end would delay the log, which is on the same disk.
 const SNAPSHOT_PARTS_PER_SYNC: usize = 16;
 
 /// One part of a file. It is stored, so variants may only be added at the end.
@@ -33,11 +32,11 @@ enum SnapshotPart {
     End { pairs: u64, hash: u128 },
 }
 
-/// Writes the pairs of a point, which `fill` pushes in key order, and syncs the file.
+/// Writes and syncs a snapshot of the pairs that `fill` pushes, which must be in key order.
 ///
 /// # Errors
-/// `Refused` when the pairs do not match the checksum in `point`. `Unavailable` when the disk is full. Errors of `fill`
-/// are returned as they are.
+/// `Refused` if the pairs do not match the checksum in `point`. `Unavailable` if the disk is full. Errors from `fill`
+/// are returned unchanged.
 pub fn write_snapshot_file(
     temp_path: &Path,
     point: &AppliedPoint,
@@ -57,7 +56,7 @@ pub trait KeyValueSink {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<()>;
 }
 
-/// A snapshot writer that syncs its file as the file grows.
+/// Syncs the file periodically as it grows.
 struct SyncingSnapshotWriter<'a> {
     writer: SnapshotWriter<'a, File>,
     parts: usize,
@@ -78,7 +77,7 @@ impl KeyValueSink for SyncingSnapshotWriter<'_> {
 /// Writes the snapshot format to a file or a stream, one part at a time.
 pub struct SnapshotWriter<'a, W> {
     out: W,
-    /// Name for errors.
+    /// Used in error messages.
     path: &'a Path,
     expected: KvChecksum,
     sum: KvChecksum,
@@ -102,10 +101,10 @@ impl<'a, W: Write> SnapshotWriter<'a, W> {
         Ok(full)
     }
 
-    /// Writes the end.
+    /// Writes the remaining rows and the end.
     ///
     /// # Errors
-    /// `Refused` when the pairs do not match the checksum of the point.
+    /// `Refused` if the pairs do not match the point's checksum.
     pub fn finish(mut self) -> Result<W> {
         let KvChecksum { pairs, hash } = self.sum;
         if self.sum != self.expected {
@@ -123,7 +122,7 @@ impl<W: Write> KeyValueSink for SnapshotWriter<'_, W> {
     }
 }
 
-/// Error for a file that nothing relies on yet. A full disk only means that there is no snapshot for now; any other
+/// Classifies a write error. Nothing relies on the file yet, so a full disk only postpones the snapshot. Any other
 /// error is fatal.
 pub fn snapshot_write_error(what: &str, temp_path: &Path, error: &io::Error) -> Error {
     match error.kind() {
@@ -134,7 +133,7 @@ pub fn snapshot_write_error(what: &str, temp_path: &Path, error: &io::Error) -> 
     }
 }
 
-/// A file whose header was read.
+/// An open snapshot whose header has been read.
 pub struct SnapshotReader {
     input: BufReader<File>,
     path: PathBuf,
@@ -155,20 +154,19 @@ impl SnapshotReader {
         }
     }
 
-    /// The point that the header names.
     pub fn point(&self) -> &AppliedPoint {
         &self.point
     }
 
-    /// Passes all pairs to `each`, in key order. The file is known to be complete only after the last one.
+    /// Passes all pairs to `each`, in key order. The file is only known to be intact once this returns.
     ///
     /// # Errors
-    /// `Refused` when the file is damaged. Errors of `each` are returned as they are.
+    /// `Refused` if the file is damaged. Errors from `each` are returned unchanged.
     pub fn for_each(mut self, mut each: impl FnMut(&[u8], &[u8]) -> Result<()>) -> Result<()> {
         self.read_pairs(|_, key, value| each(key, value))
     }
 
-    /// Verifies the whole file, and finds the beginning of each table in it.
+    /// Verifies the whole file, and records where each table begins.
     pub(crate) fn into_tables(mut self) -> Result<SnapshotTables> {
         let mut offsets = BTreeMap::new();
         self.read_pairs(|offset, key, _| {
@@ -178,7 +176,7 @@ impl SnapshotReader {
         Ok(SnapshotTables { file: self.input.into_inner(), path: self.path, offsets })
     }
 
-    /// The same as [`SnapshotReader::for_each`]. `each` also gets the offset of the pair's part in the file.
+    /// Like [`SnapshotReader::for_each`], but also passes the file offset of each pair's part.
     fn read_pairs(&mut self, mut each: impl FnMut(u64, &[u8], &[u8]) -> Result<()>) -> Result<()> {
         let path = self.path.clone();
         let damaged = |what: &str| Error::refused(format!("{} is damaged: {what}", path.display()));
@@ -211,10 +209,10 @@ impl SnapshotReader {
     }
 }
 
-/// Verifies the whole file, which must be a snapshot of the point `last`.
+/// Verifies that the file is an intact snapshot at the log id `last`.
 ///
 /// # Errors
-/// `Refused` when the file is damaged or of another point.
+/// `Refused` if it is not.
 pub fn verify_snapshot(path: &Path, last: Option<WireLogId>) -> Result<()> {
     let reader = SnapshotReader::open(path)?;
     if reader.point().applied != last {
@@ -228,7 +226,7 @@ fn write_snapshot_part(out: &mut impl Write, part: &SnapshotPart, path: &Path) -
     file_parts::write_part(out, &bytes).map_err(|e| snapshot_write_error("write", path, &e))
 }
 
-/// Reads the next part of a verified file. `None` if it is the end.
+/// Reads the next rows of a verified file, or `None` at its end.
 pub(super) fn read_rows_part(input: &mut impl Read, path: &Path) -> Result<Option<Bytes>> {
     Ok(if let SnapshotPart::Rows(rows) = read_snapshot_part(input, path)? { Some(rows) } else { None })
 }

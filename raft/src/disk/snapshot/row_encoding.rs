@@ -1,4 +1,4 @@
-//! Encoding of the pairs in one part of a file: in key order, with prefix compression against the previous key.
+//! Encodes the pairs in one part of a snapshot. Keys are sorted, and omit the prefix shared with the previous key.
 
 use bytes::Bytes;
 
@@ -38,7 +38,7 @@ impl SnapshotRowEncoder {
     }
 }
 
-/// Passes the rows of one part to `each`. The error `None` means that the bytes are malformed.
+/// Passes the rows of one part to `each`. Returns the error from `malformed` if they cannot be decoded.
 pub fn decode_snapshot_rows(
     mut rows: &[u8],
     malformed: impl Fn() -> Error,
@@ -52,7 +52,8 @@ pub fn decode_snapshot_rows(
     Ok(())
 }
 
-/// Takes the first of `rows`: replaces the previous `key` by its own, and returns its value. `None` if it is malformed.
+/// Consumes the first of `rows`, replaces the previous `key` with its key, and returns its value. `None` if it is
+/// malformed.
 pub fn take_row<'a>(rows: &mut &'a [u8], key: &mut Vec<u8>) -> Option<&'a [u8]> {
     let shared = take_varint(rows).filter(|shared| *shared <= key.len())?;
     key.truncate(shared);

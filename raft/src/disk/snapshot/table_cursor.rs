@@ -1,4 +1,5 @@
-//! Cursors over single tables of a snapshot file, for a merge join. A table is all pairs with the same first byte.
+//! Cursors over individual tables of a snapshot file, for a merge join. A table is all pairs whose keys share their
+//! first byte.
 
 use std::{
     collections::BTreeMap,
@@ -12,7 +13,7 @@ use bytes::{Buf, Bytes};
 use super::{file::read_rows_part, row_encoding::take_row};
 use crate::error::{Error, Result};
 
-/// A verified snapshot file, with the offset of the part in which each table begins.
+/// A verified snapshot file, with the offset of each table's first part.
 pub struct SnapshotTables {
     pub(super) file: File,
     pub(super) path: PathBuf,
@@ -45,7 +46,7 @@ impl SnapshotTables {
         Ok(cursor)
     }
 
-    /// Returns the rows of the part at an offset, and the offset of the next part. `None` at the end of the file.
+    /// Returns the rows of the part at `offset`, and the next part's offset. `None` at the end of the file.
     fn read_part(&self, offset: u64) -> Result<Option<(Bytes, u64)>> {
         let failed = |error| Error::refused(format!("cannot read {}: {error}", self.path.display()));
         let mut file = &self.file;
@@ -56,7 +57,8 @@ impl SnapshotTables {
 }
 
 impl TableCursor<'_> {
-    /// Reads the next pair whose key begins with `prefix`, and skips all pairs before it. Prefixes must not descend.
+    /// Skips ahead to the next pair whose key begins with `prefix`, and reads it. Successive prefixes must not
+    /// decrease.
     pub fn next_with_prefix<T>(
         &mut self,
         prefix: &[u8],

@@ -1,8 +1,8 @@
-//! The reserve for a compaction or a backup, each of which writes one more copy of the state.
+//! Reserves disk space for a compaction or backup, which both write another copy of the state.
 //!
-//! The reserve is a file for the state and the next checkpoint, so that other programs cannot take the space.
-//! The file is deleted during a compaction or a backup, and when deletions on a full disk need its space.
-//! The state and the checkpoint always count as used space, so deleting the file does not admit more messages.
+//! The reserve is a file as large as the state plus the next checkpoint, so that other programs cannot take the space.
+//! It is deleted during a compaction or backup, and when deletions on a full disk need it. Its size always counts
+//! as used, so deleting the file does not admit more messages.
 
 use std::{
     fs::{self, OpenOptions},
@@ -17,18 +17,18 @@ use super::{EXHAUSTED_FREE_BYTES, usage::AMPLE_FREE_BYTES};
 use crate::disk::{DiskCapacity, state_size::StateSize};
 
 const COMPACTION_RESERVE_FILE: &str = "reserve-2";
-/// The file's size changes in steps of this.
+/// The file's size is a multiple of this.
 const RESERVE_STEP_BYTES: u64 = 1 << 20;
-/// Time for which a full disk keeps the reserve, so that another program that fills it quickly has failed by then.
+/// A full disk keeps the reserve this long, so that another program that is rapidly filling it fails first.
 pub(super) const RESERVE_RELEASE_DELAY: Duration = Duration::from_millis(500);
-/// Number of times that a new row takes space, rounded up: in the log, in the checkpoint, in its margin and in the reserve.
+/// A new row takes space in the log, the checkpoint, its margin and the reserve. This is that count, rounded up.
 const COPIES_OF_NEW_ROW: u64 = 5;
 
 /// Keeps the reserve released until it is dropped.
 pub struct ReserveGuard(#[allow(dead_code, reason = "held for its drop")] Arc<UsageAtRelease>);
 
 struct UsageAtRelease {
-    /// Free space, without the reserve and the next checkpoint.
+    /// Free space, excluding the reserve and the next checkpoint.
     unreserved_bytes: u64,
     state_bytes: u64,
 }
@@ -44,13 +44,12 @@ impl CompactionReserve {
         Self { dir: dir.to_path_buf(), state, in_use: Weak::new() }
     }
 
-    /// Deletes the file, if there is one.
     pub fn remove_file(dir: &Path) {
         _ = fs::remove_file(dir.join(COMPACTION_RESERVE_FILE));
     }
 
-    /// Bytes that count as used although the file system has them free. While the reserve is in use, the copy that is being
-    /// written must not count a second time, so only the growth of the state changes the usage.
+    /// Bytes that count as used although they are free on disk. While the reserve is released, only the state's growth
+    /// changes the usage, so that the copy being written does not count twice.
     pub fn unallocated_bytes(&self) -> u64 {
         let state = self.state.bytes();
         let pending = self.state.pending_disk_bytes();
@@ -72,7 +71,7 @@ impl CompactionReserve {
         ReserveGuard(usage)
     }
 
-    /// Gives the file its size. A disk with ample space needs none, and on a full disk the file only shrinks.
+    /// Resizes the file. A disk with ample space needs none, and on a full disk it only shrinks.
     pub fn resize_file(&self, full_for: Option<Duration>) {
         let state = self.state.bytes();
         let held = self.file_bytes();
@@ -81,7 +80,7 @@ impl CompactionReserve {
         let is_ample = free.saturating_add(held) >= 2 * (AMPLE_FREE_BYTES + state);
         let margin = self.state.checkpoint_margin_bytes();
         let is_short = free < margin + 2 * EXHAUSTED_FREE_BYTES;
-        // A copy is refused without the disk's headroom. The margin is usually larger, but not after a start.
+        // A copy also needs the disk's headroom. The margin usually covers that, but not just after a start.
         let largest = (state + margin).max((state + headroom).next_multiple_of(RESERVE_STEP_BYTES));
         // Checkpoints and snapshots do not release the reserve, so it exceeds the state's size only as far as they
         // still fit.

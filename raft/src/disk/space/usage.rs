@@ -1,14 +1,14 @@
-//! Usage of a file system: of its bytes, and of its files (inodes).
+//! Measures how much of a file system's bytes and inodes are in use.
 
 use std::{io, path::Path};
 
-/// A file system with this many free bytes is never full, however large it is. A tenth of a large disk is more than a
-/// node ever writes.
+/// A file system with this much free space never counts as full, because a tenth of a large disk is more than a node
+/// ever writes.
 pub(super) const AMPLE_FREE_BYTES: u64 = 4 << 30;
-/// A file system that can still create this many files is never out of files. A node has some hundreds.
+/// Likewise for inodes. A node needs a few hundred.
 const AMPLE_FREE_INODES: u64 = 10_000;
 
-/// A resource that a file system can run out of: bytes, and often files (inodes).
+/// Something that a file system can run out of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DiskResource {
     Bytes,
@@ -16,7 +16,7 @@ pub(super) enum DiskResource {
 }
 
 impl DiskResource {
-    /// Describes a disk that has used up this part of the resource.
+    /// Describes a disk that has used `percent` of this resource.
     pub fn describe_usage(self, percent: u64) -> String {
         match self {
             Self::Bytes => format!("is more than {percent} % full"),
@@ -32,7 +32,7 @@ impl DiskResource {
     }
 }
 
-/// Percentage of a directory's file system that is in use, as `df` counts it: of its bytes or of its files, whichever is more.
+/// The usage of `dir`'s file system as `df` reports it, in percent of bytes or inodes, whichever is higher.
 ///
 /// # Errors
 /// If the file system cannot be queried.
@@ -40,17 +40,17 @@ pub fn used_percent(dir: &Path) -> io::Result<u64> {
     DiskUsage::of(dir, 0).map(|usage| usage.bytes_percent.max(usage.files_percent))
 }
 
-/// Usage of a file system. Space that is reserved for root counts as neither used nor free.
+/// Usage of a file system. Space reserved for root counts as neither used nor free.
 pub(super) struct DiskUsage {
     pub bytes_percent: u64,
     has_ample_bytes: bool,
-    /// Percentage of the files that are in use. Some file systems set no limit on them, and never run out.
+    /// Some file systems have no inode limit, and never run out.
     files_percent: u64,
     has_ample_files: bool,
 }
 
 impl DiskUsage {
-    /// Usage of the file system that `dir` is on, if `more` bytes were written there.
+    /// The usage that `dir`'s file system would have after writing `more` bytes.
     pub fn of(dir: &Path, more: u64) -> io::Result<Self> {
         let stats = rustix::fs::statvfs(dir)?;
         let used = stats.f_blocks.saturating_sub(stats.f_bfree) + more / stats.f_frsize.max(1);

@@ -1,11 +1,10 @@
 //! The single thread that writes the log.
 //!
-//! The thread batches everything that is queued into one group: one write, one sync, then all callbacks in order. The
-//! next group collects in the queue during the sync. So a busy log syncs for many callers at once, and an idle one
-//! never waits for more.
+//! The thread batches all queued jobs into a *group*: one write, one sync, then all callbacks in order. The next group
+//! accumulates during the sync, so a busy log syncs for many callers at once, while an idle one never waits for more.
 //!
-//! The first error is fatal. It is unknown then what has reached the disk, and `fdatasync` must not be retried, because
-//! a second call can succeed without having written anything. So all later jobs get the same error.
+//! The first error is fatal, and all later jobs fail with it. What reached the disk is then unknown, and a retried
+//! `fdatasync` can succeed without having written anything.
 
 use std::{
     fs::{self, File},
@@ -34,8 +33,8 @@ use super::{
 };
 use crate::fail;
 
-/// The mark is moved at most once in the time of this many syncs. It needs a sync of its own, which would otherwise
-/// double the latency of a slow disk.
+/// The sync mark moves at most once per this many sync times. It needs its own sync, which would otherwise double the
+/// latency on a slow disk.
 const SYNCS_PER_MARK_MIN: u32 = 10;
 
 pub struct WalFlusher {
@@ -49,10 +48,10 @@ pub struct WalFlusher {
     file: File,
     /// Position of the next record. Everything before it is synced.
     end: WalPosition,
-    /// End of the file. There are zeros between `end` and this.
+    /// End of the file, which is zeroed after `end`.
     file_end: u64,
     hint: Arc<Mutex<PendingCommitPoint>>,
-    /// Number of jobs that were taken from the queue.
+    /// Number of jobs taken from the queue.
     jobs: u64,
     buffer: Vec<u8>,
     bytes: Arc<AtomicU64>,
@@ -60,7 +59,7 @@ pub struct WalFlusher {
 }
 
 impl WalFlusher {
-    /// Continues after the end of the recovered log. Begins a new segment if the last one cannot be used.
+    /// Continues from the end of the recovered log, in a new segment if the last one is unusable.
     pub fn new(
         dir: PathBuf,
         options: WalOptions,
@@ -95,7 +94,7 @@ impl WalFlusher {
         })
     }
 
-    /// Works until the queue is closed and empty.
+    /// Runs until the queue is closed and empty.
     pub fn run(mut self, queue: &Receiver<WalJob>) {
         let timer = Arc::clone(&self.timer);
         while let Some((mut group, mark_is_due)) = self.next_group(queue) {
@@ -127,9 +126,9 @@ impl WalFlusher {
         failure
     }
 
-    /// Takes the next group from the queue: up to [`GROUP_BYTES_MAX`]. If nothing comes for [`WalOptions::mark_every`], or
-    /// the queue is closed, the group is empty and only the mark is moved. `None` when the queue is closed and the mark
-    /// is at the end.
+    /// Takes up to [`GROUP_BYTES_MAX`] of jobs from the queue, and also returns whether the mark is due. On a timeout
+    /// or a closed queue, the group is empty and only moves the mark. Returns `None` once the queue is closed and the
+    /// mark is at the end.
     fn next_group(&mut self, queue: &Receiver<WalJob>) -> Option<(Vec<WalJob>, bool)> {
         let first = if self.try_go_idle() {
             queue.recv().ok()?
@@ -157,7 +156,7 @@ impl WalFlusher {
     }
 
     /// Marks the thread as idle and returns true if there is nothing to do until a job arrives. The next commit point
-    /// then queues a job too, which wakes this thread.
+    /// then queues a job to wake it.
     fn try_go_idle(&self) -> bool {
         let mut hint = self.hint.lock();
         hint.flusher_idle = hint.writable_record(self.progress()).is_none() && self.mark.position() == self.end;
@@ -168,8 +167,8 @@ impl WalFlusher {
         WalWriteProgress { next_index: self.state.span.next, jobs: self.jobs }
     }
 
-    /// Writes and syncs the group, with the newest commit point. A commit point alone is written only when the mark is
-    /// moved.
+    /// Writes and syncs the group and the newest commit point. A commit point is written on its own only when the mark
+    /// moves.
     fn write_group(&mut self, group: &mut [WalJob]) -> io::Result<()> {
         if group.iter().any(|job| job.starts_segment) {
             self.start_segment()?;
@@ -218,7 +217,7 @@ impl WalFlusher {
         Ok(())
     }
 
-    /// Preallocates zeros after the end once half of them are used up. The sync of the next group covers them.
+    /// Tops up the preallocated zeros once half are used. The next group's sync covers them.
     fn preallocate(&mut self) -> io::Result<()> {
         let ahead = self.options.ahead_bytes;
         if self.file_end - self.end.offset < ahead.div_ceil(2) {
@@ -239,8 +238,8 @@ impl WalFlusher {
         Ok(())
     }
 
-    /// Does the work that can wait until the group's jobs have completed: removes obsolete files, preallocates zeros
-    /// for the next groups, and moves the mark.
+    /// Does the work that can wait until the group's jobs have completed: removes obsolete files, preallocates, and
+    /// moves the mark.
     fn run_housekeeping(&mut self, mark_is_due: bool) -> io::Result<()> {
         let mut removed = false;
         while let Some(segment) = self.state.pop_obsolete_segment() {
@@ -272,8 +271,8 @@ impl Drop for WalFlusher {
     }
 }
 
-/// Makes a new segment after the one that ends at `end`, which is synced. The mark first moves to the end of the old
-/// segment, and then into the new one before its first group is written. So neither can go missing unnoticed.
+/// Creates the segment after the one that ends at `end`, which must be synced. The mark moves to the end of the old
+/// segment and then into the new one, so that neither can go missing unnoticed.
 fn start_next_wal_segment(
     dir: &Path,
     mark: &mut WalSyncMark,

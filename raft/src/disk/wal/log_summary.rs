@@ -1,7 +1,7 @@
-//! The state that results from all records so far: the range of entries in the log, the last vote, and the segments
-//! that are still needed.
+//! Summarizes the WAL records so far: the range of entries in the log, the last vote, and the segments still needed.
 //!
-//! Pure. Recovery applies the records that it reads, and the flusher those that it writes, so both always agree.
+//! This module does no I/O. Recovery applies the records that it reads, and the flusher those that it writes, so both
+//! always agree.
 
 use std::collections::VecDeque;
 
@@ -46,8 +46,8 @@ impl LogIndexRange {
     }
 }
 
-/// The latest vote, purge and commit point: the kinds of which only the last record counts. Each segment starts with
-/// them, so earlier segments can be removed.
+/// The latest vote, purge and commit point, which supersede all earlier ones. Each segment starts with a copy, so that
+/// earlier segments can be removed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LatestVotePurgeCommit {
     vote: Option<WalRecord<'static>>,
@@ -70,23 +70,21 @@ impl LatestVotePurgeCommit {
     }
 }
 
-/// One segment.
 #[derive(Clone, Copy, Debug)]
 pub struct WalSegment {
     pub number: u64,
     pub bytes: u64,
-    /// Index after the highest entry in the segment that was not truncated; 0 if there is none.
+    /// One past the segment's highest entry that was not truncated, or 0 if there is none.
     end_index: u64,
 }
 
-/// State of the log. See the module.
 #[derive(Debug, Default)]
 pub struct WalState {
     pub span: LogIndexRange,
     pub latest: LatestVotePurgeCommit,
     /// All segments, oldest first. The last one is being written.
     pub segments: VecDeque<WalSegment>,
-    /// Lowest index from which all entries were seen. If it is above `span.first`, entries are missing.
+    /// All entries from this index on have been seen. If it is above `span.first`, some are missing.
     first_seen: u64,
 }
 
@@ -96,7 +94,7 @@ impl WalState {
         Self { span, first_seen: span.next, ..Self::default() }
     }
 
-    /// Begins segment `number`: later records are part of it.
+    /// Starts a segment, which all later records belong to.
     pub fn begin_segment(&mut self, number: u64) {
         self.segments.push_back(WalSegment { number, bytes: 0, end_index: 0 });
     }
@@ -121,18 +119,17 @@ impl WalState {
         Ok(())
     }
 
-    /// True if all entries of the log were among the records.
+    /// True if every entry in the log's range was among the applied records.
     pub fn has_seen_all_entries(&self) -> bool {
         self.span.is_empty() || self.first_seen <= self.span.first
     }
 
-    /// Removes the oldest segment from the list if nothing in it is needed any more, and returns it.
+    /// Removes and returns the oldest segment, if nothing in it is still needed.
     pub fn pop_obsolete_segment(&mut self) -> Option<WalSegment> {
         let unneeded = self.segments.len() > 1 && self.segments[0].end_index <= self.span.first;
         if unneeded { self.segments.pop_front() } else { None }
     }
 
-    /// Size of all files, in bytes.
     pub fn total_file_bytes(&self) -> u64 {
         self.segments.iter().map(|segment| segment.bytes).sum()
     }

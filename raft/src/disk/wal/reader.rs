@@ -1,6 +1,6 @@
-//! Reads records that are not in memory any more.
+//! Reads WAL records that are no longer in memory.
 //!
-//! Each record is verified again. Its checksum also covers its position, so other bytes that the disk returns are never
+//! Each record is verified again. Its checksum also covers its position, so wrong bytes from the disk are never
 //! mistaken for it.
 
 use std::{fs::File, os::unix::fs::FileExt, path::Path};
@@ -11,10 +11,10 @@ use super::{
 };
 use crate::error::{Error, Result};
 
-/// Largest read that covers several adjacent records. A longer record is read alone.
+/// Adjacent records are read together up to this size. A larger record is read alone.
 const WAL_READ_WINDOW_BYTES: u64 = 1 << 20;
 
-/// Position of a record, and its size with the header.
+/// A record's position and size, including its header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalRecordExtent {
     pub place: WalPosition,
@@ -30,8 +30,7 @@ impl WalRecordExtent {
 /// Reads the records at `extents`, in that order, and decodes each with `decode`. Blocks.
 ///
 /// # Errors
-/// `Fatal` if the file cannot be read or a record is not what was written there. An error of `decode` is returned as it
-/// is.
+/// `Fatal` if the file cannot be read or a record is damaged. Errors from `decode` are returned unchanged.
 pub fn read_wal_records<T>(
     dir: &Path,
     extents: &[WalRecordExtent],
@@ -72,7 +71,7 @@ pub fn read_wal_records<T>(
     Ok(out)
 }
 
-/// Number of `extents` that are read at once: at least one. All of them are in the same segment.
+/// How many of `extents`, which must share a segment, to read at once. Always at least one.
 fn extents_in_read_window(extents: &[WalRecordExtent]) -> usize {
     let start = extents[0].place.offset;
     let fits_window =

@@ -1,13 +1,12 @@
-//! Records, and the frame around each of them.
+//! The records of the write-ahead log, and how they are framed on disk.
 //!
 //! ```text
 //! [u32 length of body][u8 kind][u32 crc32 of body][u32 crc32 of salt, offset and these nine bytes][body]
 //! ```
 //!
-//! Integers are big-endian. The header has its own checksum, so a damaged length is recognised as damage. The checksum
-//! also covers the position of the record: the random salt of its file, and the offset. So neither old bytes that a
-//! file system leaves at the end of a file after a power cut, nor bytes that a client puts into a message, are ever
-//! mistaken for a record.
+//! Integers are big-endian. The header has its own checksum, so a damaged length is detected. That checksum also covers
+//! the record's offset and its file's random salt, so that neither stale bytes left by a power cut nor bytes in a
+//! client's message are ever mistaken for a record.
 
 use std::{borrow::Cow, fmt};
 
@@ -16,9 +15,8 @@ use crate::error::{Error, Result};
 #[doc(hidden)]
 pub use crate::aliases::disk_wal_record::*;
 
-/// Length of the header in front of each body.
 pub const HEADER_BYTES: usize = 13;
-/// Longest body that is written or accepted: enough for a body of [`crate::codec`] and an index.
+/// Longest body that is written or accepted: enough for a [`crate::codec`] body plus an index.
 pub const BODY_BYTES_MAX: usize = crate::codec::ENVELOPE_BODY_BYTES_MAX + 1024;
 /// Kind of the empty record in front of each group. See [`super`].
 pub const RECORD_KIND_GROUP_START: u8 = 1;
@@ -29,26 +27,24 @@ const RECORD_KIND_TRUNCATE: u8 = 4;
 const RECORD_KIND_PURGE: u8 = 5;
 const RECORD_KIND_COMMITTED: u8 = 6;
 
-/// One change of the log. The bodies are opaque here. The indexes are not, because they determine which segments are
-/// still needed.
+/// One change to the log. Bodies are opaque here, but indexes are not, because they determine which segments are still
+/// needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WalRecord<'a> {
     /// The entry at `index`, which must follow the last one.
     Entry { index: u64, body: Cow<'a, [u8]> },
-    /// The vote. The last record of this kind counts.
+    /// The vote. Only the latest counts.
     Vote(Cow<'a, [u8]>),
-    /// The entries from `next` on are removed. The next entry has this index.
+    /// Removes the entries from `next` on.
     Truncate { next: u64 },
-    /// The entries below `first` are not needed any more. `body` describes the last of them. The last record of this
-    /// kind counts.
+    /// The entries below `first` are no longer needed, and `body` describes the last of them. Only the latest counts.
     Purge { first: u64, body: Cow<'a, [u8]> },
-    /// Index up to which the log was known to be committed. The last record of this kind counts. It never causes a sync
-    /// of its own.
+    /// How far the log was known to be committed. Only the latest counts. It never triggers a sync of its own.
     Committed(Cow<'a, [u8]>),
 }
 
 impl<'a> WalRecord<'a> {
-    /// Size in a file, with the header.
+    /// Size on disk, including the header.
     pub fn bytes(&self) -> usize {
         let body_bytes = match self {
             Self::Entry { body, .. } | Self::Purge { body, .. } => size_of::<u64>() + body.len(),
@@ -81,7 +77,7 @@ impl<'a> WalRecord<'a> {
         }
     }
 
-    /// The record in an intact frame; `None` for the empty record in front of a group.
+    /// Decodes an intact frame. Returns `None` for the empty record that starts a group.
     pub fn read(kind: u8, body: &'a [u8]) -> Result<Option<Self>> {
         let number = || match body.split_first_chunk::<8>() {
             Some((number, rest)) => Ok((u64::from_be_bytes(*number), Cow::Borrowed(rest))),
@@ -99,7 +95,7 @@ impl<'a> WalRecord<'a> {
     }
 }
 
-/// Position of a record as its checksum covers it: the salt of the file, and the offset.
+/// A record's position as its checksum covers it: the file's salt and the offset.
 #[derive(Clone, Copy, Debug)]
 pub struct SaltedRecordOffset {
     pub salt: u64,
@@ -125,12 +121,12 @@ impl fmt::Display for WalPosition {
     }
 }
 
-/// Appends the empty record with which a group starts.
+/// Appends the empty record that starts a group.
 pub fn frame_group(out: &mut Vec<u8>, start: SaltedRecordOffset) {
     append_wal_frame(out, start, RECORD_KIND_GROUP_START, &[], &[]);
 }
 
-/// Appends a frame to `out`, which will be written at `start`. So the length of `out` gives the offset of this record.
+/// Appends a frame to `out`. Since `out` will be written at `start`, its length gives this record's offset.
 fn append_wal_frame(out: &mut Vec<u8>, start: SaltedRecordOffset, kind: u8, head: &[u8], body: &[u8]) {
     let position = start.plus(out.len());
     let mut crc = crc32fast::Hasher::new();
@@ -154,7 +150,7 @@ fn record_header_crc(position: SaltedRecordOffset, header: &[u8]) -> u32 {
     crc.finalize()
 }
 
-/// Kind and body of the frame at the beginning of `bytes`; `None` if no complete frame was written at `position`.
+/// Returns the kind and body of the first frame in `bytes`, or `None` unless an intact frame was written at `position`.
 pub fn parse(bytes: &[u8], position: SaltedRecordOffset) -> Option<(u8, &[u8])> {
     let (header, rest) = bytes.split_first_chunk::<HEADER_BYTES>()?;
     let u32_at = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
@@ -165,8 +161,8 @@ pub fn parse(bytes: &[u8], position: SaltedRecordOffset) -> Option<(u8, &[u8])> 
     (crc32fast::hash(body) == u32_at(5)).then_some((header[4], body))
 }
 
-/// True if `bytes`, which begin at `position`, contain the first record of a group. Five fixed bytes are compared
-/// first, because that is cheap.
+/// True if `bytes`, which begin at `position`, contain the start of a group. Five fixed bytes serve as a cheap
+/// prefilter.
 pub fn contains_wal_group_start(bytes: &[u8], position: SaltedRecordOffset) -> bool {
     bytes.windows(HEADER_BYTES).enumerate().any(|(at, header)| {
         header[..5] == [0, 0, 0, 0, RECORD_KIND_GROUP_START] && parse(header, position.plus(at)).is_some()

@@ -1,7 +1,7 @@
-//! Recovery: reads a log after a start, and distinguishes the torn writes of a crash from damage.
+//! Reads the write-ahead log at startup, and tells a crash's torn writes apart from damage.
 //!
-//! A crash can only harm what was not synced: the last group of the last segment, or a new segment that was not
-//! finished. Everything else that is not as it was written is damage, and refused. See [`super`] for the list.
+//! A crash can only harm unsynced data: the last group of the last segment, or an unfinished new segment. Any other
+//! corruption is damage, and is refused. See [`super`] for the details.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -22,17 +22,15 @@ use crate::error::{Error, Result};
 pub struct RecoveredLog {
     pub mark: WalSyncMark,
     pub state: WalState,
-    /// Header and file of the last segment, to which the next record is written. `None` if there is no segment, or if a
-    /// crash has left bytes at its end: then a new segment must be made. (After a power cut such bytes can reappear,
-    /// but they are never valid in another segment.)
+    /// The last segment, for appending. `None` if there is none or its end was torn, so that a new segment is needed.
+    /// (Torn bytes can reappear after a power cut, but are never valid in another segment.)
     pub open_segment: Option<(SegmentHeader, File)>,
     pub end: WalPosition,
 }
 
-/// Reads the log in `dir`, one segment at a time, and passes every record to `visit`, in order, with its position.
-/// Removes segments that were not finished or not fully removed, and truncates the torn end of the last one. Then
-/// writes the end of the log again and syncs it, because the bytes that were just read may only be in the page cache: a
-/// killed process or a failed sync can leave them there.
+/// Reads the log in `dir` and passes every record and its position to `visit`, in order. Removes unfinished and
+/// leftover segments, and truncates a torn end. Finally rewrites and syncs the end of the log, because after a kill or
+/// a failed sync it may exist only in the page cache.
 pub fn recover_log(
     dir: &Path,
     mut visit: impl FnMut(WalRecord<'_>, WalPosition) -> Result<()>,
@@ -97,8 +95,8 @@ fn list_segments(dir: &Path) -> Result<Vec<u64>> {
     segment::list_segment_numbers(dir).map_err(|e| Error::fatal(format!("cannot list {}: {e}", dir.display())))
 }
 
-/// Removes a last segment without a complete header, which a crash leaves if it interrupts the creation. The file holds
-/// nothing that matters: the mark moves into a segment before its first group is written.
+/// Removes the last segment if a crash left it without a complete header, and returns whether it did. Nothing is lost,
+/// because the mark moves into a segment before its first group is written.
 fn remove_unfinished_segment(dir: &Path, numbers: &[u64], mark: WalPosition) -> Result<bool> {
     let Some(&last) = numbers.last() else { return Ok(false) };
     if mark.segment >= last || segment::read_segment_header(dir, last)?.is_some() {
@@ -108,15 +106,15 @@ fn remove_unfinished_segment(dir: &Path, numbers: &[u64], mark: WalPosition) -> 
     Ok(true)
 }
 
-/// Position of the first segment after the last gap in the numbers. Files are removed oldest first, but a power cut may
-/// undo the removal of some of them. So segments before a gap are not needed; if they are, the remaining ones turn out
-/// to be incomplete.
+/// Returns the index of the first segment after the last gap in `numbers`. Files are removed oldest first, but a power
+/// cut may undo some removals, so those before a gap are leftovers. If they were needed after all, a later check finds
+/// entries missing.
 fn first_contiguous_segment(numbers: &[u64]) -> usize {
     let gap = numbers.windows(2).rposition(|pair| pair[0] + 1 != pair[1]);
     gap.map_or(0, |at| at + 1)
 }
 
-/// Checks that a segment follows the one that ends at `end`. If that one was not read, its segment is 0.
+/// Checks that a segment continues the previous one, which ends at `end`. `end.segment` is 0 if there is none.
 fn check_segment_continuity(dir: &Path, end: WalPosition, header: &SegmentHeader, state: &WalState) -> Result<()> {
     if end.segment != 0 && end.offset != header.previous_len {
         return damaged_wal_error(
@@ -151,10 +149,10 @@ fn check_torn_wal_tail(
     Ok(())
 }
 
-/// Truncates the file of the last segment at `end`, and makes sure that it is on the disk.
+/// Truncates the last segment at `end`, and makes sure that it is on disk.
 ///
-/// Everything after the mark is written once more. The system may treat its cached pages as written after a failed
-/// sync, so that the next sync succeeds without writing them.
+/// Everything after the mark is rewritten, because after a failed sync the kernel may treat cached pages as clean, and
+/// the next sync would skip them.
 fn truncate_and_resync_wal_tail(dir: &Path, mark: WalPosition, end: WalPosition) -> std::io::Result<File> {
     let file = OpenOptions::new().read(true).write(true).open(segment::segment_path(dir, end.segment))?;
     let synced = if mark.segment == end.segment { mark.offset } else { 0 };

@@ -1,12 +1,12 @@
-//! Segments, the files of a log: their names, their headers, and how one is read.
+//! Names, creates and reads *segments*, the files of the write-ahead log. Each begins with this header:
 //!
 //! ```text
-//! [8 bytes "moim-wal"][u32 format][u64 number][u64 end of the segment before][u64 first][u64 next][u64 salt]
+//! [8 bytes "moim-wal"][u32 format][u64 number][u64 previous segment's length][u64 first][u64 next][u64 salt]
 //! [u32 crc32 of these]
 //! ```
 //!
-//! Integers are big-endian. The numbers count from 1 without a gap. `first..next` is the range of indexes in the log
-//! when the segment was created, so that a missing earlier file is noticed. The salt is random: see [`super::record`].
+//! Integers are big-endian. Segments are numbered consecutively from 1. `first..next` is the log's index range when the
+//! segment was created, which reveals a missing earlier file. The salt is random: see [`super::record`].
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -24,30 +24,27 @@ use crate::error::{Error, Result};
 
 const SEGMENT_MAGIC: &[u8; 8] = b"moim-wal";
 const SEGMENT_FORMAT_VERSION: u32 = 1;
-/// Length of a segment's header.
 pub const SEGMENT_HEADER_BYTES: usize = 56;
-/// Size of one read of a segment. Memory for the whole file would cost more in page faults than the reading itself.
+/// Reading a whole file at once would cost more in page faults than in I/O.
 const SEGMENT_READ_BYTES: usize = 256 << 10;
 
-/// Header of a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SegmentHeader {
     pub number: u64,
-    /// Length of the segment before this one, all of it synced; 0 in the first segment.
+    /// The synced length of the previous segment, or 0 in the first.
     pub previous_len: u64,
     pub span: LogIndexRange,
     pub salt: u64,
 }
 
 impl SegmentHeader {
-    /// Header for the segment that follows the position `end`.
+    /// The header for the segment after the one that ends at `end`.
     pub fn for_next_segment(end: WalPosition, span: LogIndexRange) -> Self {
-        // The standard library makes the hasher's keys from random numbers.
+        // `RandomState` is randomly keyed, so this is a random number.
         let salt = RandomState::new().hash_one(end.segment);
         Self { number: end.segment + 1, previous_len: end.offset, span, salt }
     }
 
-    /// Salted offset of a record at `offset` of this segment.
     pub fn salted_offset(&self, offset: u64) -> SaltedRecordOffset {
         SaltedRecordOffset { salt: self.salt, offset }
     }
@@ -61,7 +58,7 @@ impl SegmentHeader {
         out
     }
 
-    /// Decodes a header. `None` if it is damaged or belongs to another segment; an error if another version wrote it.
+    /// Returns `None` if the header is damaged or belongs to another segment, and an error if another version wrote it.
     pub fn decode(bytes: &[u8], number: u64) -> Result<Option<Self>> {
         let Some((header, _)) = bytes.split_first_chunk::<SEGMENT_HEADER_BYTES>() else { return Ok(None) };
         let u32_at = |at: usize| u32::from_be_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]]);
@@ -87,7 +84,7 @@ pub fn segment_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{number:016}.wal"))
 }
 
-/// Reads the header of a segment's file. `None` if the file does not start with a complete header of that number.
+/// Returns `None` if the file does not start with a complete header for that segment.
 pub fn read_segment_header(dir: &Path, number: u64) -> Result<Option<SegmentHeader>> {
     let mut start = [0; SEGMENT_HEADER_BYTES];
     match File::open(segment_path(dir, number)).and_then(|file| file.read_exact_at(&mut start, 0)) {
@@ -109,8 +106,8 @@ pub fn list_segment_numbers(dir: &Path) -> io::Result<Vec<u64>> {
     Ok(numbers)
 }
 
-/// Creates a segment with its header and the records that must outlive the earlier segments. File and directory are synced
-/// when this returns. Returns the file and its length.
+/// Creates a segment with its header and the records that must outlive earlier segments, and syncs it and its
+/// directory. Returns the file and its length.
 pub fn create_segment(dir: &Path, header: &SegmentHeader, carry: &LatestVotePurgeCommit) -> io::Result<(File, u64)> {
     let mut bytes = header.encode();
     carry.records().for_each(|record| record.frame(&mut bytes, header.salted_offset(0)));
@@ -126,8 +123,8 @@ pub fn sync_dir(dir: &Path) -> io::Result<()> {
     File::open(dir)?.sync_all()
 }
 
-/// Passes every record of a segment to `visit`, in order, with its position. Returns the position after the last complete
-/// record, and the bytes that follow it.
+/// Passes a segment's records and their positions to `visit`, in order. Returns the position after the last complete
+/// record, and the remaining bytes.
 pub fn scan_segment_records(
     dir: &Path,
     header: &SegmentHeader,
@@ -139,7 +136,7 @@ pub fn scan_segment_records(
     file.seek(SeekFrom::Start(position.offset)).map_err(io)?;
     let mut buffer = Vec::new();
     loop {
-        // The reads grow while no record is complete, so that a damaged one is not checked again and again.
+        // Reads double in size while no record is complete, so that a damaged one is not rechecked too often.
         let wanted = SEGMENT_READ_BYTES.max(buffer.len());
         buffer.reserve(wanted);
         if (&file).take(wanted as u64).read_to_end(&mut buffer).map_err(io)? == 0 {

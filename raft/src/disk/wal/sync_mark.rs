@@ -1,8 +1,8 @@
-//! The sync mark: a small file with a position up to which the log was certainly synced.
+//! The sync mark: a small file that records how far the write-ahead log is known to be synced.
 //!
-//! The file has two slots, written alternately and synced each time, so one of them is always intact. The mark is moved
-//! only after the log was synced up to there. It may lag behind the log and is never ahead of it. The open file also
-//! holds the lock that excludes other processes.
+//! Its two slots are written alternately and synced each time, so one is always intact. The mark moves only after the
+//! log is synced, so it may lag behind but is never ahead. The open file also holds the lock that keeps other processes
+//! out.
 //!
 //! ```text
 //! slot at 0 and at 4096: [u64 sequence][u64 segment][u64 offset][u32 crc32 of these]      integers big-endian
@@ -20,7 +20,7 @@ use crate::error::{Error, Result};
 
 const SYNC_MARK_FILE: &str = "mark";
 const SYNC_MARK_SLOT_BYTES: usize = 28;
-/// Slots never share a block of the disk.
+/// Keeps the slots in separate disk blocks.
 const SYNC_MARK_SLOT_STRIDE: u64 = 4096;
 
 pub struct WalSyncMark {
@@ -30,8 +30,8 @@ pub struct WalSyncMark {
 }
 
 impl WalSyncMark {
-    /// Opens the mark in `dir` and locks it. If there is no log yet (`fresh`), the mark may be created. Otherwise it
-    /// must exist and be readable, because without it the log cannot be checked for completeness.
+    /// Opens and locks the mark in `dir`, creating it if the log is `fresh`. An existing log needs a readable mark to
+    /// be checked for completeness.
     pub fn open(dir: &Path, fresh: bool) -> Result<Self> {
         let path = dir.join(SYNC_MARK_FILE);
         let opened = OpenOptions::new().read(true).write(true).create(fresh).truncate(false).open(&path);
@@ -49,7 +49,7 @@ impl WalSyncMark {
         }
     }
 
-    /// Everything before this position was synced. The segment is 0 if there never was a log.
+    /// Everything before this position is synced. Its segment is 0 for a new log.
     pub fn position(&self) -> WalPosition {
         self.position
     }
@@ -70,8 +70,8 @@ impl WalSyncMark {
 }
 
 impl Drop for WalSyncMark {
-    /// Unlocks the log at once. Closing the file alone would not: a process that is just being started holds its parent's
-    /// files until it runs its own program.
+    /// Unlocks explicitly. Closing the file is not enough, because a forked child holds its parent's files until it
+    /// execs.
     fn drop(&mut self) {
         // If unlocking fails, closing the file unlocks the log.
         let _ = self.file.unlock();

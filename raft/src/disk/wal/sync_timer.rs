@@ -1,4 +1,4 @@
-//! The latency of the log's disk, including a write or sync that has not returned.
+//! Measures the latency of the log's disk, including that of a write or sync that has not returned yet.
 
 use std::{
     io,
@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 
 use crate::observe::{MetricsObserverHandle, Observation};
 
-/// Times the flusher's calls to the disk. Other threads read it while a call hangs.
+/// Times the flusher's disk calls. Other threads can read it while a call hangs.
 #[derive(Default)]
 pub(crate) struct SyncTimer {
     times: Mutex<SyncTimes>,
@@ -21,7 +21,7 @@ pub(crate) struct SyncTimer {
 struct SyncTimes {
     running_since: Option<Instant>,
     last_sync_end: Option<Instant>,
-    /// Durations of the last two syncs, the newest first.
+    /// Durations of the last two syncs, newest first.
     recent: [Duration; 2],
 }
 
@@ -31,7 +31,7 @@ impl SyncTimer {
         _ = self.observer.set(observer);
     }
 
-    /// Runs disk I/O, whose age counts until it returns.
+    /// Runs disk I/O, which counts as pending until it returns.
     pub(super) fn watch<T>(&self, io: impl FnOnce() -> T) -> T {
         self.times.lock().running_since = Some(Instant::now());
         let result = io();
@@ -39,8 +39,8 @@ impl SyncTimer {
         result
     }
 
-    /// Runs a sync inside [`Self::watch`]. The observer gets the time of the sync alone. The latency includes the write
-    /// before it, because an append waits for both.
+    /// Runs a sync inside [`Self::watch`]. The observer is told the sync's own duration, while the latency also
+    /// includes the preceding write, because an append waits for both.
     pub(super) fn time_sync(&self, sync: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let began = Instant::now();
         let result = sync();
@@ -63,18 +63,18 @@ impl SyncTimer {
         self.times.lock().recent[0]
     }
 
-    /// Age of the call that has not returned; zero if there is none.
+    /// How long the current call has been running, or zero if there is none.
     pub fn pending(&self) -> Duration {
         self.times.lock().running_since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Time that a sync takes now. A single slow sync counts only until it returns.
+    /// The current sync latency. A single slow sync counts only until it returns.
     pub fn latency(&self) -> Duration {
         let [last, before] = self.times.lock().recent;
         last.min(before).max(self.pending())
     }
 
-    /// True if no call runs, and no sync has ended within `time`.
+    /// True if no call is running, and no sync has finished within `time`.
     pub fn is_idle_for(&self, time: Duration) -> bool {
         let times = self.times.lock();
         times.running_since.is_none() && times.last_sync_end.is_none_or(|end| end.elapsed() >= time)

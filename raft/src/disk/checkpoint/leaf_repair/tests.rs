@@ -1,4 +1,4 @@
-//! Leaves with sizes around the one that sled damages.
+//! Tests the repair with leaves close to the one size that sled damages.
 
 use std::{
     collections::BTreeMap,
@@ -17,8 +17,8 @@ use crate::{
 
 type Pairs = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// Returns pairs for leaves of nearly the same size, of which sled damages several. Each leaf has one long value of random bytes below
-/// `alphabet`, and `short_pairs` more pairs.
+/// Returns pairs that form leaves of nearly equal size, so that sled damages several. Each leaf has one long value of
+/// random bytes below `alphabet`, plus `short_pairs` short ones.
 pub fn pairs_for_damaged_leaves(alphabet: u64, short_pairs: u8) -> Pairs {
     const LEAVES: u8 = 120;
     let mut rng = FaultRng::new(1);
@@ -31,7 +31,7 @@ pub fn pairs_for_damaged_leaves(alphabet: u64, short_pairs: u8) -> Pairs {
         }
         pairs
     };
-    // Each trial scales the length by the average size that sled has written.
+    // Converge on the bad size by scaling the length by the average leaf size that sled wrote.
     let mut length = DAMAGED_LEAF_BYTES;
     for _ in 0..3 {
         let (_dir, db) = unflushed_sled_with(&pairs_with(length));
@@ -71,7 +71,7 @@ fn sled_still_damages_leaves() {
 
 #[test]
 fn damaged_leaves_are_written_again() {
-    // With 10 different bytes, a leaf has two blocks of zstd. With 256, it is not compressed.
+    // An alphabet of 10 makes each leaf two zstd blocks, and one of 256 makes it incompressible.
     for (alphabet, short_pairs) in [(64, 0), (64, 5), (10, 0), (256, 0)] {
         let pairs = pairs_for_damaged_leaves(alphabet, short_pairs);
         let (dir, db) = unflushed_sled_with(&pairs);

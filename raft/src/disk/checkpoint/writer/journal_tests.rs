@@ -1,4 +1,4 @@
-//! Checkpoints through the journal and merges, compared with a map in memory.
+//! Tests the journal and merges by comparing the checkpoint writer with an in-memory map.
 
 use std::{collections::BTreeMap, fs, ops::Bound, thread};
 
@@ -57,7 +57,7 @@ impl ModelledWriter {
         Self::open(self.dir, self.model, self.rng)
     }
 
-    /// Puts a value that cannot be compressed.
+    /// Puts an incompressible value.
     fn put(&mut self, key: Vec<u8>, bytes: u64) {
         let value = Vec::from_iter((0..bytes).map(|_| self.rng.below(256) as u8));
         self.kv.put(key.as_slice().into(), value.as_slice().into());
@@ -91,7 +91,7 @@ impl ModelledWriter {
         self.kv.pop_frozen_overlay();
     }
 
-    /// Begins a merge of several steps, which ends after the first.
+    /// Starts a multi-step merge and interrupts it after the first step.
     fn interrupt_merge(&mut self) {
         (0..150).for_each(|room| self.put(message_key(room, 1), 40_000));
         self.checkpoint(NEVER_MERGE);

@@ -1,7 +1,8 @@
 //! Merges the journal and a new checkpoint into sled.
 //!
-//! A large merge is flushed in steps. That bounds its memory, and the time for which its syncs delay those of the log. Invariants:
-//! - The journal has all changes before the first of several flushes. So a merge can end after any step, and is then repeated.
+//! A large merge is flushed in steps, to bound its memory and how long its syncs delay the log's. Invariants:
+//! - The journal holds all changes before the first of several flushes, so a merge can stop after any step and be
+//!   repeated.
 //! - Readers find each changed key in the memtable or in a frozen overlay until the merge is complete.
 
 use std::time::Instant;
@@ -24,17 +25,18 @@ use crate::{
     error::Result,
 };
 
-/// Size of the changes after which a step ends.
+/// A step ends after this many bytes of changes.
 const MERGE_STEP_BYTES: u64 = 4 << 20;
-/// Number of leaves after which a step ends, counting those that had to be read from the disk.
+/// A step also ends after reading this many leaves from disk.
 const MERGE_STEP_LEAVES: u64 = 256;
-/// Keys in one batch of sled. A batch locks out the readers of all leaves that it changes.
+/// Keys per sled batch. A batch blocks readers of all the leaves that it changes.
 const MERGE_BATCH_KEYS: usize = 128;
-/// Memory of a pair in a leaf, in addition to its bytes.
+/// Memory overhead of each pair in a leaf.
 const LEAF_PAIR_OVERHEAD_BYTES: u64 = 64;
 
 impl CheckpointWriter {
-    /// True if these changes go into a merge. None is due during a stop, because clients may be waiting for the next start.
+    /// True if these changes should trigger a merge. Never during shutdown, because clients may be waiting for the
+    /// restart.
     pub(super) fn is_merge_due(&self, changes: &Overlay) -> bool {
         let journal = &self.current.journal;
         let backlog = MergeBacklog {
@@ -66,7 +68,7 @@ impl CheckpointWriter {
         }
     }
 
-    /// Merges the journal, and the `changes` that lead from its end to `point`. Ends early if the node is stopping.
+    /// Merges the journal, plus the `changes` between its end and `point`. Returns early if the node is stopping.
     pub(super) fn merge(&mut self, changes: &Overlay, point: &AppliedPoint) -> Result<()> {
         let began = Instant::now();
         let journaled = self.current.journal.memtable.clone();
@@ -100,7 +102,8 @@ impl CheckpointWriter {
         self.reopen_if_due()
     }
 
-    /// Applies the changes of one step. Keys are removed one by one, because a batch would leave empty leaves behind forever.
+    /// Applies one step's changes. Keys are removed individually, because a batch would leave empty leaves behind
+    /// forever.
     fn apply_merge_step<'a>(&mut self, rows: &mut impl Iterator<Item = Change<'a>>) -> Result<()> {
         let leaves_end = self.current.leaves_read() + MERGE_STEP_LEAVES;
         let bytes_end = self.changed_bytes + MERGE_STEP_BYTES;

@@ -1,4 +1,5 @@
-//! A disk that fills up in the middle of a rewrite. sled aborts the process if it cannot flush the copy as it closes.
+//! Tests a disk that fills up during a rewrite. The risk is that sled aborts the process if it cannot flush the copy on
+//! closing.
 
 use std::{fs::File, io, sync::mpsc::channel};
 
@@ -19,7 +20,7 @@ fn checkpoint_of_new_pairs(kv: &mut Kv) -> CheckpointJob {
     CheckpointJob::Checkpoint(kv.freeze(), point)
 }
 
-/// Runs `test` with a writer whose rewrite has unflushed pairs, on a full disk. The test must end that rewrite.
+/// Runs `test` on a full disk, with a writer whose rewrite has unflushed pairs. The test must end that rewrite.
 fn with_rewrite_on_full_disk(test: impl FnOnce(CheckpointWriter, &mut Kv)) {
     let temp = tempfile::tempdir().unwrap();
     let disk = Mount::tmpfs(temp.path().join("disk"), "16m").unwrap();
