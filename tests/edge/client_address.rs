@@ -17,15 +17,24 @@ async fn start_node_behind_balancer(speaks_proxy: bool) -> ClientPortFixture {
     ClientPortFixture::start(ClientPortLimits { proxies, ..ClientPortLimits::default() }).await
 }
 
-/// Sends a GET on a new connection that begins with `before`, and returns status and body.
-async fn http_get_after_preamble(node: &ClientPortFixture, before: &[u8], path: &str, headers: &str) -> (u16, String) {
+/// Sends `preamble` and a GET on a new connection, and returns the status and body.
+async fn http_get_after_preamble(
+    node: &ClientPortFixture,
+    preamble: &[u8],
+    path: &str,
+    headers: &str,
+) -> (u16, String) {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n{headers}\r\n");
-    tcp.write_all(&[before, request.as_bytes()].concat()).await.unwrap();
+    tcp.write_all(&[preamble, request.as_bytes()].concat()).await.unwrap();
     read_http_response(&mut tcp).await
 }
 
-/// Returns the addresses of all clients, as the node has recorded them.
+async fn handshake_status(node: &ClientPortFixture, preamble: &[u8], headers: &str) -> u16 {
+    let (status, _) = http_get_after_preamble(node, preamble, POLLING_HANDSHAKE_PATH, headers).await;
+    status
+}
+
 fn recorded_client_addresses(node: &ClientPortFixture) -> Vec<String> {
     node.transports.all().iter().map(|transport| transport.client_address().to_string()).collect()
 }
@@ -34,10 +43,10 @@ fn recorded_client_addresses(node: &ClientPortFixture) -> Vec<String> {
 async fn client_address_is_taken_from_a_trusted_balancer() {
     let header = "x-forwarded-for: 6.6.6.6, 203.0.113.9:50123\r\n";
     let trusting = start_node_behind_balancer(false).await;
-    assert_eq!(http_get_after_preamble(&trusting, b"", POLLING_HANDSHAKE_PATH, header).await.0, 200);
+    assert_eq!(handshake_status(&trusting, b"", header).await, 200);
     assert_eq!(recorded_client_addresses(&trusting), [SAMPLE_CLIENT_ADDRESS]);
     let plain = ClientPortFixture::start_default().await;
-    assert_eq!(http_get_after_preamble(&plain, b"", POLLING_HANDSHAKE_PATH, header).await.0, 200);
+    assert_eq!(handshake_status(&plain, b"", header).await, 200);
     assert!(recorded_client_addresses(&plain)[0].starts_with("127.0.0.1:"), "nobody is trusted unless named");
 }
 
@@ -48,10 +57,7 @@ async fn a_proxy_header_of_either_version_names_the_client() {
         [b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c", &[203, 0, 113, 9, 127, 0, 0, 1, 0xc3, 0xcb, 0x0b, 0xb8][..]].concat();
     for header in [v1, v2] {
         let node = start_node_behind_balancer(true).await;
-        assert_eq!(
-            http_get_after_preamble(&node, &header, POLLING_HANDSHAKE_PATH, "x-forwarded-for: 6.6.6.6\r\n").await.0,
-            200
-        );
+        assert_eq!(handshake_status(&node, &header, "x-forwarded-for: 6.6.6.6\r\n").await, 200);
         assert_eq!(recorded_client_addresses(&node), [SAMPLE_CLIENT_ADDRESS], "the client's own header is ignored");
     }
 }
@@ -59,21 +65,18 @@ async fn a_proxy_header_of_either_version_names_the_client() {
 #[tokio::test(flavor = "multi_thread")]
 async fn without_a_proxy_header_only_health_probes_are_served() {
     let node = start_node_behind_balancer(true).await;
-    let local = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
-    for before in [&b""[..], local, b"PROXY UNKNOWN\r\n"] {
+    let v2_local = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
+    for preamble in [&b""[..], v2_local, b"PROXY UNKNOWN\r\n"] {
         assert_eq!(
-            http_get_after_preamble(&node, before, "/readyz", "").await,
+            http_get_after_preamble(&node, preamble, "/readyz", "").await,
             (200, "ready".to_owned()),
-            "{before:?}"
+            "{preamble:?}"
         );
     }
     let (status, why) = http_get_after_preamble(&node, b"", POLLING_HANDSHAKE_PATH, "").await;
     assert!(status == 400 && why.contains("PROXY header"), "{status} {why}");
-    assert_eq!(
-        http_get_after_preamble(&node, b"PROXY TCP4 nonsense\r\n", "/readyz", "").await.0,
-        0,
-        "closed without a response"
-    );
+    let (status, _) = http_get_after_preamble(&node, b"PROXY TCP4 nonsense\r\n", "/readyz", "").await;
+    assert_eq!(status, 0, "closed without a response");
     assert!(node.transports.is_empty());
     // The header arrives slowly and in pieces.
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
@@ -90,12 +93,7 @@ async fn without_a_proxy_header_only_health_probes_are_served() {
 async fn proxy_header_from_an_untrusted_peer_is_rejected() {
     let proxies = TrustedProxies::new(&["192.0.2.0/24".parse().unwrap()], "x-forwarded-for", true).unwrap();
     let node = ClientPortFixture::start(ClientPortLimits { proxies, ..ClientPortLimits::default() }).await;
-    assert_eq!(
-        http_get_after_preamble(&node, b"PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n", POLLING_HANDSHAKE_PATH, "")
-            .await
-            .0,
-        400
-    );
-    assert_eq!(http_get_after_preamble(&node, b"", POLLING_HANDSHAKE_PATH, "").await.0, 200);
+    assert_eq!(handshake_status(&node, b"PROXY TCP4 203.0.113.9 127.0.0.1 50123 3000\r\n", "").await, 400);
+    assert_eq!(handshake_status(&node, b"", "").await, 200);
     assert!(recorded_client_addresses(&node)[0].starts_with("127.0.0.1:"));
 }

@@ -19,26 +19,25 @@ async fn start_three_namespace_node() -> (ClientPortFixture, Arc<Semaphore>) {
     node.add_namespace("/");
     #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
-    let opens = gate.clone();
-    let waits = async move |socket: SocketRef| {
-        opens.acquire().await.unwrap().forget();
+    let permits = gate.clone();
+    let wait_for_permit = async move |socket: SocketRef| {
+        permits.acquire().await.unwrap().forget();
         socket.on("hey", async |socket: SocketRef, Data::<Value>(data)| _ = socket.emit("heard", &data));
         Ok::<_, std::io::Error>(())
     };
     let connected = async |socket: SocketRef, Data::<Value>(auth)| {
         socket.emit("ready", &auth).ok();
     };
-    node.io.ns("/slow", connected.with(waits));
+    node.io.ns("/slow", connected.with(wait_for_permit));
     let refuses = async |Data::<Value>(auth)| if auth == json!({"n": 1}) { Err("unauthorized") } else { Ok(()) };
     node.io.ns("/never", connected.with(refuses));
     (node, gate)
 }
 
-/// Asserts that the next packets begin with these prefixes, in this order.
-async fn expect_packet_prefixes(ws: &mut WebSocket, starts: &[&str]) {
-    for start in starts {
-        let packet = next_websocket_text(ws).await.unwrap_or_else(|| panic!("closed before {start}"));
-        assert!(packet.starts_with(start), "{packet} for {start}");
+async fn expect_packet_prefixes(ws: &mut WebSocket, prefixes: &[&str]) {
+    for prefix in prefixes {
+        let packet = next_websocket_text(ws).await.unwrap_or_else(|| panic!("closed before {prefix}"));
+        assert!(packet.starts_with(prefix), "{packet} for {prefix}");
     }
 }
 
@@ -127,7 +126,7 @@ async fn connect_may_be_repeated_after_a_leave_or_refusal() {
 #[tokio::test(flavor = "multi_thread")]
 async fn ignored_connect_in_any_post_closes_the_polling_session() {
     let (node, _gate) = start_three_namespace_node().await;
-    let unknown = (400, UNKNOWN_SID_BODY.to_owned());
+    let unknown = unknown_sid_response();
     let path = node.open_polling_session().await;
     node.post(&path, "40\x1e40/slow,{\"n\":1}\x1e40/slow,{\"n\":1}\x1e40/nowhere,").await;
     poll_for_packet(&node, &path, "42").await;
@@ -139,9 +138,7 @@ async fn ignored_connect_in_any_post_closes_the_polling_session() {
         assert_eq!(node.request("POST", &path, body).await, unknown, "{body}");
         assert_eq!(node.get(&path).await, unknown);
     }
-    let path = node.open_polling_session().await;
-    node.post(&path, "40").await;
-    poll_for_packet(&node, &path, "42").await;
+    let path = node.open_ready_polling_session().await;
     let mut poll = node.start_request("GET", &path, "").await;
     assert_eq!(node.request("POST", &path, "40").await, unknown);
     assert_eq!(read_http_response(&mut poll).await, unknown, "and so is the poll that waits");
@@ -153,7 +150,7 @@ async fn connects_sent_by_post_are_remembered_after_the_upgrade() {
     let path = node.open_polling_session().await;
     node.post(&path, "40\x1e40/never,{\"n\":2}").await;
     poll_for_packet(&node, &path, "42").await;
-    let mut ws = node.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
+    let mut ws = node.try_upgrade(&path).await.unwrap();
     send_packets(&mut ws, &["2probe"]).await;
     while next_websocket_text(&mut ws).await.unwrap() != "3probe" {}
     // All packets arrive at once. Those after the upgrade packet are handled from their first byte.

@@ -153,7 +153,7 @@ async fn unknown_transports_and_sids_get_socket_io_errors() {
     let elsewhere = polling_id::encode_polling_id(TEST_NODE_ID + 1, "AAAAAAAAAAAAAAHs".parse().unwrap());
     for sid in ["AAAAAAAAAAAAAAHs", "x", "", &stale, &elsewhere] {
         let response = node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={sid}")).await;
-        assert_eq!(response, (400, UNKNOWN_SID_BODY.to_owned()), "{sid}");
+        assert_eq!(response, unknown_sid_response(), "{sid}");
     }
     let bad = (400, r#"{"code":3,"message":"Bad request"}"#.to_owned());
     assert_eq!(node.get("/socket.io/?EIO=4&transport=websocket").await, bad, "without an upgrade");
@@ -215,7 +215,7 @@ async fn a_thousand_connects_leak_no_transport() {
             }
         }
     }
-    wait_until("no record", || node.transports.is_empty()).await;
+    wait_until("no transport is left", || node.transports.is_empty()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -233,7 +233,7 @@ async fn lost_websocket_is_detected_from_its_stream() {
     // A session that began as a WebSocket cannot be polled or upgraded, whatever id a client makes up for it.
     for id in [sid.to_string(), polling_id::encode_polling_id(TEST_NODE_ID, sid)] {
         let again = node.get(&format!("/socket.io/?EIO=4&transport=polling&sid={id}")).await;
-        assert_eq!(again, (400, UNKNOWN_SID_BODY.to_owned()));
+        assert_eq!(again, unknown_sid_response());
     }
     ws.close(None).await.unwrap();
     timeout(TEST_WAIT_TIMEOUT, transport.closed()).await.expect("in time");
@@ -331,24 +331,28 @@ async fn nothing_is_delivered_after_a_queue_overflow() {
     connect_until_ready(&mut ws, "").await;
     send_packet(&mut ws, r#"421["go"]"#).await;
     // The client reads nothing until the server has stopped sending because the queue is full.
-    let (sent, why, lost) = timeout(TEST_WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
-    assert_eq!((why, lost), (SocketSinkError::Full, Some(SocketSinkError::Full)));
+    let (sent, why, close_reason) = timeout(TEST_WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
+    assert_eq!((why, close_reason), (SocketSinkError::Full, Some(SocketSinkError::Full)));
     timeout(TEST_WAIT_TIMEOUT, ended.recv())
         .await
         .expect("socketioxide disconnects it, though its writer was stuck")
         .unwrap();
-    let mut next = 0;
+    let mut received = 0;
     while let Some(packet) = next_websocket_text(&mut ws).await {
-        assert!(packet.starts_with(&format!(r#"42["message",{{"n":{next},"#)), "{}", &packet[..packet.len().min(40)]);
-        next += 1;
+        assert!(
+            packet.starts_with(&format!(r#"42["message",{{"n":{received},"#)),
+            "{}",
+            &packet[..packet.len().min(40)]
+        );
+        received += 1;
     }
-    assert!(next > 0 && next <= sent, "{next} of {sent}");
+    assert!(received > 0 && received <= sent, "{received} of {sent}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leaving_one_namespace_keeps_the_connection_open() {
     let node = ClientPortFixture::start_default().await;
-    let (sinks, mut made) = mpsc::unbounded_channel();
+    let (sinks, mut new_sinks) = mpsc::unbounded_channel();
     let (left, mut gone) = mpsc::unbounded_channel();
     for path in ["/", "/group-chat"] {
         let sinks = sinks.clone();
@@ -365,9 +369,9 @@ async fn leaving_one_namespace_keeps_the_connection_open() {
     }
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40").await;
-    let stays = timeout(TEST_WAIT_TIMEOUT, made.recv()).await.unwrap().unwrap();
+    let stays = timeout(TEST_WAIT_TIMEOUT, new_sinks.recv()).await.unwrap().unwrap();
     send_packet(&mut ws, "40/group-chat,").await;
-    let leaves = timeout(TEST_WAIT_TIMEOUT, made.recv()).await.unwrap().unwrap();
+    let leaves = timeout(TEST_WAIT_TIMEOUT, new_sinks.recv()).await.unwrap().unwrap();
     send_packet(&mut ws, "41/group-chat,").await;
     timeout(TEST_WAIT_TIMEOUT, gone.recv()).await.unwrap().unwrap();
     let event = EncodedEvent::from_json("message", "1".to_owned()).unwrap();

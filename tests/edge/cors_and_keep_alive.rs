@@ -95,7 +95,7 @@ async fn keep_alive_connection_outlives_the_header_timeout() {
         sleep(header_timeout * 3).await;
     }
     assert_eq!(silent.read(&mut [0; 8]).await.unwrap(), 0, "it is closed");
-    assert_eq!(kept.read(&mut [0; 8]).await.unwrap(), 0, "in the end this one, too");
+    assert_eq!(kept.read(&mut [0; 8]).await.unwrap(), 0, "the idle connection is eventually closed too");
     assert!(began.elapsed() >= idle_timeout);
     assert!(ClientPortLimits::default().idle_timeout > Duration::from_secs(60), "longer than balancers keep it");
 }

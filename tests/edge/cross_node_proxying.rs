@@ -27,16 +27,27 @@ use tokio_tungstenite::tungstenite::client::IntoClientRequest;
 
 use crate::harness::client_port::*;
 
-/// The address at which each node accepts tunnels, and the number of tunnels that were opened to it.
-type TunnelAddressesAndCounts = Arc<Mutex<HashMap<u64, (SocketAddr, usize)>>>;
+/// The nodes that are up, by id.
+type Peers = Arc<Mutex<HashMap<u64, TunnelEndpoint>>>;
 
-fn new_tunnel_proxy(me: u64, peers: &TunnelAddressesAndCounts) -> Proxy {
+struct TunnelEndpoint {
+    address: SocketAddr,
+    dial_count: usize,
+}
+
+impl TunnelEndpoint {
+    fn new(listener: &TcpListener) -> Self {
+        Self { address: listener.local_addr().unwrap(), dial_count: 0 }
+    }
+}
+
+fn new_tunnel_proxy(me: u64, peers: &Peers) -> Proxy {
     let dialed = peers.clone();
     let checked = peers.clone();
     let dial: DialPeerFn = Arc::new(move |to| {
-        let address = dialed.lock().unwrap().get_mut(&to).map(|(address, count)| {
-            *count += 1;
-            *address
+        let address = dialed.lock().unwrap().get_mut(&to).map(|endpoint| {
+            endpoint.dial_count += 1;
+            endpoint.address
         });
         async move { TcpStream::connect(address.expect("only nodes that are up are dialed")).await }.boxed()
     });
@@ -48,44 +59,28 @@ fn new_tunnel_proxy(me: u64, peers: &TunnelAddressesAndCounts) -> Proxy {
     })
 }
 
-async fn start_proxying_node(
-    tag: u64,
-    peers: &TunnelAddressesAndCounts,
-    limits: ClientPortLimits,
-) -> (ClientPortFixture, Proxy) {
+async fn start_proxying_node(node_id: u64, peers: &Peers, limits: ClientPortLimits) -> (ClientPortFixture, Proxy) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    peers.lock().unwrap().insert(tag, (listener.local_addr().unwrap(), 0));
+    peers.lock().unwrap().insert(node_id, TunnelEndpoint::new(&listener));
     let (feed, tunnels) = mpsc::channel(16);
     tokio::spawn(async move { while feed.send(listener.accept().await.unwrap().0).await.is_ok() {} });
-    let proxy = new_tunnel_proxy(tag, peers);
+    let proxy = new_tunnel_proxy(node_id, peers);
     let node =
         ClientPortFixture::with_proxy(limits, service::SocketIoSettings::default(), proxy.clone(), tunnels).await;
     node.add_namespace("/");
     (node, proxy)
 }
 
-async fn start_proxying_node_pair() -> (ClientPortFixture, Proxy, ClientPortFixture, TunnelAddressesAndCounts) {
-    let peers = TunnelAddressesAndCounts::default();
+async fn start_proxying_node_pair() -> (ClientPortFixture, Proxy, ClientPortFixture, Peers) {
+    let peers = Peers::default();
     let (a, proxy) = start_proxying_node(1, &peers, ClientPortLimits::default()).await;
     let (b, _) = start_proxying_node(2, &peers, ClientPortLimits::default()).await;
     (a, proxy, b, peers)
 }
 
-/// Opens a session of `node`, waits for its `ready`, and returns the path of its requests.
-async fn open_ready_polling_session(node: &ClientPortFixture) -> String {
-    let path = node.open_polling_session().await;
-    node.post(&path, "40").await;
-    poll_for_packet(node, &path, "42").await;
-    path
-}
-
-fn unknown_sid_response() -> (u16, String) {
-    (400, UNKNOWN_SID_BODY.to_owned())
-}
-
 /// Sends a GET to node `to` through a tunnel, as another node would.
-async fn get_through_tunnel(peers: &TunnelAddressesAndCounts, to: u64, path: &str) -> (u16, String) {
-    let address = peers.lock().unwrap()[&to].0;
+async fn get_through_tunnel(peers: &Peers, to: u64, path: &str) -> (u16, String) {
+    let address = peers.lock().unwrap()[&to].address;
     let mut tunnel = TcpStream::connect(address).await.unwrap();
     let head = format!("GET {path} HTTP/1.1\r\nhost: x\r\nmoim-client: 192.0.2.7:99\r\nconnection: close\r\n\r\n");
     tunnel.write_all(head.as_bytes()).await.unwrap();
@@ -107,9 +102,8 @@ async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
     for _ in 0..50 {
         a.post(&path, "3").await;
     }
-    assert!(peers.lock().unwrap()[&2].1 < 10, "tunnels are used again");
-    let mut ws =
-        a.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("upgraded");
+    assert!(peers.lock().unwrap()[&2].dial_count < 10, "tunnels are reused");
+    let mut ws = a.try_upgrade(&path).await.expect("upgraded");
     send_packet(&mut ws, "2probe").await;
     assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
     send_packet(&mut ws, "5").await;
@@ -127,7 +121,7 @@ async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_address_from_a_balancer_is_forwarded() {
-    let peers = TunnelAddressesAndCounts::default();
+    let peers = Peers::default();
     let proxies = TrustedProxies::new(&["127.0.0.1/32".parse().unwrap()], "x-forwarded-for", false).unwrap();
     let (a, _) = start_proxying_node(1, &peers, ClientPortLimits { proxies, ..ClientPortLimits::default() }).await;
     let (b, _) = start_proxying_node(2, &peers, ClientPortLimits::default()).await;
@@ -148,14 +142,13 @@ async fn client_address_from_a_balancer_is_forwarded() {
 #[tokio::test(flavor = "multi_thread")]
 async fn ignored_connect_is_detected_on_the_sessions_node() {
     let (a, _, b, _) = start_proxying_node_pair().await;
-    let path = open_ready_polling_session(&b).await;
+    let path = b.open_ready_polling_session().await;
     a.post(&path, "41\x1e40").await;
     poll_for_packet(&a, &path, "42").await;
     assert_eq!(a.request("POST", &path, "40").await, unknown_sid_response());
     wait_until("no transport is left", || b.transports.is_empty()).await;
-    let path = open_ready_polling_session(&b).await;
-    let mut ws =
-        a.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("upgraded");
+    let path = b.open_ready_polling_session().await;
+    let mut ws = a.try_upgrade(&path).await.expect("upgraded");
     send_packet(&mut ws, "2probe").await;
     assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
     for packet in ["5", "41", "40"] {
@@ -170,9 +163,9 @@ async fn ignored_connect_is_detected_on_the_sessions_node() {
 #[tokio::test(flavor = "multi_thread")]
 async fn proxied_request_is_not_proxied_again() {
     let (_a, _, b, peers) = start_proxying_node_pair().await;
-    let path = open_ready_polling_session(&b).await;
+    let path = b.open_ready_polling_session().await;
     assert_eq!(get_through_tunnel(&peers, 1, &path).await, unknown_sid_response(), "for a session of another node");
-    assert_eq!(peers.lock().unwrap()[&2].1, 0, "no tunnel was opened");
+    assert_eq!(peers.lock().unwrap()[&2].dial_count, 0, "no tunnel was opened");
     let open = get_through_tunnel(&peers, 1, "/socket.io/?EIO=4&transport=polling").await;
     assert_eq!(open, (400, r#"{"code":3,"message":"Bad request"}"#.to_owned()), "no session is opened either");
     assert_eq!(b.request("DELETE", &path, "").await.0, 400, "only a node may release a proxied session");
@@ -188,17 +181,18 @@ async fn client_address_header_is_trusted_only_from_a_tunnel() {
     let mut tcp = TcpStream::connect(&a.address).await.unwrap();
     let head = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\nhost: x\r\nmoim-client: 192.0.2.7:99\r\n";
     tcp.write_all(format!("{head}connection: close\r\n\r\n").as_bytes()).await.unwrap();
-    let me = tcp.local_addr().unwrap();
-    let open: serde_json::Value = serde_json::from_str(&read_http_response(&mut tcp).await.1[1..]).unwrap();
+    let real_address = tcp.local_addr().unwrap();
+    let (_, open_packet) = read_http_response(&mut tcp).await;
+    let open: serde_json::Value = serde_json::from_str(&open_packet[1..]).unwrap();
     let path = format!("/socket.io/?EIO=4&transport=polling&sid={}", open["sid"].as_str().unwrap());
     a.post(&path, "40/peer,").await;
-    assert_eq!(timeout(TEST_WAIT_TIMEOUT, seen.recv()).await.unwrap(), Some(me));
+    assert_eq!(timeout(TEST_WAIT_TIMEOUT, seen.recv()).await.unwrap(), Some(real_address));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_disconnect_cancels_its_proxied_poll() {
     let (a, proxy, b, _) = start_proxying_node_pair().await;
-    let path = open_ready_polling_session(&b).await;
+    let path = b.open_ready_polling_session().await;
     let waiting = a.start_request("GET", &path, "").await;
     wait_until("proxied", || proxy.len() == 1).await;
     wait_for_pending_poll(&b).await;
@@ -210,10 +204,10 @@ async fn client_disconnect_cancels_its_proxied_poll() {
 #[tokio::test(flavor = "multi_thread")]
 async fn leaving_node_releases_its_proxied_clients() {
     let (a, proxy, b, _) = start_proxying_node_pair().await;
-    let path = open_ready_polling_session(&b).await;
+    let path = b.open_ready_polling_session().await;
     let mut waiting = a.start_request("GET", &path, "").await;
-    let websocket = open_ready_polling_session(&b).await;
-    let mut ws = a.try_open_websocket(&websocket.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
+    let websocket = b.open_ready_polling_session().await;
+    let mut ws = a.try_upgrade(&websocket).await.unwrap();
     send_packet(&mut ws, "2probe").await;
     next_websocket_text(&mut ws).await.unwrap();
     send_packet(&mut ws, "5").await;
@@ -233,14 +227,14 @@ async fn leaving_node_releases_its_proxied_clients() {
 #[tokio::test(flavor = "multi_thread")]
 async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
     let (a, _, b, peers) = start_proxying_node_pair().await;
-    let path = open_ready_polling_session(&b).await;
+    let path = b.open_ready_polling_session().await;
     // This node accepts tunnels and never responds.
     let unresponsive = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let real = peers.lock().unwrap().insert(2, (unresponsive.local_addr().unwrap(), 0)).unwrap();
+    let real = peers.lock().unwrap().insert(2, TunnelEndpoint::new(&unresponsive)).unwrap();
     let held = tokio::spawn(async move {
-        let mut all = Vec::new();
+        let mut tunnels = Vec::new();
         loop {
-            all.push(unresponsive.accept().await.unwrap());
+            tunnels.push(unresponsive.accept().await.unwrap());
         }
     });
     assert_eq!(a.get(&path).await, unknown_sid_response());
@@ -264,7 +258,7 @@ async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
-    let peers = TunnelAddressesAndCounts::default();
+    let peers = Peers::default();
     let (a, proxy) = start_proxying_node(
         1,
         &peers,
@@ -279,13 +273,14 @@ async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
         let filler = EncodedEvent::from_json("message", format!("\"{}\"", "x".repeat(10_000))).unwrap();
         let mut stuck = false;
         while sink.send_event(&filler).is_ok() {
-            stuck = stuck
-                || timeout(Duration::from_millis(300), sink.transport().wait_until_drained(100_000)).await.is_err();
+            if !stuck {
+                let drained = sink.transport().wait_until_drained(100_000);
+                stuck = timeout(Duration::from_millis(300), drained).await.is_err();
+            }
         }
     });
     let path = b.open_polling_session().await;
-    let mut ws =
-        a.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("upgraded");
+    let mut ws = a.try_upgrade(&path).await.expect("upgraded");
     send_packet(&mut ws, "2probe").await;
     assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
     send_packet(&mut ws, "5").await;
@@ -297,7 +292,7 @@ async fn stalled_client_is_disconnected_by_the_proxying_node_too() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn full_node_still_serves_the_clients_that_other_nodes_proxy() {
-    let peers = TunnelAddressesAndCounts::default();
+    let peers = Peers::default();
     let (a, _) = start_proxying_node(1, &peers, ClientPortLimits::default()).await;
     let (b, _) = start_proxying_node(
         2,
@@ -305,7 +300,7 @@ async fn full_node_still_serves_the_clients_that_other_nodes_proxy() {
         ClientPortLimits { capacity: ConnectionCapacity::new(4, Default::default()), ..ClientPortLimits::default() },
     )
     .await;
-    let path = open_ready_polling_session(&b).await;
+    let path = b.open_ready_polling_session().await;
     let mut others = Vec::new();
     let fill = async {
         while others.len() < 4 {
@@ -325,8 +320,8 @@ async fn full_node_still_serves_the_clients_that_other_nodes_proxy() {
 #[tokio::test(flavor = "multi_thread")]
 async fn oversized_post_is_rejected_before_proxying() {
     let (a, _, b, peers) = start_proxying_node_pair().await;
-    let path = open_ready_polling_session(&b).await;
+    let path = b.open_ready_polling_session().await;
     let large = "x".repeat(service::SocketIoSettings::default().max_payload + 1);
     assert_eq!(a.request("POST", &path, &large).await.0, 413);
-    assert_eq!(peers.lock().unwrap()[&2].1, 0);
+    assert_eq!(peers.lock().unwrap()[&2].dial_count, 0);
 }

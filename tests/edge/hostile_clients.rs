@@ -23,7 +23,7 @@ const MEMORY_GROWTH_MAX: usize = 24 << 20;
 /// A server, and a client on it that takes no part in the hostile input.
 struct ServerWithBystander {
     node: ClientPortFixture,
-    witness: WebSocketStream<TcpStream>,
+    bystander: WebSocketStream<TcpStream>,
     last_ack_id: u64,
 }
 
@@ -34,9 +34,9 @@ impl ServerWithBystander {
             socket.on("echo", async |ack: AckSender| _ = ack.send("still here"));
             socket.emit("ready", &1).ok();
         });
-        let mut witness = node.open_websocket().await;
-        connect_until_ready(&mut witness, "").await;
-        Self { node, witness, last_ack_id: 0 }
+        let mut bystander = node.open_websocket().await;
+        connect_until_ready(&mut bystander, "").await;
+        Self { node, bystander, last_ack_id: 0 }
     }
 
     /// Runs a group twice, and checks the other client and the memory. Only growth during the second run counts,
@@ -52,9 +52,9 @@ impl ServerWithBystander {
     async fn run_and_check_bystander(&mut self, group: &str, attempts: impl AsyncFn(&ClientPortFixture)) {
         attempts(&self.node).await;
         self.last_ack_id += 1;
-        send_packet(&mut self.witness, &format!("42{}[\"echo\"]", self.last_ack_id)).await;
-        // The first packet must be this ack. Any other one would mean that the hostile input reached this client.
-        let response = next_websocket_text(&mut self.witness).await;
+        send_packet(&mut self.bystander, &format!("42{}[\"echo\"]", self.last_ack_id)).await;
+        // Any packet before this ack would mean that the hostile input reached the bystander.
+        let response = next_websocket_text(&mut self.bystander).await;
         let expected = format!("43{}[\"still here\"]", self.last_ack_id);
         assert_eq!(response, Some(expected), "{group}: the other client");
         wait_until("only the other client is left", || self.node.transports.len() == 1).await;
@@ -101,8 +101,8 @@ async fn packet_closes_connection(node: &ClientPortFixture, packet: &str) -> boo
 
 /// Makes a client's WebSocket frame, with a mask of zeros.
 fn masked_websocket_frame(head: u8, payload: &[u8]) -> Vec<u8> {
-    let length = u8::try_from(payload.len()).ok().filter(|length| *length < 126).expect("a short payload");
-    [&[head, 0x80 | length, 0, 0, 0, 0], payload].concat()
+    assert!(payload.len() < 126, "the length must fit into one byte");
+    [&[head, 0x80 | payload.len() as u8, 0, 0, 0, 0], payload].concat()
 }
 
 /// Sends bytes on a new connection. Reads until the server closes it, or has responded and waits for more.
@@ -124,155 +124,135 @@ async fn nobody_else_notices_what_one_client_sends() {
     server
         .assert_survives_input("a first client", async |node| assert!(connection_survives_packets(node, []).await))
         .await;
+    server.assert_survives_input("packets of the wrong form", send_malformed_packets).await;
+    server.assert_survives_input("names of events that mean something elsewhere", send_reserved_event_names).await;
+    server.assert_survives_input("attachments that are declared and do not come", send_missing_attachments).await;
+    server.assert_survives_input("frames that no library writes", send_invalid_frames).await;
+    server.assert_survives_input("malformed requests", send_malformed_requests).await;
+    server.assert_survives_input("malformed posts", send_malformed_posts).await;
+}
 
-    server
-        .assert_survives_input("packets of the wrong form", async |node| {
-            let deep = format!("42[\"a\",{}1{}]", "[".repeat(100_000), "]".repeat(100_000));
-            let packets = [
-                "",
-                "4",
-                "42",
-                "42[",
-                "42{}",
-                "42[]",
-                "42[1]",
-                "42[null,1]",
-                "42[[\"a\"]]",
-                "42{\"0\":\"a\"}",
-                "43",
-                "430[",
-                "43[]",
-                "439[1]",
-                "4299999999999999999999[\"a\"]",
-                "42-1[\"a\"]",
-                "40/nowhere,{",
-                "41/nowhere,",
-                "44{}",
-                "45",
-                "46",
-                "47",
-                "9",
-                "\0",
-                "0{}",
-                "1",
-                "3probe",
-                "5",
-                "6",
-                "42/nowhere,[\"a\"]",
-                "42/,[\"a\"]",
-                "42[\"\\ud800\"]",
-                &deep,
-            ];
-            for packet in packets {
-                connection_survives_packets(node, [Message::text(packet)]).await;
-            }
-        })
-        .await;
+async fn send_malformed_packets(node: &ClientPortFixture) {
+    let deep = format!("42[\"a\",{}1{}]", "[".repeat(100_000), "]".repeat(100_000));
+    let packets = [
+        "",
+        "4",
+        "42",
+        "42[",
+        "42{}",
+        "42[]",
+        "42[1]",
+        "42[null,1]",
+        "42[[\"a\"]]",
+        "42{\"0\":\"a\"}",
+        "43",
+        "430[",
+        "43[]",
+        "439[1]",
+        "4299999999999999999999[\"a\"]",
+        "42-1[\"a\"]",
+        "40/nowhere,{",
+        "41/nowhere,",
+        "44{}",
+        "45",
+        "46",
+        "47",
+        "9",
+        "\0",
+        "0{}",
+        "1",
+        "3probe",
+        "5",
+        "6",
+        "42/nowhere,[\"a\"]",
+        "42/,[\"a\"]",
+        "42[\"\\ud800\"]",
+        &deep,
+    ];
+    for packet in packets {
+        connection_survives_packets(node, [Message::text(packet)]).await;
+    }
+}
 
-    server
-        .assert_survives_input("names of events that mean something elsewhere", async |node| {
-            let long = "x".repeat(10_000);
-            let names = [
-                "error",
-                "connect",
-                "disconnect",
-                "disconnecting",
-                "__proto__",
-                "constructor",
-                "newListener",
-                "",
-                &long,
-            ];
-            for name in names {
-                let event = format!("42[\"{name}\",{{\"__proto__\":{{\"a\":1}}}}]");
-                assert!(connection_survives_packets(node, [Message::text(event)]).await, "{name}");
-            }
-        })
-        .await;
+async fn send_reserved_event_names(node: &ClientPortFixture) {
+    let long = "x".repeat(10_000);
+    let names =
+        ["error", "connect", "disconnect", "disconnecting", "__proto__", "constructor", "newListener", "", &long];
+    for name in names {
+        let event = format!("42[\"{name}\",{{\"__proto__\":{{\"a\":1}}}}]");
+        assert!(connection_survives_packets(node, [Message::text(event)]).await, "{name}");
+    }
+}
 
-    server
-        .assert_survives_input("attachments that are declared and do not come", async |node| {
-            let event = |declared: &str| format!("45{declared}-[\"a\",{{\"_placeholder\":true,\"num\":0}}]");
-            assert!(packet_closes_connection(node, &event("17")).await);
-            for declared in ["1000000", "99999999999999999999", "-1", "1.5"] {
-                connection_survives_packets(node, [Message::text(event(declared))]).await;
-            }
-            for packets in [
-                vec![Message::text("451-[\"a\",{\"_placeholder\":true,\"num\":9}]"), Message::binary(vec![0; 9])],
-                vec![Message::text("451-[\"a\",{\"_placeholder\":true,\"num\":\"0\"}]"), Message::binary(vec![0; 9])],
-                vec![Message::binary(vec![0; 9])],
-                vec![Message::text("452-[\"a\"]"), Message::binary(vec![0; 9]), Message::text("42[\"a\"]")],
-            ] {
-                connection_survives_packets(node, packets).await;
-            }
-        })
-        .await;
+async fn send_missing_attachments(node: &ClientPortFixture) {
+    let event = |declared: &str| format!("45{declared}-[\"a\",{{\"_placeholder\":true,\"num\":0}}]");
+    assert!(packet_closes_connection(node, &event("17")).await);
+    for declared in ["1000000", "99999999999999999999", "-1", "1.5"] {
+        connection_survives_packets(node, [Message::text(event(declared))]).await;
+    }
+    for packets in [
+        vec![Message::text("451-[\"a\",{\"_placeholder\":true,\"num\":9}]"), Message::binary(vec![0; 9])],
+        vec![Message::text("451-[\"a\",{\"_placeholder\":true,\"num\":\"0\"}]"), Message::binary(vec![0; 9])],
+        vec![Message::binary(vec![0; 9])],
+        vec![Message::text("452-[\"a\"]"), Message::binary(vec![0; 9]), Message::text("42[\"a\"]")],
+    ] {
+        connection_survives_packets(node, packets).await;
+    }
+}
 
-    server
-        .assert_survives_input("frames that no library writes", async |node| {
-            let endless = [&[0x81, 0xff][..], &[0x7f; 8], &[0; 4]].concat();
-            for bytes in [
-                masked_websocket_frame(0xc1, b"42[\"a\"]"),
-                masked_websocket_frame(0x83, b"x"),
-                masked_websocket_frame(0x80, b"a continuation of nothing"),
-                masked_websocket_frame(0x09, b"a ping in two parts"),
-                masked_websocket_frame(0x88, b"x"),
-                masked_websocket_frame(0x81, &[0xff, 0xfe]),
-                vec![0x81, 0x01, b'2'],
-                endless,
-            ] {
-                let mut ws = node.open_websocket().await;
-                connect_until_ready(&mut ws, "").await;
-                ws.get_mut().write_all(&bytes).await.unwrap();
-                while next_websocket_text(&mut ws).await.is_some() {}
-            }
-            // This is one message in a hundred thousand frames.
-            let mut ws = node.open_websocket().await;
-            connect_until_ready(&mut ws, "").await;
-            let parts = masked_websocket_frame(0x00, b"x").repeat(100_000);
-            for bytes in [masked_websocket_frame(0x01, b"42[\"a\",\""), parts, masked_websocket_frame(0x80, b"\"]")] {
-                ws.get_mut().write_all(&bytes).await.ok();
-            }
-        })
-        .await;
+async fn send_invalid_frames(node: &ClientPortFixture) {
+    let endless = [&[0x81, 0xff][..], &[0x7f; 8], &[0; 4]].concat();
+    for bytes in [
+        masked_websocket_frame(0xc1, b"42[\"a\"]"),
+        masked_websocket_frame(0x83, b"x"),
+        masked_websocket_frame(0x80, b"a continuation of nothing"),
+        masked_websocket_frame(0x09, b"a ping in two parts"),
+        masked_websocket_frame(0x88, b"x"),
+        masked_websocket_frame(0x81, &[0xff, 0xfe]),
+        vec![0x81, 0x01, b'2'],
+        endless,
+    ] {
+        let mut ws = node.open_websocket().await;
+        connect_until_ready(&mut ws, "").await;
+        ws.get_mut().write_all(&bytes).await.unwrap();
+        while next_websocket_text(&mut ws).await.is_some() {}
+    }
+    // One message, split into 100,000 frames.
+    let mut ws = node.open_websocket().await;
+    connect_until_ready(&mut ws, "").await;
+    let parts = masked_websocket_frame(0x00, b"x").repeat(100_000);
+    for bytes in [masked_websocket_frame(0x01, b"42[\"a\",\""), parts, masked_websocket_frame(0x80, b"\"]")] {
+        ws.get_mut().write_all(&bytes).await.ok();
+    }
+}
 
-    server
-        .assert_survives_input("malformed requests", async |node| {
-            let open = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\nhost: x\r\n";
-            let post = "POST /socket.io/?EIO=4&transport=polling&sid=x HTTP/1.1\r\nhost: x\r\n";
-            for (bytes, status) in [
-                (format!("{open}{}\r\n", "a: b\r\n".repeat(2_000)), "431"),
-                (format!("{open}a: {}\r\n\r\n", "b".repeat(1 << 20)), "431"),
-                (format!("{post}content-length: -1\r\n\r\n"), "400"),
-                (format!("{post}content-length: 1\r\ncontent-length: 2\r\n\r\nab"), "400"),
-                (format!("{post}content-length: 99999999999999999999\r\n\r\n"), "400"),
-                (format!("{post}transfer-encoding: chunked\r\n\r\nfffffffffffffffff\r\n"), "400"),
-                ("GET /socket.io/?EIO=4&transport=polling\r\n\r\n".to_owned(), "400"),
-                ("\0\0\0\0\r\n\r\n".to_owned(), "400"),
-            ] {
-                let response = exchange_tcp_bytes(node, bytes.as_bytes()).await;
-                let short: String = bytes.chars().take(120).collect();
-                assert!(
-                    response.is_empty() || response.starts_with(&format!("HTTP/1.1 {status}")),
-                    "{short:?}: {response}"
-                );
-            }
-        })
-        .await;
+async fn send_malformed_requests(node: &ClientPortFixture) {
+    let open = "GET /socket.io/?EIO=4&transport=polling HTTP/1.1\r\nhost: x\r\n";
+    let post = "POST /socket.io/?EIO=4&transport=polling&sid=x HTTP/1.1\r\nhost: x\r\n";
+    for (bytes, status) in [
+        (format!("{open}{}\r\n", "a: b\r\n".repeat(2_000)), "431"),
+        (format!("{open}a: {}\r\n\r\n", "b".repeat(1 << 20)), "431"),
+        (format!("{post}content-length: -1\r\n\r\n"), "400"),
+        (format!("{post}content-length: 1\r\ncontent-length: 2\r\n\r\nab"), "400"),
+        (format!("{post}content-length: 99999999999999999999\r\n\r\n"), "400"),
+        (format!("{post}transfer-encoding: chunked\r\n\r\nfffffffffffffffff\r\n"), "400"),
+        ("GET /socket.io/?EIO=4&transport=polling\r\n\r\n".to_owned(), "400"),
+        ("\0\0\0\0\r\n\r\n".to_owned(), "400"),
+    ] {
+        let response = exchange_tcp_bytes(node, bytes.as_bytes()).await;
+        let short: String = bytes.chars().take(120).collect();
+        assert!(response.is_empty() || response.starts_with(&format!("HTTP/1.1 {status}")), "{short:?}: {response}");
+    }
+}
 
-    server
-        .assert_survives_input("malformed posts", async |node| {
-            let many = vec!["42[\"a\"]"; 50_000].join("\x1e");
-            for body in ["", "\x1e", "\x1e\x1e\x1e", "b", "b!!!!", "bAAA", "x", "4", "42[", "45999999-[\"a\"]", &many] {
-                let path = node.open_polling_session().await;
-                node.post(&path, "40").await;
-                poll_for_packet(node, &path, "42").await;
-                let (status, _) = node.request("POST", &path, body).await;
-                assert!([200, 400, 413].contains(&status), "{status}");
-                node.request("POST", &path, "1").await;
-            }
-        })
-        .await;
+async fn send_malformed_posts(node: &ClientPortFixture) {
+    let many = vec!["42[\"a\"]"; 50_000].join("\x1e");
+    for body in ["", "\x1e", "\x1e\x1e\x1e", "b", "b!!!!", "bAAA", "x", "4", "42[", "45999999-[\"a\"]", &many] {
+        let path = node.open_ready_polling_session().await;
+        let (status, _) = node.request("POST", &path, body).await;
+        assert!([200, 400, 413].contains(&status), "{status}");
+        node.request("POST", &path, "1").await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

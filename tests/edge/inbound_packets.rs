@@ -16,19 +16,16 @@ use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 
 use crate::harness::client_port::*;
 
-/// A connected client, over one of the two transports.
-enum WebSocketOrPollingClient<'a> {
+enum Client<'a> {
     WebSocket(Box<WebSocketStream<TcpStream>>),
     Polling(&'a ClientPortFixture, String),
 }
 
-impl<'a> WebSocketOrPollingClient<'a> {
+impl<'a> Client<'a> {
     async fn connect_on_each_transport(node: &'a ClientPortFixture) -> [Self; 2] {
         let mut ws = node.open_websocket().await;
         connect_until_ready(&mut ws, "").await;
-        let path = node.open_polling_session().await;
-        node.post(&path, "40").await;
-        poll_for_packet(node, &path, "42").await;
+        let path = node.open_ready_polling_session().await;
         [Self::WebSocket(Box::new(ws)), Self::Polling(node, path)]
     }
 
@@ -94,7 +91,7 @@ impl socketioxide::handler::FromMessageParts<moim::socketio::PeerAdapter> for Ra
 async fn an_event_gets_to_its_handler_whatever_its_name() {
     let node = start_acking_node().await;
     let fallback = |arguments: &str| format!(r#"["fallback",{}]"#, Value::from(arguments));
-    for mut client in WebSocketOrPollingClient::connect_on_each_transport(&node).await {
+    for mut client in Client::connect_on_each_transport(&node).await {
         for (event, expected) in [
             (r#"["반응",1]"#, r#"["반응",1]"#.to_owned()),
             (r#"["\ubc18\uc751",{"a":"\u00e9"}]"#, r#"["반응",{"a":"é"}]"#.to_owned()),
@@ -123,7 +120,7 @@ async fn oversized_packet_closes_the_websocket_with_code_1009() {
     let node = start_acking_node().await;
     let max_payload = service::SocketIoSettings::default().max_payload;
     assert_eq!(max_payload, 1_000_000);
-    let [mut client, _] = WebSocketOrPollingClient::connect_on_each_transport(&node).await;
+    let [mut client, _] = Client::connect_on_each_transport(&node).await;
     assert!(
         client.send_and_await(&[Message::text(event_packet_of_length(max_payload))], "431").await.len() > max_payload
     );
@@ -148,18 +145,16 @@ async fn oversized_or_malformed_post_is_rejected_and_ends_the_session() {
     let node = start_acking_node().await;
     let max_payload = service::SocketIoSettings::default().max_payload;
     let too_long = r#"{"code":3,"message":"Payload too large: at most 1000000 bytes"}"#;
-    for (post, expected) in [
+    for (post, (status, body)) in [
         (event_packet_of_length(max_payload), (200, "ok")),
         (event_packet_of_length(max_payload + 1), (413, too_long)),
         (event_packet_of_length(max_payload * 5), (413, too_long)),
         ("rubbish".to_owned(), (400, "")),
     ] {
-        let path = node.open_polling_session().await;
-        node.post(&path, "40").await;
-        poll_for_packet(&node, &path, "42").await;
-        assert_eq!(node.request("POST", &path, &post).await, (expected.0, expected.1.to_owned()));
+        let path = node.open_ready_polling_session().await;
+        assert_eq!(node.request("POST", &path, &post).await, (status, body.to_owned()));
         let is_open = node.request("POST", &path, "3").await.0 == 200;
-        assert_eq!(is_open, expected.0 == 200, "{expected:?}");
+        assert_eq!(is_open, status == 200, "{status} {body}");
     }
 }
 
@@ -168,9 +163,7 @@ async fn poll_gets_the_same_response_as_an_oversized_post() {
     let node = start_acking_node().await;
     let too_long = event_packet_of_length(service::SocketIoSettings::default().max_payload + 1);
     for poll_is_first in [true, false] {
-        let path = node.open_polling_session().await;
-        node.post(&path, "40").await;
-        poll_for_packet(&node, &path, "42").await;
+        let path = node.open_ready_polling_session().await;
         let (mut poll, mut post);
         if poll_is_first {
             poll = node.start_request("GET", &path, "").await;
@@ -213,10 +206,9 @@ async fn aborted_session_ends_without_a_close_packet() {
     };
     let node = ClientPortFixture::with_settings(ClientPortLimits::default(), settings).await;
     node.add_namespace("/");
-    // The reasons: no pong, no CONNECT in time, an event of a namespace that the session is not in, and an invalid
-    // packet.
-    let silent: [&[&str]; 4] = [&["40"], &["3"], &["40", "42/other,[\"a\"]"], &["40", "42[rubbish"]];
-    for (packets, is_browser) in silent.into_iter().flat_map(|packets| [(packets, true), (packets, false)]) {
+    // The causes: no pong, no CONNECT in time, an event for a namespace that was not joined, and an invalid packet.
+    let cases: [&[&str]; 4] = [&["40"], &["3"], &["40", "42/other,[\"a\"]"], &["40", "42[rubbish"]];
+    for (packets, is_browser) in cases.into_iter().flat_map(|packets| [(packets, true), (packets, false)]) {
         let mut ws = if is_browser { node.open_browser_websocket().await } else { node.open_websocket().await };
         for packet in packets {
             send_packet(&mut ws, packet).await;
@@ -228,7 +220,7 @@ async fn aborted_session_ends_without_a_close_packet() {
         }
         assert_eq!(matches!(last, Some(Message::Close(_))), is_browser, "{packets:?}: {last:?}");
     }
-    for packets in silent {
+    for packets in cases {
         let path = node.open_polling_session().await;
         let mut responses = Vec::new();
         for packet in packets {
@@ -237,8 +229,8 @@ async fn aborted_session_ends_without_a_close_packet() {
         while responses.last().is_none_or(|(status, _)| *status == 200) {
             responses.push(node.get(&path).await);
         }
-        let packets_of = |body: &str| body.split('\x1e').any(|packet| packet == "1");
-        assert!(!responses.iter().any(|(_, body)| packets_of(body)), "{packets:?}: {responses:?}");
-        assert_eq!(responses.pop(), Some((400, UNKNOWN_SID_BODY.to_owned())), "{packets:?}");
+        let has_close_packet = |body: &str| body.split('\x1e').any(|packet| packet == "1");
+        assert!(!responses.iter().any(|(_, body)| has_close_packet(body)), "{packets:?}: {responses:?}");
+        assert_eq!(responses.pop(), Some(unknown_sid_response()), "{packets:?}");
     }
 }

@@ -61,19 +61,21 @@ impl FuzzRng {
         (self.0.wrapping_mul(0x2545_f491_4f6c_dd1d) >> 33) as usize % end.max(1)
     }
 
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())]
+    }
+
     /// Returns a packet with some characters removed and some fragments inserted at random positions.
     fn mutated_packet(&mut self) -> String {
-        let mut characters: Vec<char> = VALID_PACKET_CORPUS[self.below(VALID_PACKET_CORPUS.len())].chars().collect();
+        let mut characters: Vec<char> = self.pick(&VALID_PACKET_CORPUS).chars().collect();
         for _ in 0..self.below(4) {
             let at = self.below(characters.len());
             let other = self.below(characters.len());
-            match self.below(3) {
-                0 => _ = characters.drain(at.min(other)..at.max(other)),
-                _ => {
-                    _ = characters
-                        .splice(at..at, FUZZ_PACKET_FRAGMENTS[self.below(FUZZ_PACKET_FRAGMENTS.len())].chars())
-                        .count()
-                }
+            if self.below(3) == 0 {
+                characters.drain(at.min(other)..at.max(other));
+            } else {
+                let fragment = self.pick(&FUZZ_PACKET_FRAGMENTS);
+                characters.splice(at..at, fragment.chars());
             }
         }
         characters.into_iter().collect()
@@ -97,8 +99,8 @@ fn rewriting_any_packet_preserves_the_framing() {
         event_name_escapes::plan_name_rewrite(packet.as_bytes());
         let old = packet.as_bytes();
         let new = b"40{\"sid\":\"ours\"}";
-        let edit = |found: FramedPacket<'_>| match found {
-            FramedPacket::Text(found) if found == old => Some(PacketEdit::Replace(new.to_vec())),
+        let edit = |framed: FramedPacket<'_>| match framed {
+            FramedPacket::Text(text) if text == old => Some(PacketEdit::Replace(new.to_vec())),
             _ => None,
         };
         // The frames around the replaced one must stay as they are.
@@ -179,25 +181,22 @@ fn client_address_is_found_despite_forged_headers() {
     let trusted = ["10.0.0.0/8", "fd00::/8"].map(|network| network.parse().unwrap());
     for seed in fuzz_seeds(PARSER_FUZZ_CASE_COUNT) {
         let mut random = FuzzRng::new(seed);
-        let name = ["x-forwarded-for", "forwarded"][random.below(2)];
+        let name = random.pick(&["x-forwarded-for", "forwarded"]);
         let proxies = TrustedProxies::new(&trusted, name, false).unwrap();
-        let claimed: String = (0..random.below(12))
-            .map(|_| FORWARDED_HEADER_FRAGMENTS[random.below(FORWARDED_HEADER_FRAGMENTS.len())])
-            .collect();
-        let client = ["203.0.113.9:50123", "203.0.113.9:0", "[2001:db8::1]:443"][random.below(3)];
-        let between: Vec<&str> =
-            (0..random.below(3)).map(|_| ["10.1.2.3", "10.4.5.6:80", "[fd00::7]:80"][random.below(3)]).collect();
+        let claimed: String = (0..random.below(12)).map(|_| random.pick(&FORWARDED_HEADER_FRAGMENTS)).collect();
+        let client = random.pick(&["203.0.113.9:50123", "203.0.113.9:0", "[2001:db8::1]:443"]);
+        let trusted_hops: Vec<&str> =
+            (0..random.below(3)).map(|_| random.pick(&["10.1.2.3", "10.4.5.6:80", "[fd00::7]:80"])).collect();
         let mut headers = HeaderMap::new();
         let mut line = claimed.clone();
-        for hop in [client].into_iter().chain(between) {
+        for hop in [client].into_iter().chain(trusted_hops) {
             let hop = if name == "forwarded" { format!("proto=https;for=\"{hop}\"") } else { hop.to_owned() };
-            // A balancer continues the line, or begins another one.
-            match random.below(2) {
-                0 => line = format!("{line}, {hop}"),
-                _ => {
-                    _ = headers
-                        .append(name, HeaderValue::from_bytes(std::mem::replace(&mut line, hop).as_bytes()).unwrap())
-                }
+            // A balancer either extends the header line or adds another.
+            if random.below(2) == 0 {
+                line = format!("{line}, {hop}");
+            } else {
+                headers.append(name, HeaderValue::from_bytes(line.as_bytes()).unwrap());
+                line = hop;
             }
         }
         headers.append(name, HeaderValue::from_bytes(line.as_bytes()).unwrap());
@@ -238,7 +237,7 @@ async fn server_survives_mutated_proxy_headers() {
             let at = random.below(header.len());
             match random.below(3) {
                 0 => header.truncate(at),
-                1 => header.insert(at, b" 0:\r\n"[random.below(5)]),
+                1 => header.insert(at, random.pick(b" 0:\r\n")),
                 _ if header.is_empty() => {}
                 _ => header[at] ^= 1 << random.below(8),
             }

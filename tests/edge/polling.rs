@@ -35,13 +35,10 @@ async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     node.add_namespace("/group-chat");
-    let path = node.open_polling_session().await;
-    node.post(&path, "40").await;
-    poll_for_packet(&node, &path, "42").await;
+    let path = node.open_ready_polling_session().await;
     let mut waiting = node.start_request("GET", &path, "").await;
-    let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
-    let mut ws = node.try_open_websocket(&upgrade).await.expect("upgraded");
-    assert!(node.try_open_websocket(&upgrade).await.is_err(), "one at a time");
+    let mut ws = node.try_upgrade(&path).await.expect("upgraded");
+    assert!(node.try_upgrade(&path).await.is_err(), "one at a time");
     send_packet(&mut ws, "2probe").await;
     assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
     assert_eq!(read_http_response(&mut waiting).await, (200, "6".to_owned()), "the pending poll was released");
@@ -55,8 +52,8 @@ async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
     assert!(transport.is_websocket() && !transport.is_proxied());
     transport.wait_until_drained(0).await;
     drop(ws);
-    timeout(TEST_WAIT_TIMEOUT, transport.closed()).await.expect("its end is the session's");
-    assert_eq!(node.get(&path).await, (400, UNKNOWN_SID_BODY.to_owned()));
+    timeout(TEST_WAIT_TIMEOUT, transport.closed()).await.expect("the session ends with its WebSocket");
+    assert_eq!(node.get(&path).await, unknown_sid_response());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -68,9 +65,7 @@ async fn large_poll_response_is_compressed_for_a_client_that_accepts_gzip() {
         });
         socket.emit("ready", &1).ok();
     });
-    let path = node.open_polling_session().await;
-    node.post(&path, "40").await;
-    poll_for_packet(&node, &path, "42").await;
+    let path = node.open_ready_polling_session().await;
     for (bytes, accepted, is_compressed) in [(5000, "gzip, br", true), (5000, "identity", false), (50, "gzip", false)] {
         node.post(&path, &format!(r#"42["say",{bytes}]"#)).await;
         let mut tcp = tokio::net::TcpStream::connect(&node.address).await.unwrap();
@@ -97,17 +92,14 @@ async fn failed_upgrade_leaves_the_session_polling() {
         socket.on("say", async |socket: SocketRef| socket.emit("said", &1).unwrap());
         socket.emit("ready", &1).ok();
     });
-    let path = node.open_polling_session().await;
-    node.post(&path, "40").await;
-    poll_for_packet(&node, &path, "42").await;
-    let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
-    let mut frames: Vec<&[&str]> = vec![&[], &["2"], &["2probe"], &["2probe", "3"], &["2probe", "50"]];
-    frames.extend([&["50"][..], &["2probes"], &["2probe", "2probe"]]);
-    for frames in frames {
-        // Another upgrade may begin as soon as the last one is over.
+    let path = node.open_ready_polling_session().await;
+    let failing_upgrades: [&[&str]; 8] =
+        [&[], &["2"], &["2probe"], &["2probe", "3"], &["2probe", "50"], &["50"], &["2probes"], &["2probe", "2probe"]];
+    for frames in failing_upgrades {
+        // Retry until the previous upgrade attempt is over.
         let offered = async {
             loop {
-                if let Ok(ws) = node.try_open_websocket(&upgrade).await {
+                if let Ok(ws) = node.try_upgrade(&path).await {
                     return ws;
                 }
             }
@@ -127,14 +119,11 @@ async fn failed_upgrade_leaves_the_session_polling() {
 async fn pending_poll_fails_when_an_accepted_upgrade_is_lost() {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
-    let path = node.open_polling_session().await;
-    node.post(&path, "40").await;
-    poll_for_packet(&node, &path, "42").await;
-    let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
+    let path = node.open_ready_polling_session().await;
     let lost = async {
         // The session may end while the last poll's noop is being written. The next poll then reports the end.
         while !node.transports.all().is_empty() {
-            let Ok(mut ws) = node.try_open_websocket(&upgrade).await else { continue };
+            let Ok(mut ws) = node.try_upgrade(&path).await else { continue };
             send_packet(&mut ws, "2probe").await;
             assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
             // Each poll is released with a noop, and the next one may wait longer.
@@ -167,11 +156,8 @@ async fn upgrade_timeout_ends_the_session_only_if_its_client_has_stopped_polling
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
     let probe = async || {
-        let path = node.open_polling_session().await;
-        node.post(&path, "40").await;
-        poll_for_packet(&node, &path, "42").await;
-        let upgrade = path.replace("/socket.io/?EIO=4&transport=polling", "");
-        let mut ws = node.try_open_websocket(&upgrade).await.expect("accepted");
+        let path = node.open_ready_polling_session().await;
+        let mut ws = node.try_upgrade(&path).await.expect("accepted");
         send_packet(&mut ws, "2probe").await;
         assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
         (path, ws)
@@ -199,11 +185,8 @@ async fn upgrade_timeout_ends_the_session_only_if_its_client_has_stopped_polling
 async fn accepted_websocket_outlives_its_session_until_the_upgrade_packet() {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
-    let path = node.open_polling_session().await;
-    node.post(&path, "40").await;
-    poll_for_packet(&node, &path, "42").await;
-    let mut ws =
-        node.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.expect("accepted");
+    let path = node.open_ready_polling_session().await;
+    let mut ws = node.try_upgrade(&path).await.expect("accepted");
     send_packet(&mut ws, "2probe").await;
     assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
     node.transports.all()[0].cut();
@@ -225,7 +208,7 @@ async fn queued_packets_survive_an_upgrade() {
     let path = node.open_polling_session().await;
     node.post(&path, "40").await;
     let mut seen: Vec<String> = node.poll_packets(&path).await;
-    let mut ws = node.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
+    let mut ws = node.try_upgrade(&path).await.unwrap();
     send_packet(&mut ws, "2probe").await;
     // A client keeps polling until a noop releases its poll, which happens after the response to the probe.
     while !seen.iter().any(|packet| packet == "6") {
@@ -236,10 +219,6 @@ async fn queued_packets_survive_an_upgrade() {
     while seen.iter().filter(|packet| packet.starts_with("42")).count() < 100 {
         seen.push(next_websocket_text(&mut ws).await.expect("more"));
     }
-}
-
-fn unknown_sid_response() -> (u16, String) {
-    (400, UNKNOWN_SID_BODY.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -265,9 +244,7 @@ async fn server_can_cut_a_polling_transport() {
         socket.on_disconnect(async move || gone.send(()).unwrap());
         socket.emit("ready", &1).ok();
     });
-    let path = node.open_polling_session().await;
-    node.post(&path, "40").await;
-    poll_for_packet(&node, &path, "42").await;
+    let path = node.open_ready_polling_session().await;
     let mut waiting = node.start_request("GET", &path, "").await;
     wait_for_pending_poll(&node).await;
     node.transports.all()[0].cut();
@@ -275,7 +252,7 @@ async fn server_can_cut_a_polling_transport() {
     assert_eq!(
         read_http_response(&mut waiting).await,
         unknown,
-        "which makes every client come back: some take a close packet for the end"
+        "an error makes every client reconnect, whereas some treat a close packet as final"
     );
     timeout(TEST_WAIT_TIMEOUT, ended.recv()).await.expect("socketioxide disconnects it").unwrap();
     assert_eq!(node.get(&path).await, unknown);
@@ -286,13 +263,11 @@ async fn server_can_cut_a_polling_transport() {
 async fn pending_poll_ends_with_a_noop_when_its_client_leaves() {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
-    let path = node.open_polling_session().await;
-    node.post(&path, "40").await;
-    poll_for_packet(&node, &path, "42").await;
+    let path = node.open_ready_polling_session().await;
     let mut waiting = node.start_request("GET", &path, "").await;
     wait_for_pending_poll(&node).await;
     node.post(&path, "1").await;
-    assert_eq!(read_http_response(&mut waiting).await, (200, "6".to_owned()), "as the protocol has it");
+    assert_eq!(read_http_response(&mut waiting).await, (200, "6".to_owned()), "as the protocol requires");
     assert_eq!(node.get(&path).await, unknown_sid_response());
 }
 
@@ -312,7 +287,7 @@ async fn graceful_close_delivers_queued_packets_first() {
         seen.extend(body.split('\x1e').map(str::to_owned));
     }
     assert!(seen.contains(&r#"42["moim:drain",{"within":1}]"#.to_owned()), "{seen:?}");
-    assert_eq!(node.request("POST", &path, "3").await, (400, UNKNOWN_SID_BODY.to_owned()));
+    assert_eq!(node.request("POST", &path, "3").await, unknown_sid_response());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -322,7 +297,7 @@ async fn graceful_close_does_not_wait_after_a_refused_post() {
     let transport = node.transports.all().remove(0);
     let mut closing = std::pin::pin!(transport.close_gracefully());
     assert!(timeout(Duration::ZERO, closing.as_mut()).await.is_err(), "it waits for a poll");
-    assert_eq!(node.request("POST", &path, "40").await, (400, UNKNOWN_SID_BODY.to_owned()));
+    assert_eq!(node.request("POST", &path, "40").await, unknown_sid_response());
     assert!(node.transports.is_empty(), "the client never polls again");
     closing.await;
 }
@@ -337,22 +312,18 @@ async fn every_end_of_a_polling_session_is_detected() {
     };
     let node = ClientPortFixture::with_settings(ClientPortLimits::default(), settings).await;
     node.add_namespace("/");
-    let none = || node.transports.is_empty();
+    let no_transports = || node.transports.is_empty();
     node.open_polling_session().await;
-    wait_until("no CONNECT, no pong", none).await;
-    let path = node.open_polling_session().await;
-    node.post(&path, "40").await;
-    poll_for_packet(&node, &path, "42").await;
-    wait_until("no pong", none).await;
+    wait_until("no CONNECT, no pong", no_transports).await;
+    node.open_ready_polling_session().await;
+    wait_until("no pong", no_transports).await;
     let path = node.open_polling_session().await;
     node.post(&path, "40\x1e1").await;
-    wait_until("its own close", none).await;
+    wait_until("its own close", no_transports).await;
     // Pings are 25 s apart on this node.
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
-    let path = node.open_polling_session().await;
-    node.post(&path, "40").await;
-    poll_for_packet(&node, &path, "42").await;
+    let path = node.open_ready_polling_session().await;
     let waiting = node.start_request("GET", &path, "").await;
     wait_for_pending_poll(&node).await;
     drop(waiting);
@@ -387,7 +358,7 @@ async fn client_that_does_not_poll_is_cut_at_the_queue_limit() {
     let (sent, lost) = timeout(TEST_WAIT_TIMEOUT, result.recv()).await.unwrap().unwrap();
     assert!((15..=20).contains(&sent), "{sent}");
     assert_eq!(lost, Some(SocketSinkError::Full));
-    assert_eq!(node.get(&path).await, (400, UNKNOWN_SID_BODY.to_owned()));
+    assert_eq!(node.get(&path).await, unknown_sid_response());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -401,7 +372,7 @@ async fn session_may_poll_and_upgrade_during_a_drain() {
     assert_eq!(node.get("/socket.io/?EIO=4&transport=polling").await, (503, "draining".to_owned()));
     node.post(&path, "3").await;
     // If upgrades were refused, a client whose upgrade failed would poll until it reconnects.
-    let mut ws = node.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await.unwrap();
+    let mut ws = node.try_upgrade(&path).await.unwrap();
     send_packet(&mut ws, "2probe").await;
     assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
 }

@@ -1,6 +1,11 @@
 //! Client port with TLS: WebSockets and polls, the usual forms of certificate files, and the reload of a certificate.
 
-use std::{path::Path, process::Command, sync::Arc, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    process::Command,
+    sync::Arc,
+    time::Duration,
+};
 
 use futures_util::{SinkExt, StreamExt};
 use moim::{
@@ -37,21 +42,25 @@ impl CertFiles {
     }
 
     fn renew(&self) {
-        let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        self.write("key.pem", &made.signing_key.serialize_pem());
-        self.write("cert.pem", &made.cert.pem());
+        let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        self.write("key.pem", &generated.signing_key.serialize_pem());
+        self.write("cert.pem", &generated.cert.pem());
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.0.path().join(name)
     }
 
     fn write(&self, name: &str, text: &str) {
-        std::fs::write(self.0.path().join(name), text).unwrap();
+        std::fs::write(self.path(name), text).unwrap();
     }
 
     fn load_port_tls(&self) -> Result<PortTls, String> {
-        PortTls::open(&self.0.path().join("cert.pem"), &self.0.path().join("key.pem"))
+        PortTls::open(&self.path("cert.pem"), &self.path("key.pem"))
     }
 
     fn certificate(&self) -> CertificateDer<'static> {
-        CertificateDer::from_pem_file(self.0.path().join("cert.pem")).unwrap()
+        CertificateDer::from_pem_file(self.path("cert.pem")).unwrap()
     }
 
     /// Connects as a client that trusts only the current certificate.
@@ -126,10 +135,10 @@ async fn tls_websocket_works_and_closes_gracefully() {
     assert!(matches!(end, Some(Err(tokio_tungstenite::tungstenite::Error::Protocol(_)))), "{end:?}");
 }
 
-/// Sends a GET, and returns the whole response.
-async fn https_get(node: &ClientPortFixture, files: &CertFiles, before: &str, path: &str) -> String {
+/// Sends `preamble` in plaintext and then a GET over TLS. Returns the whole response.
+async fn https_get(node: &ClientPortFixture, files: &CertFiles, preamble: &str, path: &str) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
-    tcp.write_all(before.as_bytes()).await.unwrap();
+    tcp.write_all(preamble.as_bytes()).await.unwrap();
     let mut tls = files.connect_tls_client(tcp).await.unwrap();
     tls.write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").as_bytes()).await.unwrap();
     let mut response = String::new();
@@ -162,37 +171,32 @@ async fn tls_polls_work_with_and_without_a_proxy_header() {
 #[tokio::test(flavor = "multi_thread")]
 async fn plain_http_gets_an_error_and_a_stalled_handshake_times_out() {
     let files = CertFiles::new();
-    let node = async |header_timeout| {
+    let start_one_slot_node = async |header_timeout| {
         let tls = Some(files.load_port_tls().unwrap());
-        let room = ConnectionCapacity::new(1, Default::default());
-        ClientPortFixture::start(ClientPortLimits {
-            tls,
-            header_timeout,
-            capacity: room,
-            ..ClientPortLimits::default()
-        })
-        .await
+        let capacity = ConnectionCapacity::new(1, Default::default());
+        ClientPortFixture::start(ClientPortLimits { tls, header_timeout, capacity, ..ClientPortLimits::default() })
+            .await
     };
-    let begin = async |node: &ClientPortFixture| {
+    let begin_stalled_handshake = async |node: &ClientPortFixture| {
         let mut silent = TcpStream::connect(&node.address).await.unwrap();
         // This is the start of a handshake that never continues.
         silent.write_all(&[0x16, 3, 1, 2, 0, 1]).await.unwrap();
         silent
     };
-    let long_timeout = node(TEST_WAIT_TIMEOUT).await;
+    let long_timeout = start_one_slot_node(TEST_WAIT_TIMEOUT).await;
     let (status, why) = long_timeout.get("/livez").await;
     assert!(status == 400 && why.contains("https://"), "{status} {why}");
     let full = async {
         loop {
             // The previous connection may still hold the only slot.
-            let _silent = begin(&long_timeout).await;
+            let _silent = begin_stalled_handshake(&long_timeout).await;
             if https_get(&long_timeout, &files, "", "/readyz").await.ends_with("full") {
                 return;
             }
         }
     };
     timeout(TEST_WAIT_TIMEOUT, full).await.expect("a handshake counts as a connection");
-    let mut silent = begin(&node(Duration::from_millis(50)).await).await;
+    let mut silent = begin_stalled_handshake(&start_one_slot_node(Duration::from_millis(50)).await).await;
     assert_eq!(timeout(TEST_WAIT_TIMEOUT, silent.read(&mut [0; 8])).await.expect("closed").unwrap_or(0), 0);
 }
 
@@ -202,7 +206,7 @@ async fn certificate_reload_keeps_connections_open() {
     let tls = files.load_port_tls().unwrap();
     let node = start_tls_node(tls.clone()).await;
     let watching = tokio::spawn(async move { tls.watch().await });
-    let mut before = open_tls_websocket(&node, &files).await;
+    let mut old_connection = open_tls_websocket(&node, &files).await;
     files.renew();
     let reloaded = async {
         while files.connect_tls_client(TcpStream::connect(&node.address).await.unwrap()).await.is_err() {
@@ -210,7 +214,7 @@ async fn certificate_reload_keeps_connections_open() {
         }
     };
     timeout(TEST_WAIT_TIMEOUT, reloaded).await.expect("the new certificate is in use");
-    assert_websocket_echoes(&mut before, "still here").await;
+    assert_websocket_echoes(&mut old_connection, "still here").await;
     watching.abort();
 }
 
@@ -226,11 +230,10 @@ async fn commands_reach_an_admin_port_over_tls() {
     let data = tempfile::tempdir().unwrap();
     let [client, admin, peer] = ports::reserve_addresses(3).try_into().unwrap();
     let mut config = in_process_node::single_node_config("node1", data.path().join("data"), [client, admin, peer]);
-    let path = |name: &str| files.0.path().join(name);
-    config.admin_tls = TlsFiles { cert: Some(path("cert.pem")), key: Some(path("key.pem")) };
+    config.admin_tls = TlsFiles { cert: Some(files.path("cert.pem")), key: Some(files.path("key.pem")) };
     let _running = in_process_node::InProcessNode::start(config);
     let address = format!("https://localhost:{}", admin.port());
-    let ca = path("cert.pem");
+    let ca = files.path("cert.pem");
     let succeeded = async {
         while run_moim_command(["status", "--admin", &address, "--admin-ca", ca.to_str().unwrap()]).await.0 != Some(0) {
             sleep(Duration::from_millis(100)).await;
@@ -245,17 +248,11 @@ async fn commands_reach_an_admin_port_over_tls() {
     let (code, why) = tokio::task::spawn_blocking(|| binary::run_for_exit_code_and_stderr(by_variable)).await.unwrap();
     assert_eq!(code, Some(0), "{why}");
     let (code, why) =
-        run_moim_command(["status", "--admin", &address, "--admin-ca", path("key.pem").to_str().unwrap()]).await;
+        run_moim_command(["status", "--admin", &address, "--admin-ca", files.path("key.pem").to_str().unwrap()]).await;
     assert!(code == Some(2) && why.contains("contains no PEM certificate"), "{why}");
     let other = CertFiles::new();
-    let (code, why) = run_moim_command([
-        "status",
-        "--admin",
-        &address,
-        "--ca-file",
-        other.0.path().join("cert.pem").to_str().unwrap(),
-    ])
-    .await;
+    let (code, why) =
+        run_moim_command(["status", "--admin", &address, "--ca-file", other.path("cert.pem").to_str().unwrap()]).await;
     assert!(code == Some(1) && why.contains("--admin-ca"), "{why}");
 }
 
@@ -268,25 +265,24 @@ fn certificate_chain_is_sorted_leaf_first() {
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
-        let made = by.map_or_else(|| params.self_signed(&key), |by| params.signed_by(&key, by)).unwrap();
-        (made.pem(), Issuer::new(params, key))
+        let generated = by.map_or_else(|| params.self_signed(&key), |by| params.signed_by(&key, by)).unwrap();
+        (generated.pem(), Issuer::new(params, key))
     };
-    let (root, by) = authority(None, "root");
-    let (middle, by) = authority(Some(&by), "middle");
+    let (root, root_issuer) = authority(None, "root");
+    let (middle, middle_issuer) = authority(Some(&root_issuer), "middle");
     let key = KeyPair::generate().unwrap();
-    let leaf = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &by).unwrap().pem();
+    let leaf = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &middle_issuer).unwrap().pem();
     files.write("key.pem", &key.serialize_pem());
-    let order = |texts: &[&String]| {
+    let load_chain = |texts: &[&String]| {
         files.write("cert.pem", &texts.iter().map(|text| text.as_str()).collect::<String>());
-        let read = PortTls::open(&files.0.path().join("cert.pem"), &files.0.path().join("key.pem"));
-        read.map(|tls| tls.certificates().iter().map(|der| der.to_vec()).collect::<Vec<_>>())
+        files.load_port_tls().map(|tls| tls.certificates().iter().map(|der| der.to_vec()).collect::<Vec<_>>())
     };
-    let right = order(&[&leaf, &middle, &root]).unwrap();
+    let right = load_chain(&[&leaf, &middle, &root]).unwrap();
     assert_eq!(right[0], CertificateDer::from_pem_slice(leaf.as_bytes()).unwrap().to_vec());
     for wrong in [[&root, &middle, &leaf], [&middle, &leaf, &root], [&leaf, &root, &middle]] {
-        assert_eq!(order(&wrong).unwrap(), right);
+        assert_eq!(load_chain(&wrong).unwrap(), right);
     }
-    let why = order(&[&middle, &root]).unwrap_err();
+    let why = load_chain(&[&middle, &root]).unwrap_err();
     assert!(why.contains("is not the key of the certificate"), "{why}");
 }
 

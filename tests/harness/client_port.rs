@@ -59,7 +59,8 @@ impl ClientPortFixture {
     }
 
     pub async fn with_settings(limits: ClientPortLimits, settings: service::SocketIoSettings) -> Self {
-        Self::with_proxy(limits, settings, Proxy::standalone(TEST_NODE_ID), mpsc::channel(1).1).await
+        let (_, no_tunnels) = mpsc::channel(1);
+        Self::with_proxy(limits, settings, Proxy::standalone(TEST_NODE_ID), no_tunnels).await
     }
 
     /// Starts a node that forwards requests through `proxy`, and receives those of other nodes from `tunnels`.
@@ -194,7 +195,19 @@ impl ClientPortFixture {
         path
     }
 
-    /// Packets of one poll.
+    /// Opens a polling session, connects to `/` and waits for the first event. Returns the session's path.
+    pub async fn open_ready_polling_session(&self) -> String {
+        let path = self.open_polling_session().await;
+        self.post(&path, "40").await;
+        poll_for_packet(self, &path, "42").await;
+        path
+    }
+
+    /// Opens the WebSocket for an upgrade of the polling session at `path`.
+    pub async fn try_upgrade(&self, path: &str) -> tungstenite::Result<WebSocketStream<TcpStream>> {
+        self.try_open_websocket(&path.replace("/socket.io/?EIO=4&transport=polling", "")).await
+    }
+
     pub async fn poll_packets(&self, path: &str) -> Vec<String> {
         let (status, body) = self.get(path).await;
         assert_eq!(status, 200, "{body}");
@@ -206,6 +219,11 @@ impl ClientPortFixture {
     }
 }
 
+pub fn unknown_sid_response() -> (u16, String) {
+    (400, UNKNOWN_SID_BODY.to_owned())
+}
+
+/// Returns the status and body. The status is 0 if the connection closed without a response.
 pub async fn read_http_response(tcp: &mut TcpStream) -> (u16, String) {
     let mut bytes = Vec::new();
     timeout(TEST_WAIT_TIMEOUT, tcp.read_to_end(&mut bytes)).await.expect("closed in time").ok();
@@ -261,8 +279,8 @@ pub async fn wait_for_pending_poll(node: &ClientPortFixture) {
 /// Polls until a packet begins with `start`, and drops those before it.
 pub async fn poll_for_packet(node: &ClientPortFixture, path: &str, start: &str) -> String {
     loop {
-        if let Some(found) = node.poll_packets(path).await.into_iter().find(|packet| packet.starts_with(start)) {
-            return found;
+        if let Some(packet) = node.poll_packets(path).await.into_iter().find(|packet| packet.starts_with(start)) {
+            return packet;
         }
     }
 }

@@ -26,7 +26,7 @@ pub async fn send_http_request(
     tcp.write_all(format!("{head}{body}").as_bytes()).await?;
     let mut response = Vec::new();
     tcp.read_to_end(&mut response).await?;
-    let response = String::from_utf8_lossy(&response); // a backup is no text
+    let response = String::from_utf8_lossy(&response); // A backup is not UTF-8.
     let (head, body) = response.split_once("\r\n\r\n").ok_or(io::ErrorKind::UnexpectedEof)?;
     Ok((head.to_owned(), body.to_owned()))
 }

@@ -38,10 +38,9 @@ impl InProcessNode {
         let (stop, stopped) = oneshot::channel::<()>();
         let name = config.name.clone();
         let run = server::run(config, handlers, async move { _ = stopped.await });
-        // The error is printed here, because a test that waits for a response from this node would never check its
-        // result.
-        let exit_result = tokio::spawn(run.inspect_err(move |error| eprintln!("{name} ended: {error}")));
-        Self { stop: Some(stop), task: exit_result }
+        // Print the error here, because a test that is waiting for a response would never check the result.
+        let task = tokio::spawn(run.inspect_err(move |error| eprintln!("{name} ended: {error}")));
+        Self { stop: Some(stop), task }
     }
 
     /// Stops the node as a signal would. Later calls do nothing.

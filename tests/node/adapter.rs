@@ -22,8 +22,13 @@ fn json_to_unique_strings(list: &Value) -> BTreeSet<String> {
     set
 }
 
-/// Returns the sids of the clients that got an event of this name. It first waits until all have received a later event
-/// that takes the same path.
+/// Emits an event whose ack is a list of distinct strings, and returns them.
+async fn query(client: &SocketIoTestClient, event: &str, payload: Value) -> BTreeSet<String> {
+    json_to_unique_strings(&client.emit_and_await_ack(event, payload).await[0])
+}
+
+/// Returns the sids of the clients that received the event `name`. A later `fence` event, which takes the same path,
+/// shows that nothing is still in flight.
 async fn event_recipients(by: &SocketIoTestClient, clients: &[SocketIoTestClient], name: &str) -> BTreeSet<String> {
     by.emit_and_await_ack("fence", json!(null)).await;
     let mut received = BTreeSet::new();
@@ -47,7 +52,7 @@ async fn broadcasts_reach_all_nodes() {
             client.emit_and_await_ack(name, json!(null)).await;
             for other in &clients {
                 let args = other.expect_event(name).await;
-                assert_eq!(args, json!([format!("hello from {}", client.sid)]), "what the handler gave");
+                assert_eq!(args, json!([format!("hello from {}", client.sid)]), "exactly what the handler emitted");
             }
         }
     }
@@ -121,8 +126,8 @@ async fn acks_come_back_from_all_nodes() {
     }
     // Acks carry the sids that clients know.
     let all: BTreeSet<String> = client_sids(&clients);
-    assert_eq!(json_to_unique_strings(&clients[0].emit_and_await_ack("who_acks", json!(null)).await[0]), all);
-    // A client that sends no ack becomes an error after the timeout. The others do not wait for it.
+    assert_eq!(query(&clients[0], "who_acks", json!(null)).await, all);
+    // A missing ack becomes an error after the timeout, without affecting the others.
     clients[4].set_auto_ack(false);
     let began = Instant::now();
     let acks = clients[0].emit_and_await_ack("acks_within", json!(400)).await;
@@ -139,26 +144,20 @@ async fn sockets_and_rooms_are_seen_and_moved_from_any_node() {
     let initial_rooms: BTreeSet<String> =
         ["room1", "room2", "room4", "room5"].map(str::to_owned).into_iter().chain(client_sids(&clients)).collect();
     for client in &clients {
-        let found = client.emit_and_await_ack("fetch_sockets", json!(null)).await;
-        assert_eq!(json_to_unique_strings(&found[0]), client_sids(&clients), "public sids, and no Engine.IO id");
-        assert_eq!(json_to_unique_strings(&client.emit_and_await_ack("rooms", json!(null)).await[0]), initial_rooms);
+        let fetched = client.emit_and_await_ack("fetch_sockets", json!(null)).await;
+        assert_eq!(json_to_unique_strings(&fetched[0]), client_sids(&clients), "public sids, and no Engine.IO id");
+        assert_eq!(query(client, "rooms", json!(null)).await, initial_rooms);
     }
     let a = &clients[0];
     a.emit_and_await_ack("join_room", json!(null)).await;
     let joined: BTreeSet<String> = initial_rooms.iter().cloned().chain(["room7".to_owned()]).collect();
     for client in &clients {
-        assert_eq!(
-            json_to_unique_strings(&client.emit_and_await_ack("rooms", json!(null)).await[0]),
-            joined,
-            "at once on all nodes"
-        );
-        assert!(
-            json_to_unique_strings(&client.emit_and_await_ack("own_rooms", json!(null)).await[0]).contains("room7")
-        );
+        assert_eq!(query(client, "rooms", json!(null)).await, joined, "at once on all nodes");
+        assert!(query(client, "own_rooms", json!(null)).await.contains("room7"));
     }
     a.emit_and_await_ack("leave_room", json!(null)).await;
     for client in &clients {
-        assert!(!json_to_unique_strings(&client.emit_and_await_ack("rooms", json!(null)).await[0]).contains("room4"));
+        assert!(!query(client, "rooms", json!(null)).await.contains("room4"));
     }
     cluster.stop().await;
 }
@@ -176,15 +175,9 @@ async fn remote_socket_operations_reach_only_their_target() {
             assert_eq!(ack, json!([format!("ack from {}", to.sid)]));
             from.emit_and_await_ack("join_room_from_remote_sock", json!(to.sid)).await;
             let room = format!("hello from {}", from.sid);
-            assert!(
-                json_to_unique_strings(&from.emit_and_await_ack("get_rooms_remote_sock", json!(to.sid)).await[0])
-                    .contains(&room)
-            );
+            assert!(query(from, "get_rooms_remote_sock", json!(to.sid)).await.contains(&room));
             from.emit_and_await_ack("leave_room_from_remote_sock", json!([to.sid, room])).await;
-            assert!(
-                !json_to_unique_strings(&from.emit_and_await_ack("get_rooms_remote_sock", json!(to.sid)).await[0])
-                    .contains(&room)
-            );
+            assert!(!query(from, "get_rooms_remote_sock", json!(to.sid)).await.contains(&room));
         }
     }
     for client in &clients {
@@ -196,8 +189,8 @@ async fn remote_socket_operations_reach_only_their_target() {
     }
     let rest: Vec<SocketIoTestClient> = clients.into_iter().filter(|client| !client.is_disconnected()).collect();
     assert_eq!(rest.len(), 7);
-    let found = rest[0].emit_and_await_ack("fetch_sockets", json!(null)).await;
-    assert_eq!(json_to_unique_strings(&found[0]), client_sids(&rest));
+    let fetched = rest[0].emit_and_await_ack("fetch_sockets", json!(null)).await;
+    assert_eq!(json_to_unique_strings(&fetched[0]), client_sids(&rest));
     rest[0].emit("disconnect_socket", json!(null)).await;
     for client in &rest {
         client.wait_disconnected().await;
@@ -246,10 +239,7 @@ async fn slow_consumer_is_cut_without_affecting_others() {
     slow.wait_disconnected().await;
     let received = slow.take_events("text").len();
     assert!(received < BUFFER_FILLING_EVENT_COUNT, "all {received} events were kept for it");
-    assert_eq!(
-        json_to_unique_strings(&sender.emit_and_await_ack("fetch_sockets", json!(null)).await[0]),
-        client_sids(&[sender, other, neighbour])
-    );
+    assert_eq!(query(&sender, "fetch_sockets", json!(null)).await, client_sids(&[sender, other, neighbour]));
     cluster.stop().await;
 }
 
@@ -257,21 +247,21 @@ async fn slow_consumer_is_cut_without_affecting_others() {
 async fn dead_node_does_not_block_the_others() {
     let mut cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(9).await;
-    let (here, there): (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) =
+    let (here, doomed): (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) =
         clients.into_iter().partition(|client| client.node != 2);
-    for client in &there[1..] {
+    for client in &doomed[1..] {
         client.set_auto_ack(false);
     }
     // Acks that a dying node owes become errors at once, without the timeout of 30 s.
     let pending = here[0].emit_with_ack("acks_within", json!(30_000)).await;
-    wait_for_ack_from(&here[0], &there[0]).await;
+    wait_for_ack_from(&here[0], &doomed[0]).await;
     cluster.kill_node(2).await;
     let acks = pending.await.unwrap();
     for client in &here {
         assert_eq!(acks[0][&client.sid], json!("ok"), "{acks}");
     }
-    assert_eq!(acks[0][&there[0].sid], json!("ok"), "acks that had come are kept");
-    for client in &there[1..] {
+    assert_eq!(acks[0][&doomed[0].sid], json!("ok"), "acks that had come are kept");
+    for client in &doomed[1..] {
         assert!(acks[0][&client.sid].as_str().unwrap().contains("Closed"), "{acks}");
     }
     assert_surviving_nodes_work(&here).await;
@@ -282,26 +272,26 @@ async fn dead_node_does_not_block_the_others() {
 async fn hung_node_does_not_block_the_others() {
     let cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(9).await;
-    let (here, there): (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) =
+    let (here, doomed): (Vec<SocketIoTestClient>, Vec<SocketIoTestClient>) =
         clients.into_iter().partition(|client| client.node != 2);
-    for client in &there[1..] {
+    for client in &doomed[1..] {
         client.set_auto_ack(false);
     }
     let pending = here[0].emit_with_ack("acks_within", json!(30_000)).await;
-    wait_for_ack_from(&here[0], &there[0]).await;
+    wait_for_ack_from(&here[0], &doomed[0]).await;
     cluster.pause_node(2);
     let acks = pending.await.unwrap();
     assert_eq!(acks[0].as_object().unwrap().len(), 9, "{acks}");
-    for client in &there[1..] {
+    for client in &doomed[1..] {
         assert!(acks[0][&client.sid].as_str().unwrap().contains("Closed"), "{acks}");
     }
     assert_surviving_nodes_work(&here).await;
     cluster.stop().await;
 }
 
-/// Waits until `requester` has received the ack of `one`. By then, that client's node has reported which acks are due.
-async fn wait_for_ack_from(requester: &SocketIoTestClient, one: &SocketIoTestClient) {
-    while requester.expect_event("acked").await[0] != json!({ "by": one.sid }) {}
+/// Waits until `requester` has received the ack of `responder`, whose node has by then reported which acks are due.
+async fn wait_for_ack_from(requester: &SocketIoTestClient, responder: &SocketIoTestClient) {
+    while requester.expect_event("acked").await[0] != json!({ "by": responder.sid }) {}
 }
 
 /// Checks that everything works for the other nodes' clients, while the last node does not respond.
@@ -315,7 +305,7 @@ async fn assert_surviving_nodes_work(here: &[SocketIoTestClient]) {
     done("broadcast").await;
     for client in here {
         client.expect_event("broadcast").await;
-        let rooms = json_to_unique_strings(&client.emit_and_await_ack("own_rooms", json!(null)).await[0]);
+        let rooms = query(client, "own_rooms", json!(null)).await;
         assert!(rooms.contains("room7") && !rooms.contains("room4"));
     }
 }

@@ -70,8 +70,8 @@ async fn all_error_responses_have_the_same_json_shape() {
         ("POST", "/v1/cluster/leader", 409, "refused"),
     ];
     for (method, path, status, code) in table {
-        let (seen, body) = node.admin_request_json(method, path).await;
-        assert_eq!((seen, &body["error"]["code"]), (status, &json!(code)), "{method} {path}: {body}");
+        let (actual_status, body) = node.admin_request_json(method, path).await;
+        assert_eq!((actual_status, &body["error"]["code"]), (status, &json!(code)), "{method} {path}: {body}");
         assert!(body["error"]["message"].as_str().is_some_and(|text| !text.is_empty()), "{method} {path}: {body}");
     }
     for (method, path, hint) in [
@@ -120,8 +120,8 @@ async fn admin_lists_are_paged_without_gaps_and_are_consistent() {
 
     let room = node.admin_get_json("/v1/rooms/room-0").await;
     assert_eq!((&room["members"], &room["sids"].as_array().map(Vec::len)), (&json!(2), &Some(3)));
-    let one = node.admin_get_json(&format!("/v1/sids/{}", sids[0])).await;
-    assert_eq!((&one["attached"], &one["transport"]), (&json!(true), &json!("websocket")), "{one}");
+    let session = node.admin_get_json(&format!("/v1/sids/{}", sids[0])).await;
+    assert_eq!((&session["attached"], &session["transport"]), (&json!(true), &json!("websocket")), "{session}");
     let user = node.admin_get_json("/v1/users/ann").await;
     assert_eq!((&user["online"], &user["namespaces"][0]["ns"]), (&json!(true), &json!("/")), "{user}");
     let counts = node.admin_get_json("/v1/namespaces").await["namespaces"][0].clone();
@@ -141,18 +141,23 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
     let sids = node.admin_get_json("/v1/sids?user=bo").await;
     let emit = async |body: Value| node.admin_post("/v1/emit", &body.to_string()).await;
 
+    let recipient_count = async |body: Value| {
+        let (_, mut response) = emit(body).await;
+        response["sockets"].take()
+    };
+
     let everything = json!({
         "rooms": ["here", "there"], "users": ["ann", "bo"], "sids": [sids["sids"][0]["sid"]],
         "event": "note", "args": [{ "n": 1.0 }, "text"],
     });
     assert_eq!(emit(everything).await, (200, json!({ "ok": true, "sockets": 2, "unreachable": [] })));
-    assert_eq!(emit(json!({ "users": ["bo"], "event": "bell" })).await.1["sockets"], json!(1));
+    assert_eq!(recipient_count(json!({ "users": ["bo"], "event": "bell" })).await, json!(1));
     assert_eq!(
-        emit(json!({ "users": ["bo"], "event": "dot", "args": [1], "volatile": true })).await.1["sockets"],
+        recipient_count(json!({ "users": ["bo"], "event": "dot", "args": [1], "volatile": true })).await,
         json!(1)
     );
-    assert_eq!(emit(json!({ "rooms": ["nowhere"], "event": "x", "ns": "/normal-chat" })).await.1["sockets"], json!(0));
-    // The string is neither the last argument nor the event's name.
+    assert_eq!(recipient_count(json!({ "rooms": ["nowhere"], "event": "x", "ns": "/normal-chat" })).await, json!(0));
+    // A trailing `null` keeps clients from taking a final string, or the event's name, for a recovery offset.
     wait_for_packet(&mut ann, r#"42["note",{"n":1.0},"text",null]"#).await;
     wait_for_packet(&mut bo, r#"42["note",{"n":1.0},"text",null]"#).await;
     let next = bo.next().await.expect("open").expect("a packet").into_text().expect("text");
@@ -161,7 +166,7 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
 
     // A client that cannot recover gets the emitted arguments and nothing else.
     let mut plain = node.connect_with_auth(json!({ "user": "plain", "csr": false }), &[]).await;
-    assert_eq!(emit(json!({ "all": true, "event": "say", "args": ["text"] })).await.1["sockets"], json!(3));
+    assert_eq!(recipient_count(json!({ "all": true, "event": "say", "args": ["text"] })).await, json!(3));
     wait_for_packet(&mut ann, r#"42["say","text",null]"#).await;
     wait_for_packet(&mut plain, r#"42["say","text"]"#).await;
 
@@ -185,7 +190,7 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
     // Ids from a database are numbers. Clients may send them as they are, and so may operators.
     let (status, joined) = node.admin_post("/v1/users/bo/join", r#"{ "room": 42 }"#).await;
     assert_eq!((status, &joined["room"]), (200, &json!("42")));
-    assert_eq!(emit(json!({ "rooms": [42], "users": [7], "event": "x" })).await.1["sockets"], json!(1));
+    assert_eq!(recipient_count(json!({ "rooms": [42], "users": [7], "event": "x" })).await, json!(1));
     assert_eq!(node.admin_post("/v1/rooms/42/messages", r#"{ "text": "x", "user": 7 }"#).await.0, 200);
     assert_eq!(node.admin_get_json("/v1/rooms/42/messages").await["messages"][1]["user"], json!("7"));
     let (status, response) = emit(json!({ "ns": "/nothing", "rooms": ["here"], "event": "x" })).await;
@@ -194,31 +199,31 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
     let event = json!({ "rooms": ["here"], "event": "x", "args": [""] });
     let blob = "x".repeat((1 << 20) + 1 - event.to_string().len());
     assert_eq!(emit(json!({ "rooms": ["here"], "event": "x", "args": [blob] })).await.0, 413);
-    assert_eq!(emit(json!({ "rooms": ["here"], "event": "x", "args": [blob[1..]] })).await.1["sockets"], json!(2));
+    assert_eq!(recipient_count(json!({ "rooms": ["here"], "event": "x", "args": [blob[1..]] })).await, json!(2));
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_client_that_does_not_read_is_cut_off_and_counted() {
     let node = SingleNodeFixture::start().await;
-    let slow = async || {
+    let slow_consumer_count = async || {
         let (_, text) = node.try_admin_get("/metrics").await.expect("a response");
         let line = text.lines().find_map(|line| line.strip_prefix("moim_slow_consumers_disconnected_total "));
         line.expect("it is there").to_owned()
     };
     let _silent = node.connect_client("ann", &[]).await;
-    assert_eq!(slow().await, "0");
+    assert_eq!(slow_consumer_count().await, "0");
     let large = json!({ "users": ["ann"], "event": "x", "args": ["x".repeat(1_000_000)] }).to_string();
     // The kernel's buffers hold a few events, and the queue holds one. The seat is closed after that.
     for _ in 0..64 {
-        if node.admin_post("/v1/emit", &large).await.1["sockets"] == json!(0) || slow().await == "1" {
+        if node.admin_post("/v1/emit", &large).await.1["sockets"] == json!(0) || slow_consumer_count().await == "1" {
             break;
         }
     }
-    assert_eq!(slow().await, "1");
+    assert_eq!(slow_consumer_count().await, "1");
     let small = json!({ "users": ["ann"], "event": "x" }).to_string();
     node.admin_post("/v1/emit", &small).await;
-    assert_eq!(slow().await, "1", "each is counted once");
+    assert_eq!(slow_consumer_count().await, "1", "each is counted once");
     node.stop().await;
 }
 

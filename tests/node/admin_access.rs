@@ -50,8 +50,8 @@ fn role_may_use_route(role: Role, method: &str, path: &str) -> bool {
         || path.starts_with("/v1/nodes");
     let is_chat = ["/v1/rooms", "/v1/users", "/v1/sids", "/v1/direct", "/v1/emit", "/v1/import"]
         .iter()
-        .any(|it| path.starts_with(it));
-    // Such a request gets status 404 or 405.
+        .any(|prefix| path.starts_with(prefix));
+    // Unknown routes respond with 404 or 405, not 403.
     let is_unknown = !ROUTES.iter().any(|route| route.path == path && route.method == method);
     match role {
         Role::Monitor => method == "GET" && (is_status || is_unknown),
@@ -71,8 +71,9 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
     fs::write(&file, tokens.each_ref().map(|(_, (_, line))| format!("{line}\n")).concat()).expect("written");
     let node = start_node_with_admin_tokens(&file).await;
 
-    let hash = tokens[2].1.1.rsplit(' ').next().expect("a hash");
-    let nobody = [None, Some("0".repeat(64)), Some(hash.to_owned()), Some(String::new())];
+    let (_, (_, line)) = &tokens[2];
+    let hash = line.rsplit(' ').next().expect("a hash");
+    let invalid_tokens = [None, Some("0".repeat(64)), Some(hash.to_owned()), Some(String::new())];
     let mut paths: Vec<&str> = ROUTES.iter().map(|route| route.path).chain(["/v1/nothing"]).collect();
     paths.dedup();
     for path in paths {
@@ -84,30 +85,30 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
         let is_probe = ["/", "/livez", "/readyz"].contains(&path);
         for method in HTTP_METHODS {
             let is_open = is_probe && method == "GET";
-            for token in &nobody {
-                let seen = remote_admin_request_status(&node, method, &url_path, token.as_deref()).await;
-                assert_eq!(seen, if is_open { 200 } else { 401 }, "{method} {path} with the token {token:?}");
+            for token in &invalid_tokens {
+                let status = remote_admin_request_status(&node, method, &url_path, token.as_deref()).await;
+                assert_eq!(status, if is_open { 200 } else { 401 }, "{method} {path} with the token {token:?}");
             }
             for (role, (token, _)) in &tokens {
-                let seen = remote_admin_request_status(&node, method, &url_path, Some(token)).await;
+                let status = remote_admin_request_status(&node, method, &url_path, Some(token)).await;
                 let refused = !is_open && !role_may_use_route(*role, method, path);
-                assert_eq!(seen == 403, refused, "{method} {path} for {role}: {seen}");
-                assert_ne!(seen, 401, "{method} {path} for {role}");
-                let there = ROUTES.iter().any(|route| route.path == path && route.method == method);
+                assert_eq!(status == 403, refused, "{method} {path} for {role}: {status}");
+                assert_ne!(status, 401, "{method} {path} for {role}");
+                let route_exists = ROUTES.iter().any(|route| route.path == path && route.method == method);
                 if *role == Role::Operate && path != "/v1/nothing" {
-                    assert_eq!(seen == 405, !there, "{method} {path}: {seen}");
+                    assert_eq!(status == 405, !route_exists, "{method} {path}: {status}");
                 }
             }
         }
     }
     let [(_, (metrics, _)), (_, (monitor, _)), ..] = &tokens;
-    let (_, counted) = node
+    let (_, scraped) = node
         .admin_request("GET", "/metrics", &format!("Host: a\r\nAuthorization: Bearer {metrics}\r\n"))
         .await
         .expect("a response");
     for cause in ["no_token", "unknown_token", "role"] {
         let name = format!("moim_admin_refused_total{{cause=\"{cause}\"}} ");
-        let count = counted.lines().find_map(|line| line.strip_prefix(&name)).expect("it exists");
+        let count = scraped.lines().find_map(|line| line.strip_prefix(&name)).expect("it exists");
         assert_ne!(count, "0", "{cause}");
     }
     let verbose = async |token| remote_admin_request_status(&node, "GET", "/readyz?verbose", token).await;
@@ -129,7 +130,7 @@ async fn token_file_is_reloaded() {
     let read = async |token: &str| remote_admin_request_status(&node, "GET", "/v1/cluster", Some(token)).await;
     assert_eq!((read(&old).await, read(&new).await), (200, 401));
 
-    let until_new = async |expected| {
+    let wait_for_new_token_status = async |expected| {
         let deadline = Instant::now() + TEST_WAIT_TIMEOUT;
         while read(&new).await != expected {
             assert!(Instant::now() < deadline, "the file is not reloaded");
@@ -137,14 +138,14 @@ async fn token_file_is_reloaded() {
         }
     };
     fs::write(&file, format!("{old_line}\n{new_line}\n")).expect("written");
-    until_new(200).await;
+    wait_for_new_token_status(200).await;
     assert_eq!(read(&old).await, 200, "both are valid during a rotation");
     let mut stream = TcpStream::connect(node.admin).await.expect("a connection");
     let request =
         format!("GET /v1/events HTTP/1.1\r\nhost: a\r\nconnection: close\r\nauthorization: Bearer {new}\r\n\r\n");
     stream.write_all(request.as_bytes()).await.expect("written");
     fs::write(&file, &old_line).expect("written");
-    until_new(401).await;
+    wait_for_new_token_status(401).await;
     let ended = timeout(TEST_WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
     assert!(ended.is_ok(), "a streaming response ends when its token is removed");
     assert_eq!(read(&old).await, 200);
@@ -174,14 +175,14 @@ async fn commands_take_a_token_from_a_file_or_the_environment() {
     assert!(code == Some(1) && error.contains("--admin-token-file"), "{error}");
     // A server that closes every connection simulates a node that is down. The command then tries the next address.
     let down = TcpListener::bind("127.0.0.1:0").await.expect("a port");
-    let down_at = down.local_addr().expect("bound").to_string();
+    let down_address = down.local_addr().expect("bound").to_string();
     let _down = AbortOnDropHandle::new(tokio::spawn(async move { while down.accept().await.is_ok() {} }));
-    let both = format!("{down_at},{admin}");
+    let both = format!("{down_address},{admin}");
     for flag in ["--admin-token-file", "--token-file"] {
         assert_eq!(run(&["status", "--admin", &both, flag, &token_file], &[]).await, (Some(0), String::new()));
     }
     for (name, value) in [("MOIM_ADMIN_TOKEN_FILE", &token_file), ("MOIM_TOKEN", &token)] {
-        let variables = [("MOIM_NODES", &*admin), ("MOIM_ADMIN", &*down_at), (name, value)];
+        let variables = [("MOIM_NODES", &*admin), ("MOIM_ADMIN", &*down_address), (name, value)];
         assert_eq!(run(&["node", "list"], &variables).await, (Some(0), String::new()), "{name}");
     }
     assert_eq!(run(&["status"], &[("MOIM_ADMIN", &admin), ("MOIM_TOKEN", &token)]).await.0, Some(0));

@@ -30,7 +30,8 @@ fn parse_admin_manual_examples() -> impl Iterator<Item = AdminManualExample<'sta
         let (line, body) = request.split_once('\n').expect("a line");
         let (method, path) = line.split_once(' ').expect("a method and a path");
         let response = rest.trim_start().strip_prefix("```json\n").expect("a response follows");
-        AdminManualExample { method, path, body, response: response.split_once("```").expect("the response ends").0 }
+        let (response, _) = response.split_once("```").expect("the response ends");
+        AdminManualExample { method, path, body, response }
     })
 }
 
@@ -43,9 +44,10 @@ fn json_shape(value: &Value, other: &Value) -> Value {
             .iter()
             .map(|(key, field)| (key.clone(), json_shape(field, other.get(key).unwrap_or(field))))
             .collect(),
-        (Value::Array(all), _) => {
-            all.first().map(|first| json_shape(first, other.get(0).unwrap_or(first))).into_iter().collect()
-        }
+        (Value::Array(items), _) => match items.first() {
+            Some(first) => json!([json_shape(first, other.get(0).unwrap_or(first))]),
+            None => json!([]),
+        },
         (Value::String(_), _) => json!("text"),
         (Value::Number(_), _) => json!("number"),
         (Value::Bool(_), _) => json!("true or false"),
@@ -68,10 +70,10 @@ async fn each_manual_example_gets_the_documented_response() {
         let (_, text) = http::try_http_request(node.admin, method, &path, http::LOCALHOST_HOST_HEADER, body)
             .await
             .expect("a response");
-        let seen: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{path} is not JSON: {text}"));
-        let shown: Value = serde_json::from_str(&response.replace("{sid}", sid)).expect("the page shows JSON");
-        assert_eq!(json_shape(&seen, &shown), json_shape(&shown, &seen), "{method} {path}");
-        for level in ["/level", "/nodes/0/max_level"].iter().filter_map(|field| shown.pointer(field)) {
+        let actual: Value = serde_json::from_str(&text).unwrap_or_else(|_| panic!("{path} is not JSON: {text}"));
+        let documented: Value = serde_json::from_str(&response.replace("{sid}", sid)).expect("the page shows JSON");
+        assert_eq!(json_shape(&actual, &documented), json_shape(&documented, &actual), "{method} {path}");
+        for level in ["/level", "/nodes/0/max_level"].iter().filter_map(|field| documented.pointer(field)) {
             assert_eq!(level, moim_raft::level::KNOWN.max, "{path}");
         }
         count += 1;

@@ -66,8 +66,8 @@ impl NodeWithLimits {
         let (_, metrics) = http::try_http_request(self.admin, "GET", "/metrics", http::LOCALHOST_HOST_HEADER, "")
             .await
             .expect("metrics");
-        let line = format!("moim_limits_reached_total{{limit=\"{limit}\"}} ");
-        metrics.lines().find_map(|found| found.strip_prefix(&line)).expect("it is there").parse().expect("a number")
+        let prefix = format!("moim_limits_reached_total{{limit=\"{limit}\"}} ");
+        metrics.lines().find_map(|line| line.strip_prefix(&prefix)).expect("it is there").parse().expect("a number")
     }
 }
 
@@ -163,13 +163,13 @@ async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
     })
     .await;
     let mut ws = node.connect_client().await;
-    let text_of = "x".repeat(1 << 10);
+    let text = "x".repeat(1 << 10);
     for room in ["a", "b", "c", "d"] {
         send_packet(&mut ws, &format!("420[\"join\",\"{room}\"]")).await;
         wait_for_packet_containing(&mut ws, "430").await;
     }
     let mut send_message = async |room: &str| {
-        send_packet(&mut ws, &format!("421[\"message\",{{\"room\":\"{room}\",\"text\":\"{text_of}\"}}]")).await;
+        send_packet(&mut ws, &format!("421[\"message\",{{\"room\":\"{room}\",\"text\":\"{text}\"}}]")).await;
         loop {
             let packet = next_websocket_text(&mut ws).await.expect("connected");
             if let Some(response) = packet.strip_prefix("431") {
@@ -177,16 +177,18 @@ async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
             }
         }
     };
-    let mut taken = Vec::new();
+    let mut accepted = Vec::new();
     for room in ["a", "b", "c", "d"] {
         let mut count = 0;
         for _ in 0..30 {
-            count += usize::from(send_message(room).await);
+            if send_message(room).await {
+                count += 1;
+            }
         }
-        taken.push(count);
+        accepted.push(count);
     }
-    assert_eq!(taken[..2], [30, 30], "older messages are evicted there");
-    assert!(taken[3] < 20, "{taken:?}");
+    assert_eq!(accepted[..2], [30, 30], "older messages are evicted there");
+    assert!(accepted[3] < 20, "{accepted:?}");
     assert!(send_message("a").await, "a full room");
     assert!(node.limit_hit_count("history-per-user").await > 0);
 }
@@ -196,7 +198,7 @@ async fn history_quota_limits_a_user_except_in_rooms_with_full_history() {
 async fn localhost_is_served_on_ipv6_too() {
     let node = NodeWithLimits::start(|_| {}).await;
     let (status, body) = http::try_http_request(
-        ([0, 0, 0, 0, 0, 0, 0, 1], node.client_address.port()).into(),
+        (std::net::Ipv6Addr::LOCALHOST, node.client_address.port()).into(),
         "GET",
         "/livez",
         http::LOCALHOST_HOST_HEADER,
@@ -271,10 +273,10 @@ async fn start_address_limited_port(speaks_proxy: bool) -> client_port::ClientPo
     .await
 }
 
-async fn send_polling_handshake(node: &client_port::ClientPortFixture, before: &str, address: &str) -> TcpStream {
+async fn send_polling_handshake(node: &client_port::ClientPortFixture, preamble: &str, address: &str) -> TcpStream {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let request =
-        format!("{before}GET {POLLING_HANDSHAKE_PATH} HTTP/1.1\r\nhost: x\r\nx-forwarded-for: {address}\r\n\r\n");
+        format!("{preamble}GET {POLLING_HANDSHAKE_PATH} HTTP/1.1\r\nhost: x\r\nx-forwarded-for: {address}\r\n\r\n");
     tcp.write_all(request.as_bytes()).await.unwrap();
     tcp
 }
@@ -300,9 +302,8 @@ async fn sessions_are_limited_per_forwarded_address() {
     let tcp = TcpStream::connect(&node.address).await.unwrap();
     let (mut ws, _) = tokio_tungstenite::client_async(request, tcp).await.expect("upgraded");
     assert!(next_websocket_text(&mut ws).await.unwrap().starts_with("0{"));
-    assert!(
-        matches!(next_non_ping_message(&mut ws).await, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == 1012)
-    );
+    let message = next_non_ping_message(&mut ws).await;
+    assert!(matches!(message, Some(Ok(Message::Close(Some(frame)))) if u16::from(frame.code) == 1012));
     // A slot becomes free when its session ends.
     node.transports.all().iter().for_each(|transport| transport.cut());
     let again = async {
@@ -339,10 +340,10 @@ async fn unconfigured_balancer_is_not_limited_as_one_client() {
     let node =
         client_port::ClientPortFixture::start(client::ClientPortLimits { address_limit: limit, ..Default::default() })
             .await;
-    let mut all = Vec::new();
+    let mut connections = Vec::new();
     for _ in 0..10 {
         let mut tcp = send_polling_handshake(&node, "", "203.0.113.9").await;
         assert_eq!(read_http_status(&mut tcp).await, "200");
-        all.push(tcp);
+        connections.push(tcp);
     }
 }

@@ -127,7 +127,8 @@ async fn drain_does_not_wait_for_a_client_that_has_left() {
         NodeWithAppHandlers::with_config(Handlers::default(), |config| peer = Some(config.peer.to_string())).await;
     let _other = NodeWithAppHandlers::with_config(Handlers::default(), |config| {
         config.name = "node2".to_owned();
-        (config.join, config.expect) = (peer.into_iter().collect(), None);
+        config.join = peer.into_iter().collect();
+        config.expect = None;
     })
     .await;
     let mut one = node.connect_client().await;
@@ -144,10 +145,10 @@ async fn drain_does_not_wait_for_a_client_that_has_left() {
 fn gated_connect_handlers() -> (Handlers, Arc<Semaphore>) {
     #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
-    let opens = gate.clone();
+    let permits = gate.clone();
     let handlers = Handlers::default().on_connect("/slow", move |_: SocketRef| {
-        let opens = opens.clone();
-        async move { opens.acquire().await.expect("never closed").forget() }
+        let permits = permits.clone();
+        async move { permits.acquire().await.expect("never closed").forget() }
     });
     (handlers, gate)
 }
@@ -205,8 +206,10 @@ async fn tiny_text_limit_allows_connects_and_reports_too_large() {
 async fn client_recovers_messages_that_each_fill_its_queue() {
     const LARGE_MESSAGE_BYTES: usize = 1000 << 10;
     let node = NodeWithAppHandlers::with_config(Handlers::default(), |config| {
-        (config.limits.text, config.limits.queue_bytes) = (LARGE_MESSAGE_BYTES + 2, 1 << 20);
-        (config.history.bytes, config.replay.bytes) = (32 << 20, 32 << 20);
+        config.limits.text = LARGE_MESSAGE_BYTES + 2;
+        config.limits.queue_bytes = 1 << 20;
+        config.history.bytes = 32 << 20;
+        config.replay.bytes = 32 << 20;
     })
     .await;
     let mut away = node.open_websocket().await;
@@ -268,7 +271,7 @@ async fn client_is_disconnected_when_its_handler_panics() {
         async move {
             // The cut discards what has not been written yet.
             gate.notified().await;
-            panic!("as the test wants it")
+            panic!("a deliberate panic")
         }
     });
     let node = NodeWithAppHandlers::start(handlers).await;

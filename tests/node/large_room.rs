@@ -189,9 +189,9 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     let (ack, bytes) = joiner.request("join", json!("large")).await;
     assert_eq!(ack["count"], json!(LARGE_ROOM_MEMBER_COUNT + 2));
     let first: Vec<String> = (0..99).map(|n| nth_room_member(n).as_str().to_owned()).collect();
-    let named: Vec<&str> = ack["users"].as_array().unwrap().iter().map(|user| user.as_str().unwrap()).collect();
-    assert_eq!(named.len(), 100, "the first of them");
-    assert_eq!((named[0], &named[1..]), ("joiner", first.iter().map(String::as_str).collect::<Vec<_>>().as_slice()));
+    let listed: Vec<&str> = ack["users"].as_array().unwrap().iter().map(|user| user.as_str().unwrap()).collect();
+    assert_eq!(listed.len(), 100, "the first of them");
+    assert_eq!((listed[0], &listed[1..]), ("joiner", first.iter().map(String::as_str).collect::<Vec<_>>().as_slice()));
     assert!(bytes < 100 * 20 + 200, "{bytes} bytes");
 
     // No client is notified of the joins, leaves or presence of others.
@@ -199,7 +199,7 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
     assert_eq!(member.events[0][1]["rooms"], json!(["large"]));
     member.send("41".to_owned()).await;
     joiner.send("41".to_owned()).await;
-    let all = &mut BTreeSet::new();
+    let mut members = BTreeSet::new();
     let mut after = Value::Null;
     let mut pages = 0;
     loop {
@@ -210,13 +210,13 @@ async fn join_cost_is_bounded_in_a_room_of_20_000() {
         let (mut page, bytes) = watcher.request("users", query).await;
         assert!(bytes < 1000 * 50, "{bytes} bytes");
         pages += 1;
-        all.extend(page["users"].as_array().unwrap().iter().map(|each| each["user"].as_str().unwrap().to_owned()));
+        members.extend(page["users"].as_array().unwrap().iter().map(|row| row["user"].as_str().unwrap().to_owned()));
         after = page["next"].take();
         if after.is_null() {
             break;
         }
     }
-    assert_eq!((pages, all.len()), (21, LARGE_ROOM_MEMBER_COUNT + 2), "each once");
+    assert_eq!((pages, members.len()), (21, LARGE_ROOM_MEMBER_COUNT + 2), "each once");
     watcher.request("message", json!({ "room": "large", "text": "mark" })).await;
     let received = watcher.events_named(&["joined", "left", "online", "offline"]);
     assert!(matches!(received[..], [own] if own[0] == "joined" && own[1]["user"] == "watcher"), "{received:?}");

@@ -88,10 +88,8 @@ impl MembershipTestCluster {
     }
 
     async fn leader(&self) -> usize {
-        let nodes = self
-            .wait_for_node_list(0, "a leader", |nodes| find_node_row(nodes, "leader", &json!(true)).is_some())
-            .await;
-        let leader = find_node_row(&nodes, "leader", &json!(true)).expect("it was there")["name"].clone();
+        let nodes = self.wait_for_node_list(0, "a leader", |nodes| leader_row(nodes).is_some()).await;
+        let leader = leader_row(&nodes).expect("it was there")["name"].clone();
         self.nodes.iter().position(|node| leader == node.name.as_str()).expect("it is one of them")
     }
 
@@ -122,6 +120,10 @@ impl MembershipTestCluster {
 
 fn find_node_row<'a>(nodes: &'a Value, key: &str, value: &Value) -> Option<&'a Value> {
     nodes["nodes"].as_array().expect("rows").iter().find(|row| row[key] == *value)
+}
+
+fn leader_row(nodes: &Value) -> Option<&Value> {
+    nodes["nodes"].as_array().expect("rows").iter().find(|row| row["leader"] == true)
 }
 
 fn node_names_with_role<'a>(nodes: &'a Value, role: &str) -> Vec<&'a str> {
@@ -208,7 +210,7 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
     let alive = (leader + 2) % 3;
     let dead_name = c.nodes[dead].name.clone();
     let alive_name = c.nodes[alive].name.clone();
-    let table = [
+    let invalid_requests = [
         ("POST", "/v1/nodes", json!({}), 400, "bad_request"),
         ("POST", "/v1/nodes", json!({ "name": "node1", "id": "1" }), 400, "bad_request"),
         ("POST", "/v1/nodes", json!({ "name": "node1", "role": "learner" }), 400, "bad_request"),
@@ -225,23 +227,28 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
         ("POST", "/v1/nodes/node1/upgrade", Value::Null, 409, "needs_restart"),
         ("POST", "/v1/nodes/node9/upgrade", Value::Null, 404, "not_found"),
     ];
-    for (method, path, body, status, code) in table {
-        let (seen, response) = c.admin_request_json(alive, method, path, body.clone()).await;
-        assert_eq!((seen, &response["error"]["code"]), (status, &json!(code)), "{method} {path} {body}: {response}");
+    for (method, path, body, status, code) in invalid_requests {
+        let (actual_status, response) = c.admin_request_json(alive, method, path, body.clone()).await;
+        assert_eq!(
+            (actual_status, &response["error"]["code"]),
+            (status, &json!(code)),
+            "{method} {path} {body}: {response}"
+        );
     }
     let (code, _, error) = c.run_node_command(leader, &["replace", &alive_name]).await;
     assert!(code == Some(3) && error.contains("no new node") && error.contains("an empty data directory"), "{error}");
-    // Leadership is transferred to the requested node and back, whichever node gets the request.
+
+    // Any node can transfer leadership to a named node, and back.
     let (status, body) = c.admin_request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": alive_name })).await;
     assert_eq!(status, 200, "{body}");
     c.wait_for_node_list(dead, "it leads", |nodes| {
-        find_node_row(nodes, "leader", &json!(true)).is_some_and(|row| row["name"] == alive_name.as_str())
+        leader_row(nodes).is_some_and(|row| row["name"] == alive_name.as_str())
     })
     .await;
     let back = c.nodes[leader].name.clone();
     assert_eq!(c.admin_request_json(dead, "POST", "/v1/cluster/leader", json!({ "node": back })).await.0, 200);
     c.wait_for_node_list(alive, "it leads again", |nodes| {
-        find_node_row(nodes, "leader", &json!(true)).is_some_and(|row| row["name"] == back.as_str())
+        leader_row(nodes).is_some_and(|row| row["name"] == back.as_str())
     })
     .await;
 
@@ -261,7 +268,8 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
     let (code, out, _) = c.run_node_command(alive, &["list", "--json"]).await;
     let listed: Value = serde_json::from_str(&out).expect("JSON");
     assert_eq!((code, node_names_with_role(&listed, "voter").len(), &listed["voters"]), (Some(0), 2, &json!(2)));
-    // A node without a quorum does not lead, even if it remembers that it did.
+
+    // A node without a quorum does not report itself as leader, even if it was one.
     c.nodes[alive].running.request_stop();
     let leaderless = async {
         while c.admin_request_json(leader, "GET", "/v1/cluster", Value::Null).await.1["leader"] != Value::Null {
@@ -270,7 +278,7 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
     };
     timeout(TEST_WAIT_TIMEOUT, leaderless).await.expect("nobody leads");
     let (_, cluster) = c.admin_request_json(leader, "GET", "/v1/cluster", Value::Null).await;
-    assert!(find_node_row(&cluster, "leader", &json!(true)).is_none(), "{cluster}");
+    assert!(leader_row(&cluster).is_none(), "{cluster}");
     c.stop().await;
 }
 
@@ -302,8 +310,7 @@ async fn without_a_quorum_no_leader_is_shown_and_errors_name_the_quorum() {
     assert_eq!(c.run_cli_command(leader, &["status", "--check"]).await, (Some(0), String::new(), String::new()));
     // The leader itself does not notice for a while.
     others.iter().for_each(|other| c.nodes[*other].running.request_stop());
-    c.wait_for_node_list(leader, "it has no quorum", |nodes| find_node_row(nodes, "leader", &json!(true)).is_none())
-        .await;
+    c.wait_for_node_list(leader, "it has no quorum", |nodes| leader_row(nodes).is_none()).await;
     let (_, metrics) = c.admin_request(leader, "GET", "/metrics", "").await.expect("a response");
     assert!(metrics.contains("\nmoim_raft_leader 0\n"), "{metrics}");
     assert!(c.list_nodes(leader).await["nodes"].as_array().expect("rows").iter().all(|row| row["up"].is_null()));
@@ -341,12 +348,12 @@ async fn node_add_prints_the_command_and_waits_for_the_voter() {
 
     let four = reserve_addresses(3);
     c.add_node("node4", &four, None);
-    let added = c.run_node_command(leader, &["add", "node4", "--voter"]).await;
-    // The node may have joined before the command's first check. The command then reports that.
-    if added.0 == Some(2) {
-        assert!(added.2.contains("moim node promote node4"), "{}", added.2);
+    let (code, out, error) = c.run_node_command(leader, &["add", "node4", "--voter"]).await;
+    // The node may have joined before the command's first check, in which case the command says so.
+    if code == Some(2) {
+        assert!(error.contains("moim node promote node4"), "{error}");
     } else {
-        assert!(added.0 == Some(0) && added.1.contains("node4 votes: 4 voters"), "{added:?}");
+        assert!(code == Some(0) && out.contains("node4 votes: 4 voters"), "{code:?} {out} {error}");
     }
     c.stop().await;
 }

@@ -67,18 +67,24 @@ impl MetricsScrape {
         *self.samples.get(name).unwrap_or_else(|| panic!("{name} is not in\n{}", self.text))
     }
 
-    fn session_gap_count_and_sum(&self, cause: &str) -> (f64, f64) {
-        let of = |part| self.get(&format!("moim_session_gap_seconds_{part}{{cause=\"{cause}\"}}"));
-        (of("count"), of("sum"))
+    fn session_gaps(&self, cause: &str) -> SessionGaps {
+        let sample = |part| self.get(&format!("moim_session_gap_seconds_{part}{{cause=\"{cause}\"}}"));
+        SessionGaps { count: sample("count"), seconds: sample("sum") }
     }
 }
 
+#[derive(Debug, PartialEq)]
+struct SessionGaps {
+    count: f64,
+    seconds: f64,
+}
+
 async fn scrape_all_node_metrics(cluster: &ChildProcessCluster) -> Vec<MetricsScrape> {
-    let mut all = Vec::new();
+    let mut scrapes = Vec::new();
     for admin in &cluster.admin_addresses {
-        all.push(MetricsScrape::fetch(*admin).await);
+        scrapes.push(MetricsScrape::fetch(*admin).await);
     }
-    all
+    scrapes
 }
 
 /// Reconnects the clients of a stopped node to other nodes, after `CLIENT_RECONNECT_DELAY`.
@@ -106,17 +112,17 @@ async fn reconnect_to_other_nodes(
 #[tokio::test(flavor = "multi_thread")]
 async fn every_metric_is_exported_from_the_start() {
     let cluster = ChildProcessCluster::start().await;
-    let all = scrape_all_node_metrics(&cluster).await;
-    for MetricsScrape { text, .. } in &all {
+    let scrapes = scrape_all_node_metrics(&cluster).await;
+    for MetricsScrape { text, .. } in &scrapes {
         for (name, kind) in EXPECTED_METRIC_TYPES {
             let help = text.lines().find_map(|line| line.strip_prefix(&format!("# HELP {name} ")));
             assert!(help.is_some_and(|help| !help.is_empty()), "{name} has no help in\n{text}");
             assert!(text.contains(&format!("# TYPE {name} {kind}\n")), "{name} is no {kind} in\n{text}");
         }
     }
-    for node in &all {
+    for node in &scrapes {
         assert_eq!(node.get("moim_sessions_resumed_total"), 0.0, "zero is reported too");
-        assert_eq!(node.session_gap_count_and_sum("killed"), (0.0, 0.0));
+        assert_eq!(node.session_gaps("killed"), SessionGaps { count: 0.0, seconds: 0.0 });
         assert_eq!(node.get("moim_replays_refused_total{cause=\"trimmed\"}"), 0.0);
         for name in ["moim_batch_commands_count", "moim_commit_seconds_count", "moim_sync_seconds_count"] {
             assert!(node.get(name) >= 1.0, "{name}");
@@ -126,7 +132,7 @@ async fn every_metric_is_exported_from_the_start() {
         assert!(node.get("moim_disk_free_bytes") > 0.0);
         assert!(node.get("moim_disk_free_bytes") <= node.get("moim_disk_size_bytes"));
     }
-    assert_eq!(all.iter().map(|node| node.get("moim_raft_leader")).sum::<f64>(), 1.0);
+    assert_eq!(scrapes.iter().map(|node| node.get("moim_raft_leader")).sum::<f64>(), 1.0);
     cluster.stop().await;
 }
 
@@ -144,48 +150,46 @@ async fn moved_clients_are_counted_on_their_new_node() {
         clients[0].emit_and_await_ack("message", json!({ "room": "room", "text": "hello" })).await[0]["ok"],
         json!(true)
     );
-    let all = scrape_all_node_metrics(&cluster).await;
-    assert_eq!(all[2].get("moim_sockets"), 6.0);
-    assert!(all.iter().all(|node| node.get("moim_ready") == 1.0));
-    assert_eq!(all[2].get("moim_connections{transport=\"websocket\"}"), 6.0);
-    assert_eq!(all[2].get("moim_connections_opened_total{transport=\"websocket\"}"), 6.0);
-    assert_eq!(all[2].get("moim_connections_opened_total{transport=\"polling\"}"), 0.0);
-    let messages = ["accepted", "delivered"].map(|what| all[2].get(&format!("moim_messages_{what}_total")));
+    let scrapes = scrape_all_node_metrics(&cluster).await;
+    assert_eq!(scrapes[2].get("moim_sockets"), 6.0);
+    assert!(scrapes.iter().all(|node| node.get("moim_ready") == 1.0));
+    assert_eq!(scrapes[2].get("moim_connections{transport=\"websocket\"}"), 6.0);
+    assert_eq!(scrapes[2].get("moim_connections_opened_total{transport=\"websocket\"}"), 6.0);
+    assert_eq!(scrapes[2].get("moim_connections_opened_total{transport=\"polling\"}"), 0.0);
+    let messages = ["accepted", "delivered"].map(|what| scrapes[2].get(&format!("moim_messages_{what}_total")));
     assert_eq!(messages, [1.0, 6.0], "one message, to each of them");
-    assert_eq!(all[0].get("moim_messages_accepted_total"), 0.0, "it came to another node");
+    assert_eq!(scrapes[0].get("moim_messages_accepted_total"), 0.0, "it came to another node");
 
     // Their node is stopped cleanly and started again.
     cluster.stop_node(2).await;
     let mut clients = reconnect_to_other_nodes(&cluster, clients, [0, 1]).await;
     cluster.restart_node(2).await;
-    let all = scrape_all_node_metrics(&cluster).await;
-    let gaps: Vec<(f64, f64)> = all.iter().map(|node| node.session_gap_count_and_sum("drain")).collect();
-    assert_eq!(gaps.iter().map(|gap| gap.0).collect::<Vec<_>>(), [3.0, 3.0, 0.0]);
-    assert!(gaps.iter().map(|gap| gap.1).sum::<f64>() >= 6.0 * CLIENT_RECONNECT_DELAY.as_secs_f64(), "{gaps:?}");
-    assert_eq!(all.iter().map(|node| node.get("moim_sockets")).collect::<Vec<_>>(), [3.0, 3.0, 0.0]);
-    // The joins at least are replayed: the clients gave no offset, so the node cannot know which of them they have
-    // seen.
-    assert!(all.iter().map(|node| node.get("moim_messages_replayed_total")).sum::<f64>() >= 6.0);
+    let scrapes = scrape_all_node_metrics(&cluster).await;
+    let gaps: Vec<SessionGaps> = scrapes.iter().map(|node| node.session_gaps("drain")).collect();
+    assert_eq!(gaps.iter().map(|gap| gap.count).collect::<Vec<_>>(), [3.0, 3.0, 0.0]);
+    assert!(gaps.iter().map(|gap| gap.seconds).sum::<f64>() >= 6.0 * CLIENT_RECONNECT_DELAY.as_secs_f64(), "{gaps:?}");
+    assert_eq!(scrapes.iter().map(|node| node.get("moim_sockets")).collect::<Vec<_>>(), [3.0, 3.0, 0.0]);
+    // At least the joins are replayed, because the clients gave no offset that shows what they have seen.
+    assert!(scrapes.iter().map(|node| node.get("moim_messages_replayed_total")).sum::<f64>() >= 6.0);
 
-    // The node of three clients is killed. Their gap begins then, and not when the node is declared down. They return
-    // to a node that was up all the time: one that has just started would not know of the death yet, and would count
-    // a takeover.
-    let there: Vec<SocketIoTestClient> = clients.extract_if(.., |client| client.node == 1).collect();
+    // Kill a node with three clients. Their gap starts now, not when the node is declared down. They return to node 0,
+    // because the freshly restarted node would not know of the death yet and would count a takeover.
+    let stranded: Vec<SocketIoTestClient> = clients.extract_if(.., |client| client.node == 1).collect();
     cluster.kill_node(1).await;
-    let moved = reconnect_to_other_nodes(&cluster, there, [0, 0]).await;
-    let all = [
+    let moved = reconnect_to_other_nodes(&cluster, stranded, [0, 0]).await;
+    let scrapes = [
         MetricsScrape::fetch(cluster.admin_addresses[0]).await,
         MetricsScrape::fetch(cluster.admin_addresses[2]).await,
     ];
-    let gaps: Vec<(f64, f64)> = all.iter().map(|node| node.session_gap_count_and_sum("killed")).collect();
-    assert_eq!(gaps.iter().map(|gap| gap.0).collect::<Vec<_>>(), [3.0, 0.0], "{gaps:?}");
-    assert!(gaps.iter().all(|(count, sum)| *sum >= count * CLIENT_RECONNECT_DELAY.as_secs_f64()), "{gaps:?}");
-    assert_eq!(all.iter().map(|node| node.get("moim_sessions_resumed_total")).collect::<Vec<_>>(), [6.0, 0.0]);
+    let gaps: Vec<SessionGaps> = scrapes.iter().map(|node| node.session_gaps("killed")).collect();
+    assert_eq!(gaps.iter().map(|gap| gap.count).collect::<Vec<_>>(), [3.0, 0.0], "{gaps:?}");
+    assert!(gaps.iter().all(|gap| gap.seconds >= gap.count * CLIENT_RECONNECT_DELAY.as_secs_f64()), "{gaps:?}");
+    assert_eq!(scrapes.iter().map(|node| node.get("moim_sessions_resumed_total")).collect::<Vec<_>>(), [6.0, 0.0]);
 
     // No node knows that this connection is dead, so its session is taken over.
     let auth = json!({ "pid": moved[0].pid });
     let back = SocketIoTestClient::connect_with_auth(cluster.client_addresses[2], 2, &auth).await;
     assert_eq!(back.sid, moved[0].sid);
-    assert_eq!(MetricsScrape::fetch(cluster.admin_addresses[2]).await.session_gap_count_and_sum("takeover").0, 1.0);
+    assert_eq!(MetricsScrape::fetch(cluster.admin_addresses[2]).await.session_gaps("takeover").count, 1.0);
     cluster.stop().await;
 }

@@ -38,15 +38,14 @@ const LOG_OPERATIONS_PER_SEED: usize = 150;
 struct ReferenceLogTypeConfig;
 
 impl Types for ReferenceLogTypeConfig {
-    /// Term and index.
-    type LogId = (u64, u64);
+    type LogId = TermAndIndex;
     type LogPayload = String;
     type Vote = (u64, u64);
     type UserData = String;
     type Callback = SyncSender<io::Result<()>>;
 
-    fn log_index(id: &Self::LogId) -> u64 {
-        id.1
+    fn log_index((_, index): &Self::LogId) -> u64 {
+        *index
     }
 
     fn payload_size(payload: &String) -> u64 {
@@ -56,7 +55,10 @@ impl Types for ReferenceLogTypeConfig {
 
 type TermAndIndex = (u64, u64);
 
-/// Contents of a log, as it reports them.
+fn index_after(id: Option<TermAndIndex>) -> u64 {
+    id.map_or(0, |(_, index)| index + 1)
+}
+
 #[derive(Debug, PartialEq, Eq)]
 struct RaftLogContents {
     entries: Vec<(TermAndIndex, String)>,
@@ -87,8 +89,8 @@ impl OurAndReferenceLog {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("theirs")).unwrap();
         let ours = Log::open(&dir.path().join("ours"), options.clone()).unwrap();
-        let theirs = open_reference_log(&dir.path().join("theirs"));
-        Self { dir, options, ours, reference: theirs }
+        let reference = open_reference_log(&dir.path().join("theirs"));
+        Self { dir, options, ours, reference }
     }
 
     async fn save_vote(&mut self, term: u64) {
@@ -108,27 +110,27 @@ impl OurAndReferenceLog {
         self.reference.truncate(next).unwrap();
     }
 
-    async fn purge(&mut self, upto: TermAndIndex) {
-        self.ours.purge(log_id(upto.0, upto.1)).await.unwrap();
-        self.reference.purge(upto).unwrap();
+    async fn purge(&mut self, (term, index): TermAndIndex) {
+        self.ours.purge(log_id(term, index)).await.unwrap();
+        self.reference.purge((term, index)).unwrap();
     }
 
-    async fn commit(&mut self, upto: TermAndIndex) {
-        self.ours.save_committed(Some(log_id(upto.0, upto.1))).await.unwrap();
-        self.reference.commit(upto).unwrap();
+    async fn commit(&mut self, (term, index): TermAndIndex) {
+        self.ours.save_committed(Some(log_id(term, index))).await.unwrap();
+        self.reference.commit((term, index)).unwrap();
     }
 
     async fn reopen(self) -> Self {
-        let Self { dir, options, ours, reference: mut theirs } = self;
+        let Self { dir, options, ours, mut reference } = self;
         ours.close().await.unwrap();
         drop(ours);
         let (flushed, done) = sync_channel(1);
-        theirs.flush(true, Some(flushed)).unwrap();
+        reference.flush(true, Some(flushed)).unwrap();
         done.recv().unwrap().unwrap();
-        drop(theirs);
+        drop(reference);
         let ours = Log::open(&dir.path().join("ours"), options.clone()).unwrap();
-        let theirs = open_reference_log(&dir.path().join("theirs"));
-        Self { dir, options, ours, reference: theirs }
+        let reference = open_reference_log(&dir.path().join("theirs"));
+        Self { dir, options, ours, reference }
     }
 
     async fn our_contents(&mut self) -> RaftLogContents {
@@ -148,8 +150,8 @@ impl OurAndReferenceLog {
 
     fn reference_contents(&self) -> RaftLogContents {
         let state = self.reference.log_state();
-        let first = state.purged().map_or(0, |id| id.1 + 1);
-        let end = state.last().map_or(0, |id| id.1 + 1);
+        let first = index_after(state.purged().copied());
+        let end = index_after(state.last().copied());
         let entries =
             if first < end { self.reference.read(first, end).collect::<Result<_, _>>().unwrap() } else { vec![] };
         RaftLogContents {
@@ -157,7 +159,7 @@ impl OurAndReferenceLog {
             last: state.last().copied(),
             purged: state.purged().copied(),
             committed: state.committed().copied(),
-            vote: state.vote().map(|vote| vote.0),
+            vote: state.vote().map(|(term, _)| *term),
         }
     }
 }
@@ -191,9 +193,10 @@ async fn compare_with_reference_log(seed: u64) {
     let mut term = 1;
     for step in 0..LOG_OPERATIONS_PER_SEED {
         let state = pair.reference_contents();
-        let next = state.last.map_or(0, |last| last.1 + 1);
-        let committed = state.committed.map_or(0, |id| id.1 + 1).max(state.purged.map_or(0, |id| id.1 + 1));
-        let at = |index: u64| state.entries.iter().map(|(id, _)| *id).find(|id| id.1 == index).or(state.purged);
+        let next = index_after(state.last);
+        let committed = index_after(state.committed).max(index_after(state.purged));
+        let id_at =
+            |wanted: u64| state.entries.iter().map(|(id, _)| *id).find(|(_, index)| *index == wanted).or(state.purged);
         match rng.below(12) {
             0 => {
                 term += 1;
@@ -202,15 +205,15 @@ async fn compare_with_reference_log(seed: u64) {
             // A conflict: uncommitted entries are truncated, and entries of an older or a newer term replace them.
             1 | 2 if next > committed => {
                 let from = committed + rng.below(next - committed);
-                let last = from.checked_sub(1).and_then(at);
+                let last = from.checked_sub(1).and_then(id_at);
                 pair.truncate(from, last).await;
-                let older = last.map_or(1, |last| last.0);
+                let older = last.map_or(1, |(term, _)| term);
                 let count = 1 + rng.below(4);
                 let term = if rng.below(2) == 0 { older } else { term };
                 pair.append(term, from..from + count).await;
             }
             3 if committed > 0 => {
-                if let Some(upto) = at(rng.below(committed)).filter(|id| Some(*id) > state.purged) {
+                if let Some(upto) = id_at(rng.below(committed)).filter(|id| Some(*id) > state.purged) {
                     pair.purge(upto).await;
                 }
             }
@@ -222,7 +225,7 @@ async fn compare_with_reference_log(seed: u64) {
             }
             5 => pair = pair.reopen().await,
             6 | 7 if next > committed => {
-                let upto = at(committed + rng.below(next - committed)).unwrap();
+                let upto = id_at(committed + rng.below(next - committed)).unwrap();
                 pair.commit(upto).await;
             }
             _ => {

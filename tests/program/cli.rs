@@ -86,17 +86,18 @@ fn config_check_refuses_what_serve_refuses() {
         &["--auth", "open", "--log-filter", "moim=loud"],
     ];
     for case in cases {
-        let output = [&["config", "check"][..], &["serve"]].map(|command| {
-            let mut command = moim_command(&[command, case].concat());
+        let run = |subcommand: &[&str]| {
+            let mut command = moim_command(&[subcommand, case].concat());
             command.args(["--data"]).arg(directory.path().join("data"));
             run_for_exit_code_and_stderr(command)
-        });
-        // A missing file is a transient error, so a supervisor retries.
-        let code = if case.contains(&"nowhere") { 1 } else { 2 };
-        assert!(
-            output[0].0 == Some(2) && output[1].0 == Some(code) && output[0].1 == output[1].1,
-            "{case:?}: {output:?}"
-        );
+        };
+        let (check_code, check_error) = run(&["config", "check"]);
+        let (serve_code, serve_error) = run(&["serve"]);
+        assert_eq!(check_code, Some(2), "{case:?}: {check_error}");
+        // `serve` treats a missing file as transient, so that a supervisor retries.
+        let expected_code = if case.contains(&"nowhere") { 1 } else { 2 };
+        assert_eq!(serve_code, Some(expected_code), "{case:?}: {serve_error}");
+        assert_eq!(check_error, serve_error, "{case:?}");
     }
     assert_eq!(
         run_for_exit_code_and_stderr(moim_command(&["config", "check", "--auth", "open"])),
@@ -108,14 +109,15 @@ fn config_check_refuses_what_serve_refuses() {
 fn non_utf8_config_is_reported_and_an_empty_path_is_ignored() {
     let directory = tempfile::tempdir().expect("a directory");
     let file = directory.path().join("moim.toml");
-    let shown = |name: &Path| {
+    let show_config = |name: &Path| {
         let mut command = moim_command(&["config", "show"]);
         command.env("MOIM_CONFIG", name);
         run_for_exit_code_and_stderr(command)
     };
     std::fs::write(&file, b"auth = \"open\"\nname = \"\xe9\"").expect("written");
-    assert!(shown(&file).1.contains("line 2 has a character that is not UTF-8"), "{:?}", shown(&file));
-    assert_eq!(shown(Path::new("")), (Some(0), String::new()));
+    let (_, error) = show_config(&file);
+    assert!(error.contains("line 2 has a character that is not UTF-8"), "{error}");
+    assert_eq!(show_config(Path::new("")), (Some(0), String::new()));
 }
 
 #[test]
@@ -185,7 +187,8 @@ fn full_stdout_fails_the_command_but_a_closed_pipe_does_not() {
         let (code, error) = run_for_exit_code_and_stderr(full);
         assert!(code == Some(1) && error.contains("standard output cannot be written"), "{command:?}: {error}");
         let mut unread = moim_command(command);
-        unread.stdout(std::io::pipe().expect("a pipe").1);
+        let (_, closed_pipe) = std::io::pipe().expect("a pipe");
+        unread.stdout(closed_pipe);
         assert_eq!(
             run_for_exit_code_and_stderr(unread),
             (Some(0), String::new()),
@@ -224,12 +227,12 @@ pub const GOLDEN_BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/raft/tests
 /// Root restores, and the node runs as another user.
 #[test]
 fn a_restored_directory_belongs_to_the_owner_of_the_directory_above() {
-    let above = tempfile::tempdir().expect("a directory");
+    let parent = tempfile::tempdir().expect("a directory");
     let owner = |path: &Path| path.symlink_metadata().expect("it is there").uid();
-    if owner(above.path()) == 0 {
-        chown(above.path(), Some(65_534), Some(65_534)).expect("root may");
+    if owner(parent.path()) == 0 {
+        chown(parent.path(), Some(65_534), Some(65_534)).expect("root may");
     }
-    let data = above.path().join("node");
+    let data = parent.path().join("node");
     let restore = || {
         let mut command = moim_command(&["restore", GOLDEN_BACKUP, "--data"]);
         command.arg(&data);
@@ -237,16 +240,18 @@ fn a_restored_directory_belongs_to_the_owner_of_the_directory_above() {
     };
     let (code, error) = restore();
     assert_eq!(code, Some(0), "{error}");
-    let mut directories = vec![above.path().to_owned()];
-    let mut seen = 0;
+    let mut directories = vec![parent.path().to_owned()];
+    let mut file_count = 0;
     while let Some(directory) = directories.pop() {
         for path in std::fs::read_dir(directory).expect("a directory").map(|file| file.expect("a file").path()) {
-            assert_eq!(owner(&path), owner(above.path()), "{}", path.display());
-            seen += 1;
-            directories.extend(path.is_dir().then_some(path));
+            assert_eq!(owner(&path), owner(parent.path()), "{}", path.display());
+            file_count += 1;
+            if path.is_dir() {
+                directories.push(path);
+            }
         }
     }
-    assert!(seen > 5, "{seen} files");
+    assert!(file_count > 5, "{file_count} files");
     let (code, error) = restore();
     assert!(code == Some(3) && error.contains("is not empty") && error.contains("Nothing was written"), "{error}");
     // A repeated command makes no further cluster, because the other nodes would not belong to it.
@@ -377,12 +382,12 @@ fn dev_restarts_ended_nodes_and_cleans_up_at_exit() {
     let after = dev.node_pids();
     assert_eq!(after[0], before[0], "and nobody else was touched");
     send_signal(dev.process.id(), Signal::TERM);
-    let mut code = None;
+    let mut status = None;
     assert!(becomes_true_within(15, || {
-        code = dev.process.try_wait().expect("a child");
-        code.is_some()
+        status = dev.process.try_wait().expect("a child");
+        status.is_some()
     }));
-    assert_eq!(code.and_then(|code| code.code()), Some(0));
+    assert_eq!(status.and_then(|status| status.code()), Some(0));
     assert!(after.iter().all(|pid| has_process_exited(pid)));
     assert!(!dev.directory.exists(), "its data is gone");
 }

@@ -29,16 +29,18 @@ impl SmallTmpfsDisk {
     /// Resizes one filler file until `percent` of the disk are used. Usage never drops below both the previous and the
     /// requested level on the way.
     fn fill_to_percent(&self, percent: u64) {
-        let found = Command::new("df").args(["--output=used,size", "-k"]).arg(self.0.path()).output().unwrap();
-        let text = String::from_utf8(found.stdout).unwrap();
+        let df = Command::new("df").args(["--output=used,size", "-k"]).arg(self.0.path()).output().unwrap();
+        let text = String::from_utf8(df.stdout).unwrap();
         let numbers: Vec<u64> = text.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+        let [used_kib, size_kib] = numbers[..] else { panic!("unexpected output of df: {text}") };
         let mut file = OpenOptions::new().create(true).append(true).open(self.filler_path()).unwrap();
-        let now = file.metadata().unwrap().len();
-        let wanted = ((numbers[1] * percent / 100) << 10).saturating_sub((numbers[0] << 10) - now);
-        match wanted.checked_sub(now) {
-            // The write may fail: then the disk is full.
+        let current_len = file.metadata().unwrap().len();
+        let used_by_others = (used_kib << 10) - current_len;
+        let wanted_len = ((size_kib * percent / 100) << 10).saturating_sub(used_by_others);
+        match wanted_len.checked_sub(current_len) {
+            // A failed write just means that the disk is full.
             Some(more) => _ = file.write_all(&vec![1; more as usize]),
-            None => file.set_len(wanted).unwrap(),
+            None => file.set_len(wanted_len).unwrap(),
         }
     }
 

@@ -50,11 +50,14 @@ impl MockAdminCluster {
         let drained = self.drained.iter().any(|other| other == name);
         let away = restarted && self.lost_node == Some(name);
         let ready = self.unready_node != Some(name) && (restarted || !drained);
+        let role = if self.learner == Some(name) { "learner" } else { "voter" };
+        let incarnation = if restarted && !away { 2 } else { 1 };
+        let max_level = if restarted { 3 } else { 2 };
         json!({
-            "id": name, "name": name, "role": if self.learner == Some(name) { "learner" } else { "voter" }, "leader": name == self.leader, "lag": 0, "version": "0.1.0",
+            "id": name, "name": name, "role": role, "leader": name == self.leader, "lag": 0, "version": "0.1.0",
             "ready": if away { Value::Null } else { json!(ready) }, "why": ["sick"], "draining": drained && !restarted,
-            "sockets": if drained { 0 } else { 2 }, "incarnation": 1 + u64::from(restarted && !away),
-            "max_level": self.needs_restart.map(|_| 2 + u64::from(restarted)),
+            "sockets": if drained { 0 } else { 2 }, "incarnation": incarnation,
+            "max_level": self.needs_restart.is_some().then_some(max_level),
             "upgraded": upgraded.then(|| json!({ "kept": 2, "closed": 0, "silence_ms": 7 })),
         })
     }
@@ -144,11 +147,11 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
         upgraded: Vec::new(),
     };
     change(&mut mock);
-    let [fails, interrupted, stragglers] =
+    let [failing_node, interrupt_during, interrupt_after] =
         [mock.failing_node, mock.interrupt_during, mock.interrupt_after].map(Option::unwrap_or_default);
-    let unread = mock.output_closed;
+    let output_closed = mock.output_closed;
     let signal = mock.signal;
-    let in_place = mock.needs_restart.map(|_| "--in-place");
+    let in_place = mock.needs_restart.is_some().then_some("--in-place");
     let shared = Arc::new(Mutex::new(mock));
     let routes = Router::new()
         .route("/v1/cluster", get(mock_cluster_status_route))
@@ -161,12 +164,19 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
     let _server = AbortOnDropHandle::new(tokio::spawn(async move { axum::serve(listener, routes).await }));
 
     let restart = format!(
-        "test {{name}} != '{interrupted}' || {{ kill -{signal} $PPID; exec sleep 30; }}; \
-         test {{name}} != '{stragglers}' || {{ sleep 0.5; kill -INT $PPID; }} >&- 2>&- & \
-         test {{name}} != '{fails}' && echo {{name}} >> {0}/order && touch {0}/{{name}}",
+        "test {{name}} != '{interrupt_during}' || {{ kill -{signal} $PPID; exec sleep 30; }}; \
+         test {{name}} != '{interrupt_after}' || {{ sleep 0.5; kill -INT $PPID; }} >&- 2>&- & \
+         test {{name}} != '{failing_node}' && echo {{name}} >> {0}/order && touch {0}/{{name}}",
         directory.path().display()
     );
-    let out = || if unread { Stdio::from(std::io::pipe().expect("a pipe").1) } else { Stdio::piped() };
+    let out = || {
+        if output_closed {
+            let (_, closed_pipe) = std::io::pipe().expect("a pipe");
+            Stdio::from(closed_pipe)
+        } else {
+            Stdio::piped()
+        }
+    };
     let output = Command::new(env!("CARGO_BIN_EXE_moim"))
         .args(["rolling-restart", "--json", "--timeout", "1", "--admin", &address, "--restart", &restart])
         .args(in_place)
@@ -231,7 +241,11 @@ async fn a_node_that_cannot_be_upgraded_in_place_is_restarted() {
 
 #[tokio::test]
 async fn refused_upgrade_does_not_fall_back_to_a_restart() {
-    let run = run_rolling_restart(|mock| (mock.needs_restart, mock.refuses_requests) = (Some("c"), true)).await;
+    let run = run_rolling_restart(|mock| {
+        mock.needs_restart = Some("c");
+        mock.refuses_requests = true;
+    })
+    .await;
     assert_eq!(run.code, Some(3));
     assert!(run.stderr.contains("refused: b: /bin/moim is not moim"), "{}", run.stderr);
     assert!(run.drained.is_empty() && run.restarted.is_empty());
@@ -278,7 +292,11 @@ async fn node_left_draining_is_reported_with_the_undrain_command() {
 #[tokio::test]
 async fn interrupt_reports_the_state_of_the_current_node() {
     for signal in ["INT", "TERM"] {
-        let run = run_rolling_restart(|mock| (mock.interrupt_during, mock.signal) = (Some("c"), signal)).await;
+        let run = run_rolling_restart(|mock| {
+            mock.interrupt_during = Some("c");
+            mock.signal = signal;
+        })
+        .await;
         assert_eq!(run.code, Some(1), "{}", run.stderr);
         assert!(
             run.stderr.contains("stopped at c: it was interrupted") && run.stderr.contains("moim undrain c"),

@@ -135,18 +135,18 @@ fn node_warns_once_for_each_setting_that_differs_from_the_cluster() {
     let a = directory.path().join("a");
     let b = directory.path().join("b");
     let [free, learner] = [(); 2].map(|()| ports::reserve_address().to_string());
-    let leads = NodeProcessWithLog::start(&a, &free, &["--name", "a", "--history-ttl", "2d"]);
+    let leader = NodeProcessWithLog::start(&a, &free, &["--name", "a", "--history-ttl", "2d"]);
     // This node is a learner, so it never leads.
-    let learns = ["--name", "b", "--join", &free, "--history-size", "10", "--history-ttl", "2d"];
-    let other = NodeProcessWithLog::start(&b, &learner, &learns);
+    let learner_args = ["--name", "b", "--join", &free, "--history-size", "10", "--history-ttl", "2d"];
+    let other = NodeProcessWithLog::start(&b, &learner, &learner_args);
     let warning = other.wait_for_log("settings differ from the cluster's");
     assert!(warning.contains("WARN") && warning.contains("history.size is 10 here and 1000 there"), "{warning}");
     assert!(!warning.contains("history.ttl"), "{warning}");
-    leads.stop();
-    let leads = NodeProcessWithLog::start(&a, &free, &["--name", "a", "--history-size", "10", "--history-ttl", "3d"]);
+    leader.stop();
+    let leader = NodeProcessWithLog::start(&a, &free, &["--name", "a", "--history-size", "10", "--history-ttl", "3d"]);
     let warning = other.wait_for_log("settings differ from the cluster's");
     assert!(warning.contains("history.ttl is 2d here and 3d there") && !warning.contains("history.size"), "{warning}");
-    leads.stop();
+    leader.stop();
 }
 
 /// A user to whom no file here belongs.
@@ -185,17 +185,18 @@ fn unwritable_marker_is_refused_before_anything_is_written() {
     if is_running_as_root(directory.path()) {
         chown(&data, Some(NOBODY_UID), Some(NOBODY_UID)).expect("root may");
     }
-    let copied = serve_as_nobody(directory.path(), &data);
+    let command = serve_as_nobody(directory.path(), &data);
     std::fs::set_permissions(directory.path(), Permissions::from_mode(0o555)).expect("its owner may");
-    let (code, error) = run_for_exit_code_and_stderr(copied);
+    let (code, error) = run_for_exit_code_and_stderr(command);
     assert!(code == Some(3) && error.lines().count() == 1, "{code:?} {error}");
     let marker = directory.path().join("moim.cluster");
-    let better = data.join("n1");
+    let suggested = data.join("n1");
     assert!(error.contains(&format!("needs the marker file {}", marker.display())), "{error}");
-    assert!(error.contains(&format!("--data {}", better.display())), "{error}");
+    assert!(error.contains(&format!("--data {}", suggested.display())), "{error}");
     assert_eq!(std::fs::read_dir(&data).expect("a directory").count(), 0);
 
-    let mut node = serve_as_nobody(directory.path(), &better).stderr(Stdio::null()).spawn().expect("the binary runs");
+    let mut node =
+        serve_as_nobody(directory.path(), &suggested).stderr(Stdio::null()).spawn().expect("the binary runs");
     assert!(becomes_true_within(20, || data.join("n1.cluster").exists()), "as it says");
     node.kill().expect("it runs");
     node.wait().expect("it ends");
@@ -346,13 +347,18 @@ fn clients_beyond_the_descriptor_limit_get_503_and_the_node_survives() {
 #[test]
 fn unwritable_log_only_loses_its_lines() {
     let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
-    for (nth, stderr) in [Stdio::from(full), Stdio::piped(), Stdio::piped()].into_iter().enumerate() {
+    for (case, stderr) in
+        [("full disk", Stdio::from(full)), ("closed pipe", Stdio::piped()), ("unread pipe", Stdio::piped())]
+    {
         let data = tempfile::tempdir().expect("a directory");
         let client = ports::reserve_address();
         let mut command = moim_command(&["serve", "--auth", "open", "--admin", "127.0.0.1:0", "--peer", "127.0.0.1:0"]);
         command.args(["--log-filter", "trace", "--client", &client.to_string(), "--data"]).arg(data.path());
         let mut node = command.stderr(stderr).spawn().expect("the binary runs");
-        let unread = node.stderr.take().filter(|_| nth == 2);
+        let mut pipe = node.stderr.take();
+        if case == "closed pipe" {
+            drop(pipe.take());
+        }
         let ready = || {
             let mut response = String::new();
             let exchanged = TcpStream::connect(client).and_then(|mut port| {
@@ -362,14 +368,14 @@ fn unwritable_log_only_loses_its_lines() {
             });
             exchanged.is_ok() && response.starts_with("HTTP/1.1 200 ")
         };
-        // Each request writes to the log, more than a pipe holds.
-        assert!(becomes_true_within(30, ready) && (0..200).all(|_| ready()), "case {nth}");
+        // Together, these requests log more than a pipe can hold.
+        assert!(becomes_true_within(30, ready) && (0..200).all(|_| ready()), "{case}");
         send_signal(node.id(), Signal::HUP);
-        assert!(ready(), "case {nth}: SIGHUP ends nothing");
+        assert!(ready(), "{case}: SIGHUP ends nothing");
         send_signal(node.id(), Signal::TERM);
-        assert!(becomes_true_within(30, || node.try_wait().expect("it is ours").is_some()), "case {nth} ends");
-        assert_eq!(node.wait().expect("it has ended").code(), Some(0), "case {nth}");
-        drop(unread);
+        assert!(becomes_true_within(30, || node.try_wait().expect("it is ours").is_some()), "{case} ends");
+        assert_eq!(node.wait().expect("it has ended").code(), Some(0), "{case}");
+        drop(pipe);
     }
 }
 
@@ -413,9 +419,9 @@ fn node_logs_its_status_and_notifies_systemd() {
         }
     });
     let next = || messages.recv().expect("notified in time");
-    // Watchdog heartbeats may come at any time, and so may the request for more time on a busy machine.
-    let is_due = |text: &String| !text.starts_with("WATCHDOG=") && !text.starts_with("EXTEND_TIMEOUT");
-    let next_state = || std::iter::repeat_with(next).find(is_due).expect("the iterator is endless");
+    // Skip watchdog pings and, on a busy machine, requests for more time. Both may come at any moment.
+    let is_state_change = |text: &String| !text.starts_with("WATCHDOG=") && !text.starts_with("EXTEND_TIMEOUT");
+    let next_state = || std::iter::repeat_with(next).find(is_state_change).expect("the iterator is endless");
     let data = directory.path().join("data");
     std::fs::create_dir(&data).expect("made");
     let used = File::create(data.join("lock")).expect("made");
@@ -457,8 +463,8 @@ fn final_error_is_logged_as_json_in_json_log_format() {
     for (auth, code, why) in [("open", 3, "it contains letter"), ("jwt", 2, "--jwt-keys")] {
         let mut command = moim_command(&[&["serve", "--auth", auth][..], &any].concat());
         command.arg("--data").arg(data.path());
-        let (found, text) = run_for_exit_code_and_stderr(command);
-        assert_eq!(found, Some(code), "{text}");
+        let (exit_code, text) = run_for_exit_code_and_stderr(command);
+        assert_eq!(exit_code, Some(code), "{text}");
         let lines: Vec<serde_json::Value> =
             text.lines().map(|line| serde_json::from_str(line).expect("each line is JSON")).collect();
         let last = &lines.last().expect("it logs the reason")["fields"]["message"];

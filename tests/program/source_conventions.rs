@@ -43,12 +43,12 @@ fn files_with_banned_patterns(patterns: &[&str], allowed: &[&str]) -> Vec<String
         for_each_source_file(Path::new(root), &mut |path, text| {
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             let lines = || code.lines().filter(|line| !line.trim_start().starts_with("//"));
-            let found = patterns.iter().filter(|pattern| lines().any(|line| line.contains(**pattern)));
-            matches.extend(found.map(|pattern| (path.to_string_lossy().into_owned(), *pattern)));
+            let present = patterns.iter().filter(|pattern| lines().any(|line| line.contains(**pattern)));
+            matches.extend(present.map(|pattern| (path.to_string_lossy().into_owned(), *pattern)));
         });
     }
     for pattern in patterns {
-        assert!(matches.iter().any(|(_, found)| found == pattern), "no file contains {pattern}");
+        assert!(matches.iter().any(|(_, matched)| matched == pattern), "no file contains {pattern}");
     }
     for allowed in allowed {
         assert!(matches.iter().any(|(path, _)| path.starts_with(allowed)), "{allowed} contains none of {patterns:?}");
@@ -133,8 +133,8 @@ fn compares_levels(code: &str) -> bool {
     let code = code.replace("moim_raft::", "").replace("crate::", "").replace("Some(", "");
     let operators = [" < ", " <= ", " > ", " >= ", "..", "..="];
     let mut levels = code.match_indices("level::").chain(code.match_indices("proposal_level()"));
-    levels.any(|(at, found)| {
-        let after = code[at + found.len()..].trim_start_matches(|c: char| c.is_alphanumeric() || "_)".contains(c));
+    levels.any(|(at, matched)| {
+        let after = code[at + matched.len()..].trim_start_matches(|c: char| c.is_alphanumeric() || "_)".contains(c));
         operators.iter().any(|operator| code[..at].ends_with(operator) || after.starts_with(operator))
     })
 }

@@ -56,9 +56,9 @@ fn every_setting_accepts_its_file_in_each_form() {
     let mut params = CertificateParams::new(Vec::new()).unwrap();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let authority = params.self_signed(&key).unwrap().pem();
-    let by = Issuer::new(params, key);
+    let issuer = Issuer::new(params, key);
     let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).unwrap();
-    let certificate = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &by).unwrap().pem();
+    let certificate = CertificateParams::new(["localhost".to_owned()]).unwrap().signed_by(&key, &issuer).unwrap().pem();
     let public = key.public_key_pem();
     let key = key.serialize_pem();
     let secret = "5ec4e7".repeat(8) + "\n";
@@ -80,10 +80,10 @@ fn every_setting_accepts_its_file_in_each_form() {
     for (name, clean, _) in &files {
         fs::write(path(name), clean).unwrap();
     }
-    let settings: String = files.iter().skip(1).map(|(name, ..)| name).filter(|name| **name != "jwt.keys").fold(
-        format!("auth = \"jwt\"\njwt.keys = [{:?}]\ntls.cert = {:?}\n", path("jwt.keys"), path("tls.cert")),
-        |text, name| format!("{text}{name} = {:?}\n", path(name)),
-    );
+    let mut settings = format!("auth = \"jwt\"\njwt.keys = [{:?}]\n", path("jwt.keys"));
+    for (name, ..) in files.iter().filter(|(name, ..)| *name != "jwt.keys") {
+        settings += &format!("{name} = {:?}\n", path(name));
+    }
     let check = || {
         let config = Settings::default().open(&path("moim.toml")).and_then(Settings::finish)?;
         node::check_config_and_files(&config.into())
@@ -108,7 +108,7 @@ fn every_setting_accepts_its_file_in_each_form() {
 
 #[test]
 fn user_files_have_a_single_reader() {
-    let mut wrong = Vec::new();
+    let mut offenders = Vec::new();
     for root in ["src", "raft/src"] {
         for_each_source_file(Path::new(root), &mut |path, text| {
             let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
@@ -117,9 +117,12 @@ fn user_files_have_a_single_reader() {
                 .iter()
                 .any(|reader| path.starts_with(reader) || path.to_string_lossy().starts_with(reader));
             if !is_exempt && reads.iter().any(|read| text.contains(read)) {
-                wrong.push(path.display().to_string());
+                offenders.push(path.display().to_string());
             }
         });
     }
-    assert_eq!(wrong, [""; 0], "read these files with moim_raft::user_file, or add them to RAW_FILE_READ_ALLOWLIST");
+    assert_eq!(
+        offenders, [""; 0],
+        "read these files with moim_raft::user_file, or add them to RAW_FILE_READ_ALLOWLIST"
+    );
 }

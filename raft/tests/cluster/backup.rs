@@ -12,7 +12,7 @@ use std::{
 use moim_raft::{
     Error,
     backup::{Backup, BackupCounts, restore},
-    command::{Command, Reply, Room, User},
+    command::{Command, DirectMessage, ReadMark, Reply, Room, SessionEpoch, User},
 };
 
 use crate::harness::{
@@ -33,10 +33,10 @@ fn nth_message_text(n: usize) -> String {
 async fn populate_backup_state(node: &InProcessNode) {
     let ann = node.open_lobby_session("ann").await;
     node.open_lobby_session("bob").await;
-    let guest =
+    let open_guest =
         Command::Open { sid: test_sid("guest"), ns: test_ns(), user: test_user("guest-1"), guest: true, pid: [9; 32] };
-    node.execute_with_retry(guest).await;
-    let guest = moim_raft::command::SessionEpoch { sid: test_sid("guest"), generation: 1 };
+    node.execute_with_retry(open_guest).await;
+    let guest = SessionEpoch { sid: test_sid("guest"), generation: 1 };
     node.execute_with_retry(Command::Join { by: guest, room: lobby_room() }).await;
     node.execute_with_retry(Command::Enter { by: ann.clone(), room: Room::new("alone").unwrap() }).await;
     node.execute_with_retry(Command::Ban { user: test_user("eve"), for_ms: None, reason: "spam".to_owned() }).await;
@@ -52,8 +52,8 @@ async fn populate_backup_state(node: &InProcessNode) {
 }
 
 async fn write_backup(node: &InProcessNode, file: &Path) {
-    let taken = node.store.backup("0.1.0").await.unwrap();
-    taken.write(fs::File::create(file).unwrap()).unwrap();
+    let backup = node.store.backup("0.1.0").await.unwrap();
+    backup.write(fs::File::create(file).unwrap()).unwrap();
 }
 
 /// Restarts node `i` on a directory that is restored from `file`.
@@ -85,19 +85,19 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     wait_until(|| c.store(0).status().level == Some(moim_raft::level::KNOWN.max)).await;
     populate_backup_state(c.node(0)).await;
     write_backup(c.node(0), &file).await;
-    let ann = moim_raft::command::SessionEpoch { sid: test_sid("ann"), generation: 1 };
-    let later = c.node(0).execute_with_retry(publish_command(&ann, "\"after the backup\"")).await.position;
-    let old = c.store(0).cluster();
+    let ann = SessionEpoch { sid: test_sid("ann"), generation: 1 };
+    let after_backup = c.node(0).execute_with_retry(publish_command(&ann, "\"after the backup\"")).await.position;
+    let old_cluster = c.store(0).cluster();
 
     let about = Backup::open(&file).unwrap().about;
     assert_eq!(
         about.counts,
         BackupCounts { rooms: 1, members: 2, messages: BACKUP_MESSAGE_COUNT as u64, bans: 1, sessions: 3 }
     );
-    assert_eq!((Some(about.cluster), about.version.as_str()), (old.clone(), "0.1.0"));
+    assert_eq!((Some(about.cluster), about.version.as_str()), (old_cluster.clone(), "0.1.0"));
     restart_from_backup(&mut c, 0, &file).await;
     assert_restored_state(c.node(0));
-    assert_ne!(c.store(0).cluster(), old);
+    assert_ne!(c.store(0).cluster(), old_cluster);
 
     // A retry of a message from before the backup is recognised, and new ids are above all ids of the old cluster.
     let ann = c.node(0).open_session("ann2", "ann").await;
@@ -107,17 +107,14 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
         text: nth_message_text(7),
         mid: Some("mid 7".to_owned()),
     };
-    assert!(
-        matches!(c.node(0).execute_with_retry(retry).await.reply, Reply::Published { position, .. } if position < about.position)
-    );
-    let new = c.node(0).execute_with_retry(publish_command(&ann, "\"new\"")).await.position;
+    let reply = c.node(0).execute_with_retry(retry).await.reply;
+    assert!(matches!(reply, Reply::Published { position, .. } if position < about.position));
+    let after_restore = c.node(0).execute_with_retry(publish_command(&ann, "\"new\"")).await.position;
     c.store(0).read(|state| {
-        assert!(
-            state.is_skipped_position(later)
-                && !state.is_skipped_position(about.position)
-                && !state.is_skipped_position(new)
-        );
-        assert!(new > later);
+        assert!(state.is_skipped_position(after_backup));
+        assert!(!state.is_skipped_position(about.position));
+        assert!(!state.is_skipped_position(after_restore));
+        assert!(after_restore > after_backup);
     });
 
     c.expected_voters = 3;
@@ -125,17 +122,16 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
         c.add_node(name).await;
     }
     c.wait_started().await;
-    let all: Vec<u64> = c.running_nodes().map(|node| node.store.node()).collect();
+    let node_ids: Vec<u64> = c.running_nodes().map(|node| node.store.node()).collect();
     c.stop_node(0).await;
     c.reopen_node(0).await;
     c.wait_started().await;
-    c.wait_for_voters(all).await;
+    c.wait_for_voters(node_ids).await;
     c.assert_converged().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_backup_has_edits_read_marks_and_conversations_except_those_of_guests() {
-    use moim_raft::command::{DirectMessage, ReadMark, SessionEpoch};
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("backup");
     let mut c = InProcessCluster::with_voters(1, 1).await;
@@ -197,23 +193,24 @@ async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
     };
     // The file is changed in place, because a file system may sync a file that is rewritten.
     fs::write(&file, &intact).unwrap();
-    let open = fs::File::options().write(true).open(&file).unwrap();
-    for (at, byte) in intact.iter().enumerate() {
-        open.write_all_at(&[byte ^ 1], at as u64).unwrap();
+    let handle = fs::File::options().write(true).open(&file).unwrap();
+    for (offset, byte) in intact.iter().enumerate() {
+        handle.write_all_at(&[byte ^ 1], offset as u64).unwrap();
         must_refuse().await;
-        open.write_all_at(&[*byte], at as u64).unwrap();
+        handle.write_all_at(&[*byte], offset as u64).unwrap();
     }
     for length in (0..intact.len()).rev() {
-        open.set_len(length as u64).unwrap();
+        handle.set_len(length as u64).unwrap();
         must_refuse().await;
     }
+
     let refused = async |bytes: &[u8]| {
         fs::write(&file, bytes).unwrap();
         must_refuse().await
     };
     assert!(refused(&intact[..intact.len() - 1]).await.contains("is truncated. Copy the backup again"));
     assert!(refused(&[&intact[..], b"x"].concat()).await.contains("is damaged"));
-    let newer = [b"moim backup 2\n", &intact[14..]].concat();
+    let newer = [b"moim backup 2\n", &intact["moim backup 1\n".len()..]].concat();
     assert!(refused(&newer).await.contains("was written by a newer version of moim: its format is 2"));
     for other in [&b""[..], b"\x1f\x8b\x08", b"{\"sids\":{}}", b"moim backup", &[0; 4096]] {
         assert!(refused(other).await.contains("is not a moim backup"));
@@ -249,10 +246,10 @@ async fn a_restore_is_refused_while_a_peer_runs_or_hangs() {
     restart_from_backup(&mut c, 0, &golden_backup_path()).await;
     assert!(refused(c.addrs[0].clone()).await.contains("is up and belongs to cluster"), "it was restored before");
     // The kernel accepts connections to this listener, and nothing reads them.
-    let hangs = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = hangs.local_addr().unwrap().to_string();
+    let hung_peer = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = hung_peer.local_addr().unwrap().to_string();
     assert!(refused(address.clone()).await.contains("accepts connections but does not answer"));
-    drop(hangs);
+    drop(hung_peer);
     restore(&golden_backup_path(), &data, &[address]).await.unwrap();
 }
 
@@ -267,8 +264,8 @@ async fn a_backup_without_a_quorum_is_marked_stale_and_an_old_node_learns_of_its
     c.stop_node(2).await;
     wait_until(|| c.store(0).status().silent_for.is_some_and(|silent| silent > Duration::from_secs(2))).await;
     assert!(matches!(c.store(0).backup("0.1.0").await, Err(Error::Unavailable(_))));
-    let taken = c.store(0).stale_backup("0.1.0").await.unwrap();
-    taken.write(fs::File::create(&file).unwrap()).unwrap();
+    let backup = c.store(0).stale_backup("0.1.0").await.unwrap();
+    backup.write(fs::File::create(&file).unwrap()).unwrap();
     let about = Backup::open(&file).unwrap().about;
     assert!(about.is_stale() && about.counts.messages == 1, "{about:?}");
 

@@ -63,14 +63,14 @@ async fn the_data_directory_of_the_first_version_opens_with_its_contents() {
     if env::var_os("MOIM_GOLDEN").is_some_and(|what| what == "write") {
         write_golden().await;
     }
-    let known = fs::read_to_string(golden_data_directory_path().join("known")).unwrap();
-    let (index, hash) = known.trim().split_once(' ').expect("an index and a hash");
+    let expected = fs::read_to_string(golden_data_directory_path().join("known")).unwrap();
+    let (index, expected_hash) = expected.trim().split_once(' ').expect("an index and a hash");
     let temp = tempfile::tempdir().unwrap();
     let data = temp.path().join("n1");
     copy_dir(&golden_data_directory_path().join("data"), &data);
     let node = open_node_on_directory(&data).await;
-    let found = node.store.hash_at(Some(index.parse().unwrap())).expect("it came by that index");
-    assert_eq!(format!("{:032x}", found.1), hash);
+    let (_, hash) = node.store.hash_at(Some(index.parse().unwrap())).expect("the node has applied that index");
+    assert_eq!(format!("{hash:032x}"), expected_hash);
     assert_eq!(node.lobby_texts(), (0..GOLDEN_MESSAGE_COUNT).map(nth_message_text).collect::<Vec<_>>());
     node.store.read(|state| {
         assert_eq!(state.members(&test_ns(), &lobby_room(), None, 9), [User::new("bob").unwrap()]);

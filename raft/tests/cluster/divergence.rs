@@ -22,15 +22,20 @@ use crate::fault_link_setup::cluster_with_fault_links;
 use crate::fault_proxy::LinkMode;
 use crate::harness::{InProcessCluster, TEST_WAIT_TIMEOUT, lobby_room, publish_command, wait_until};
 
-/// There are four nodes with three voters. The learner is there to replace a voter.
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
-    let mut c = InProcessCluster::with_long_lease(4, 3).await;
+/// Starts three voters and a learner, and replicates the message "true". Returns the leader's index and the voters.
+async fn cluster_with_learner() -> (InProcessCluster, usize, BTreeSet<NodeId>) {
+    let c = InProcessCluster::with_long_lease(4, 3).await;
     let by = c.node(0).open_lobby_session("client").await;
     c.node(0).execute_with_retry(publish_command(&by, "true")).await;
     c.assert_converged().await;
     let leader = c.leader_index().await;
     let voters = c.store(leader).status().voters;
+    (c, leader, voters)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
+    let (mut c, leader, voters) = cluster_with_learner().await;
     let learner = (0..4).find(|i| !voters.contains(&c.store(*i).node())).unwrap();
     let diverged = (0..4).find(|i| ![leader, learner].contains(i)).unwrap();
     let id = c.store(diverged).node();
@@ -39,36 +44,34 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     // Leadership goes to the next higher id among voters with the same log, and from the highest to the lowest. So the
     // diverged node would be the next after `first`.
     let ring: Vec<NodeId> = voters.range(id..).chain(voters.range(..id)).copied().collect();
-    let [second, first] = [1, 2].map(|at| (0..4).find(|i| c.store(*i).node() == ring[at]).unwrap());
-    if c.leader_index().await == second {
-        c.store(second).transfer_leadership_to(ring[2]).await;
+    let [middle_id, last_id] = [ring[1], ring[2]];
+    let [middle, last] = [middle_id, last_id].map(|id| (0..4).find(|i| c.store(*i).node() == id).unwrap());
+    if c.leader_index().await == middle {
+        c.store(middle).transfer_leadership_to(last_id).await;
     }
-    let why = c.store(first).check_may_lead(id).unwrap_err().to_string();
+
+    let why = c.store(last).check_may_lead(id).unwrap_err().to_string();
     assert!(why.contains("its state differs from that of the majority"), "{why}");
-    c.store(first).transfer_leadership_to(id).await;
-    assert_eq!(c.leader_index().await, first, "not even by name");
-    c.store(first).transfer_leadership().await;
-    assert_eq!(c.leader_index().await, second);
-    c.store(second).transfer_leadership_to(ring[2]).await;
-    assert_eq!(c.leader_index().await, first);
-    let replace = MembershipChange::Replace { old: ring[2], new: c.store(learner).node() };
-    let led = leaders_seen_during_change(&c, &c.store(second), &replace).await;
-    assert_eq!(led, BTreeSet::from([ring[2], ring[1]]), "{id} has the other state");
+    c.store(last).transfer_leadership_to(id).await;
+    assert_eq!(c.leader_index().await, last, "an explicit transfer to the diverged node is ignored");
+    c.store(last).transfer_leadership().await;
+    assert_eq!(c.leader_index().await, middle, "an automatic transfer skips the diverged node");
+
+    c.store(middle).transfer_leadership_to(last_id).await;
+    assert_eq!(c.leader_index().await, last);
+    let replace = MembershipChange::Replace { old: last_id, new: c.store(learner).node() };
+    let leaders = leaders_seen_during_change(&c, &c.store(middle), &replace).await;
+    assert_eq!(leaders, BTreeSet::from([last_id, middle_id]), "replacing the leader skips the diverged node {id}");
 
     // Nodes that do not respond are left out of the comparison.
-    c.stop_node(first).await;
+    c.stop_node(last).await;
     c.stop_node(diverged).await;
     wait_until(|| c.running_nodes().all(|node| node.store.status().diverged.is_none())).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_diverged_spare_takes_no_vote() {
-    let mut c = InProcessCluster::with_long_lease(4, 3).await;
-    let by = c.node(0).open_lobby_session("client").await;
-    c.node(0).execute_with_retry(publish_command(&by, "true")).await;
-    c.assert_converged().await;
-    let leader = c.leader_index().await;
-    let voters = c.store(leader).status().voters;
+    let (mut c, leader, voters) = cluster_with_learner().await;
     let diverged = (0..4).find(|i| !voters.contains(&c.store(*i).node())).unwrap();
     c.takes_votes = true;
     make_diverged(&mut c, diverged).await;
@@ -112,27 +115,27 @@ async fn make_diverged(c: &mut InProcessCluster, diverged: usize) {
 
     wait_until(|| {
         c.running_nodes()
-            .all(|node| node.store.status().diverged.is_some_and(|found| found.wrong == BTreeSet::from([id])))
+            .all(|node| node.store.status().diverged.is_some_and(|report| report.wrong == BTreeSet::from([id])))
     })
     .await;
 }
 
 /// Retries a change until it succeeds, and returns all nodes that some node saw leading meanwhile.
 async fn leaders_seen_during_change(c: &InProcessCluster, by: &Store, change: &MembershipChange) -> BTreeSet<NodeId> {
-    let mut led = BTreeSet::new();
-    let text = Cell::new(None);
+    let mut leaders = BTreeSet::new();
+    let last_error = Cell::new(None);
     let changed = async {
         while let Err(why) = by.change_members(change).await {
-            text.set(Some(why));
+            last_error.set(Some(why));
             sleep(Duration::from_millis(50)).await;
         }
     };
     let mut changed = pin!(timeout(TEST_WAIT_TIMEOUT, changed));
     loop {
-        led.extend(c.running_nodes().filter_map(|node| node.store.status().leader));
+        leaders.extend(c.running_nodes().filter_map(|node| node.store.status().leader));
         if let Ok(done) = timeout(Duration::from_millis(5), &mut changed).await {
-            assert!(done.is_ok(), "{:?}", text.take());
-            return led;
+            assert!(done.is_ok(), "{:?}", last_error.take());
+            return leaders;
         }
     }
 }

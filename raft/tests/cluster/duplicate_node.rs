@@ -48,9 +48,9 @@ async fn cluster_with_stale_copy() -> InProcessCluster {
 /// Starts the copy. It advertises `addr`, or else the address at which it listens.
 async fn start_copied_node(c: &mut InProcessCluster, addr: Option<String>) -> InProcessNode {
     let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
-    let listens = listener.local_addr().unwrap().to_string();
-    c.addrs.push(addr.unwrap_or_else(|| listens.clone()));
-    c.listen_addrs.push(listens);
+    let listen_addr = listener.local_addr().unwrap().to_string();
+    c.addrs.push(addr.unwrap_or_else(|| listen_addr.clone()));
+    c.listen_addrs.push(listen_addr);
     c.try_open_node(COPIED_NODE_INDEX, listener).await.expect("it searches for its cluster")
 }
 

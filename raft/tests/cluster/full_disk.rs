@@ -26,11 +26,12 @@ const KV_PAIR_COUNT: u64 = 2000;
 
 /// Bytes that do not compress.
 fn random_bytes(seed: u64) -> Vec<u8> {
-    let step = |state: &mut u64| {
-        *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
-        Some((*state >> 33) as u8)
+    let mut state = seed;
+    let next_byte = || {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (state >> 33) as u8
     };
-    std::iter::repeat_n((), 1000).scan(seed, |state, ()| step(state)).collect()
+    std::iter::repeat_with(next_byte).take(1000).collect()
 }
 
 /// A state with many pairs that no checkpoint contains, and their point.
@@ -76,8 +77,8 @@ async fn a_start_on_a_full_disk_fails_and_leaves_the_checkpoint_intact() {
     // The file is truncated, not removed: a child process that is being spawned holds it open, and would keep its space
     // in use for a moment.
     fs::write(&ballast, "").unwrap();
-    let (_base, found) = Checkpoints::open(&state, &snapshots).unwrap();
-    assert_eq!(found.point, Some(point));
+    let (_base, loaded) = Checkpoints::open(&state, &snapshots).unwrap();
+    assert_eq!(loaded.point, Some(point));
 }
 
 #[test]
@@ -93,7 +94,11 @@ fn a_full_disk_during_a_checkpoint_rebuild_fails_the_start() {
     let state = disk.path.join("state");
     let (sender, receiver) = mpsc::channel();
     let start = thread::spawn(move || sender.send(Checkpoints::open(&state, &snapshots).err()));
-    let why = receiver.recv_timeout(TEST_WAIT_TIMEOUT).expect("it ends").expect("the disk is full").to_string();
+    let why = receiver
+        .recv_timeout(TEST_WAIT_TIMEOUT)
+        .expect("the start does not hang")
+        .expect("the disk is full")
+        .to_string();
     assert!(why.starts_with("fatal: cannot write the checkpoint") && why.contains("os error 28"), "{why}");
     start.join().unwrap().unwrap();
 }
@@ -110,8 +115,8 @@ async fn a_snapshot_on_a_full_disk_leaves_no_file_and_succeeds_once_there_is_spa
     assert!(matches!(&refused, Err(Error::Unavailable(why)) if why.contains("os error 28")), "{refused:?}");
     assert_eq!(fs::read_dir(&disk.path).unwrap().count(), 0);
     disk.resize("8m");
-    let (path, of) = checkpoints.snapshot().await.unwrap().expect("there is free space");
-    assert!(path.exists() && of == point);
+    let (path, snapshot_point) = checkpoints.snapshot().await.unwrap().expect("there is free space");
+    assert!(path.exists() && snapshot_point == point);
     assert_eq!(checkpoints.health().failed(), None);
 }
 
@@ -128,7 +133,7 @@ async fn a_node_without_space_for_a_snapshot_continues_and_writes_it_later() {
     for n in 0..ENTRIES_PER_SNAPSHOT * 3 {
         c.node(0).execute_with_retry(publish_command(&by, format!("{n} {}", "x".repeat(1000)))).await;
     }
-    assert_eq!(fs::read_dir(&snapshots).unwrap().count(), 0, "one was begun");
+    assert_eq!(fs::read_dir(&snapshots).unwrap().count(), 0, "an unfinished snapshot leaves no file");
     disk.resize("128m");
     wait_until(|| fs::read_dir(&snapshots).unwrap().count() > 0).await;
     c.stop_node(0).await;

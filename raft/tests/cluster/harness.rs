@@ -132,23 +132,17 @@ impl InProcessCluster {
         levels: Levels,
         election: Duration,
     ) -> Self {
-        let listens = listeners.iter().map(|l| l.local_addr().unwrap().to_string()).collect();
-        let dir = temp_directory::temp_dir();
-        let names = (0..addrs.len()).map(|i| format!("n{i}")).collect();
-        let levels = vec![levels; addrs.len()];
-        let limits = Limits::default();
-        let nodes = Vec::new();
-        let replace_after = NODE_REPLACE_DELAY;
+        let size = addrs.len();
         let mut cluster = Self {
-            dir,
-            listen_addrs: listens,
+            dir: temp_directory::temp_dir(),
+            listen_addrs: listeners.iter().map(|listener| listener.local_addr().unwrap().to_string()).collect(),
             addrs,
             expected_voters: expect,
-            nodes,
-            names,
-            levels,
-            limits,
-            replace_after,
+            nodes: Vec::new(),
+            names: (0..size).map(|i| format!("n{i}")).collect(),
+            levels: vec![levels; size],
+            limits: Limits::default(),
+            replace_after: NODE_REPLACE_DELAY,
             takes_votes: false,
             secret: Secret::default(),
             election_timeout: election,
@@ -231,7 +225,7 @@ impl InProcessCluster {
 
     pub async fn stop_node(&mut self, i: usize) {
         let node = self.nodes[i].take().expect("it runs");
-        timeout(TEST_WAIT_TIMEOUT, node.store.close()).await.expect("closes in time").expect("closes well");
+        timeout(TEST_WAIT_TIMEOUT, node.store.close()).await.expect("closes in time").expect("closes cleanly");
         drop(node.store);
         timeout(TEST_WAIT_TIMEOUT, node.player).await.expect("the feed ends").unwrap();
     }
@@ -317,7 +311,7 @@ impl InProcessCluster {
     }
 
     pub async fn leader_index(&self) -> usize {
-        let found = async {
+        let wait_for_leader = async {
             loop {
                 let leads = |node: &Option<InProcessNode>| {
                     node.as_ref().is_some_and(|node| node.store.status().leader == Some(node.store.node()))
@@ -328,7 +322,7 @@ impl InProcessCluster {
                 sleep(Duration::from_millis(10)).await;
             }
         };
-        timeout(TEST_WAIT_TIMEOUT, found).await.expect("somebody leads")
+        timeout(TEST_WAIT_TIMEOUT, wait_for_leader).await.expect("somebody leads")
     }
 
     /// Waits until all nodes have reached the highest applied index among them, and compares their hashes at that
@@ -338,7 +332,7 @@ impl InProcessCluster {
         let mut hashes = Vec::new();
         for node in self.running_nodes() {
             wait_until(|| node.store.status().applied >= index).await;
-            hashes.push(node.store.hash_at(Some(index)).expect("it is a recent one"));
+            hashes.push(node.store.hash_at(Some(index)).expect("the hash of a recent index is kept"));
         }
         assert!(hashes.windows(2).all(|pair| pair[0] == pair[1]), "{hashes:?}");
     }
@@ -398,7 +392,7 @@ impl InProcessNode {
 
     /// Proposes a command until it is accepted.
     pub async fn execute_with_retry(&self, command: Command) -> AppliedCommand {
-        let called = async {
+        let retry = async {
             loop {
                 match self.store.propose_and_wait(command.clone()).await {
                     Ok(applied) => return applied,
@@ -406,7 +400,7 @@ impl InProcessNode {
                 }
             }
         };
-        timeout(TEST_WAIT_TIMEOUT, called).await.expect("taken in time")
+        timeout(TEST_WAIT_TIMEOUT, retry).await.expect("the command is accepted in time")
     }
 
     /// Writes `count` entries. Each message is proposed when the last one was applied, so that each is an entry of its own.
@@ -441,10 +435,10 @@ async fn bind_listeners(size: usize) -> (Vec<TcpListener>, Vec<String>) {
 }
 
 #[track_caller]
-pub fn wait_until(what: impl Fn() -> bool) -> impl Future<Output = ()> {
+pub fn wait_until(condition: impl Fn() -> bool) -> impl Future<Output = ()> {
     let caller = std::panic::Location::caller();
     let seen = async move {
-        while !what() {
+        while !condition() {
             sleep(Duration::from_millis(10)).await;
         }
     };

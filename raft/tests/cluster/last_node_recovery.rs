@@ -3,9 +3,8 @@
 use std::{fs, path::Path};
 
 use moim_raft::{Error, backup::SurvivingNode};
-use tokio::time::timeout;
 
-use crate::harness::{InProcessCluster, TEST_WAIT_TIMEOUT, publish_command, wait_until};
+use crate::harness::{InProcessCluster, publish_command, wait_until};
 
 /// Starts three nodes, and makes the first one the leader.
 async fn three_node_cluster() -> InProcessCluster {
@@ -22,14 +21,6 @@ async fn recover_as_last_node(data: &Path) {
     SurvivingNode::open(data).await.unwrap().recover().await.unwrap();
 }
 
-/// Waits until a node stops by itself with a refusal, and returns the reason.
-async fn wait_for_refusal_stop(c: &InProcessCluster, i: usize) -> String {
-    match timeout(TEST_WAIT_TIMEOUT, c.store(i).wait_for_fatal_error()).await.expect("it ends") {
-        Error::Refused(why) => why,
-        other => panic!("{other}"),
-    }
-}
-
 fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).unwrap();
     for file in fs::read_dir(from).unwrap().map(|file| file.unwrap().path()) {
@@ -44,17 +35,17 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     let ann = c.node(0).open_lobby_session("ann").await;
     c.node(0).execute_with_retry(publish_command(&ann, "1")).await;
     c.stop_node(2).await;
-    // Only the leader has this message in its log. The other nodes could have acknowledged it before they were lost, so
-    // it must be kept.
-    let two = "2".repeat(10_000);
+    // Only the leader has this message in its log. It must be kept, because the other nodes could have acknowledged it
+    // before they were lost.
+    let uncommitted_text = "2".repeat(10_000);
     let pending = loop {
         c.stop_node(1).await;
-        let uncertain = c.store(0);
-        let publish_two = publish_command(&ann, two.clone());
+        let leader = c.store(0);
+        let publish = publish_command(&ann, uncommitted_text.clone());
         let log_bytes = || c.store(0).status().log_bytes;
-        let with_two = log_bytes() + two.len() as u64;
-        let pending = tokio::spawn(async move { uncertain.propose_and_wait(publish_two).await });
-        wait_until(|| log_bytes() >= with_two || pending.is_finished()).await;
+        let log_bytes_after = log_bytes() + uncommitted_text.len() as u64;
+        let pending = tokio::spawn(async move { leader.propose_and_wait(publish).await });
+        wait_until(|| log_bytes() >= log_bytes_after || pending.is_finished()).await;
         if !pending.is_finished() {
             break pending;
         }
@@ -66,8 +57,8 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     fs::remove_dir_all(c.data_dir(1)).unwrap();
     c.reopen_node(1).await;
     let old = c.store(0).cluster();
-    let lost = c.store(1);
-    wait_until(|| lost.cluster() == old).await;
+    let wiped = c.store(1);
+    wait_until(|| wiped.cluster() == old).await;
     c.stop_node(0).await;
     assert!(pending.await.unwrap().is_err());
 
@@ -82,13 +73,13 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     node.recover().await.unwrap();
     c.reopen_node(0).await;
     c.wait_started().await;
-    assert_eq!(c.node(0).lobby_texts(), ["1", &two]);
+    assert_eq!(c.node(0).lobby_texts(), ["1", &uncommitted_text]);
     assert_ne!(c.store(0).cluster(), old);
-    wait_until(|| lost.cluster() == c.store(0).cluster()).await;
+    wait_until(|| wiped.cluster() == c.store(0).cluster()).await;
 
     // The third one comes back with its disk.
     c.reopen_node(2).await;
-    let why = wait_for_refusal_stop(&c, 2).await;
+    let why = c.wait_for_refusal(2).await;
     assert!(
         why.contains("has recovered cluster") && why.contains("Move its data directory aside and start it again"),
         "{why}"

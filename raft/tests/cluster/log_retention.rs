@@ -40,41 +40,42 @@ async fn a_briefly_absent_node_catches_up_from_the_log() {
 async fn throttle_snapshot_lane(
     listener: TcpListener,
     to: String,
-    bulk: Arc<AtomicUsize>,
+    snapshot_connections: Arc<AtomicUsize>,
     open: watch::Receiver<bool>,
 ) {
     loop {
         let (mut dialer, _) = listener.accept().await.unwrap();
         let to = to.clone();
-        let bulk = bulk.clone();
+        let snapshot_connections = snapshot_connections.clone();
         let mut open = open.clone();
         tokio::spawn(async move {
             let Ok(mut node) = TcpStream::connect(to).await else { return };
-            // Magic and versions, the header of a frame, the kind of the handshake step, and its first field, the lane.
-            let mut first = [0; 12 + 10 + 2];
-            let Ok(_) = dialer.read_exact(&mut first).await else { return };
+            // Read the magic and versions, the frame header, the handshake step's kind, and its first field, the lane.
+            let mut preamble = [0; 12 + 10 + 2];
+            let Ok(_) = dialer.read_exact(&mut preamble).await else { return };
+            let [.., lane] = preamble;
             const BULK_LANE: u8 = 3;
-            if first[23] != BULK_LANE || node.write_all(&first).await.is_err() {
-                _ = node.write_all(&first).await;
+            if lane != BULK_LANE || node.write_all(&preamble).await.is_err() {
+                _ = node.write_all(&preamble).await;
                 _ = tokio::io::copy_bidirectional(&mut dialer, &mut node).await;
                 return;
             }
-            bulk.fetch_add(1, Ordering::SeqCst);
-            let (mut from, mut back) = dialer.into_split();
-            let (mut responses, mut there) = node.into_split();
+            snapshot_connections.fetch_add(1, Ordering::SeqCst);
+            let (mut from_dialer, mut to_dialer) = dialer.into_split();
+            let (mut from_node, mut to_node) = node.into_split();
             let slowly = async {
                 let mut bytes = vec![0; 16 << 10];
-                while let Ok(n @ 1..) = from.read(&mut bytes).await {
+                while let Ok(n @ 1..) = from_dialer.read(&mut bytes).await {
                     // The rate is high enough that the link does not count as broken.
                     _ = timeout(Duration::from_millis(400), open.wait_for(|open| *open)).await;
-                    if there.write_all(&bytes[..n]).await.is_err() {
+                    if to_node.write_all(&bytes[..n]).await.is_err() {
                         break;
                     }
                 }
             };
             tokio::select! {
                 () = slowly => {}
-                _ = tokio::io::copy(&mut responses, &mut back) => {}
+                _ = tokio::io::copy(&mut from_node, &mut to_dialer) => {}
             }
         });
     }
@@ -90,7 +91,9 @@ async fn publish_until_stopped(store: Store, by: SessionEpoch, keep_running: Arc
         store.propose(
             publish_command(&by, "load"),
             Ticket::new(move |outcome| {
-                count.fetch_add(usize::from(outcome.is_ok()), Ordering::SeqCst);
+                if outcome.is_ok() {
+                    count.fetch_add(1, Ordering::SeqCst);
+                }
                 drop(permit);
             }),
         );
@@ -99,17 +102,17 @@ async fn publish_until_stopped(store: Store, by: SessionEpoch, keep_running: Arc
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_log() {
-    let bulk = Arc::new(AtomicUsize::new(0));
+    let snapshot_connections = Arc::new(AtomicUsize::new(0));
     let (open, opened) = watch::channel(false);
     let mut listeners = Vec::new();
     let mut addrs = Vec::new();
     for _ in 0..3 {
-        let behind = TcpListener::bind(ports::reserve_address()).await.unwrap();
-        let before = TcpListener::bind(ports::reserve_address()).await.unwrap();
-        addrs.push(before.local_addr().unwrap().to_string());
-        let behind_at = behind.local_addr().unwrap().to_string();
-        tokio::spawn(throttle_snapshot_lane(before, behind_at, bulk.clone(), opened.clone()));
-        listeners.push(behind);
+        let node_listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
+        let proxy_listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
+        addrs.push(proxy_listener.local_addr().unwrap().to_string());
+        let node_addr = node_listener.local_addr().unwrap().to_string();
+        tokio::spawn(throttle_snapshot_lane(proxy_listener, node_addr, snapshot_connections.clone(), opened.clone()));
+        listeners.push(node_listener);
     }
     let mut c = InProcessCluster::with_listeners(listeners, addrs, 3).await;
     let leader = c.leader_index().await;
@@ -121,7 +124,7 @@ async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_l
     let leader = c.leader_index().await;
     let term = c.store(leader).status().term;
     c.reopen_node(away).await;
-    wait_until(|| bulk.load(Ordering::SeqCst) > 0).await;
+    wait_until(|| snapshot_connections.load(Ordering::SeqCst) > 0).await;
 
     let keep_running = Arc::new(AtomicBool::new(true));
     let count = Arc::new(AtomicUsize::new(0));
@@ -139,7 +142,7 @@ async fn a_slow_install_under_load_is_one_snapshot_and_the_rest_comes_from_the_l
     keep_running.store(false, Ordering::SeqCst);
     loading.await.unwrap();
     c.assert_converged().await;
-    assert_eq!(bulk.load(Ordering::SeqCst), 1, "one snapshot was sent");
+    assert_eq!(snapshot_connections.load(Ordering::SeqCst), 1, "one snapshot was sent");
     assert_eq!(c.node(away).installed_snapshots.load(Ordering::SeqCst), 1);
-    assert_eq!(c.store(leader).status().term, term, "nobody was missed");
+    assert_eq!(c.store(leader).status().term, term, "there was no election");
 }

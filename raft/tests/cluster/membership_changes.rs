@@ -34,8 +34,8 @@ async fn change_members_with_retry(by: &Store, wanted: MembershipChange) {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     };
-    let text = try_change_members(by, wanted.clone()).await;
-    assert!(timeout(TEST_WAIT_TIMEOUT, done).await.is_ok(), "{wanted:?}: {text:?}");
+    let first_attempt = try_change_members(by, wanted.clone()).await;
+    assert!(timeout(TEST_WAIT_TIMEOUT, done).await.is_ok(), "{wanted:?}: {first_attempt:?}");
 }
 
 /// Waits until the store reports that its node was removed.
@@ -58,7 +58,7 @@ fn voter_indexes(c: &InProcessCluster) -> Vec<usize> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn learners_are_promoted_automatically_only_up_to_the_expected_voters() {
     let mut c = InProcessCluster::with_voters(5, 3).await;
-    assert_eq!(learner_indexes(&c).len(), 2, "more nodes than expected, and the rest learn");
+    assert_eq!(learner_indexes(&c).len(), 2, "the surplus nodes are learners");
     wait_until(|| learner_indexes(&c).iter().all(|i| c.store(*i).status().learner.contains("3 were expected"))).await;
     let leader = c.leader_index().await;
     let gone = voter_indexes(&c).into_iter().find(|i| *i != leader).unwrap();
@@ -102,7 +102,7 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
         }
     };
     timeout(TEST_WAIT_TIMEOUT, missed).await.expect("the leader misses it");
-    let back = Instant::now();
+    let restarted_at = Instant::now();
     let mut refusals = Vec::new();
     let promoted = async {
         while let Err(why) = promote().await {
@@ -110,12 +110,14 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    // The requests run while the learner starts, because a slow start may end after the learner has caught up.
-    tokio::join!(c.reopen_node(learner), timeout(TEST_WAIT_TIMEOUT, promoted)).1.expect("promoted in the end");
-    // The reason depends on what takes longest: the start, the entries, or the time for which it has to keep up.
-    let is_right = |why: &String| ["not started", "catching up", "kept up"].iter().any(|reason| why.contains(reason));
-    assert!(refusals.iter().any(is_right), "{:?}", refusals.last());
-    assert!(back.elapsed() >= Duration::from_secs(3), "after {:?}", back.elapsed());
+    // Send the requests while the learner starts, because a slow start may finish only after it has caught up.
+    let ((), promotion) = tokio::join!(c.reopen_node(learner), timeout(TEST_WAIT_TIMEOUT, promoted));
+    promotion.expect("the learner is eventually promoted");
+    // The reason depends on what takes longest: starting, catching up, or proving that it keeps up.
+    let is_expected =
+        |why: &String| ["not started", "catching up", "kept up"].iter().any(|reason| why.contains(reason));
+    assert!(refusals.iter().any(is_expected), "{:?}", refusals.last());
+    assert!(restarted_at.elapsed() >= Duration::from_secs(3), "after {:?}", restarted_at.elapsed());
     c.wait_for_voters(node_ids(&c, 0..4)).await;
 }
 
@@ -125,9 +127,9 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
 async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id() {
     let mut c = InProcessCluster::new(3).await;
     let lost = (c.leader_index().await + 1) % 3;
-    let keeps = (lost + 1) % 3;
-    let by = c.node(keeps).open_lobby_session("client").await;
-    c.node(keeps).execute_with_retry(publish_command(&by, "before")).await;
+    let survivor = (lost + 1) % 3;
+    let by = c.node(survivor).open_lobby_session("client").await;
+    c.node(survivor).execute_with_retry(publish_command(&by, "before")).await;
     for round in 0..2 {
         let old = c.store(lost).node();
         let down = Instant::now();
@@ -142,19 +144,19 @@ async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id()
         .await;
         let why = c.store(lost).status().learner;
         assert!(why.contains(&format!("n{lost}")) && why.contains(&old.to_string()), "{why}");
-        c.wait_for_voters([c.store(lost).node(), c.store(keeps).node(), c.store((lost + 2) % 3).node()]).await;
+        c.wait_for_voters([c.store(lost).node(), c.store(survivor).node(), c.store((lost + 2) % 3).node()]).await;
         assert!(down.elapsed() >= NODE_REPLACE_DELAY, "replaced after {:?}", down.elapsed());
         for node in c.running_nodes() {
             wait_until(|| node.store.read(|state| state.is_removed(old))).await;
         }
         wait_until(|| c.store(lost).status().learner.is_empty()).await;
-        c.node(keeps).execute_with_retry(publish_command(&by, format!("after {round}"))).await;
+        c.node(survivor).execute_with_retry(publish_command(&by, format!("after {round}"))).await;
         c.assert_converged().await;
     }
     assert_eq!(c.node(lost).lobby_texts(), ["before", "after 0", "after 1"]);
     // The new voter counts: the cluster works with any one of the others gone.
-    let gone = c.leader_index().await;
-    let gone = if gone == lost { keeps } else { gone };
+    let leader = c.leader_index().await;
+    let gone = if leader == lost { survivor } else { leader };
     c.stop_node(gone).await;
     let other = (0..3).find(|i| *i != gone && *i != lost).unwrap();
     c.node(other).open_session("after", "after").await;
@@ -171,16 +173,16 @@ async fn an_operator_can_replace_a_dead_node_at_once() {
     }
     c.wait_started().await;
     let lost = (c.leader_index().await + 1) % 3;
-    let keeps = (lost + 1) % 3;
+    let survivor = (lost + 1) % 3;
     let old = c.store(lost).node();
     c.wipe_and_restart(lost).await;
     c.wait_started().await;
     let new = c.store(lost).node();
-    change_members_with_retry(&c.store(keeps), MembershipChange::Replace { old, new }).await;
+    change_members_with_retry(&c.store(survivor), MembershipChange::Replace { old, new }).await;
     c.wait_for_voters(node_ids(&c, 0..3)).await;
-    assert!(c.store(keeps).status().peers.iter().all(|(id, _)| *id != old));
+    assert!(c.store(survivor).status().peers.iter().all(|(id, _)| *id != old));
     assert_eq!(
-        try_change_members(&c.store(keeps), MembershipChange::Replace { old, new }).await,
+        try_change_members(&c.store(survivor), MembershipChange::Replace { old, new }).await,
         Ok(()),
         "a second request succeeds at once"
     );
@@ -199,9 +201,9 @@ async fn removing_the_leader_transfers_leadership_first() {
     let before = c.store(leader).status().term;
     try_change_members(&c.store(others[0]), MembershipChange::Remove { node: c.store(leader).node() }).await.unwrap();
     wait_until_node_removed(&c.store(leader)).await;
-    let two = node_ids(&c, others);
+    let remaining = node_ids(&c, others);
     for i in others {
-        wait_until(|| c.store(i).status().voters.iter().all(|id| two.contains(id))).await;
+        wait_until(|| c.store(i).status().voters.iter().all(|id| remaining.contains(id))).await;
         // The sessions of the removed node expire like those of a node that is down.
         wait_until(|| attached(i) == Some(false)).await;
     }
@@ -250,10 +252,8 @@ async fn a_removal_that_would_lose_the_quorum_is_refused_but_the_dead_node_can_b
     c.stop_node(dead).await;
     let store = c.store(alive);
     let why = loop {
-        match try_change_members(&store, MembershipChange::Remove { node: 0 }).await {
-            Err(_) => {}
-            Ok(()) => panic!("nobody has that id"),
-        }
+        let unknown_removal = try_change_members(&store, MembershipChange::Remove { node: 0 }).await;
+        assert!(unknown_removal.is_err(), "no node has that id");
         let members = store.members().await.expect("there is a leader");
         if members.iter().any(|member| member.node == dead_id && member.silent_ms > 1000) {
             break try_change_members(&store, MembershipChange::Remove { node: store.node() }).await.unwrap_err();
@@ -341,39 +341,42 @@ async fn concurrent_removals_are_serialized() {
     }
 }
 
-/// The nodes listen at each other's addresses. Both ends of a connection check which node they have reached.
+async fn restart_all_on(c: &mut InProcessCluster, listen_addrs: Vec<String>) {
+    for i in 0..c.nodes.len() {
+        c.stop_node(i).await;
+    }
+    c.listen_addrs = listen_addrs;
+    for i in 0..c.nodes.len() {
+        c.reopen_node(i).await;
+    }
+}
+
+/// The nodes listen on each other's addresses. Both ends of a connection check which node they have reached.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_with_swapped_ports_replicate_nothing_and_report_it() {
     let mut c = InProcessCluster::new(3).await;
     let by = c.node(0).open_lobby_session("client").await;
     c.node(0).execute_with_retry(publish_command(&by, "before")).await;
-    let right = c.listen_addrs.clone();
-    for rotation in [1, 0] {
-        for i in 0..3 {
-            c.stop_node(i).await;
-        }
-        c.listen_addrs = right.clone();
-        c.listen_addrs.rotate_left(rotation);
-        for i in 0..3 {
-            c.reopen_node(i).await;
-        }
-        if rotation == 0 {
-            break;
-        }
-        // Node 0 listens at the address of node 1.
-        wait_until(|| c.store(2).status().peers.len() == 3).await;
-        let wanted = c.store(1).node();
-        let here = c.store(0).node();
-        let response = c.store(2).request_node(wanted, bytes::Bytes::new(), TEST_WAIT_TIMEOUT).await;
-        let why = response.unwrap_err().to_string();
-        assert!(why.contains(&format!("expected node {wanted:016x}, but reached node {here:016x}")), "{why}");
-        wait_until(|| c.running_nodes().all(|node| node.store.status().refused.is_some())).await;
-        for node in c.running_nodes() {
-            let status = node.store.status();
-            assert!(status.silent_for.is_none() && !status.started, "{status:?}");
-            assert!(node.store.linearizable().await.is_err());
-        }
+    let mut swapped_addrs = c.listen_addrs.clone();
+    swapped_addrs.rotate_left(1);
+    let correct_addrs = c.listen_addrs.clone();
+    restart_all_on(&mut c, swapped_addrs).await;
+
+    // Node 0 now listens on the address of node 1.
+    wait_until(|| c.store(2).status().peers.len() == 3).await;
+    let wanted = c.store(1).node();
+    let reached = c.store(0).node();
+    let response = c.store(2).request_node(wanted, bytes::Bytes::new(), TEST_WAIT_TIMEOUT).await;
+    let why = response.unwrap_err().to_string();
+    assert!(why.contains(&format!("expected node {wanted:016x}, but reached node {reached:016x}")), "{why}");
+    wait_until(|| c.running_nodes().all(|node| node.store.status().refused.is_some())).await;
+    for node in c.running_nodes() {
+        let status = node.store.status();
+        assert!(status.silent_for.is_none() && !status.started, "{status:?}");
+        assert!(node.store.linearizable().await.is_err());
     }
+
+    restart_all_on(&mut c, correct_addrs).await;
     c.wait_started().await;
     c.assert_converged().await;
     assert_eq!(c.node(2).lobby_texts(), ["before"]);
@@ -426,9 +429,9 @@ async fn a_restarted_nodes_new_name_or_address_is_recorded() {
         c.wait_started().await;
         let node = c.store(moved).node();
         let addr = c.addrs[moved].clone();
-        for node_of in c.running_nodes() {
+        for observer in c.running_nodes() {
             wait_until(|| {
-                let peers = node_of.store.status().peers;
+                let peers = observer.store.status().peers;
                 peers.iter().any(|(id, peer)| *id == node && peer.addr == addr && peer.name == format!("moved{round}"))
             })
             .await;
@@ -466,15 +469,16 @@ async fn a_majority_that_changes_addresses_at_once_reconnects() {
         }
         c.reopen_at_new_addrs(&stopped[..moved]).await;
         c.wait_started().await;
-        let wrote = c.running_nodes().next().expect("most run");
-        wrote.open_lobby_session(&format!("client{moved}")).await;
+        let writer = c.running_nodes().next().expect("most run");
+        writer.open_lobby_session(&format!("client{moved}")).await;
         for i in &stopped[moved..] {
             c.reopen_node(*i).await;
         }
         c.wait_started().await;
         for node in c.running_nodes() {
-            let known = || node.store.status().peers.into_iter().map(|(_, peer)| peer.addr).collect::<BTreeSet<_>>();
-            wait_until(|| known() == c.addrs.iter().cloned().collect()).await;
+            let peer_addrs =
+                || node.store.status().peers.into_iter().map(|(_, peer)| peer.addr).collect::<BTreeSet<_>>();
+            wait_until(|| peer_addrs() == c.addrs.iter().cloned().collect()).await;
         }
         c.assert_converged().await;
     }

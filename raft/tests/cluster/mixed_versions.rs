@@ -40,11 +40,11 @@ async fn restart_with_levels(c: &mut InProcessCluster, i: usize, levels: Levels)
 /// check of the leader first restores its configured limits, if the cluster has others.
 async fn wait_for_level_check(c: &InProcessCluster) {
     let node = c.running_nodes().next().expect("a node that runs");
-    let ours = node.store.read(|state| state.limits().clone());
+    let configured = node.store.read(|state| state.limits().clone());
     for _ in 0..2 {
-        let others = Limits { history_size: ours.history_size + 1, ..ours.clone() };
-        node.execute_with_retry(Command::SetLimits(others)).await;
-        wait_until(|| node.store.read(|state| *state.limits() == ours)).await;
+        let changed = Limits { history_size: configured.history_size + 1, ..configured.clone() };
+        node.execute_with_retry(Command::SetLimits(changed)).await;
+        wait_until(|| node.store.read(|state| *state.limits() == configured)).await;
     }
 }
 
@@ -134,21 +134,28 @@ async fn level_2_commands_are_proposed_only_from_level_2_on() {
     c.node(0)
         .execute_with_retry(Command::Publish { by: by.clone(), room: lobby_room(), text: "once".to_owned(), mid })
         .await;
-    let old = |c: &InProcessCluster| c.store(1).read(|state| state.users_with_old_mids(None, 9).0.len());
+    let users_with_old_mids = |c: &InProcessCluster| {
+        let (users, _) = c.store(1).read(|state| state.users_with_old_mids(None, 9));
+        users.len()
+    };
     let ages = async {
-        while old(&c) == 0 {
+        while users_with_old_mids(&c) == 0 {
             // Each message advances the state's clock.
             c.node(0).execute_with_retry(publish_command(&by, "and no more")).await;
         }
     };
     timeout(TEST_WAIT_TIMEOUT, ages).await.expect("the `mid` grows old");
     wait_for_level_check(&c).await;
-    assert_eq!((cluster_level(c.node(1)), old(&c)), (Some(1), 1), "a cluster at level 1 must not forget it");
+    assert_eq!(
+        (cluster_level(c.node(1)), users_with_old_mids(&c)),
+        (Some(1), 1),
+        "a cluster at level 1 must not forget it"
+    );
     let node = c.store(1).node();
     assert_eq!(c.store(1).end_drain_command(1), Command::EndDrain { node });
     restart_with_levels(&mut c, 0, KNOWN).await;
     wait_for_cluster_level(&c, KNOWN.max).await;
-    wait_until(|| old(&c) == 0).await;
+    wait_until(|| users_with_old_mids(&c) == 0).await;
     wait_until(|| c.store(1).end_drain_command(1) == Command::Undrain { node, incarnation: 1 }).await;
     c.assert_converged().await;
 }

@@ -23,14 +23,16 @@ fn session_status(store: &Store, name: &str) -> SessionStatus {
     store.read(|state| SessionStatus::of(state, &test_sid(name)))
 }
 
-async fn run_partition_scenario(leads: bool) {
+/// Isolates a node with two sessions: "moves" resumes on another node, and "stays" expires.
+async fn run_partition_scenario(isolate_leader: bool) {
     let (c, links) = cluster_with_fault_links(3).await;
     let leader = c.leader_index().await;
-    let (away, connected) = if leads { (leader, (leader + 1) % 3) } else { ((leader + 1) % 3, leader) };
+    let follower = (leader + 1) % 3;
+    let (away, connected) = if isolate_leader { (leader, follower) } else { (follower, leader) };
     let moves = c.node(away).open_lobby_session("moves").await;
     c.node(away).open_session("stays", "stays").await;
     c.node(connected).open_session("other", "other").await;
-    let before = c.store(away).incarnation();
+    let old_incarnation = c.store(away).incarnation();
     let cut_at = Instant::now();
     links.set_all_of(away, LinkMode::Hold);
 
@@ -59,7 +61,7 @@ async fn run_partition_scenario(leads: bool) {
     links.heal();
     let result = timeout(TEST_WAIT_TIMEOUT, receiver).await.expect("the ticket completes").unwrap();
     assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
-    wait_until(|| c.store(away).incarnation() > before).await;
+    wait_until(|| c.store(away).incarnation() > old_incarnation).await;
     c.wait_started().await;
     c.node(away).open_lobby_session("again").await;
     c.node(connected).execute_with_retry(publish_command(&moved, "end")).await;
@@ -82,9 +84,10 @@ async fn a_partitioned_leader_gets_a_new_incarnation_and_its_queued_commands_hav
 async fn a_leader_change_extends_the_lifetime_of_a_lost_session() {
     let mut c = InProcessCluster::new(3).await;
     let leader = c.leader_index().await;
-    let other = c.store((leader + 1) % 3);
-    let by = c.node((leader + 1) % 3).open_session("lost", "lost").await;
-    c.node((leader + 1) % 3).execute_with_retry(Command::Lost(vec![by])).await;
+    let follower = (leader + 1) % 3;
+    let other = c.store(follower);
+    let by = c.node(follower).open_session("lost", "lost").await;
+    c.node(follower).execute_with_retry(Command::Lost(vec![by])).await;
     // Part of the session's lifetime passes under the first leader.
     tokio::time::sleep(TIME_TOLERANCE * 3).await;
     let stopped = Instant::now();

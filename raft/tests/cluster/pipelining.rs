@@ -72,7 +72,7 @@ async fn overlapping_batches_take_effect_once_and_in_order_through_resets_and_a_
     let propose = async |numbers: std::ops::Range<usize>| {
         for n in numbers {
             let outcomes = outcomes.clone();
-            let ticket = Ticket::new(move |outcome| outcomes.lock().unwrap().push(outcome.ok().map(|_| n)));
+            let ticket = Ticket::new(move |outcome| outcomes.lock().unwrap().push(outcome.is_ok().then_some(n)));
             store.propose(publish_command(&by, n.to_string()), ticket);
             wait_until(|| store.gauges().queued_commands == 0).await;
         }

@@ -55,7 +55,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         tests: &[("tests/net/peer_connections.rs", "entries_do_not_wait_for_the_response_to_a_commit_index")],
     },
     ReplicationPitfall {
-        problem: "a responder that is kept leaves its caller waiting for ever",
+        problem: "a retained responder leaves its caller waiting forever",
         solution: "a ticket that is dropped without an outcome reports `unavailable`",
         tests: &[
             ("src/propose/tests.rs", "every_ticket_is_resolved_whatever_ends_the_wait"),
@@ -65,7 +65,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     },
     ReplicationPitfall {
         problem: "a restarted node serves an older state than before",
-        solution: "it starts its incarnation after a linearizable read of its own",
+        solution: "the node starts its incarnation only after a linearizable read",
         tests: &[
             ("tests/cluster/store_guarantees.rs", "writes_continue_without_one_node_and_it_catches_up"),
             ("tests/cluster/membership_changes.rs", "a_restarted_node_serves_nothing_older_than_it_served_before"),
@@ -78,7 +78,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     },
     ReplicationPitfall {
         problem: "a wiped disk comes back under its old id",
-        solution: "the id is made with the directory; a marker beside it tells an emptied directory from a new one",
+        solution: "the id is created with the directory; a marker beside it tells an emptied directory from a new one",
         tests: &[
             ("tests/net/cluster_formation.rs", "a_single_node_that_lost_its_data_directory_is_refused_with_advice"),
             (
@@ -114,7 +114,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         ],
     },
     ReplicationPitfall {
-        problem: "an address leads to another node, or to oneself",
+        problem: "an address leads to the wrong node, or back to the dialer",
         solution: "the handshake carries both ids and the cluster, checked at both ends",
         tests: &[
             ("tests/net/peer_connections.rs", "a_dialer_detects_another_node_at_the_expected_address"),
@@ -166,7 +166,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     },
     ReplicationPitfall {
         problem: "the log is purged past a slow follower, which is sent one snapshot after the other",
-        solution: "the log behind a snapshot keeps as many entries as lie between two snapshots",
+        solution: "the log keeps one snapshot interval of entries behind a snapshot",
         tests: &[
             (
                 "tests/cluster/store_guarantees.rs",
@@ -181,7 +181,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     },
     ReplicationPitfall {
         problem: "a snapshot is only partly installed",
-        solution: "a file is taken whole or not at all; a new directory counts once CURRENT names it",
+        solution: "a file is accepted whole or not at all; a new directory is used only once CURRENT names it",
         tests: &[
             ("src/net/replication/snapshot_transfer.rs", "only_a_complete_and_intact_file_is_accepted"),
             ("tests/net/peer_connections.rs", "a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it"),
@@ -193,8 +193,8 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         ],
     },
     ReplicationPitfall {
-        problem: "a snapshot that is damaged, or too old for the log, is sent for ever",
-        solution: "a refused file is checked and written again; a start makes sure that a snapshot covers the purged log",
+        problem: "a snapshot that is damaged, or too old for the log, is sent forever",
+        solution: "a refused file is checked and rewritten; startup ensures that a snapshot covers the purged log",
         tests: &[
             ("tests/cluster/snapshot_damage.rs", "a_leader_rewrites_its_damaged_snapshot_for_a_node_that_needs_it"),
             (
@@ -213,7 +213,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         )],
     },
     ReplicationPitfall {
-        problem: "a snapshot on its way holds up heartbeats and commits",
+        problem: "a snapshot transfer holds up heartbeats and commits",
         solution: "snapshots have their own lane with limited bandwidth, and their files have their own threads",
         tests: &[
             ("tests/process/large_snapshots.rs", "a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits"),
@@ -221,16 +221,16 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         ],
     },
     ReplicationPitfall {
-        problem: "a large snapshot is completely in memory",
-        solution: "it is a file that is read and written in parts, and sled is opened anew while it is filled",
+        problem: "a large snapshot is held entirely in memory",
+        solution: "it is a file that is read and written in parts, and sled is reopened while it is being filled",
         tests: &[
             ("tests/state/snapshot_memory_use.rs", "a_large_snapshot_is_built_and_installed_in_a_fraction_of_its_size"),
             ("tests/process/large_snapshots.rs", "a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits"),
         ],
     },
     ReplicationPitfall {
-        problem: "sled's batches wait for each other for ever",
-        solution: "one thread writes, keys are removed one by one, and a watchdog ends a process in which sled hangs",
+        problem: "sled's batches deadlock",
+        solution: "one thread writes, keys are removed one by one, and a watchdog exits the process if sled hangs",
         tests: &[
             ("tests/state/sled_leaf_churn.rs", "repeatedly_emptied_sled_leaves_block_neither_writers_nor_readers"),
             ("src/disk/checkpoint/sled_watchdog.rs", "a_call_is_stuck_when_it_makes_no_progress_within_the_limit"),
@@ -255,7 +255,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     },
     ReplicationPitfall {
         problem: "the disk is full",
-        solution: "the first failed write is final: the node ends, and nothing after it was acknowledged; a snapshot can wait",
+        solution: "the first failed write is fatal, and nothing after it is acknowledged; only a snapshot can wait",
         tests: &[
             ("tests/log/writes.rs", "a_full_disk_stops_the_log_and_loses_nothing_acknowledged"),
             ("tests/process/disk_faults.rs", "a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space"),
@@ -287,7 +287,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     },
     ReplicationPitfall {
         problem: "a leader without a quorum still calls itself leader",
-        solution: "the time since a quorum last responded counts; once it is too long, proposals are refused at once",
+        solution: "proposals are refused immediately once no quorum has responded for too long",
         tests: &[
             ("tests/cluster/store_guarantees.rs", "a_node_without_a_quorum_acknowledges_and_confirms_nothing"),
             (
@@ -343,8 +343,8 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
         ],
     },
     ReplicationPitfall {
-        problem: "the sessions and rooms of a dead node stay for ever",
-        solution: "a node's end detaches its sessions by one write; they expire, and old rooms are swept",
+        problem: "the sessions and rooms of a dead node stay forever",
+        solution: "one write detaches all of a dead node's sessions; they expire, and old rooms are swept",
         tests: &[
             (
                 "tests/state/invariants/sessions.rs",
@@ -356,7 +356,7 @@ const REPLICATION_PITFALLS: &[ReplicationPitfall] = &[
     },
     ReplicationPitfall {
         problem: "bytes of another version decode without an error into something else",
-        solution: "envelopes with format, kind, length and checksum; enums grow at their end; golden files for ever",
+        solution: "envelopes with format, kind, length and checksum; append-only enums; permanent golden files",
         tests: &[
             ("src/golden.rs", "a_forgotten_variant_is_noticed"),
             ("src/golden/storage_samples.rs", "commands_match_golden_files"),
@@ -393,15 +393,12 @@ fn crate_directory() -> &'static Path {
 #[test]
 fn every_pitfall_names_tests_that_exist() {
     let mut seen = BTreeSet::new();
-    for ReplicationPitfall { problem: trap, solution: design, tests: shown_by } in REPLICATION_PITFALLS {
-        assert!(seen.insert(trap), "twice: {trap}");
-        assert!(!design.is_empty() && !shown_by.is_empty(), "{trap}");
-        for (file, name) in *shown_by {
+    for ReplicationPitfall { problem, solution, tests } in REPLICATION_PITFALLS {
+        assert!(seen.insert(problem), "listed twice: {problem}");
+        assert!(!solution.is_empty() && !tests.is_empty(), "{problem}");
+        for (file, name) in *tests {
             let source = fs::read_to_string(crate_directory().join(file)).unwrap_or_else(|e| panic!("{file}: {e}"));
-            assert!(
-                has_test_function(&source, name),
-                "\"{trap}\" is said to be shown by {name}, which is no test in {file}"
-            );
+            assert!(has_test_function(&source, name), "\"{problem}\" names {name}, which is not a test in {file}");
         }
     }
 }
@@ -409,12 +406,11 @@ fn every_pitfall_names_tests_that_exist() {
 /// True if there is a function of that name with a test's attribute above it.
 fn has_test_function(source: &str, name: &str) -> bool {
     let lines: Vec<&str> = source.lines().map(str::trim_start).collect();
-    let found = lines.iter().position(|line| {
-        let line = line.strip_prefix("async ").unwrap_or(line);
-        line.strip_prefix("fn ").and_then(|line| line.strip_prefix(name)).is_some_and(|rest| rest.starts_with('('))
-    });
-    let above = |at: usize| lines[..at].iter().rev().take_while(|line| line.starts_with('#') || line.starts_with("//"));
-    found.is_some_and(|at| above(at).any(|line| line.starts_with("#[test") || line.starts_with("#[tokio::test")))
+    let signature = format!("fn {name}(");
+    let is_signature = |line: &&str| line.strip_prefix("async ").unwrap_or(line).starts_with(&signature);
+    let Some(index) = lines.iter().position(is_signature) else { return false };
+    let mut attributes = lines[..index].iter().rev().take_while(|line| line.starts_with('#') || line.starts_with("//"));
+    attributes.any(|line| line.starts_with("#[test") || line.starts_with("#[tokio::test"))
 }
 
 #[test]
@@ -428,9 +424,9 @@ fn only_functions_with_a_test_attribute_count_as_tests() {
 
 /// All sources of the crate, without comments.
 fn crate_sources() -> Vec<(PathBuf, String)> {
-    fn collect_files_below(directory: &Path, found: &mut Vec<PathBuf>) {
+    fn collect_files_below(directory: &Path, paths: &mut Vec<PathBuf>) {
         for path in fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()) {
-            if path.is_dir() { collect_files_below(&path, found) } else { found.push(path) }
+            if path.is_dir() { collect_files_below(&path, paths) } else { paths.push(path) }
         }
     }
     let mut files = Vec::new();
@@ -445,14 +441,15 @@ fn crate_sources() -> Vec<(PathBuf, String)> {
 
 #[test]
 fn dangerous_openraft_features_are_not_used() {
-    let users = |word| crate_sources().into_iter().filter(move |(_, code)| code.contains(word)).map(|(path, _)| path);
+    let files_using =
+        |word| crate_sources().into_iter().filter(move |(_, code)| code.contains(word)).map(|(path, _)| path);
     // These names would enable reads that trust a clock, or accept a log that may have lost entries.
     for word in ["LeaseRead", "allow_next_revert", "allow_log_reversion: Some"] {
-        let found: Vec<PathBuf> = users(word).collect();
-        assert!(found.is_empty(), "{word} in {found:?}");
+        let paths: Vec<PathBuf> = files_using(word).collect();
+        assert!(paths.is_empty(), "{word} in {paths:?}");
     }
-    // An address is changed in place only for a node that has proved, by its id and the secret, that it is there.
-    assert!(users("SetNodes").eq([crate_directory().join("src/cluster/members.rs")]));
+    // An address is changed in place only after the node has proved, with its id and the secret, that it is there.
+    assert!(files_using("SetNodes").eq([crate_directory().join("src/cluster/members.rs")]));
 }
 
 #[test]
@@ -464,7 +461,7 @@ fn borrowed_metrics_are_released_in_the_same_statement() {
             assert!(!line.trim_end().ends_with("borrow_watched();"), "{}: {line}", path.display());
         }
     }
-    assert!(borrowed > 0, "openraft calls it otherwise now");
+    assert!(borrowed > 0, "openraft has renamed borrow_watched");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,8 +11,8 @@ async fn raising_expected_voters_grows_a_single_node_to_three() {
     c.expected_voters = 3;
     c.add_node("n1").await;
     c.add_node("n2").await;
-    let all = c.running_nodes().map(|node| node.store.node()).collect::<Vec<_>>();
-    c.wait_for_voters(all).await;
+    let node_ids = c.running_nodes().map(|node| node.store.node()).collect::<Vec<_>>();
+    c.wait_for_voters(node_ids).await;
     c.assert_converged().await;
     // A smaller number demotes no voter.
     c.expected_voters = 1;
@@ -28,57 +28,58 @@ async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other(
     let mut kept = InProcessCluster::new(1).await;
     let mut other = InProcessCluster::new(1).await;
     other.names[0] = "m0".to_owned();
-    // Each node gets the address of the other one.
-    let addresses = (kept.addrs[0].clone(), other.addrs[0].clone());
-    let elsewhere = |c: &InProcessCluster| c.store(0).status().elsewhere;
-    for (c, address) in [(&mut kept, addresses.1), (&mut other, addresses.0)] {
+    let conflict = |c: &InProcessCluster| c.store(0).status().elsewhere;
+    // Add each node to the other's `join` list.
+    let kept_addr = kept.addrs[0].clone();
+    let other_addr = other.addrs[0].clone();
+    for (c, address) in [(&mut kept, other_addr), (&mut other, kept_addr)] {
         c.stop_node(0).await;
         c.addrs.push(address);
         c.reopen_node(0).await;
-        // Both are up now. If the other one were down at the first check, this one would serve.
-        wait_until(|| elsewhere(c).contains("split brain")).await;
+        // Both are up now. If the other were down at the first check, this node would start serving.
+        wait_until(|| conflict(c).contains("split brain")).await;
     }
     // A poll during the other node's restart found no conflict. The next one must report it again.
-    wait_until(|| elsewhere(&kept).contains("split brain")).await;
+    wait_until(|| conflict(&kept).contains("split brain")).await;
     let cluster = kept.store(0).status().cluster;
     other.wipe_and_restart(0).await;
     other.wait_started().await;
     assert_eq!(other.store(0).status().cluster, cluster);
-    wait_until(|| elsewhere(&kept).is_empty() && elsewhere(&other).is_empty()).await;
+    wait_until(|| conflict(&kept).is_empty() && conflict(&other).is_empty()).await;
 }
 
 /// One node has been serving for a long time. Then a machine is switched on that once ran as a single node.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newcomer_with_other_data_is_rejected_and_the_serving_node_continues() {
-    let mut serves = InProcessCluster::new(1).await;
+    let mut incumbent = InProcessCluster::new(1).await;
     let mut newcomer = InProcessCluster::new(1).await;
     newcomer.names[0] = "m0".to_owned();
     newcomer.stop_node(0).await;
-    serves.addrs.push(newcomer.addrs[0].clone());
-    newcomer.addrs.push(serves.addrs[0].clone());
-    serves.stop_node(0).await;
-    serves.reopen_node(0).await;
-    wait_until(|| serves.data_dir(0).join("identity.served").exists()).await;
+    incumbent.addrs.push(newcomer.addrs[0].clone());
+    newcomer.addrs.push(incumbent.addrs[0].clone());
+    incumbent.stop_node(0).await;
+    incumbent.reopen_node(0).await;
+    wait_until(|| incumbent.data_dir(0).join("identity.served").exists()).await;
     newcomer.reopen_node(0).await;
     // The same holds after the serving node restarts, when the newcomer is already up.
     for _ in 0..2 {
-        let warned = || serves.store(0).status().newcomer.is_some_and(|warning| warning.contains("keeps serving"));
+        let warned = || incumbent.store(0).status().newcomer.is_some_and(|warning| warning.contains("keeps serving"));
         wait_until(|| warned() && newcomer.store(0).status().elsewhere.contains("split brain")).await;
-        assert_eq!(serves.store(0).status().elsewhere, "");
-        serves.stop_node(0).await;
-        serves.reopen_node(0).await;
+        assert_eq!(incumbent.store(0).status().elsewhere, "");
+        incumbent.stop_node(0).await;
+        incumbent.reopen_node(0).await;
     }
 }
 
 /// One address accepts connections and sends nothing, as a frozen node does. That delays the first poll.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newcomer_does_not_start_before_it_knows_of_the_other_cluster() {
-    let serves = InProcessCluster::new(1).await;
+    let incumbent = InProcessCluster::new(1).await;
     let mut newcomer = InProcessCluster::new(1).await;
     let frozen = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     newcomer.names[0] = "m0".to_owned();
     newcomer.stop_node(0).await;
-    newcomer.addrs.extend([frozen.local_addr().unwrap().to_string(), serves.addrs[0].clone()]);
+    newcomer.addrs.extend([frozen.local_addr().unwrap().to_string(), incumbent.addrs[0].clone()]);
     newcomer.reopen_node(0).await;
     newcomer.wait_started().await;
     assert!(newcomer.store(0).status().elsewhere.contains("split brain"));

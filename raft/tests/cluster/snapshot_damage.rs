@@ -3,6 +3,7 @@
 
 use std::{
     fs,
+    ops::RangeInclusive,
     path::{Path, PathBuf},
     sync::atomic::Ordering,
 };
@@ -43,13 +44,13 @@ async fn write_until_next_snapshot(node: &InProcessNode, by: &SessionEpoch, data
     snapshot_files(data).remove(0)
 }
 
-/// Indexes of the first and the last entry in the log of a stopped node.
-async fn log_index_range(data: &Path) -> (u64, u64) {
+/// Returns the first and last index in a stopped node's log.
+async fn log_index_range(data: &Path) -> RangeInclusive<u64> {
     let log = Log::open(&data.join("log"), WalOptions::default()).unwrap();
     let last = log.last_index().unwrap();
-    let entries = log.counts().1 as u64;
+    let (_, entries) = log.counts();
     log.close().await.unwrap();
-    (last + 1 - entries, last)
+    (last + 1 - entries as u64)..=last
 }
 
 /// Replaces all entries of a stopped node by those of an earlier leader, and adds some more.
@@ -94,7 +95,7 @@ async fn a_start_writes_a_snapshot_if_the_log_begins_after_the_newest_readable_o
     loop {
         write_until_next_snapshot(c.node(0), &by, &data).await;
         c.stop_node(0).await;
-        if snapshot_file_log_index(&kept) + 1 < log_index_range(&data).await.0 {
+        if snapshot_file_log_index(&kept) + 1 < *log_index_range(&data).await.start() {
             break;
         }
         c.reopen_node(0).await;
@@ -116,10 +117,10 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
     let snapshot = write_until_next_snapshot(c.node(0), &by, &data).await;
     c.node(0).write_filler_entries(&by, 10).await;
     c.stop_node(0).await;
-    let before = data.join("before");
-    fs::create_dir(&before).unwrap();
+    let synced_log = data.join("before");
+    fs::create_dir(&synced_log).unwrap();
     for file in fs::read_dir(data.join("log")).unwrap().map(|file| file.unwrap()) {
-        fs::copy(file.path(), before.join(file.file_name())).unwrap();
+        fs::copy(file.path(), synced_log.join(file.file_name())).unwrap();
     }
     c.reopen_node(0).await;
     c.wait_started().await;
@@ -127,9 +128,9 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
     c.stop_node(0).await;
     // This simulates a power cut that lost everything that was not synced.
     fs::remove_dir_all(data.join("log")).unwrap();
-    fs::rename(&before, data.join("log")).unwrap();
+    fs::rename(&synced_log, data.join("log")).unwrap();
     assert_eq!(snapshot_files(&data).first(), Some(&snapshot), "ten more entries are not enough for a newer one");
-    assert!(snapshot_file_log_index(&snapshot) < log_index_range(&data).await.1);
+    assert!(snapshot_file_log_index(&snapshot) < *log_index_range(&data).await.end());
 
     c.reopen_node(0).await;
     c.wait_started().await;
@@ -167,7 +168,7 @@ async fn a_leader_rewrites_its_damaged_snapshot_for_a_node_that_needs_it() {
     let damaged = fs::read(&newest).unwrap();
 
     assert_joins_by_snapshot(&mut c).await;
-    assert!(snapshot_files(&data).iter().all(|file| fs::read(file).unwrap() != damaged), "it is still there");
+    assert!(snapshot_files(&data).iter().all(|file| fs::read(file).unwrap() != damaged), "the damaged file is gone");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -184,7 +185,7 @@ async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previo
         let purged = async {
             loop {
                 c.stop_node(0).await;
-                let first = log_index_range(&data).await.0;
+                let first = *log_index_range(&data).await.start();
                 c.reopen_node(0).await;
                 c.wait_started().await;
                 if count == 1 || first > 0 {
@@ -203,6 +204,6 @@ async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previo
         c.reopen_node(0).await;
         c.wait_started().await;
         assert_eq!(c.store(0).hash_at(Some(index)), Ok((index, hash)));
-        assert!(!newest.exists(), "it is not moved aside");
+        assert!(!newest.exists(), "the damaged snapshot is moved aside");
     }
 }

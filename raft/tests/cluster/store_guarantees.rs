@@ -3,7 +3,7 @@
 use std::{
     collections::HashMap,
     fs,
-    path::Path,
+    path::{Path, PathBuf},
     sync::{
         Arc, Mutex,
         atomic::{AtomicUsize, Ordering},
@@ -13,7 +13,7 @@ use std::{
 
 use moim_raft::{
     Error, Store, Ticket,
-    command::{Command, Effect, Limits, Position, Reply, SessionEpoch, Sid, UnseatReason, User},
+    command::{Command, Effect, Limits, Position, Reply, RoomEntryBody, SessionEpoch, Sid, UnseatReason, User},
     disk::folder_marker,
     state::AppliedCommand,
 };
@@ -124,7 +124,7 @@ async fn a_ticket_completes_once_when_its_command_is_played() {
         node.store.propose(publish_command(&by, n.to_string()), ticket);
     }
     wait_until(|| node.lobby_texts().len() == 20).await;
-    assert_eq!(completions.load(Ordering::SeqCst), 0, "applied is not played");
+    assert_eq!(completions.load(Ordering::SeqCst), 0, "a ticket completes when played, not when applied");
     node.playing.send_replace(true);
     wait_until(|| completions.load(Ordering::SeqCst) == 20).await;
     node.execute_with_retry(publish_command(&by, "after")).await;
@@ -176,10 +176,10 @@ async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
     }
     let outcomes = Arc::new(AtomicUsize::new(0));
     let store = c.store(slow);
-    let captured = outcomes.clone();
+    let counter = outcomes.clone();
     store.propose(
         publish_command(&local_session, TEXT),
-        Ticket::new(move |_| _ = captured.fetch_add(1, Ordering::SeqCst)),
+        Ticket::new(move |_| _ = counter.fetch_add(1, Ordering::SeqCst)),
     );
     wait_until(|| c.node(leader).lobby_texts().last().is_some_and(|last| last == TEXT)).await;
     // A read has a longer timeout than a batch, so a retry would be due before this fails.
@@ -232,13 +232,15 @@ async fn sessions_that_are_lost_together_expire_soon_and_not_all_in_one_command(
     futures_util::future::join_all(opened).await;
     let lost = (0..sessions).map(|n| SessionEpoch { sid: sid(n), generation: 1 }).collect();
     c.node(0).execute_with_retry(Command::Lost(lost)).await;
-    let expired = |applied: &AppliedCommand| {
-        let ends = applied.effects.iter().filter(|e| matches!(e, Effect::Unseated { why: UnseatReason::Expired, .. }));
-        Some(ends.count()).filter(|ends| *ends > 0)
+    let count_expired = |applied: &AppliedCommand| {
+        applied.effects.iter().filter(|e| matches!(e, Effect::Unseated { why: UnseatReason::Expired, .. })).count()
     };
-    let played = || c.node(0).played.lock().unwrap().iter().filter_map(expired).collect::<Vec<_>>();
-    wait_until(|| played().iter().sum::<usize>() == sessions).await;
-    assert_eq!(played(), vec![1000; sessions / 1000]);
+    let expired_per_command = || {
+        let played = c.node(0).played.lock().unwrap();
+        played.iter().map(count_expired).filter(|count| *count > 0).collect::<Vec<_>>()
+    };
+    wait_until(|| expired_per_command().iter().sum::<usize>() == sessions).await;
+    assert_eq!(expired_per_command(), vec![1000; sessions / 1000]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -294,7 +296,7 @@ async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
     let mut c = InProcessCluster::new(3).await;
     let by = c.node(0).open_lobby_session("client").await;
     let leader = c.leader_index().await;
-    let alone = c.nodes.iter().position(|node| node.as_ref().unwrap().store.node() == c.store(leader).node()).unwrap();
+    let alone = (0..3).find(|i| c.store(*i).node() == c.store(leader).node()).unwrap();
     for other in (0..3).filter(|i| *i != alone) {
         c.stop_node(other).await;
     }
@@ -306,8 +308,11 @@ async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
     assert!(store.linearizable().await.is_err());
     // The node knows by now that there is no quorum, so no proposal waits for a response.
     let refused = async {
-        while !matches!(store.propose_and_wait(publish_command(&by, "lost")).await, Err(Error::Unavailable(why)) if why == "there is no quorum")
-        {
+        loop {
+            let result = store.propose_and_wait(publish_command(&by, "lost")).await;
+            if matches!(result, Err(Error::Unavailable(why)) if why == "there is no quorum") {
+                break;
+            }
         }
     };
     timeout(TEST_WAIT_TIMEOUT, refused).await.expect("refused at once");
@@ -366,16 +371,16 @@ enum CheckpointDamage {
 }
 
 impl CheckpointDamage {
-    fn inflict(self, dir: &std::path::Path) {
+    fn inflict(self, dir: &Path) {
         match self {
             Self::None => {}
             Self::Removed => fs::remove_dir_all(dir).unwrap(),
             Self::CurrentFile => fs::write(dir.join("CURRENT"), b"\xff\xfe").unwrap(),
             Self::DataFiles => {
                 let number = fs::read_to_string(dir.join("CURRENT")).unwrap();
-                let mut files = list_files_recursively(&dir.join(number.trim()));
+                let files = list_files_recursively(&dir.join(number.trim()));
                 assert!(!files.is_empty());
-                for file in files.drain(..) {
+                for file in files {
                     let mut bytes = fs::read(&file).unwrap();
                     let middle = bytes.len() / 2;
                     bytes.iter_mut().skip(middle).take(64).for_each(|byte| *byte ^= 0x55);
@@ -386,7 +391,7 @@ impl CheckpointDamage {
     }
 }
 
-fn list_files_recursively(dir: &std::path::Path) -> Vec<std::path::PathBuf> {
+fn list_files_recursively(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     entries.flat_map(|path| if path.is_dir() { list_files_recursively(&path) } else { vec![path] }).collect()
 }
@@ -407,13 +412,8 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
         let leader = c.leader_index().await;
         wait_until(|| outcomes.lock().unwrap().len() > 300).await;
         c.store(leader).transfer_leadership().await;
-        let status: Vec<_> = c
-            .running_nodes()
-            .map(|n| {
-                let s = n.store.status();
-                (s.node, s.leader, s.term)
-            })
-            .collect();
+        let statuses = c.running_nodes().map(|node| node.store.status());
+        let status: Vec<_> = statuses.map(|status| (status.node, status.leader, status.term)).collect();
         assert_ne!(c.leader_index().await, leader, "{status:?}");
         eprintln!("{} outcomes when {leader} had transferred leadership {status:?}", outcomes.lock().unwrap().len());
     }
@@ -430,8 +430,8 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
     let messages: Vec<(Position, String)> =
         played.iter().flat_map(|a| &a.effects).filter_map(lobby_message_of_effect).collect();
     let outcomes = outcomes.lock().unwrap();
-    for (_, why) in outcomes.iter().filter_map(|(text, result)| Some((text, result.as_ref().err()?))) {
-        // A planned change of leader is no reason to refuse a proposal, but a machine may be too busy for a quorum.
+    for why in outcomes.values().filter_map(|result| result.as_ref().err()) {
+        // A leadership transfer must not cause refusals, but a busy machine may lose its quorum.
         assert!(["quorum", "declared down", "outcome is not known"].iter().any(|busy| why.contains(busy)), "{why}");
     }
     // A proposal that was refused may still have taken effect.
@@ -441,18 +441,17 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
         let expected = (0..PROPOSALS_PER_NODE).map(|n| format!("{i}:{n}")).filter(has_effect);
         assert_eq!(mine.cloned().collect::<Vec<_>>(), expected.collect::<Vec<_>>());
     }
-    let is_there = |(position, text): &(Position, String)| outcomes[text].as_ref().is_ok_and(|at| at == position);
-    assert!(
-        messages.iter().all(|published| outcomes[&published.1].is_err() || is_there(published)),
-        "the ack names the position"
-    );
+    for (position, text) in &messages {
+        if let Ok(acknowledged) = &outcomes[text] {
+            assert_eq!(acknowledged, position, "the ack names the position");
+        }
+    }
 }
 
 /// The outcome of each proposal by its text: its position, or the reason why it was refused.
 type ProposalOutcomes = Arc<Mutex<HashMap<String, Result<Position, String>>>>;
 
-fn lobby_message_of_effect(effect: &moim_raft::command::Effect) -> Option<(Position, String)> {
-    use moim_raft::command::{Effect, RoomEntryBody};
+fn lobby_message_of_effect(effect: &Effect) -> Option<(Position, String)> {
     match effect {
         Effect::Entry { entry, room, .. } if *room == lobby_room() => match &entry.what {
             RoomEntryBody::Message { text, .. } => Some((entry.position, text.clone())),
@@ -463,23 +462,17 @@ fn lobby_message_of_effect(effect: &moim_raft::command::Effect) -> Option<(Posit
 }
 
 /// Proposes numbered messages, with up to 32 in flight.
-async fn propose_numbered_messages(
-    store: Store,
-    by: moim_raft::command::SessionEpoch,
-    i: usize,
-    count: usize,
-    outcomes: ProposalOutcomes,
-) {
+async fn propose_numbered_messages(store: Store, by: SessionEpoch, i: usize, count: usize, outcomes: ProposalOutcomes) {
     #[expect(clippy::disallowed_methods, reason = "a test")]
     let window = Arc::new(tokio::sync::Semaphore::new(32));
     for n in 0..count {
         let permit = window.clone().acquire_owned().await.unwrap();
         let text = format!("{i}:{n}");
         let outcomes = outcomes.clone();
-        let captured = text.clone();
+        let key = text.clone();
         let ticket = Ticket::new(move |outcome| {
             let result = outcome.map(|applied| applied.position).map_err(|why| why.to_string());
-            outcomes.lock().unwrap().insert(captured, result);
+            outcomes.lock().unwrap().insert(key, result);
             drop(permit);
         });
         store.propose(publish_command(&by, text), ticket);
@@ -529,7 +522,7 @@ async fn a_removed_node_reports_it_and_proposes_nothing_more() {
     assert!(why.to_string().contains("removed"), "{why}");
     assert_eq!(other.store.read(|state| state.nodes().len()), 2);
     let attached = other.store.read(|state| state.session(&test_sid("client")).map(|s| state.is_attached(&s)));
-    assert_ne!(attached, Some(true), "its sessions count down, or their time is over already, like any lost ones");
+    assert_ne!(attached, Some(true), "its sessions are detached or have expired, like any lost ones");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -545,7 +538,9 @@ async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
             std::fs::create_dir(&log).unwrap();
         }
         let listener = tokio::net::TcpListener::bind(ports::reserve_address()).await.unwrap();
-        let Err(why) = cluster.try_open_node(0, listener).await else { panic!("it votes again") };
+        let Err(why) = cluster.try_open_node(0, listener).await else {
+            panic!("a node without its log must not start")
+        };
         let why = why.to_string();
         assert!(why.starts_with("refused: the log in ") && why.contains("move the whole data directory away"), "{why}");
     }
@@ -591,7 +586,7 @@ fn copy_dir(from: &Path, to: &Path) {
 async fn expect_node_open_error(cluster: &InProcessCluster, i: usize) -> String {
     let listener = ports::listen(&cluster.listen_addrs[i]).await;
     match cluster.try_open_node(i, listener).await {
-        Ok(_) => panic!("it votes with less than it acknowledged"),
+        Ok(_) => panic!("a node that lacks acknowledged entries must not start"),
         Err(why) => why.to_string(),
     }
 }

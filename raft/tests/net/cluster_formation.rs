@@ -9,7 +9,7 @@ use std::{
 };
 
 use moim_raft::{
-    cluster::formation::{Formation, FormationOutcome},
+    cluster::formation::FormationOutcome,
     disk::{
         folder_marker,
         identity::{ClusterBinding, Identity},
@@ -28,7 +28,7 @@ const CLUSTER_SECRET: &str = "a secret that is long enough for a new cluster";
 
 /// Directory, address and id of a node, which stay the same over restarts.
 #[derive(Clone)]
-struct NodeDirectoryAndAddress {
+struct NodeSetup {
     dir: PathBuf,
     addr: String,
     id: NodeId,
@@ -40,25 +40,25 @@ struct FormingNode {
     formation: JoinHandle<Result<FormationOutcome>>,
 }
 
-/// Makes `n` setups, ordered by the ids of their nodes.
-fn make_node_setups(temp: &TempDir, n: usize) -> Vec<NodeDirectoryAndAddress> {
-    let mut setups: Vec<NodeDirectoryAndAddress> = (0..n)
+/// Creates `n` setups, sorted by node id.
+fn make_node_setups(temp: &TempDir, n: usize) -> Vec<NodeSetup> {
+    let mut setups: Vec<NodeSetup> = (0..n)
         .map(|i| {
             let dir = temp.path().join(format!("n{i}"));
             let id = Identity::open(&dir).unwrap().node();
-            NodeDirectoryAndAddress { dir, addr: ports::reserve_address().to_string(), id }
+            NodeSetup { dir, addr: ports::reserve_address().to_string(), id }
         })
         .collect();
     setups.sort_by_key(|setup| setup.id);
     setups
 }
 
-fn node_setup_addresses(setups: &[&NodeDirectoryAndAddress]) -> Vec<String> {
-    setups.iter().map(|setup| setup.addr.clone()).collect()
+fn addresses_of<'a>(setups: impl IntoIterator<Item = &'a NodeSetup>) -> Vec<String> {
+    setups.into_iter().map(|setup| setup.addr.clone()).collect()
 }
 
 impl FormingNode {
-    async fn start(setup: &NodeDirectoryAndAddress, join: &[String], expect: usize) -> FormingNode {
+    async fn start(setup: &NodeSetup, join: &[String], expect: usize) -> FormingNode {
         let node = NetworkTestNode::start(&setup.dir, &setup.addr, CLUSTER_SECRET, expect).await;
         let formation = spawn_formation(&node, join);
         FormingNode { node, formation }
@@ -93,8 +93,9 @@ impl FormingNode {
 }
 
 fn spawn_formation(node: &NetworkTestNode, join: &[String]) -> JoinHandle<Result<FormationOutcome>> {
-    let (former, join): (Arc<Formation>, _) = (Arc::clone(&node.formation), join.to_vec());
-    tokio::spawn(async move { former.run(&join).await })
+    let formation = Arc::clone(&node.formation);
+    let join = join.to_vec();
+    tokio::spawn(async move { formation.run(&join).await })
 }
 
 fn formed_cluster_id(outcome: &FormationOutcome) -> &str {
@@ -128,7 +129,7 @@ async fn three_nodes_form_one_cluster_in_every_order_of_starts() {
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         let temp = temp_directory::temp_dir();
         let setups = make_node_setups(&temp, 3);
-        let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+        let join = addresses_of(&setups);
         let mut nodes = Vec::new();
         for i in order {
             nodes.push(FormingNode::start(&setups[i], &join, 3).await);
@@ -145,7 +146,7 @@ async fn three_nodes_form_one_cluster_in_every_order_of_starts() {
 async fn a_waiting_node_names_the_missing_node() {
     let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 3);
-    let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+    let join = addresses_of(&setups);
     let _a = FormingNode::start(&setups[0], &join, 3).await;
     let b = FormingNode::start(&setups[1], &join, 3).await;
     let text = b.wait_for_status("waiting for 1 of 3").await;
@@ -159,7 +160,7 @@ async fn a_restart_during_formation_continues_with_the_same_cluster() {
     for stopped in 0..3 {
         let temp = temp_directory::temp_dir();
         let setups = make_node_setups(&temp, 3);
-        let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+        let join = addresses_of(&setups);
         let mut nodes = Vec::new();
         for (i, setup) in setups.iter().enumerate() {
             nodes.push(FormingNode::start(setup, &join, 3).await);
@@ -199,13 +200,13 @@ async fn a_lower_id_founder_that_starts_during_formation_makes_no_second_cluster
     for _ in 0..5 {
         let temp = temp_directory::temp_dir();
         let setups = make_node_setups(&temp, 4);
-        let three = node_setup_addresses(&[&setups[1], &setups[2], &setups[3]]);
-        let four = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+        let partial_join = addresses_of([&setups[1], &setups[2], &setups[3]]);
+        let full_join = addresses_of(&setups);
         let mut nodes = Vec::new();
         for setup in &setups[1..] {
-            nodes.push(FormingNode::start(setup, &three, 3).await);
+            nodes.push(FormingNode::start(setup, &partial_join, 3).await);
         }
-        nodes.push(FormingNode::start(&setups[0], &four, 3).await);
+        nodes.push(FormingNode::start(&setups[0], &full_join, 3).await);
         assert_one_cluster_formed(&mut nodes).await;
     }
 }
@@ -216,14 +217,14 @@ async fn two_founders_that_share_only_one_member_make_one_cluster() {
     for round in 0..6 {
         let temp = temp_directory::temp_dir();
         let setups = make_node_setups(&temp, 5);
-        let one = node_setup_addresses(&[&setups[0], &setups[2], &setups[4]]);
-        let two = node_setup_addresses(&[&setups[1], &setups[3], &setups[4]]);
+        let first_join = addresses_of([&setups[0], &setups[2], &setups[4]]);
+        let second_join = addresses_of([&setups[1], &setups[3], &setups[4]]);
         let mut nodes = Vec::new();
         for i in [0, 2, 1, 3] {
-            nodes.push(FormingNode::start(&setups[i], if i % 2 == 0 { &one } else { &two }, 3).await);
+            nodes.push(FormingNode::start(&setups[i], if i % 2 == 0 { &first_join } else { &second_join }, 3).await);
         }
         // The shared node starts last, when both founders are waiting for it.
-        nodes.push(FormingNode::start(&setups[4], if round % 2 == 0 { &one } else { &two }, 3).await);
+        nodes.push(FormingNode::start(&setups[4], if round % 2 == 0 { &first_join } else { &second_join }, 3).await);
         let (_, members) = assert_one_cluster_formed(&mut nodes).await;
         assert!(members.contains(&setups[4].id) && members.len() == 3);
     }
@@ -234,22 +235,22 @@ async fn two_founders_that_share_only_one_member_make_one_cluster() {
 async fn a_bound_node_accepts_no_other_founder() {
     let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 5);
-    let one = node_setup_addresses(&[&setups[0], &setups[2], &setups[4]]);
-    let two = node_setup_addresses(&[&setups[1], &setups[3], &setups[4]]);
-    let first = FormingNode::start(&setups[0], &one, 3).await;
-    let deaf = FormingNode::start(&setups[2], &one, 3).await;
+    let first_join = addresses_of([&setups[0], &setups[2], &setups[4]]);
+    let second_join = addresses_of([&setups[1], &setups[3], &setups[4]]);
+    let first = FormingNode::start(&setups[0], &first_join, 3).await;
+    let deaf = FormingNode::start(&setups[2], &first_join, 3).await;
     deaf.node.app.rejects_form.store(true, Ordering::SeqCst);
-    let shared = FormingNode::start(&setups[4], &one, 3).await;
+    let shared = FormingNode::start(&setups[4], &first_join, 3).await;
     shared.wait_for_status("to form cluster").await;
     first.stop().await; // It may or may not have been told that all have agreed.
-    let second = FormingNode::start(&setups[1], &two, 3).await;
-    let third = FormingNode::start(&setups[3], &two, 3).await;
+    let second = FormingNode::start(&setups[1], &second_join, 3).await;
+    let third = FormingNode::start(&setups[3], &second_join, 3).await;
     second.wait_for_status("has agreed to cluster").await;
     let text = shared.wait_for_status("waiting for the founder").await;
     assert!(text.contains("empty this node's data directory"), "{text}");
     // The founder comes back, and completes its cluster. The others join it.
     deaf.node.app.rejects_form.store(false, Ordering::SeqCst);
-    let first = FormingNode::start(&setups[0], &one, 3).await;
+    let first = FormingNode::start(&setups[0], &first_join, 3).await;
     let (_, members) = assert_one_cluster_formed(&mut [first, deaf, shared, second, third]).await;
     assert_eq!(members, [setups[0].id, setups[2].id, setups[4].id]);
 }
@@ -257,13 +258,13 @@ async fn a_bound_node_accepts_no_other_founder() {
 /// Address of a founder that does not run.
 const OTHER_FOUNDER_ADDRESS: &str = "127.0.0.1:1";
 
-/// Binds the node to the cluster of another founder, of which only this message exists.
-async fn bind_to_other_founder(of: &FormingNode, cluster: &str) {
+/// Binds the node to the cluster of a founder that exists only as this one request.
+async fn bind_to_other_founder(forming: &FormingNode, cluster: &str) {
     let peer = |name: &str| Peer { name: name.into(), addr: OTHER_FOUNDER_ADDRESS.into() };
-    let members = vec![(1, peer("founder")), (of.node.id, peer("this")), (NodeId::MAX, peer("third"))];
+    let members = vec![(1, peer("founder")), (forming.node.id, peer("this")), (NodeId::MAX, peer("third"))];
     let from = RemoteNode { node: 1, name: "founder".into(), cluster: None, lane: Lane::Call, process: None };
     let request = CallRequest::Form { cluster: cluster.into(), members };
-    assert_eq!(of.node.formation.handle_peer_request(&from, &request).await, Some(CallResponse::Form(Ok(()))));
+    assert_eq!(forming.node.formation.handle_peer_request(&from, &request).await, Some(CallResponse::Form(Ok(()))));
 }
 
 /// All members have accepted. But while the last response was in flight, the founder itself accepted another proposal.
@@ -271,7 +272,7 @@ async fn bind_to_other_founder(of: &FormingNode, cluster: &str) {
 async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
     let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 3);
-    let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+    let join = addresses_of(&setups);
     let second = FormingNode::start(&setups[1], &join, 3).await;
     let third = FormingNode::start(&setups[2], &join, 3).await;
     third.node.app.delay_ms.store(500, Ordering::SeqCst);
@@ -298,7 +299,7 @@ async fn a_node_bound_meanwhile_ignores_an_earlier_probe() {
     let formed = NetworkTestNode::start_in_cluster(&temp.path().join("formed"), "formed", CLUSTER_SECRET).await;
     formed.app.delay_ms.store(500, Ordering::SeqCst);
     let forming = FormingNode::start(&setups[0], std::slice::from_ref(&formed.addr), 3).await;
-    wait_until(|| formed.app.formation_requests.load(Ordering::SeqCst) == 1).await; // The response is delayed by half a second.
+    wait_until(|| formed.app.formation_requests.load(Ordering::SeqCst) == 1).await;
     bind_to_other_founder(&forming, "other").await;
     forming.wait_for_status("waiting for the founder").await;
     assert!(
@@ -327,9 +328,9 @@ async fn a_short_secret_forms_no_cluster_but_joins_one() {
 
     let formed = NetworkTestNode::start_in_cluster(&temp.path().join("formed"), "formed", "short").await;
     formed.app.leads.store(true, Ordering::SeqCst);
-    let joins = NetworkTestNode::start(&setups[1].dir, &setups[1].addr, "short", 1).await;
+    let joiner = NetworkTestNode::start(&setups[1].dir, &setups[1].addr, "short", 1).await;
     let outcome =
-        timeout(WAIT_TIMEOUT, spawn_formation(&joins, std::slice::from_ref(&formed.addr))).await.unwrap().unwrap();
+        timeout(WAIT_TIMEOUT, spawn_formation(&joiner, std::slice::from_ref(&formed.addr))).await.unwrap().unwrap();
     assert_eq!(outcome.unwrap(), FormationOutcome::Member { cluster: "formed".to_owned() });
 }
 
@@ -337,7 +338,7 @@ async fn a_short_secret_forms_no_cluster_but_joins_one() {
 async fn with_surplus_nodes_the_lowest_ids_form_and_the_others_join() {
     let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 6);
-    let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+    let join = addresses_of(&setups);
     let mut nodes = Vec::new();
     for setup in &setups[..5] {
         nodes.push(FormingNode::start(setup, &join, 3).await);
@@ -357,7 +358,7 @@ async fn with_surplus_nodes_the_lowest_ids_form_and_the_others_join() {
 async fn nodes_that_no_list_names_do_not_found_the_cluster() {
     let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 5);
-    let join = node_setup_addresses(&setups[2..].iter().collect::<Vec<_>>());
+    let join = addresses_of(&setups[2..]);
     let mut nodes = Vec::new();
     for setup in &setups[..4] {
         nodes.push(FormingNode::start(setup, &join, 3).await);
@@ -376,21 +377,21 @@ async fn random_restarts_while_forming_make_one_cluster() {
     for seed in 0..8_u64 {
         let temp = temp_directory::temp_dir();
         let setups = make_node_setups(&temp, 4);
-        let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
-        let mut random = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
-        let mut next = |below: u64| {
-            random ^= random << 13;
-            random ^= random >> 7;
-            random ^= random << 17;
-            random % below
+        let join = addresses_of(&setups);
+        let mut xorshift = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
+        let mut random_below = |limit: u64| {
+            xorshift ^= xorshift << 13;
+            xorshift ^= xorshift >> 7;
+            xorshift ^= xorshift << 17;
+            xorshift % limit
         };
         let mut nodes = Vec::new();
         for setup in &setups {
             nodes.push(FormingNode::start(setup, &join, 3).await);
         }
         for _ in 0..4 {
-            tokio::time::sleep(Duration::from_millis(next(120))).await;
-            let forming = nodes.remove(next(4) as usize);
+            tokio::time::sleep(Duration::from_millis(random_below(120))).await;
+            let forming = nodes.remove(random_below(4) as usize);
             let setup = setups.iter().find(|setup| setup.id == forming.node.id).unwrap();
             forming.stop().await;
             nodes.push(FormingNode::start(setup, &join, 3).await);
@@ -403,7 +404,7 @@ async fn random_restarts_while_forming_make_one_cluster() {
 async fn nodes_that_lost_their_data_directories_form_no_cluster_but_may_join_one() {
     let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 3);
-    let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+    let join = addresses_of(&setups);
     let mut nodes = Vec::new();
     for setup in &setups {
         nodes.push(FormingNode::start(setup, &join, 3).await);
@@ -457,7 +458,7 @@ async fn a_single_node_that_lost_its_data_directory_is_refused_with_advice() {
 async fn differing_expected_voter_counts_are_reported() {
     let temp = temp_directory::temp_dir();
     let setups = make_node_setups(&temp, 2);
-    let join = node_setup_addresses(&setups.iter().collect::<Vec<_>>());
+    let join = addresses_of(&setups);
     let a = FormingNode::start(&setups[0], &join, 2).await;
     let _b = FormingNode::start(&setups[1], &join, 3).await;
     let text = a.wait_for_status("was started with").await;

@@ -46,12 +46,18 @@ async fn start_node_with_secret(dir: &Path, secret: &str) -> NetworkTestNode {
     NetworkTestNode::start_in_cluster(dir, "one", secret).await
 }
 
-/// The applied state of a cluster of which all nodes announced the same levels.
-struct FixedLevelsClusterView(Level, Levels);
+/// A cluster that is at `level`, and whose nodes have all announced the same levels.
+struct FixedLevelsClusterView {
+    level: Level,
+    announced: Levels,
+}
+
+const PRE_TLS_CLUSTER: FixedLevelsClusterView = FixedLevelsClusterView { level: 2, announced: PRE_TLS_LEVELS };
+const TLS_CLUSTER: FixedLevelsClusterView = FixedLevelsClusterView { level: 3, announced: KNOWN };
 
 impl ClusterView for FixedLevelsClusterView {
     fn level(&self) -> Option<Level> {
-        Some(self.0)
+        Some(self.level)
     }
 
     fn addr_of(&self, _node: NodeId) -> Option<String> {
@@ -59,7 +65,7 @@ impl ClusterView for FixedLevelsClusterView {
     }
 
     fn levels_of(&self, _node: NodeId) -> Option<Levels> {
-        Some(self.1)
+        Some(self.announced)
     }
 
     fn is_removed(&self, _node: NodeId) -> bool {
@@ -92,12 +98,12 @@ where
     F: Future<Output = ()> + Send + 'static,
 {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let behind = node.addr.clone();
+    let node_addr = node.addr.clone();
     let addr = listener.local_addr().unwrap().to_string();
     let task = tokio::spawn(async move {
         loop {
             let (dialer, _) = listener.accept().await.unwrap();
-            let node = TcpStream::connect(&behind).await.unwrap();
+            let node = TcpStream::connect(&node_addr).await.unwrap();
             tokio::spawn(handler(dialer, node));
         }
     });
@@ -128,12 +134,12 @@ async fn an_eavesdropper_sees_no_plaintext() {
     let (addr, _task) = start_intercepting_proxy(&b, move |mut dialer, mut node| {
         let recorded = recorded.clone();
         async move {
-            let mut from = vec![0; 4096];
-            let mut to = vec![0; 4096];
+            let mut from_dialer = vec![0; 4096];
+            let mut from_node = vec![0; 4096];
             loop {
                 let (read, bytes, other) = tokio::select! {
-                    read = dialer.read(&mut from) => (read, &from, &mut node),
-                    read = node.read(&mut to) => (read, &to, &mut dialer),
+                    read = dialer.read(&mut from_dialer) => (read, &from_dialer, &mut node),
+                    read = node.read(&mut from_node) => (read, &from_node, &mut dialer),
                 };
                 let Ok(read @ 1..) = read else { return };
                 recorded.lock().unwrap().extend_from_slice(&bytes[..read]);
@@ -164,12 +170,12 @@ async fn an_altered_byte_ends_the_connection() {
     let (addr, _task) = start_intercepting_proxy(&b, move |mut dialer, mut node| {
         let alter = switches.clone();
         async move {
-            let mut from = vec![0; 4096];
-            let mut to = vec![0; 4096];
+            let mut from_dialer = vec![0; 4096];
+            let mut from_node = vec![0; 4096];
             loop {
                 let (read, bytes, other, direction) = tokio::select! {
-                    read = dialer.read(&mut from) => (read, &mut from, &mut node, 0),
-                    read = node.read(&mut to) => (read, &mut to, &mut dialer, 1),
+                    read = dialer.read(&mut from_dialer) => (read, &mut from_dialer, &mut node, 0),
+                    read = node.read(&mut from_node) => (read, &mut from_node, &mut dialer, 1),
                 };
                 let Ok(read @ 1..) = read else { return };
                 if alter[direction].swap(false, SeqCst) {
@@ -207,15 +213,8 @@ async fn nodes_one_step_apart_in_a_secret_rotation_reach_each_other() {
     let mut nodes = Vec::new();
     for (step, files) in steps.into_iter().enumerate() {
         let dir = temp.path().join(format!("n{step}"));
-        nodes.push(
-            NetworkTestNode::start_with_secret(
-                &dir,
-                &ports::reserve_address().to_string(),
-                "one",
-                Secret::open(files).unwrap(),
-            )
-            .await,
-        );
+        let addr = ports::reserve_address().to_string();
+        nodes.push(NetworkTestNode::start_with_secret(&dir, &addr, "one", Secret::open(files).unwrap()).await);
     }
     for (i, from) in nodes.iter().enumerate() {
         for (j, to) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
@@ -273,10 +272,10 @@ fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
 
 /// An attacker's TLS server and client, with a self-signed certificate.
 fn impostor_tls_endpoints() -> (TlsAcceptor, TlsConnector) {
-    let made = rcgen::generate_simple_self_signed(["moim".to_owned()]).unwrap();
-    let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(made.signing_key.serialize_der()));
+    let self_signed = rcgen::generate_simple_self_signed(["moim".to_owned()]).unwrap();
+    let key = PrivateKeyDer::from(PrivatePkcs8KeyDer::from(self_signed.signing_key.serialize_der()));
     let server = ServerConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions().unwrap();
-    let server = server.with_no_client_auth().with_single_cert(vec![made.cert.into()], key).unwrap();
+    let server = server.with_no_client_auth().with_single_cert(vec![self_signed.cert.into()], key).unwrap();
     let client = ClientConfig::builder_with_provider(crypto_provider()).with_safe_default_protocol_versions().unwrap();
     let client =
         client.dangerous().with_custom_certificate_verifier(Arc::new(AcceptAnyCertVerifier)).with_no_client_auth();
@@ -308,7 +307,7 @@ async fn a_man_in_the_middle_that_terminates_tls_is_refused() {
     for lane in ALL_LANES {
         assert!(refusal_reason(dial(&a.local, &addr, lane, Some(b.id)).await).contains("secrets differ"), "{lane:?}");
     }
-    assert_eq!(passed.load(SeqCst), ALL_LANES.len(), "TLS itself has nothing against it");
+    assert_eq!(passed.load(SeqCst), ALL_LANES.len(), "the TLS handshakes themselves succeed");
     // A proxy that only forwards the bytes does no harm.
     let (addr, _task) = start_intercepting_proxy(&b, |mut dialer, mut node| async move {
         _ = copy_bidirectional(&mut dialer, &mut node).await;
@@ -383,6 +382,10 @@ fn pre_tls_secret_proof(secret: &str, role: &str, dialer: &PreTlsHello, listener
     mac.finalize().into_bytes().into()
 }
 
+async fn write_handshake_step(stream: &mut TcpStream, step: PreTlsHandshakeStep) {
+    stream.write_all(&frame::encode(&step).unwrap()).await.unwrap();
+}
+
 async fn read_handshake_step(stream: &mut TcpStream) -> PreTlsHandshakeStep {
     frame::read_peer_frame(stream, 4096).await.unwrap().expect("it says something")
 }
@@ -394,17 +397,13 @@ async fn pre_tls_dial_handshake(
     mine: &PreTlsHello,
 ) -> Result<PreTlsHello, String> {
     stream.write_all(PRE_TLS_PREAMBLE).await.unwrap();
-    stream.write_all(&frame::encode(&PreTlsHandshakeStep::Hello(mine.clone())).unwrap()).await.unwrap();
+    write_handshake_step(stream, PreTlsHandshakeStep::Hello(mine.clone())).await;
     let mut preamble = [0; 12];
     stream.read_exact(&mut preamble).await.unwrap();
     assert_eq!(preamble, *PRE_TLS_PREAMBLE);
     let PreTlsHandshakeStep::Hello(theirs) = read_handshake_step(stream).await else { panic!() };
-    stream
-        .write_all(
-            &frame::encode(&PreTlsHandshakeStep::Proof(pre_tls_secret_proof(secret, "dialer", mine, &theirs))).unwrap(),
-        )
-        .await
-        .unwrap();
+    let proof = pre_tls_secret_proof(secret, "dialer", mine, &theirs);
+    write_handshake_step(stream, PreTlsHandshakeStep::Proof(proof)).await;
     match read_handshake_step(stream).await {
         PreTlsHandshakeStep::Proof(got) => assert_eq!(got, pre_tls_secret_proof(secret, "listener", mine, &theirs)),
         PreTlsHandshakeStep::Refuse(why) => return Err(why),
@@ -424,21 +423,11 @@ async fn pre_tls_accept_handshake(stream: &mut TcpStream, understood: &Mutex<Vec
     stream.write_all(PRE_TLS_PREAMBLE).await.unwrap();
     let PreTlsHandshakeStep::Hello(theirs) = read_handshake_step(stream).await else { panic!() };
     let mine = pre_tls_hello(theirs.lane, PRE_TLS_LEVELS);
-    stream.write_all(&frame::encode(&PreTlsHandshakeStep::Hello(mine.clone())).unwrap()).await.unwrap();
+    write_handshake_step(stream, PreTlsHandshakeStep::Hello(mine.clone())).await;
     let PreTlsHandshakeStep::Proof(got) = read_handshake_step(stream).await else { panic!() };
     assert_eq!(got, pre_tls_secret_proof(CLUSTER_SECRET, "dialer", &theirs, &mine));
-    stream
-        .write_all(
-            &frame::encode(&PreTlsHandshakeStep::Proof(pre_tls_secret_proof(
-                CLUSTER_SECRET,
-                "listener",
-                &theirs,
-                &mine,
-            )))
-            .unwrap(),
-        )
-        .await
-        .unwrap();
+    let proof = pre_tls_secret_proof(CLUSTER_SECRET, "listener", &theirs, &mine);
+    write_handshake_step(stream, PreTlsHandshakeStep::Proof(proof)).await;
 }
 
 #[tokio::test]
@@ -447,8 +436,8 @@ async fn an_old_node_is_admitted_until_the_whole_cluster_supports_tls() {
     let [before, after] = ["before", "after"].map(|name| temp.path().join(name));
     let before = start_node_with_secret(&before, CLUSTER_SECRET).await;
     let after = start_node_with_secret(&after, CLUSTER_SECRET).await;
-    before.local.set_cluster_view(FixedLevelsClusterView(2, PRE_TLS_LEVELS));
-    after.local.set_cluster_view(FixedLevelsClusterView(3, KNOWN));
+    before.local.set_cluster_view(PRE_TLS_CLUSTER);
+    after.local.set_cluster_view(TLS_CLUSTER);
     let reach = async |node: &NetworkTestNode, secret: &str, lane: Lane| {
         let mut stream = TcpStream::connect(&node.addr).await.unwrap();
         pre_tls_dial_handshake(&mut stream, secret, &pre_tls_hello(lane, PRE_TLS_LEVELS))
@@ -478,26 +467,25 @@ async fn a_node_known_to_be_old_is_dialed_without_trying_tls() {
             pre_tls_accept_handshake(&mut stream, &recorded).await;
         }
     });
-    let tried = async |node: &NetworkTestNode| {
+    // Returns whether the dial used TLS and, for each attempt, whether the old node understood it.
+    let dial_old_node = async |node: &NetworkTestNode| {
         let dialed = dial(&node.local, &addr, Lane::Raft, Some(7)).await;
-        (
-            dialed.map(|(stream, _)| matches!(stream, PeerStream::Tls(_))),
-            std::mem::take(&mut *understood.lock().unwrap()),
-        )
+        let used_tls = dialed.map(|(stream, _)| matches!(stream, PeerStream::Tls(_)));
+        (used_tls, std::mem::take(&mut *understood.lock().unwrap()))
     };
     let [known, unknown, late] = ["known", "unknown", "late"].map(|name| temp.path().join(name));
     let known = start_node_with_secret(&known, CLUSTER_SECRET).await;
     let unknown = start_node_with_secret(&unknown, CLUSTER_SECRET).await;
     let late = start_node_with_secret(&late, CLUSTER_SECRET).await;
-    known.local.set_cluster_view(FixedLevelsClusterView(2, PRE_TLS_LEVELS));
-    let (dialed, understood) = tried(&known).await;
-    assert_eq!((dialed.unwrap(), &understood[..]), (false, &[true][..]));
+    known.local.set_cluster_view(PRE_TLS_CLUSTER);
+    let (used_tls, understood) = dial_old_node(&known).await;
+    assert_eq!((used_tls.unwrap(), &understood[..]), (false, &[true][..]));
     // A node that has announced nothing is tried with TLS first.
-    let (dialed, understood) = tried(&unknown).await;
-    assert_eq!((dialed.unwrap(), &understood[..]), (false, &[false, true][..]));
-    late.local.set_cluster_view(FixedLevelsClusterView(3, KNOWN));
-    let (dialed, understood) = tried(&late).await;
-    assert!(dialed.is_err_and(|e| e.why().contains("an old version may be running there")));
+    let (used_tls, understood) = dial_old_node(&unknown).await;
+    assert_eq!((used_tls.unwrap(), &understood[..]), (false, &[false, true][..]));
+    late.local.set_cluster_view(TLS_CLUSTER);
+    let (used_tls, understood) = dial_old_node(&late).await;
+    assert!(used_tls.is_err_and(|e| e.why().contains("an old version may be running there")));
     assert_eq!(understood, [false]);
 }
 
@@ -507,7 +495,7 @@ async fn a_node_that_was_upgraded_is_reached_with_tls_before_it_has_announced_an
     let temp = temp_directory::temp_dir();
     let a = start_node_with_secret(&temp.path().join("a"), CLUSTER_SECRET).await;
     let b = start_node_with_secret(&temp.path().join("b"), CLUSTER_SECRET).await;
-    a.local.set_cluster_view(FixedLevelsClusterView(2, PRE_TLS_LEVELS));
+    a.local.set_cluster_view(PRE_TLS_CLUSTER);
     let (stream, _) = dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap();
     assert!(matches!(stream, PeerStream::Tls(_)));
 }

@@ -144,7 +144,8 @@ impl RaftStateMachine<TypeConfig> for InMemoryStateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotFile) -> io::Result<()> {
         let mut state = self.state.lock().unwrap();
         state.payloads = codec::from_body(&fs::read(&snapshot.path)?)?;
-        (state.applied, state.membership) = (meta.last_log_id, meta.last_membership.clone());
+        state.applied = meta.last_log_id;
+        state.membership = meta.last_membership.clone();
         state.installed += 1;
         fs::remove_file(&snapshot.path)
     }

@@ -47,11 +47,11 @@ pub struct RecordingRaft {
 
 impl Consensus for RecordingRaft {
     fn append(&self, rpc: AppendEntriesRequest<TypeConfig>) -> BoxFuture<'_, Result<AppendResult<TypeConfig>>> {
-        let responds = !(rpc.entries.is_empty() && self.stalls_empty_appends.load(Ordering::SeqCst));
+        let stalls = rpc.entries.is_empty() && self.stalls_empty_appends.load(Ordering::SeqCst);
         let last = rpc.entries.last().map(|entry| entry.log_id).or(rpc.prev_log_id);
         self.appended.lock().unwrap().push(rpc);
         Box::pin(async move {
-            if !responds {
+            if stalls {
                 std::future::pending::<()>().await;
             }
             Ok(Ok(last))
@@ -220,8 +220,8 @@ impl NetworkTestNode {
         self.local.identity().unlock();
     }
 
-    pub async fn call_peer(&self, of: &NetworkTestNode, text: &str, within: Duration) -> Result<CallResponse> {
+    pub async fn call_peer(&self, peer: &NetworkTestNode, text: &str, within: Duration) -> Result<CallResponse> {
         let request = CallRequest::Ask(Bytes::copy_from_slice(text.as_bytes()));
-        self.peers.call(of.id, &of.addr, &request, within).await
+        self.peers.call(peer.id, &peer.addr, &request, within).await
     }
 }

@@ -16,7 +16,7 @@ use moim_raft::{
     net::{
         CallRequest, CallResponse, Lane, PeerClientFactory, PeerStream, SnapshotFile, connect::accept::accept, dial,
     },
-    raft::{EncodedBatch, LogId, Peer, SnapshotMeta, TypeConfig, Vote},
+    raft::{EncodedBatch, LogId, NodeId, Peer, SnapshotMeta, TypeConfig, Vote},
 };
 use openraft::{
     EntryPayload,
@@ -53,8 +53,14 @@ fn refusal_reason<T>(result: Result<T, Error>) -> String {
     }
 }
 
-fn peer_info(of: &NetworkTestNode) -> Peer {
-    Peer { name: "peer".into(), addr: of.addr.clone() }
+/// Dials `addr` in search of `wanted`, and returns the id of the node that was reached.
+async fn reached_node(dialer: &NetworkTestNode, addr: &str, lane: Lane, wanted: NodeId) -> NodeId {
+    let (_, remote) = dial(&dialer.local, addr, lane, Some(wanted)).await.unwrap();
+    remote.node
+}
+
+fn peer_info(node: &NetworkTestNode) -> Peer {
+    Peer { name: "peer".into(), addr: node.addr.clone() }
 }
 
 async fn start_node_pair(temp: &TempDir) -> (NetworkTestNode, NetworkTestNode) {
@@ -124,11 +130,11 @@ async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
     assert!(matches!(dial(&a.local, nobody, Lane::Raft, Some(b.id)).await, Err(Error::Unavailable(_))));
     a.peers.set_address_hint(b.id, &b.addr);
     for lane in [Lane::Raft, Lane::Beat, Lane::Call, Lane::Bulk, Lane::Bus, Lane::Tunnel] {
-        assert_eq!(dial(&a.local, nobody, lane, Some(b.id)).await.unwrap().1.node, b.id);
+        assert_eq!(reached_node(&a, nobody, lane, b.id).await, b.id);
     }
     for wrong in [nobody, &a.addr] {
         a.peers.set_address_hint(b.id, wrong);
-        assert_eq!(dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap().1.node, b.id, "{wrong}");
+        assert_eq!(reached_node(&a, &b.addr, Lane::Raft, b.id).await, b.id, "{wrong}");
     }
     // The node was not reached there. If it is there after all, it announces the address again.
     a.peers.set_address_hint(b.id, &b.addr);
@@ -140,7 +146,7 @@ async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
     let b = NetworkTestNode::start_in_cluster_at(&directory, &addr, "one", "secret").await;
     assert!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.is_err());
     a.peers.set_address_hint(b.id, &b.addr);
-    assert_eq!(dial(&a.local, nobody, Lane::Raft, Some(id)).await.unwrap().1.node, b.id);
+    assert_eq!(reached_node(&a, nobody, Lane::Raft, id).await, b.id);
 }
 
 /// A node of another cluster is refused, and backs off however often its caller retries.
@@ -247,7 +253,7 @@ async fn another_protocol_version_is_refused_and_named_at_both_ends() {
     // We connect to a later version.
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap().to_string();
-    let future = tokio::spawn(async move {
+    let later_version = tokio::spawn(async move {
         let mut open = Vec::new();
         // The first connection begins with TLS, which it does not know either.
         for _ in 0..2 {
@@ -259,7 +265,7 @@ async fn another_protocol_version_is_refused_and_named_at_both_ends() {
     });
     let why = refusal_reason(dial(&a.local, &addr, Lane::Raft, None).await);
     assert!(why.contains("7 to 9 there, 1 to 1 here"), "{why}");
-    future.await.unwrap();
+    later_version.await.unwrap();
 }
 
 #[tokio::test]
@@ -280,14 +286,14 @@ async fn a_connection_that_sends_garbage_is_closed_without_a_response() {
 async fn a_4_gib_frame_length_is_refused_before_and_after_the_handshake() {
     let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
-    let declared = [1, 5, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
+    let oversized_header = [1, 5, 0xff, 0xff, 0xff, 0xff, 0, 0, 0, 0];
     let mut unauthenticated = TcpStream::connect(&a.addr).await.unwrap();
-    unauthenticated.write_all(&[&b"moimpeer\x00\x01\x00\x01"[..], &declared].concat()).await.unwrap();
+    unauthenticated.write_all(&[&b"moimpeer\x00\x01\x00\x01"[..], &oversized_header].concat()).await.unwrap();
     let (mut authenticated, _) = dial(&b.local, &a.addr, Lane::Call, Some(a.id)).await.unwrap();
-    authenticated.write_all(&declared).await.unwrap();
+    authenticated.write_all(&oversized_header).await.unwrap();
     for mut stream in [PeerStream::Plain(unauthenticated), authenticated] {
         let closed = timeout(WAIT_TIMEOUT, stream.read_to_end(&mut Vec::new())).await;
-        assert!(closed.is_ok(), "it waits for the bytes");
+        assert!(closed.is_ok(), "the node must not wait for the body");
     }
     b.call_peer(&a, "0", WAIT_TIMEOUT).await.unwrap();
 }
@@ -357,7 +363,7 @@ async fn a_handshake_that_outlasts_its_call_is_reused_by_the_next_call() {
     let call = |within| a.peers.call(b.id, &addr, &CallRequest::Probe, within);
     let (late, held) = tokio::join!(call(Duration::from_millis(1)), proxy.accept());
     assert!(late.is_err_and(|why| why.to_string().contains("does not answer within 1ms")));
-    let mut dialer = held.unwrap().0;
+    let (mut dialer, _) = held.unwrap();
     let mut node = TcpStream::connect(&b.addr).await.unwrap();
     drop(proxy); // No further connection is accepted.
     let forwarding = tokio::spawn(async move { tokio::io::copy_bidirectional(&mut dialer, &mut node).await });
@@ -432,9 +438,9 @@ async fn a_stopped_peer_is_unreachable() {
     let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let id = b.id;
-    let at = peer_info(&b);
+    let peer = peer_info(&b);
     b.stop().await;
-    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_heartbeat_client(id, &at).await;
+    let mut client = PeerClientFactory::new(Arc::clone(&a.local)).new_heartbeat_client(id, &peer).await;
     let reply = client.append_entries(append_entries_request(&[]), default_rpc_option()).await;
     assert!(matches!(reply, Err(RPCError::Unreachable(_))), "{reply:?}");
 }
@@ -487,7 +493,7 @@ async fn a_snapshot_is_refused_without_enough_free_space() {
     let never = std::future::pending::<ReplicationClosed>();
     let option = RPCOption::new(WAIT_TIMEOUT);
     let sent = timeout(WAIT_TIMEOUT, client.full_snapshot(Vote::new_committed(4, a.id), snapshot, never, option)).await;
-    let error = sent.expect("nothing of it is waited for").unwrap_err();
+    let error = sent.expect("the refusal comes before the transfer").unwrap_err();
     assert!(error.to_string().contains("not accepted: it may take 8388608 MiB"), "{error}");
     assert_eq!((count_incoming_snapshots(&b), b.raft.installed.lock().unwrap().len()), (0, 0));
 }
@@ -501,10 +507,10 @@ async fn a_cancelled_snapshot_is_not_installed_and_the_next_one_replaces_it() {
     let dir = b.local.dir().to_owned();
     // The transfer is cancelled after part of it has arrived.
     let cancel = async move {
-        while !fs::read_dir(&dir).unwrap().any(|entry| {
-            let entry = entry.unwrap();
+        let is_partial_snapshot = |entry: fs::DirEntry| {
             entry.file_name().to_string_lossy().starts_with("incoming-") && entry.metadata().unwrap().len() > 0
-        }) {
+        };
+        while !fs::read_dir(&dir).unwrap().map(Result::unwrap).any(is_partial_snapshot) {
             tokio::task::yield_now().await;
         }
         ReplicationClosed::new("no longer leader")
@@ -547,10 +553,11 @@ async fn a_bus_broadcast_is_delivered_or_refused_but_never_dropped() {
     let small = Bytes::from_static(b"small");
     let large = Bytes::from(vec![1; 1 << 20]);
     let frames = std::iter::repeat_n(small, 10_000).chain(std::iter::repeat_n(large, 100));
-    let taken: Vec<Bytes> = frames.filter(|frame| a.peers.bus_broadcast(None, frame).is_ok()).collect();
-    assert_eq!(taken.len(), 10_000 + 64);
-    for frame in taken {
-        assert!(timeout(WAIT_TIMEOUT, b.bus.recv()).await.unwrap().unwrap().1 == frame);
+    let accepted: Vec<Bytes> = frames.filter(|frame| a.peers.bus_broadcast(None, frame).is_ok()).collect();
+    assert_eq!(accepted.len(), 10_000 + 64);
+    for frame in accepted {
+        let (_, received) = timeout(WAIT_TIMEOUT, b.bus.recv()).await.unwrap().unwrap();
+        assert!(received == frame);
     }
     assert_eq!(a.peers.bus_dropped(), 0);
 }

@@ -80,23 +80,26 @@ async fn start_disconnecting_proxy(to: &str) -> DisconnectingProxy {
             let counted = counted.clone();
             let limit = limit.clone();
             tokio::spawn(async move {
-                let mut there = vec![0; 64 << 10];
-                let mut back = vec![0; 64 << 10];
+                let mut from_dialer = vec![0; 64 << 10];
+                let mut from_node = vec![0; 64 << 10];
                 loop {
                     tokio::select! {
-                        read = dialer.read(&mut there) => match read {
-                            Ok(n @ 1..) if node.write_all(&there[..n]).await.is_ok() => {
-                                let forwarded = counted.fetch_add(n as u64, Ordering::SeqCst) + n as u64;
-                                if forwarded >= limit.load(Ordering::SeqCst) {
-                                    return;
-                                }
+                        read = dialer.read(&mut from_dialer) => {
+                            let Ok(n @ 1..) = read else { return };
+                            if node.write_all(&from_dialer[..n]).await.is_err() {
+                                return;
                             }
-                            _ => return,
-                        },
-                        read = node.read(&mut back) => match read {
-                            Ok(n @ 1..) if dialer.write_all(&back[..n]).await.is_ok() => {}
-                            _ => return,
-                        },
+                            let forwarded = counted.fetch_add(n as u64, Ordering::SeqCst) + n as u64;
+                            if forwarded >= limit.load(Ordering::SeqCst) {
+                                return;
+                            }
+                        }
+                        read = node.read(&mut from_node) => {
+                            let Ok(n @ 1..) = read else { return };
+                            if dialer.write_all(&from_node[..n]).await.is_err() {
+                                return;
+                            }
+                        }
                     }
                 }
             });
@@ -109,12 +112,12 @@ async fn send_snapshot(
     network: &PeerClientFactory,
     to: &NetworkTestNode,
     addr: &str,
-    what: TestSnapshot,
+    snapshot: TestSnapshot,
 ) -> Result<(), String> {
     let peer = Peer { name: "peer".into(), addr: addr.to_owned() };
     let mut client = network.clone().new_snapshot_client(to.id, &peer).await;
     let never = std::future::pending::<ReplicationClosed>();
-    let sent = client.full_snapshot(Vote::new_committed(4, 7), what, never, RPCOption::new(WAIT_TIMEOUT)).await;
+    let sent = client.full_snapshot(Vote::new_committed(4, 7), snapshot, never, RPCOption::new(WAIT_TIMEOUT)).await;
     sent.map(|_| ()).map_err(|e| e.to_string())
 }
 
@@ -199,31 +202,30 @@ async fn send_snapshot_and_heartbeats() {
     let temp = temp_directory::temp_dir();
     let (a, b) = start_node_pair(&temp).await;
     let network = PeerClientFactory::new(Arc::clone(&a.local));
-    let what = make_sparse_snapshot(&temp, 3, SNAPSHOT_BYTES);
+    let snapshot = make_sparse_snapshot(&temp, 3, SNAPSHOT_BYTES);
     let before = resident_memory_bytes();
     let sending = network.clone();
     let addr = b.addr.clone();
     let mut client =
         network.clone().new_heartbeat_client(b.id, &Peer { name: "peer".into(), addr: addr.clone() }).await;
     let beats = async {
-        let mut count = 0;
-        let mut most = 0;
-        // All of them get a response before the end of the snapshot.
-        while count < 20 {
+        let mut peak_memory = 0;
+        // All heartbeats must be answered before the snapshot has arrived.
+        for _ in 0..20 {
             let vote = Vote::new_committed(4, 7);
             let beat = AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
             client.append_entries(beat, RPCOption::new(WAIT_TIMEOUT)).await.expect("it gets a response").unwrap();
-            (count, most) = (count + 1, resident_memory_bytes().max(most));
+            peak_memory = peak_memory.max(resident_memory_bytes());
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         assert!(take_installed_snapshots(&b).is_empty(), "the heartbeats came after the snapshot");
-        most
+        peak_memory
     };
     let began = Instant::now();
-    let (sent, most) = tokio::join!(timeout(WAIT_TIMEOUT, send_snapshot(&sending, &b, &addr, what)), beats);
+    let (sent, peak_memory) = tokio::join!(timeout(WAIT_TIMEOUT, send_snapshot(&sending, &b, &addr, snapshot)), beats);
     sent.expect("in time").unwrap();
-    let more = most.max(resident_memory_bytes()).saturating_sub(before);
-    assert!(more < 64 * MIB, "{} MiB more than before", more / MIB);
+    let growth = peak_memory.max(resident_memory_bytes()).saturating_sub(before);
+    assert!(growth < 64 * MIB, "memory grew by {} MiB", growth / MIB);
     assert!(began.elapsed() >= Duration::from_millis(2500), "the bandwidth is bounded: {:?}", began.elapsed());
     let files = take_installed_snapshots(&b);
     assert_eq!(files[0].path.metadata().unwrap().len(), SNAPSHOT_BYTES);

@@ -3,6 +3,7 @@
 use moim_raft::{
     Error, Store,
     command::{Command, Namespace, Reply, Room, SessionEpoch},
+    state::AppliedCommand,
 };
 use tokio::{task::JoinSet, time::sleep};
 
@@ -11,26 +12,31 @@ use crate::{child_node::open_session_in_namespace, load_generator::WRITE_RETRY_D
 /// Largest number of messages that wait for their commit.
 const UNCOMMITTED_MESSAGES_MAX: usize = 32;
 
-/// Writes `bytes` bytes in messages of `each` bytes, and waits until all are committed.
-pub async fn write_filler_messages(store: &Store, name: String, bytes: usize, each: usize) -> moim_raft::Result<()> {
+/// Writes `total_bytes` in messages of `message_bytes` each, and waits until all are committed.
+pub async fn write_filler_messages(
+    store: &Store,
+    name: String,
+    total_bytes: usize,
+    message_bytes: usize,
+) -> moim_raft::Result<()> {
     let open = || open_session_in_namespace(store, Namespace::new("/fill").expect("a short name"), &name);
     let (sid, _) = retry_until_quorum(open).await?;
     let by = SessionEpoch { sid, generation: 1 };
     let room = Room::new(&name).expect("a short name");
     retry_until_quorum(|| store.propose_and_wait(Command::Join { by: by.clone(), room: room.clone() })).await?;
     let mut random = FaultRng::new(store.incarnation());
-    let mut waiting = JoinSet::new();
-    for _ in 0..bytes / each {
-        if waiting.len() == UNCOMMITTED_MESSAGES_MAX {
-            check_write_accepted(waiting.join_next().await)?;
+    let mut in_flight = JoinSet::new();
+    for _ in 0..total_bytes / message_bytes {
+        if in_flight.len() == UNCOMMITTED_MESSAGES_MAX {
+            finish_one_write(&mut in_flight).await?;
         }
         let store = store.clone();
-        let text = random_text(&mut random, each);
+        let text = random_text(&mut random, message_bytes);
         let command = Command::Publish { by: by.clone(), room: room.clone(), text, mid: None };
-        waiting.spawn(async move { retry_until_quorum(|| store.propose_and_wait(command.clone())).await });
+        in_flight.spawn(async move { retry_until_quorum(|| store.propose_and_wait(command.clone())).await });
     }
-    while !waiting.is_empty() {
-        check_write_accepted(waiting.join_next().await)?;
+    while !in_flight.is_empty() {
+        finish_one_write(&mut in_flight).await?;
     }
     Ok(())
 }
@@ -47,10 +53,9 @@ async fn retry_until_quorum<T, F: Future<Output = moim_raft::Result<T>>>(
     }
 }
 
-fn check_write_accepted(
-    called: Option<Result<moim_raft::Result<moim_raft::state::AppliedCommand>, tokio::task::JoinError>>,
-) -> moim_raft::Result<()> {
-    match called.expect("somebody waits").map_err(Error::fatal)??.reply {
+async fn finish_one_write(in_flight: &mut JoinSet<moim_raft::Result<AppliedCommand>>) -> moim_raft::Result<()> {
+    let outcome = in_flight.join_next().await.expect("a write is in flight").map_err(Error::fatal)?;
+    match outcome?.reply {
         Reply::Refused(why) => Err(Error::refused(format!("{why:?}"))),
         _ => Ok(()),
     }

@@ -164,13 +164,13 @@ impl ChaosRun {
 
     /// Waits until another node has lost contact with this leader, or follows another one.
     async fn wait_for_leader_loss(&self, leader: usize, id: u64) {
-        let misses = |status: &str| {
-            ![0, id].contains(&parse_key_value::<u64>(status, "leader"))
-                || parse_key_value::<u64>(status, "silent") > LEADER_LOSS_TIMEOUT.as_millis() as u64
+        let has_lost_leader = |status: &str| {
+            let follows_another = ![0, id].contains(&parse_key_value::<u64>(status, "leader"));
+            follows_another || parse_key_value::<u64>(status, "silent") > LEADER_LOSS_TIMEOUT.as_millis() as u64
         };
         loop {
             for i in (0..3).filter(|i| *i != leader) {
-                if self.fleet.node(i).request("status").await.is_ok_and(|status| misses(&status)) {
+                if self.fleet.node(i).request("status").await.is_ok_and(|status| has_lost_leader(&status)) {
                     return;
                 }
             }
@@ -236,7 +236,10 @@ impl ChaosRun {
     /// A fault that had no effect in the earlier rounds. A new round begins with it, because every fault can have its
     /// effect while all nodes are healthy.
     fn uncovered_fault(&self) -> Option<ChaosFault> {
-        ALL_FAULTS.into_iter().find(|fault| !self.fault_counts.is_empty() && !self.fault_counts.contains_key(fault))
+        if self.fault_counts.is_empty() {
+            return None;
+        }
+        ALL_FAULTS.into_iter().find(|fault| !self.fault_counts.contains_key(fault))
     }
 
     /// Draws a fault without replacement, so that each one occurs.
@@ -261,9 +264,9 @@ impl ChaosRun {
 
     /// Ends the faults that are due.
     async fn repair_due_faults(&mut self, now: Instant) {
-        let (due, later) = std::mem::take(&mut self.repairs).into_iter().partition(|(at, _)| *at <= now);
+        let (mut due, later): (Vec<_>, Vec<_>) =
+            std::mem::take(&mut self.repairs).into_iter().partition(|(at, _)| *at <= now);
         self.repairs = later;
-        let mut due: Vec<(Instant, FaultRepair)> = due;
         due.sort_by_key(|(at, _)| *at);
         for (_, repair) in due {
             self.log(&format!("{repair:?}"));

@@ -146,8 +146,8 @@ async fn read_child_output(
         match word.parse::<u64>() {
             Ok(number) => {
                 let Some(sender) = pending.lock().unwrap().remove(&number) else { continue };
-                let (verdict, words) = rest.split_once(' ').unwrap_or((rest, ""));
-                _ = sender.send(if verdict == "ok" { Ok(words.to_owned()) } else { Err(words.to_owned()) });
+                let (status, text) = rest.split_once(' ').unwrap_or((rest, ""));
+                _ = sender.send(if status == "ok" { Ok(text.to_owned()) } else { Err(text.to_owned()) });
             }
             Err(_) if word == "listening" => {
                 if let Some(sender) = listening.take() {
@@ -168,6 +168,6 @@ pub fn find_key_value<'a>(words: &'a str, key: &str) -> Option<&'a str> {
 /// Parses the value of `key=value`. A missing or malformed one is a bug of the harness.
 #[track_caller]
 pub fn parse_key_value<T: std::str::FromStr>(words: &str, key: &str) -> T {
-    let found = find_key_value(words, key).and_then(|value| value.parse().ok());
-    found.unwrap_or_else(|| panic!("no usable `{key}` in `{words}`"))
+    let value = find_key_value(words, key).and_then(|value| value.parse().ok());
+    value.unwrap_or_else(|| panic!("no usable `{key}` in `{words}`"))
 }

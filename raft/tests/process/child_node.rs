@@ -145,28 +145,24 @@ async fn serve_parent_requests(listen: &str, mut requests: mpsc::UnboundedReceiv
 /// Arms a failpoint. The arguments are `POINT NTH kill|eio|enospc|pause`.
 #[cfg(debug_assertions)]
 fn arm_failpoint(words: &str) {
-    let [point, nth, what] = words.split(' ').collect::<Vec<_>>()[..] else { panic!("{words}") };
-    let errno = match what {
-        "pause" | "kill" => None,
-        "eio" => Some(5),
-        "enospc" => Some(28),
+    let [point, nth, action] = words.split(' ').collect::<Vec<_>>()[..] else { panic!("{words}") };
+    let action: fn() -> std::io::Result<()> = match action {
+        "eio" => || Err(std::io::Error::from_raw_os_error(5)),
+        "enospc" => || Err(std::io::Error::from_raw_os_error(28)),
+        // Like `kill -9`: nothing is unwound or flushed.
+        "kill" => || std::process::abort(),
+        "pause" => || {
+            while !FAILPOINTS_RESUMED.load(Ordering::SeqCst) {
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            Ok(())
+        },
         _ => panic!("{words}"),
     };
-    let reported = format!("hit {point}");
-    let pauses = what == "pause";
+    let event = format!("hit {point}");
     moim_raft::fail::arm(point, nth.parse().unwrap(), move || {
-        print_to_parent(reported);
-        match errno {
-            Some(errno) => Err(std::io::Error::from_raw_os_error(errno)),
-            None if pauses => {
-                while !FAILPOINTS_RESUMED.load(Ordering::SeqCst) {
-                    std::thread::sleep(POLL_INTERVAL);
-                }
-                Ok(())
-            }
-            // Like `kill -9`: nothing is unwound or flushed.
-            None => std::process::abort(),
-        }
+        print_to_parent(event);
+        action()
     });
 }
 
@@ -181,10 +177,10 @@ struct ChildNode {
 
 async fn open_child_node(words: &str, listener: TcpListener) -> moim_raft::Result<ChildNode> {
     let ms = |key| Duration::from_millis(parse_key_value(words, key));
-    let (name, at): (String, String) = (parse_key_value(words, "name"), parse_key_value(words, "at"));
+    let name: String = parse_key_value(words, "name");
     let config = StoreConfig {
         data: parse_key_value::<PathBuf>(words, "data"),
-        info: NodeInfo { name: name.clone(), peer: at, ..NodeInfo::default() },
+        info: NodeInfo { name: name.clone(), peer: parse_key_value(words, "at"), ..NodeInfo::default() },
         join: find_key_value(words, "join").unwrap_or_default().split(',').map(str::to_owned).collect(),
         expect: parse_key_value(words, "expect"),
         secret: Secret::default(),
@@ -204,24 +200,24 @@ async fn open_child_node(words: &str, listener: TcpListener) -> moim_raft::Resul
     tokio::spawn(run_noop_player(feeds));
     tokio::spawn(report_leader_changes(store.clone()));
     let load = Arc::<Mutex<Option<RunningWriteLoad>>>::default();
-    let failing = store.clone();
-    let ended = load.clone();
-    let guard = tokio::spawn(async move {
-        let why = failing.wait_for_fatal_error().await.to_string();
-        print_to_parent(format_args!("fatal {}", why.replace('\n', " ")));
-        // As in the server, callers get their responses, and then the process exits.
-        _ = timeout(STORE_CLOSE_TIMEOUT, failing.close()).await;
-        let running = ended.lock().unwrap().take();
-        let completed = match running {
-            Some(running) => timeout(STORE_CLOSE_TIMEOUT, running.stop()).await.is_ok(),
-            None => true,
-        };
-        print_to_parent(if completed { "answered" } else { "hanging" });
-        exit(1);
-    });
-    // A node with the same name on another disk counts its incarnations from 1 again.
+    let fatal_watcher = tokio::spawn(exit_on_fatal_error(store.clone(), load.clone()));
+    // Include the id, because a node with the same name on a new disk counts its incarnations from 1 again.
     let name = format!("{name}.{:x}", store.node());
-    Ok(ChildNode { store, name, load, writes: AtomicU64::new(0), fatal_watcher: guard })
+    Ok(ChildNode { store, name, load, writes: AtomicU64::new(0), fatal_watcher })
+}
+
+async fn exit_on_fatal_error(store: Store, load: Arc<Mutex<Option<RunningWriteLoad>>>) {
+    let why = store.wait_for_fatal_error().await.to_string();
+    print_to_parent(format_args!("fatal {}", why.replace('\n', " ")));
+    // As in the server, callers get their responses before the process exits.
+    _ = timeout(STORE_CLOSE_TIMEOUT, store.close()).await;
+    let running = load.lock().unwrap().take();
+    let completed = match running {
+        Some(running) => timeout(STORE_CLOSE_TIMEOUT, running.stop()).await.is_ok(),
+        None => true,
+    };
+    print_to_parent(if completed { "answered" } else { "hanging" });
+    exit(1);
 }
 
 /// Completes the tickets of all commands, and does nothing else.

@@ -46,8 +46,8 @@ async fn wait_for_accepted_write(fleet: &mut ProcessFleet, i: usize) -> bool {
 async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
     let mut fleet = ProcessFleet::new(disk_fault_fleet_options()).await;
     let mut random = FaultRng::new(0);
-    for (point, what, within) in [
-        // The errors come before the write, and between it and the sync, as if the sync had failed.
+    for (point, error, max_nth) in [
+        // An error after the write simulates a failed sync.
         ("log-before-write", "enospc", 60),
         ("log-before-write", "eio", 60),
         ("log-after-write", "eio", 60),
@@ -62,22 +62,22 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
         // The leader or a follower fails, at random. A vote is saved by the node that stands for election.
         let is_vote = point.starts_with("vote");
         let victim = if random.below(2) == 0 && !is_vote { leader } else { (leader + 1) % 3 };
-        let nth = 1 + random.below(within);
-        fleet.node(victim).request(&format!("arm {point} {nth} {what}")).await.unwrap();
+        let nth = 1 + random.below(max_nth);
+        fleet.node(victim).request(&format!("arm {point} {nth} {error}")).await.unwrap();
         if is_vote {
             let to = fleet.ids[victim];
             _ = fleet.node(leader).request(&format!("transfer {to}")).await;
         }
-        assert_exited_with_reason(&mut fleet, victim, if what == "eio" { "os error 5" } else { "os error 28" }).await;
+        assert_exited_with_reason(&mut fleet, victim, if error == "eio" { "os error 5" } else { "os error 28" }).await;
         let hits = std::mem::take(&mut fleet.ledger.lock().unwrap().failpoint_hits);
         assert_eq!(hits, [(victim, point.to_owned())]);
         fleet.wait_for_acks(50).await;
-        fleet.start_node(victim).await.unwrap_or_else(|why| panic!("{point} {what}: does not start: {why}"));
+        fleet.start_node(victim).await.unwrap_or_else(|why| panic!("{point} {error}: does not start: {why}"));
         let healed = fleet.wait_started().await;
         fleet.stop_all_loads().await;
         fleet.assert_converged().await;
         let role = if victim == leader { "leader" } else { "follower" };
-        eprintln!("{point} {what}, {role}, time {nth}: recovered after {healed:?}");
+        eprintln!("{point} {error}, {role}, time {nth}: recovered after {healed:?}");
     }
     fleet.close().await;
 }
@@ -95,7 +95,7 @@ async fn a_snapshot_on_a_full_disk_stops_no_node_and_leaves_no_file() {
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
     fleet.wait_for_acks(50).await;
-    assert!(wait_for_accepted_write(&mut fleet, victim).await, "it has ended");
+    assert!(wait_for_accepted_write(&mut fleet, victim).await, "the node has exited");
     let left: Vec<_> = std::fs::read_dir(fleet.data_dirs[victim].join("snapshots")).unwrap().collect();
     assert!(left.is_empty(), "{left:?}");
     fleet.stop_all_loads().await;
@@ -156,17 +156,16 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
             // The clients of the full node are served: the log grows by their messages whichever node they are on.
             fleet.poll_until(0, "write", |_| true, Instant::now()).await;
         } else {
-            let full = loop {
+            let refusal = loop {
                 match fleet.node(0).request("write").await {
                     Err(why) if why.contains("full") => break why,
                     reported => assert!(began.elapsed() < WAIT_TIMEOUT, "{reported:?}"),
                 }
                 tokio::time::sleep(Duration::from_millis(20)).await;
             };
-            assert!(
-                full.contains("unavailable") && full.contains("more than 90 % full") && full.contains("free up space"),
-                "{full}"
-            );
+            for part in ["unavailable", "more than 90 % full", "free up space"] {
+                assert!(refusal.contains(part), "{refusal}");
+            }
         }
         std::fs::remove_file(&ballast).unwrap();
         fleet.poll_until(0, "write", |_| true, Instant::now()).await;

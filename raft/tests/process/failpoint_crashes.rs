@@ -50,12 +50,12 @@ impl FailpointCrashRun {
         self.fleet.node(i).request(&format!("arm {point} {nth} kill")).await.expect("it accepts the request");
     }
 
-    /// Crashes one node under load.
-    async fn crash_one_node(&mut self, point: &str, role: CrashVictimRole, within: u64) {
+    /// Crashes one node under load, on one of its next `max_nth` passes through the failpoint.
+    async fn crash_one_node(&mut self, point: &str, role: CrashVictimRole, max_nth: u64) {
         self.fleet.start_all_loads().await;
         self.fleet.wait_for_acks(20).await;
         let victim = self.pick_victim(role).await;
-        let nth = 1 + self.random.below(within);
+        let nth = 1 + self.random.below(max_nth);
         self.arm_failpoint(victim, point, nth).await;
         self.restart_after_crash(victim, point, &format!("{role:?}, time {nth}")).await;
     }
@@ -115,27 +115,27 @@ impl FailpointCrashRun {
     }
 
     /// Waits for the victim to crash, continues without it, and restarts it.
-    async fn restart_after_crash(&mut self, victim: usize, point: &str, how: &str) {
-        self.assert_crashed_at(victim, point, how).await;
+    async fn restart_after_crash(&mut self, victim: usize, point: &str, scenario: &str) {
+        self.assert_crashed_at(victim, point, scenario).await;
         self.fleet.wait_for_acks(50).await;
-        self.fleet.start_node(victim).await.unwrap_or_else(|why| panic!("{point} {how}: does not start: {why}"));
-        self.assert_recovered(point, how).await;
+        self.fleet.start_node(victim).await.unwrap_or_else(|why| panic!("{point} {scenario}: does not start: {why}"));
+        self.assert_recovered(point, scenario).await;
     }
 
     /// Checks that the node died at this point. Otherwise the run proves nothing.
-    async fn assert_crashed_at(&mut self, victim: usize, point: &str, how: &str) {
+    async fn assert_crashed_at(&mut self, victim: usize, point: &str, scenario: &str) {
         let status = self.fleet.wait_for_exit(victim).await;
         let hits = std::mem::take(&mut self.fleet.ledger.lock().unwrap().failpoint_hits);
         let hit = hits.contains(&(victim, point.to_owned()));
-        assert!(hit && status.signal() == Some(SIGABRT), "{point} {how}: {status}, hit: {hits:?}");
+        assert!(hit && status.signal() == Some(SIGABRT), "{point} {scenario}: {status}, hit: {hits:?}");
         self.fleet.ledger.lock().unwrap().failpoint_hits.extend(hits.into_iter().filter(|(i, _)| *i != victim));
     }
 
-    async fn assert_recovered(&mut self, point: &str, how: &str) {
+    async fn assert_recovered(&mut self, point: &str, scenario: &str) {
         let healed = self.fleet.wait_started().await;
         self.fleet.stop_all_loads().await;
         self.fleet.assert_converged().await;
-        eprintln!("{point} {how}: {} acknowledged, recovered after {healed:?}", self.fleet.ack_count());
+        eprintln!("{point} {scenario}: {} acknowledged, recovered after {healed:?}", self.fleet.ack_count());
     }
 }
 
@@ -146,8 +146,10 @@ fn roles_for_failpoint(nth: usize, point: &str) -> Vec<CrashVictimRole> {
         vec![CrashVictimRole::Follower]
     } else if is_nightly() {
         vec![CrashVictimRole::Leader, CrashVictimRole::Follower]
+    } else if nth.is_multiple_of(2) {
+        vec![CrashVictimRole::Leader]
     } else {
-        vec![[CrashVictimRole::Leader, CrashVictimRole::Follower][nth % 2]]
+        vec![CrashVictimRole::Follower]
     }
 }
 
@@ -171,8 +173,8 @@ async fn a_node_that_is_killed_at_a_failpoint_loses_nothing() {
                 _ => crashes.crash_one_node(point, role, 40).await,
             }
         }
-        // An entry that is acknowledged before it is synced is lost here.
-        if point == "log-after-write" || is_nightly() && point.starts_with("log-") {
+        // This would lose any entry that is acknowledged before it is synced.
+        if point == "log-after-write" || (is_nightly() && point.starts_with("log-")) {
             crashes.crash_all_nodes(point).await;
         }
     }

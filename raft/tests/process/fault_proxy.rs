@@ -53,20 +53,22 @@ struct LinkTable {
     targets: Vec<String>,
 }
 
-/// Bytes per second, and the time until which that bandwidth is used up.
-struct BandwidthLimit(u64, Mutex<Option<Instant>>);
+struct BandwidthLimit {
+    bytes_per_second: u64,
+    busy_until: Mutex<Option<Instant>>,
+}
 
 impl BandwidthLimit {
     /// Waits until this many bytes may pass.
     async fn throttle(&self, bytes: usize) {
-        let at = {
-            let mut taken = self.1.lock().unwrap();
+        let start = {
+            let mut busy_until = self.busy_until.lock().unwrap();
             let now = Instant::now();
-            let at = taken.map_or(now, |taken| taken.max(now));
-            *taken = Some(at + Duration::from_secs_f64(bytes as f64 / self.0 as f64));
-            at
+            let start = busy_until.map_or(now, |until| until.max(now));
+            *busy_until = Some(start + Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64));
+            start
         };
-        sleep_until(at).await;
+        sleep_until(start).await;
     }
 }
 
@@ -124,13 +126,17 @@ impl Links {
 
     /// Limits the bytes per second that `from` sends to `to`, over all connections; `None` removes the limit.
     pub fn set_bandwidth(&self, from: usize, to: usize, bytes_per_second: Option<u64>) {
-        let bandwidth = bytes_per_second.map(|bytes| Arc::new(BandwidthLimit(bytes, Mutex::default())));
+        let bandwidth = bytes_per_second
+            .map(|bytes_per_second| Arc::new(BandwidthLimit { bytes_per_second, busy_until: Mutex::default() }));
         self.table.send_modify(|table| table.bandwidths[from][to] = bandwidth);
     }
 
     /// Sets the time that a byte takes from one node to the other, in each direction.
     pub fn set_delay(&self, a: usize, b: usize, delay: Duration) {
-        self.table.send_modify(|table| (table.delays[a][b], table.delays[b][a]) = (delay, delay));
+        self.table.send_modify(|table| {
+            table.delays[a][b] = delay;
+            table.delays[b][a] = delay;
+        });
     }
 
     pub fn heal(&self) {
@@ -175,7 +181,8 @@ async fn forward_connection(dialer: TcpStream, to: usize, table: watch::Receiver
     let target = table.borrow().targets[to].clone();
     let Ok(node) = TcpStream::connect(target).await else { return };
     _ = (dialer.set_nodelay(true), node.set_nodelay(true));
-    let connection = Arc::new(Connection { to, hello: Mutex::default(), table, dropped: watch::channel([false; 2]).0 });
+    let connection =
+        Arc::new(Connection { to, hello: Mutex::default(), table, dropped: watch::Sender::new([false; 2]) });
     let (from_dialer, to_dialer) = dialer.into_split();
     let (from_node, to_node) = node.into_split();
     let both = async {
@@ -217,21 +224,21 @@ impl Connection {
     /// Waits until the connection has to end: its link is reset, or passes again after dropping bytes.
     async fn wait_for_reset(&self) {
         let mut table = self.table.clone();
-        let mut holes = self.dropped.subscribe();
-        let ends = |direction: usize, hole: bool| match self.mode(&self.table.borrow(), direction) {
+        let mut dropped = self.dropped.subscribe();
+        let must_close = |direction: usize, has_dropped: bool| match self.mode(&self.table.borrow(), direction) {
             LinkMode::Reset => true,
             LinkMode::Refuse => direction == FROM_DIALER,
             LinkMode::Drop => false,
-            LinkMode::Pass | LinkMode::Hold => hole,
+            LinkMode::Pass | LinkMode::Hold => has_dropped,
         };
         loop {
-            let hole = *holes.borrow_and_update();
-            if ends(FROM_DIALER, hole[FROM_DIALER]) || ends(TO_DIALER, hole[TO_DIALER]) {
+            let has_dropped = *dropped.borrow_and_update();
+            if must_close(FROM_DIALER, has_dropped[FROM_DIALER]) || must_close(TO_DIALER, has_dropped[TO_DIALER]) {
                 return;
             }
             tokio::select! {
                 changed = table.changed() => if changed.is_err() { return },
-                _ = holes.changed() => {}
+                _ = dropped.changed() => {}
             }
         }
     }
@@ -272,13 +279,13 @@ impl Connection {
         let mut table = self.table.clone();
         while let Some((at, bytes)) = receiver.recv().await {
             self.wait_for_transit(direction, bytes.len(), at).await;
-            let moves = |table: &LinkTable| self.mode(table, direction) != LinkMode::Hold;
-            let dropped = match table.wait_for(moves).await {
+            let is_not_held = |table: &LinkTable| self.mode(table, direction) != LinkMode::Hold;
+            let dropped = match table.wait_for(is_not_held).await {
                 Ok(table) => self.mode(&table, direction) == LinkMode::Drop,
                 Err(_) => return,
             };
             if dropped {
-                self.dropped.send_modify(|holes| holes[direction] = true);
+                self.dropped.send_modify(|dropped| dropped[direction] = true);
             } else if self.dropped.borrow()[direction] || to.write_all(&bytes).await.is_err() {
                 // Nothing may follow after dropped bytes.
                 return;
@@ -303,17 +310,18 @@ impl Connection {
         }
         let take_len = 256_usize.saturating_sub(hello.first_bytes.len()).min(bytes.len());
         hello.first_bytes.extend(&bytes[..take_len]);
-        let named = |id: &Option<[u8; 8]>| id.is_some_and(|id| hello_contains_id(&hello.first_bytes, &id));
-        // A hello names its sender, and often the node that it wants.
-        let from = (0..table.ids.len()).find(|i| *i != self.to && named(&table.ids[*i]));
+        let is_in_hello = |id: &Option<[u8; 8]>| id.is_some_and(|id| hello_contains_id(&hello.first_bytes, &id));
+        // A hello names its sender, and often its receiver as well.
+        let from = (0..table.ids.len()).find(|i| *i != self.to && is_in_hello(&table.ids[*i]));
         hello.from = from;
         from.is_some()
     }
 }
 
-/// True if the hello contains this id. The hello is a prelude of twelve bytes, then a frame whose length begins at its
-/// third byte. Bytes after that frame are not searched, because they may name any node.
-fn hello_contains_id(first: &[u8], id: &[u8; 8]) -> bool {
-    let length = first.get(14..18).map_or(0, |length| u32::from_be_bytes(length.try_into().unwrap()) as usize);
-    first[..first.len().min(12 + 10 + length)].windows(8).any(|eight| eight == id)
+/// Returns true if the hello contains this id. A hello is a 12-byte preamble and a frame, whose 10-byte header has the
+/// length at offset 2. Later bytes are not searched, because they may name any node.
+fn hello_contains_id(bytes: &[u8], id: &[u8; 8]) -> bool {
+    let body_len = bytes.get(14..18).map_or(0, |length| u32::from_be_bytes(length.try_into().unwrap()) as usize);
+    let hello = &bytes[..bytes.len().min(12 + 10 + body_len)];
+    hello.windows(8).any(|window| window == id)
 }

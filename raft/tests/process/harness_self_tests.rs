@@ -108,9 +108,9 @@ const PARENT_MODE_VAR: &str = "MOIM_PROCESS_PARENT";
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a child of other tests"]
 async fn process_parent() {
-    let Ok(what) = std::env::var(PARENT_MODE_VAR) else { return };
+    let Ok(mode) = std::env::var(PARENT_MODE_VAR) else { return };
     let node = NodeProcess::spawn("127.0.0.1:0", |_| {}).await;
-    if what == "stop" {
+    if mode == "stop" {
         node.signal(Signal::STOP);
         // A process group gets the hang-up at its parent's exit only if all of its threads are stopped by then.
         let threads = || std::fs::read_dir(format!("/proc/{}/task", node.pid)).expect("it is there").flatten();
@@ -125,22 +125,22 @@ async fn process_parent() {
 
 #[test]
 fn a_node_dies_with_its_parent_also_while_it_is_stopped() {
-    for what in ["leave", "stop"] {
+    for mode in ["leave", "stop"] {
         let parent = std::process::Command::new(std::env::current_exe().unwrap())
             .args(["--exact", "harness_self_tests::process_parent", "--ignored", "--nocapture"])
-            .env(PARENT_MODE_VAR, what)
-            // The node also has this pipe, so it stays open as long as the node exists.
+            .env(PARENT_MODE_VAR, mode)
+            // The node inherits stderr, so a pipe would stay open for as long as the node lives.
             .stderr(std::process::Stdio::inherit())
             .output()
             .unwrap();
         let stdout = String::from_utf8(parent.stdout).unwrap();
         let pid = stdout.lines().find_map(|line| line.strip_prefix("pid ")).expect("it started a node");
         let stat = || std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
-        let is_there = || !stat().is_empty() && !stat().contains(") Z ");
+        let is_alive = || !stat().is_empty() && !stat().contains(") Z ");
         let began = Instant::now();
-        while is_there() && began.elapsed() < Duration::from_secs(10) {
+        while is_alive() && began.elapsed() < Duration::from_secs(10) {
             std::thread::sleep(Duration::from_millis(10));
         }
-        assert!(!is_there(), "{what}: {}", stat());
+        assert!(!is_alive(), "{mode}: {}", stat());
     }
 }

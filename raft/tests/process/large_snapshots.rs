@@ -77,10 +77,10 @@ impl FleetWithLaggingNode {
     /// The file of a snapshot that the node is receiving, and its current size.
     fn partial_snapshot(&self) -> Option<(PathBuf, u64)> {
         let mut files = list_files(&self.fleet.data_dirs[self.lagging]).into_iter();
-        let found = files.find(|path| file_name(path).starts_with("incoming-partial-"))?;
-        // The file may be renamed at this moment.
-        let bytes = found.metadata().ok()?.len();
-        Some((found, bytes))
+        let path = files.find(|path| file_name(path).starts_with("incoming-partial-"))?;
+        // The file may be renamed at any moment.
+        let bytes = path.metadata().ok()?.len();
+        Some((path, bytes))
     }
 
     async fn wait_for_snapshot_bytes(&self, bytes: u64) {
@@ -95,13 +95,14 @@ impl FleetWithLaggingNode {
     /// machine, so the timeout applies only to a node that has stopped writing.
     async fn wait_for_install(&self) {
         let mut stored = 0;
-        let mut since = Instant::now();
+        let mut last_progress = Instant::now();
         while self.status_field::<u64>(self.lagging, "applied").await <= self.applied {
-            let now = directory_size_bytes(&self.fleet.data_dirs[self.lagging]);
-            if now > stored {
-                (stored, since) = (now, Instant::now());
+            let size = directory_size_bytes(&self.fleet.data_dirs[self.lagging]);
+            if size > stored {
+                stored = size;
+                last_progress = Instant::now();
             }
-            assert!(since.elapsed() < WAIT_TIMEOUT, "the installation stands still at {stored} bytes");
+            assert!(last_progress.elapsed() < WAIT_TIMEOUT, "the installation stands still at {stored} bytes");
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -116,15 +117,13 @@ impl FleetWithLaggingNode {
         let now = Instant::now();
         let id = self.fleet.ids[self.lagging].to_string();
         let is_recent = |silent: &str| silent.parse().is_ok_and(|ms| Duration::from_millis(ms) < now.elapsed());
-        let leader = |members: &str| {
-            let mut all =
-                find_key_value(members, "silent").unwrap_or_default().split(',').filter_map(|one| one.split_once(':'));
-            all.any(|(node, silent)| node == id && is_recent(silent))
+        let leader_has_heard = |members: &str| {
+            let silences = find_key_value(members, "silent").unwrap_or_default().split(',');
+            silences.filter_map(|pair| pair.split_once(':')).any(|(node, silent)| node == id && is_recent(silent))
         };
-        self.fleet.poll_until(self.leader, "members", leader, now).await;
-        self.fleet
-            .poll_until(self.lagging, "status", |status| find_key_value(status, "silent").is_some_and(is_recent), now)
-            .await;
+        self.fleet.poll_until(self.leader, "members", leader_has_heard, now).await;
+        let lagging_has_heard = |status: &str| find_key_value(status, "silent").is_some_and(is_recent);
+        self.fleet.poll_until(self.lagging, "status", lagging_has_heard, now).await;
     }
 
     /// Checks that the node ends up with the state of the others, and that no incomplete file is left.
@@ -150,8 +149,9 @@ fn list_files(dir: &Path) -> Vec<PathBuf> {
 fn directory_size_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let bytes = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(found) if found.is_dir() => directory_size_bytes(&entry.path()),
-        found => found.map_or(0, |file| file.len()),
+        Ok(metadata) if metadata.is_dir() => directory_size_bytes(&entry.path()),
+        Ok(metadata) => metadata.len(),
+        Err(_) => 0,
     };
     entries.map(bytes).sum()
 }
@@ -160,10 +160,10 @@ fn file_name(path: &Path) -> &str {
     path.file_name().and_then(|name| name.to_str()).unwrap_or_default()
 }
 
-/// Memory of a process, as the kernel reports it.
-fn process_memory_bytes(pid: u32, what: &str) -> u64 {
+/// Reads a memory figure, such as `VmRSS`, from a process's status.
+fn process_memory_bytes(pid: u32, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
-    let line = status.lines().find(|line| line.starts_with(what)).unwrap();
+    let line = status.lines().find(|line| line.starts_with(field)).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
 }
 
@@ -175,94 +175,104 @@ fn reset_peak_memory(pid: u32) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_large_snapshot_is_streamed_and_disturbs_no_elections_or_commits() {
     let state = test_size(48, 176) * MIB;
-    let mut b = FleetWithLaggingNode::new(state, 40).await;
-    b.give_follower_endless_lease().await;
-    b.limit_bandwidth(Some(2 * MIB));
-    // A checkpoint that is still to be written would take memory while the snapshot is sent. A snapshot comes after it.
-    b.fleet.node(b.leader).request("snapshot").await.expect("there is free space");
-    let sender = b.fleet.node(b.leader).pid;
+    let mut cluster = FleetWithLaggingNode::new(state, 40).await;
+    cluster.give_follower_endless_lease().await;
+    cluster.limit_bandwidth(Some(2 * MIB));
+    // Take a snapshot to flush any pending checkpoint, which would use memory during the transfer.
+    cluster.fleet.node(cluster.leader).request("snapshot").await.expect("there is free space");
+    let sender = cluster.fleet.node(cluster.leader).pid;
     reset_peak_memory(sender);
-    let held = process_memory_bytes(sender, "VmRSS");
-    let term = b.status_field::<u64>(b.leader, "term").await;
-    b.fleet.start_node(b.lagging).await.unwrap();
-    b.wait_for_snapshot_bytes(1).await;
-    let receiver = b.fleet.node(b.lagging).pid;
-    let empty = process_memory_bytes(receiver, "VmRSS");
+    let sender_baseline = process_memory_bytes(sender, "VmRSS");
+    let term = cluster.status_field::<u64>(cluster.leader, "term").await;
+    cluster.fleet.start_node(cluster.lagging).await.unwrap();
+    cluster.wait_for_snapshot_bytes(1).await;
+    let receiver = cluster.fleet.node(cluster.lagging).pid;
+    let receiver_baseline = process_memory_bytes(receiver, "VmRSS");
 
-    // While a node sends a snapshot it writes no other one, which would take memory too.
-    b.fleet.start_all_loads().await;
+    // A node writes no new snapshot while it sends one, so the load does not distort the measurement.
+    cluster.fleet.start_all_loads().await;
     for mib in 1..=5 {
-        b.limit_bandwidth(Some(2 * MIB));
-        b.wait_for_snapshot_bytes(mib * MIB).await;
-        // The rest of the snapshot takes minutes now, so it cannot end before the others have written, however busy the machine is.
-        b.limit_bandwidth(Some(MIB / 4));
-        b.fleet.wait_for_acks(50).await;
-        b.wait_for_heartbeats().await;
+        cluster.limit_bandwidth(Some(2 * MIB));
+        cluster.wait_for_snapshot_bytes(mib * MIB).await;
+        // At this rate the rest takes minutes, so even on a busy machine the writes finish first.
+        cluster.limit_bandwidth(Some(MIB / 4));
+        cluster.fleet.wait_for_acks(50).await;
+        cluster.wait_for_heartbeats().await;
     }
-    assert!(b.partial_snapshot().is_some(), "all of this comes before the end of the snapshot");
-    b.fleet.stop_all_loads().await;
-    b.limit_bandwidth(Some(30 * MIB));
-    let mut received = 0;
-    while b.partial_snapshot().is_some() {
-        received = process_memory_bytes(receiver, "VmHWM").saturating_sub(empty);
+    assert!(cluster.partial_snapshot().is_some(), "all of this comes before the end of the snapshot");
+    cluster.fleet.stop_all_loads().await;
+    cluster.limit_bandwidth(Some(30 * MIB));
+    let mut receiver_growth = 0;
+    while cluster.partial_snapshot().is_some() {
+        receiver_growth = process_memory_bytes(receiver, "VmHWM").saturating_sub(receiver_baseline);
         sleep(POLL_INTERVAL).await;
     }
-    let more = process_memory_bytes(sender, "VmHWM").saturating_sub(held);
-    eprintln!("{} MiB, sent with {} MiB more and received with {}", state / MIB, more / MIB, received / MIB);
-    // The memory of an installation is measured in `state/snapshot_memory_use.rs`.
-    assert!(more < state / 2 && received < state / 2, "{} and {} MiB more", more / MIB, received / MIB);
-    b.limit_bandwidth(None);
-    b.wait_for_install().await;
-    b.fleet.assert_converged().await;
-    assert_eq!(b.status_field::<u64>(b.leader, "term").await, term, "somebody stood for election");
-    b.fleet.close().await;
+    let sender_growth = process_memory_bytes(sender, "VmHWM").saturating_sub(sender_baseline);
+    eprintln!(
+        "{} MiB, sent with {} MiB more and received with {}",
+        state / MIB,
+        sender_growth / MIB,
+        receiver_growth / MIB
+    );
+    // `state/snapshot_memory_use.rs` measures the memory that the installation takes.
+    assert!(sender_growth < state / 2, "the sender grew by {} MiB", sender_growth / MIB);
+    assert!(receiver_growth < state / 2, "the receiver grew by {} MiB", receiver_growth / MIB);
+    cluster.limit_bandwidth(None);
+    cluster.wait_for_install().await;
+    cluster.fleet.assert_converged().await;
+    assert_eq!(cluster.status_field::<u64>(cluster.leader, "term").await, term, "somebody stood for election");
+    cluster.fleet.close().await;
 }
 
 /// Creates a fleet whose snapshot takes long enough over a throttled link to be interrupted.
 async fn small_lagging_fleet() -> FleetWithLaggingNode {
-    let b = FleetWithLaggingNode::new(16 * MIB, 20).await;
-    b.limit_bandwidth(Some(MIB));
-    b
+    let cluster = FleetWithLaggingNode::new(16 * MIB, 20).await;
+    cluster.limit_bandwidth(Some(MIB));
+    cluster
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_receiver_killed_mid_transfer_installs_no_partial_snapshot() {
-    let mut b = small_lagging_fleet().await;
-    b.fleet.start_node(b.lagging).await.unwrap();
+    let mut cluster = small_lagging_fleet().await;
+    cluster.fleet.start_node(cluster.lagging).await.unwrap();
     for round in 1..3 {
-        b.wait_for_snapshot_bytes(round * 2 * MIB).await;
-        b.fleet.kill(b.lagging).await;
-        let (part, bytes) = b.partial_snapshot().expect("the partial file stays while the node is down");
-        let whole = b.snapshot_files(b.leader).iter().map(|path| path.metadata().unwrap().len()).max().unwrap();
+        cluster.wait_for_snapshot_bytes(round * 2 * MIB).await;
+        cluster.fleet.kill(cluster.lagging).await;
+        let (part, bytes) = cluster.partial_snapshot().expect("the partial file stays while the node is down");
+        let whole =
+            cluster.snapshot_files(cluster.leader).iter().map(|path| path.metadata().unwrap().len()).max().unwrap();
         assert!((round * 2 * MIB..whole).contains(&bytes), "{bytes} of {whole}");
-        let before = b.snapshot_files(b.lagging);
+        let before = cluster.snapshot_files(cluster.lagging);
 
-        // The node has its old state, and is now cut off from the others.
-        b.fleet.links().set_all_of(b.lagging, LinkMode::Hold);
-        b.fleet.start_node(b.lagging).await.unwrap();
-        assert!(b.status_field::<u64>(b.lagging, "applied").await <= b.applied);
-        assert_eq!(b.partial_snapshot(), Some((part, bytes)), "it may be offered again");
-        assert_eq!(b.snapshot_files(b.lagging), before, "a part is no snapshot");
-        b.fleet.links().heal();
+        // Restart the node in isolation, to see that it still has its old state.
+        cluster.fleet.links().set_all_of(cluster.lagging, LinkMode::Hold);
+        cluster.fleet.start_node(cluster.lagging).await.unwrap();
+        assert!(cluster.status_field::<u64>(cluster.lagging, "applied").await <= cluster.applied);
+        assert_eq!(cluster.partial_snapshot(), Some((part, bytes)), "it may be offered again");
+        assert_eq!(cluster.snapshot_files(cluster.lagging), before, "a partial file is not a snapshot");
+        cluster.fleet.links().heal();
     }
-    b.limit_bandwidth(None);
-    b.assert_caught_up().await;
+    cluster.limit_bandwidth(None);
+    cluster.assert_caught_up().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sender_killed_mid_transfer_is_replaced_by_another() {
-    let mut b = small_lagging_fleet().await;
-    b.fleet.start_node(b.lagging).await.unwrap();
-    b.wait_for_snapshot_bytes(2 * MIB).await;
-    let (part, _) = b.partial_snapshot().unwrap();
-    b.fleet.kill(b.leader).await;
-    assert!(b.status_field::<u64>(b.lagging, "applied").await <= b.applied, "a partial snapshot is not installed");
-    // There is one complete file at the end, whichever leader sends which snapshot next.
-    b.fleet.start_load(b.other).await;
-    b.limit_bandwidth(None);
-    b.fleet.wait_for_acks(20).await;
+    let mut cluster = small_lagging_fleet().await;
+    cluster.fleet.start_node(cluster.lagging).await.unwrap();
+    cluster.wait_for_snapshot_bytes(2 * MIB).await;
+    let (part, _) = cluster.partial_snapshot().unwrap();
+    cluster.fleet.kill(cluster.leader).await;
+    assert!(
+        cluster.status_field::<u64>(cluster.lagging, "applied").await <= cluster.applied,
+        "a partial snapshot is not installed"
+    );
+    // Whichever leader sends the next snapshot, the partial file must go.
+    cluster.fleet.start_load(cluster.other).await;
+    cluster.limit_bandwidth(None);
+    cluster.fleet.wait_for_acks(20).await;
     assert!(!part.exists(), "a partial file is left");
-    b.fleet.start_node(b.leader).await.unwrap();
-    b.fleet.stop_all_loads().await;
-    b.assert_caught_up().await;
+    cluster.fleet.start_node(cluster.leader).await.unwrap();
+    cluster.fleet.stop_all_loads().await;
+    cluster.assert_caught_up().await;
 }

@@ -100,7 +100,8 @@ impl fmt::Display for WriteLoadStats {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut micros = self.latencies_us.clone();
         micros.sort_unstable();
-        let at = |quantile: f64| micros.get((micros.len() as f64 * quantile) as usize).or(micros.last()).unwrap_or(&0);
+        let quantile =
+            |fraction: f64| micros.get((micros.len() as f64 * fraction) as usize).or(micros.last()).unwrap_or(&0);
         write!(
             f,
             "acked={} unknown={} refused={} seconds={:.3} p50={} p99={} max={} gap={}",
@@ -108,8 +109,8 @@ impl fmt::Display for WriteLoadStats {
             self.unknown,
             self.refused,
             self.seconds,
-            at(0.5),
-            at(0.99),
+            quantile(0.5),
+            quantile(0.99),
             micros.last().unwrap_or(&0),
             self.longest_gap.as_micros()
         )
@@ -138,11 +139,11 @@ impl RunningWriteLoad {
             let stop = stop.clone();
             let node = node.clone();
             proposers.spawn(async move {
-                for life in 0.. {
+                for attempt in 0.. {
                     if stop.is_cancelled() {
                         return;
                     }
-                    let name = format!("p.{node}.{}.{number}.{i}.{life}", store.incarnation());
+                    let name = format!("p.{node}.{}.{number}.{i}.{attempt}", store.incarnation());
                     if run_proposer(&store, &name, load, &stats, &stop).await.is_err() {
                         sleep(WRITE_RETRY_DELAY).await;
                     }

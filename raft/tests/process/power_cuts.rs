@@ -43,14 +43,14 @@ async fn cut_power_repeatedly(kind: &'static str, cuts: usize) {
     let mut left = cuts;
     while left > 0 {
         eprintln!("{kind}: MOIM_TEST_POWER_SEED={seed}, {left} cuts to come");
-        // A new cluster is started now and then, because its histories are never trimmed.
-        let some = left.min(30);
+        // Start a new cluster now and then, because histories are never trimmed.
+        let batch = left.min(30);
         let mut power = PowerCutRun::new(kind, seed).await;
-        for n in 0..some {
+        for n in 0..batch {
             power.cut_power([PowerCutScope::One, PowerCutScope::Two, PowerCutScope::All][n % 3]).await;
         }
         power.fleet.close().await;
-        left -= some;
+        left -= batch;
         seed += 1;
     }
 }
@@ -105,16 +105,16 @@ impl PowerCutRun {
                 vec![first, second]
             }
         };
-        let more = self.random.between(50, 150) as usize;
-        self.fleet.wait_for_acks(more).await;
+        let acks = self.random.between(50, 150) as usize;
+        self.fleet.wait_for_acks(acks).await;
         sleep(Duration::from_millis(self.random.below(200))).await;
 
         victims.iter().for_each(|i| self.fleet.node(*i).signal(Signal::STOP));
-        let cuts: Vec<test_file_systems::PowerCutImage> =
+        let images: Vec<test_file_systems::PowerCutImage> =
             victims.iter().map(|i| self.disks[*i].as_ref().unwrap().cut_power()).collect();
-        for (i, cut) in victims.iter().zip(cuts) {
+        for (i, image) in victims.iter().zip(images) {
             self.fleet.kill(*i).await;
-            let disk = self.disks[*i].take().unwrap().remount_from(cut);
+            let disk = self.disks[*i].take().unwrap().remount_from(image);
             self.fleet.data_dirs[*i] = disk.mount.path.join("data");
             self.disks[*i] = Some(disk);
         }
@@ -133,7 +133,7 @@ impl PowerCutRun {
         let acked = self.fleet.ack_count() - before;
         eprintln!("{cut:?} of {victims:?}: {acked} acknowledged since the last one, all there");
         if let PowerCutScope::One = cut {
-            self.fleet.start_node(second).await.expect("its disk is well");
+            self.fleet.start_node(second).await.expect("its disk is intact");
             self.fleet.wait_started().await;
         }
     }

@@ -63,9 +63,14 @@ pub struct ProcessFleet {
     pub data_dirs: Vec<PathBuf>,
     /// Addresses at which the nodes are reached.
     addrs: Vec<String>,
-    /// Last known incarnation of each node, and the last one of its previous process.
-    incarnations: Vec<(u64, u64)>,
+    incarnations: Vec<SeenIncarnations>,
     loaded: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+struct SeenIncarnations {
+    latest: u64,
+    of_previous_process: u64,
 }
 
 impl ProcessFleet {
@@ -80,7 +85,7 @@ impl ProcessFleet {
         let addrs = vec![String::new(); n];
         let nodes = (0..n).map(|_| None).collect();
         let ids = vec![0; n];
-        let incarnations = vec![(0, 0); n];
+        let incarnations = vec![SeenIncarnations::default(); n];
         let mut fleet =
             Self { dir, options, links, nodes, ids, ledger, data_dirs: data, addrs, incarnations, loaded: false };
         for i in 0..n {
@@ -108,8 +113,8 @@ impl ProcessFleet {
             }
             None => self.addrs[i] = process.addr.clone(),
         }
-        assert!(self.nodes[i].replace(process).is_none(), "the one before is gone");
-        self.incarnations[i].1 = self.incarnations[i].0;
+        assert!(self.nodes[i].replace(process).is_none(), "the previous process has exited");
+        self.incarnations[i].of_previous_process = self.incarnations[i].latest;
     }
 
     /// Opens the store of a process. If that fails, the reason is returned and the process exits.
@@ -160,19 +165,20 @@ impl ProcessFleet {
         assert!(self.nodes[i].is_none(), "it does not run");
         std::fs::remove_dir_all(&self.data_dirs[i]).unwrap();
         std::fs::remove_file(moim_raft::disk::folder_marker::path(&self.data_dirs[i])).unwrap();
-        (self.ids[i], self.incarnations[i]) = (0, (0, 0));
+        self.ids[i] = 0;
+        self.incarnations[i] = SeenIncarnations::default();
     }
 
     /// Waits until exactly the running nodes are voters.
     pub async fn wait_all_voters(&self) {
         let began = Instant::now();
         for i in self.running_indexes() {
-            let all = |status: &str| {
+            let all_vote = |status: &str| {
                 let voters = find_key_value(status, "voters").unwrap_or_default();
                 voters.split(',').filter_map(|id| id.parse().ok()).collect::<BTreeSet<u64>>()
                     == self.ids.iter().copied().collect()
             };
-            self.poll_until(i, "status", all, began).await;
+            self.poll_until(i, "status", all_vote, began).await;
         }
     }
 
@@ -181,7 +187,7 @@ impl ProcessFleet {
     pub async fn make_leader(&self, i: usize) {
         let began = Instant::now();
         while !self.is_leader(i).await {
-            assert!(began.elapsed() < WAIT_TIMEOUT, "node {i} does not come to lead");
+            assert!(began.elapsed() < WAIT_TIMEOUT, "node {i} does not become leader");
             let leader = self.leader().await;
             if leader != i {
                 _ = self.node(leader).request(&format!("transfer {}", self.ids[i])).await;
@@ -234,9 +240,10 @@ impl ProcessFleet {
             let started = |status: &str| has_key_value(status, "started", "true");
             let status = self.poll_until(i, "status", started, began).await;
             let incarnation = parse_key_value(&status, "incarnation");
-            let (seen, before) = &mut self.incarnations[i];
-            assert!(incarnation > *before && incarnation >= *seen, "node {i} is an older one: {status}");
-            *seen = incarnation;
+            let seen = &mut self.incarnations[i];
+            let is_current = incarnation > seen.of_previous_process && incarnation >= seen.latest;
+            assert!(is_current, "node {i} reports an old incarnation: {status}");
+            seen.latest = incarnation;
             self.poll_until(i, "write", |_| true, began).await;
         }
         began.elapsed()
@@ -255,7 +262,7 @@ impl ProcessFleet {
             let fatal = || self.ledger.lock().unwrap().fatal.clone();
             assert!(
                 !late,
-                "node {i} is not well {WAIT_TIMEOUT:?} after the last fault: {request}: {response:?}, {:?}",
+                "node {i} has not recovered {WAIT_TIMEOUT:?} after the last fault: {request}: {response:?}, {:?}",
                 fatal()
             );
             sleep(POLL_INTERVAL).await;
@@ -311,19 +318,19 @@ impl ProcessFleet {
             let hash = self.poll_until(i, &format!("hash {index}"), |_| true, began).await;
             hashes.entry(hash).or_insert_with(Vec::new).push(i);
         }
-        let mut wrong: Vec<String> = Vec::new();
+        let mut violations: Vec<String> = Vec::new();
         if hashes.len() != 1 {
-            wrong.push(format!("the states differ: {hashes:?}"));
+            violations.push(format!("the states differ: {hashes:?}"));
         }
         for i in self.running_indexes() {
             let path = self.dir.path().join(format!("dump-{i}"));
             self.node(i).request(&format!("dump {}", path.display())).await.unwrap();
             let dump = std::fs::read_to_string(&path).unwrap();
             let found = self.ledger.lock().unwrap().violations(&dump);
-            wrong.extend(found.into_iter().map(|what| format!("on node {i}: {what}")));
+            violations.extend(found.into_iter().map(|what| format!("on node {i}: {what}")));
         }
-        let shown = wrong.iter().take(10).map(String::as_str).collect::<Vec<_>>().join("\n");
-        assert!(wrong.is_empty(), "{} violations, of which:\n{shown}", wrong.len());
+        let shown = violations.iter().take(10).map(String::as_str).collect::<Vec<_>>().join("\n");
+        assert!(violations.is_empty(), "{} violations, of which:\n{shown}", violations.len());
     }
 
     /// Closes all nodes.

@@ -65,19 +65,19 @@ pub struct DiskImage {
 
 impl DiskImage {
     /// Creates and mounts an image below `dir`.
-    pub fn new(dir: &Path, name: &str, kind: &'static str) -> Result<Self, String> {
+    pub fn new(dir: &Path, name: &str, fs_type: &'static str) -> Result<Self, String> {
         let file = dir.join(format!("{name}.img"));
         fs::File::create(&file).and_then(|file| file.set_len(IMAGE_BYTES)).map_err(|e| e.to_string())?;
-        run_program(&format!("mkfs.{kind}"), &["-q", path_str(&file)])?;
-        Self::mount_file(file, kind, 0)
+        run_program(&format!("mkfs.{fs_type}"), &["-q", path_str(&file)])?;
+        Self::mount_file(file, fs_type, 0)
     }
 
-    fn mount_file(file: PathBuf, kind: &'static str, copies: u32) -> Result<Self, String> {
-        // The copy of an XFS has the same id as the original, which is still mounted.
-        let options = if kind == "xfs" { "loop,nouuid" } else { "loop" };
+    fn mount_file(file: PathBuf, fs_type: &'static str, copies: u32) -> Result<Self, String> {
+        // A copy of an XFS image has the same UUID as the original, which is still mounted.
+        let options = if fs_type == "xfs" { "loop,nouuid" } else { "loop" };
         let mount =
-            Mount::new(file.with_extension(format!("{copies}")), &["-t", kind, "-o", options, path_str(&file)])?;
-        Ok(Self { mount, file, fs_type: kind, copies })
+            Mount::new(file.with_extension(format!("{copies}")), &["-t", fs_type, "-o", options, path_str(&file)])?;
+        Ok(Self { mount, file, fs_type, copies })
     }
 
     /// Copies the image as a power cut would leave it now. The copy is repeated until two agree, because the kernel may
@@ -100,10 +100,10 @@ impl DiskImage {
 
     /// Replaces the image by the copy from a power cut, and mounts that. The old mount must not be in use any more.
     pub fn remount_from(self, cut: PowerCutImage) -> Self {
-        let Self { mount, file, fs_type: kind, copies } = self;
+        let Self { mount, file, fs_type, copies } = self;
         drop(mount);
         fs::rename(cut.0, &file).unwrap();
-        Self::mount_file(file, kind, copies + 1).expect("it mounts as it did before")
+        Self::mount_file(file, fs_type, copies + 1).expect("it mounts as it did before")
     }
 }
 

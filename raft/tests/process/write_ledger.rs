@@ -59,32 +59,36 @@ impl WriteOutcomeLedger {
 
     /// Lists the contradictions between `dump`, the state of one node, and the nodes' reports. Empty if there are none.
     pub fn violations(&self, dump: &str) -> Vec<String> {
-        let mut wrong = self.unexpected.clone();
-        let two = self.leaders.iter().filter(|(_, leaders)| leaders.len() > 1);
-        wrong.extend(two.map(|(term, leaders)| format!("term {term} had the leaders {leaders:?}")));
-        let mut held: BTreeMap<WriteId, u64> = BTreeMap::new();
-        let mut last: BTreeMap<String, u64> = BTreeMap::new();
+        let mut violations = self.unexpected.clone();
+        let contested_terms = self.leaders.iter().filter(|(_, leaders)| leaders.len() > 1);
+        violations.extend(contested_terms.map(|(term, leaders)| format!("term {term} had the leaders {leaders:?}")));
+        let mut stored: BTreeMap<WriteId, u64> = BTreeMap::new();
+        let mut last_by_proposer: BTreeMap<String, u64> = BTreeMap::new();
         for line in dump.lines() {
             let mut words = line.split(' ');
-            let (Some(who), Some(position), Some(n)) = (words.next(), words.next(), words.next()) else { continue };
-            let (Ok(position), Ok(n)) = (position.parse::<u64>(), n.parse::<u64>()) else { continue };
-            if let Some(before) = held.insert((who.to_owned(), n), position) {
-                wrong.push(format!("{who} {n} is there twice, at {before} and {position}"));
+            let Some(who) = words.next() else { continue };
+            let Some(Ok(position)) = words.next().map(str::parse::<u64>) else { continue };
+            let Some(Ok(n)) = words.next().map(str::parse::<u64>) else { continue };
+            if let Some(before) = stored.insert((who.to_owned(), n), position) {
+                violations.push(format!("{who} {n} is there twice, at {before} and {position}"));
             }
-            if last.insert(who.to_owned(), n).is_some_and(|before| before > n) {
-                wrong.push(format!("{who} {n} comes after a later one"));
+            let previous = last_by_proposer.insert(who.to_owned(), n);
+            if previous.is_some_and(|before| before > n) {
+                violations.push(format!("{who} {n} comes after a later one"));
             }
         }
         for ((who, n), position) in &self.acked {
-            match held.get(&(who.clone(), *n)) {
-                None => wrong.push(format!("{who} {n}, acknowledged at {position}, is lost")),
-                Some(at) if at != position => wrong.push(format!("{who} {n}, acknowledged at {position}, is at {at}")),
+            match stored.get(&(who.clone(), *n)) {
+                None => violations.push(format!("{who} {n}, acknowledged at {position}, is lost")),
+                Some(at) if at != position => {
+                    violations.push(format!("{who} {n}, acknowledged at {position}, is at {at}"))
+                }
                 Some(_) => {}
             }
         }
-        let there = self.refused.iter().filter(|write| held.contains_key(write));
-        wrong.extend(there.map(|(who, n)| format!("{who} {n} was refused and is there")));
-        wrong
+        let refused_but_stored = self.refused.iter().filter(|write| stored.contains_key(write));
+        violations.extend(refused_but_stored.map(|(who, n)| format!("{who} {n} was refused and is there")));
+        violations
     }
 }
 
@@ -116,8 +120,8 @@ mod tests {
             ("a 10 0\na 11 1\na 12 2\n", "was refused"),
             ("a 12 2\na 10 0\n", "after a later one"),
         ] {
-            let wrong = reported.violations(dump);
-            assert!(wrong.iter().any(|wrong| wrong.contains(what)), "{what}: {wrong:?}");
+            let violations = reported.violations(dump);
+            assert!(violations.iter().any(|violation| violation.contains(what)), "{what}: {violations:?}");
         }
         assert!(!ledger_from_lines(&["term 3 77", "term 3 78"]).violations("").is_empty(), "two leaders");
         assert!(!ledger_from_lines(&["trouble a 3 why"]).violations("").is_empty());

@@ -40,11 +40,12 @@ async fn a_disconnect_handler_returns_before_the_same_id_connects_on_any_node() 
     };
     let nodes = TestCluster::start(3, |server| server.state(calls.clone()).on("/", connected)).await.expect("started");
     let (first, auth) = connect_resumable_client(&nodes, 0, &json!({})).await;
-    let mut silent = vec![first];
+    let mut connections = vec![first];
     for node in [0, 1, 2, 2, 0] {
-        silent.push(connect_resumable_client(&nodes, node, &auth).await.0);
+        let (ws, _) = connect_resumable_client(&nodes, node, &auth).await;
+        connections.push(ws);
     }
-    drop(silent);
+    drop(connections);
     nodes.stop().await.expect("no failure");
     assert_eq!(*calls.lock().expect("no panic"), ["connect", "disconnect"].repeat(6));
 }
@@ -67,7 +68,7 @@ async fn emit_to_a_chat_room_fails_and_suggests_send_to_room() {
     let io = nodes.cluster(1).io().await.expect("it runs");
     let why = io.to("lobby").emit("poll", &3).await.expect_err("it reaches nobody").to_string();
     assert!(why.contains("send_to_room"), "{why}");
-    io.to("empty").emit("poll", &4).await.expect("an empty room is no error");
+    io.to("empty").emit("poll", &4).await.expect("an empty room is not an error");
     io.emit("poll", &"x".repeat(25 << 20)).await.expect_err("it cannot reach the other node");
     emit_with_ack(&mut member, json!(["sit"])).await;
     io.to("lobby").emit("poll", &5).await.expect("a handler has put a socket there");
@@ -89,14 +90,15 @@ async fn all_handlers_of_a_namespace_and_of_a_node_are_called_in_order() {
     };
     let nodes = TestCluster::start(2, |server| server.handlers(module("first")).handlers(module("second")));
     let nodes = nodes.await.expect("started");
-    let mut both = async || assert_eq!([calls_rx.recv().await, calls_rx.recv().await], [Some("first"), Some("second")]);
+    let mut expect_both_calls =
+        async || assert_eq!([calls_rx.recv().await, calls_rx.recv().await], [Some("first"), Some("second")]);
     let (mut ws, _) = connect_resumable_client(&nodes, 0, &json!({})).await;
     for packet in [r#"42["hello"]"#, "41"] {
         send_packet(&mut ws, packet).await;
-        timeout(TEST_WAIT_TIMEOUT, both()).await.expect("called");
+        timeout(TEST_WAIT_TIMEOUT, expect_both_calls()).await.expect("called");
     }
     nodes.cluster(0).server_side_emit::<()>("hello", &()).await.expect("sent");
-    timeout(TEST_WAIT_TIMEOUT, both()).await.expect("called");
+    timeout(TEST_WAIT_TIMEOUT, expect_both_calls()).await.expect("called");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -117,7 +119,8 @@ async fn rooms_joined_through_a_socketioxide_socket_are_recovered() {
     assert_eq!(emit_with_ack(&mut ws, json!(["sits"])).await, true);
     drop(ws);
     nodes.stop_node(0).await.expect("no failure");
-    assert_eq!(emit_with_ack(&mut connect_resumable_client(&nodes, 1, &auth).await.0, json!(["sits"])).await, true);
+    let (mut resumed, _) = connect_resumable_client(&nodes, 1, &auth).await;
+    assert_eq!(emit_with_ack(&mut resumed, json!(["sits"])).await, true);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -128,9 +131,9 @@ async fn a_wait_for_a_node_that_has_failed_ends_with_the_reason() {
     let config = Config { data, client: any, admin: any, peer: any, auth: Some(Auth::Open), ..Config::default() };
     let server = Server::builder(config).build().expect("nothing is missing");
     let cluster = server.cluster();
-    let waits = server.cluster();
-    let waiting = tokio::spawn(async move { waits.started().await });
-    let why = server.run().await.expect_err("a file is no directory").to_string();
+    let waiter = server.cluster();
+    let waiting = tokio::spawn(async move { waiter.started().await });
+    let why = server.run().await.expect_err("a file is not a directory").to_string();
     assert!(timeout(TEST_WAIT_TIMEOUT, waiting).await.expect("it ends").is_err_and(|ended| ended.is_panic()));
     assert!(cluster.try_started().await.is_err_and(|error| error.message.ends_with(&why)));
 }

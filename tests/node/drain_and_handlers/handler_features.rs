@@ -39,7 +39,7 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
 
     #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
-    let (ended, mut ends) = mpsc::unbounded_channel();
+    let (ended, mut disconnect_counts) = mpsc::unbounded_channel();
     let handlers = Handlers::default()
         .state(SharedEventCounter::default())
         .state(gate.clone())
@@ -87,7 +87,7 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
     send_packet(&mut ws, r#"42/game,["join","lobby"]"#).await;
     assert!(wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await.contains("nobody joins"), "without an ack");
     send_packet(&mut ws, "41/game,").await;
-    assert_eq!(timeout(TEST_WAIT_TIMEOUT, ends.recv()).await.expect("called"), Some(2));
+    assert_eq!(timeout(TEST_WAIT_TIMEOUT, disconnect_counts.recv()).await.expect("called"), Some(2));
     // A client whose `auth` the handler cannot parse gets an error event.
     connect_namespace(&mut ws, "/game", r#"{"user":"eve"}"#).await;
     assert!(wait_for_packet(&mut ws, r#"42/game,["moim:error""#).await.contains("missing field `team`"));
@@ -198,7 +198,7 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
             let ids = |sockets: Vec<SocketRef>| sockets.iter().map(|socket| socket.id).collect::<Vec<_>>();
             let fetched = game().fetch_sockets().await.expect("fetched");
             let local = game().get_socket(socket.id).expect("it is here");
-            let found = json!({
+            let report = json!({
                 "of": ids(game().sockets()),
                 "nsps": ids(io.nsps().into_iter().flat_map(|ns| ns.sockets()).collect()),
                 "to": ids(socket.to("table").sockets()),
@@ -209,7 +209,7 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
                 "all rooms": game().rooms().await.expect("fetched"),
                 "debug": format!("{socket:?} {local:?} {:?} {:?}", game(), socket.volatile()),
             });
-            ack.send(&(found, io.sockets().len())).expect("connected");
+            ack.send(&(report, io.sockets().len())).expect("connected");
         },
     );
     let node = NodeWithAppHandlers::start(handlers).await;
@@ -221,11 +221,12 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
     wait_for_packet(&mut one, r#"42/game,["ready""#).await;
     send_packet(&mut two, r#"42/game,7["ids"]"#).await;
     let ack = wait_for_packet(&mut two, "43/game,7").await;
-    let (found, main): (Value, usize) = serde_json::from_str(&ack["43/game,7".len()..]).expect("JSON");
+    let (report, main_namespace_sockets): (Value, usize) =
+        serde_json::from_str(&ack["43/game,7".len()..]).expect("JSON");
     let sorted = |name: &str| {
-        let mut all: Vec<String> = serde_json::from_value(found[name].clone()).expect("texts");
-        all.sort();
-        all
+        let mut values: Vec<String> = serde_json::from_value(report[name].clone()).expect("strings");
+        values.sort();
+        values
     };
     let mut both = vec![first.clone(), second.clone()];
     both.sort();
@@ -239,9 +240,9 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
         rooms
     };
     assert_eq!((sorted("rooms"), sorted("all rooms")), (with_table(std::slice::from_ref(&second)), with_table(&both)));
-    let debug = found["debug"].as_str().expect("text");
+    let debug = report["debug"].as_str().expect("text");
     assert_eq!(debug.matches(&second).count(), 2, "{debug}");
-    assert!(!debug.contains("sid:") && main == 0, "{debug}");
+    assert!(!debug.contains("sid:") && main_namespace_sockets == 0, "{debug}");
 }
 
 /// Handlers as socketioxide's own examples have them, for any adapter.

@@ -34,30 +34,44 @@ async fn connect_namespace_and_wait(ws: &mut WebSocketStream<TcpStream>, ns: &st
     serde_json::from_str(&reply[3 + ns.len()..]).expect("JSON")
 }
 
+/// What a disconnect handler saw.
+#[derive(Debug, PartialEq)]
+struct Disconnect {
+    sid: String,
+    reason: DisconnectReason,
+    in_table: bool,
+    received: Vec<u32>,
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
-    let (ended, mut ends) = mpsc::unbounded_channel();
+    let (disconnects_tx, mut disconnects) = mpsc::unbounded_channel();
     #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
-    let late = ended.clone();
-    let opens = gate.clone();
     #[expect(clippy::disallowed_methods, reason = "a test")]
     let begun = Arc::new(Semaphore::new(0));
-    let begins = begun.clone();
-    let handlers = Handlers::default().on_connect("/late", move |socket: SocketRef| {
-        begins.add_permits(1);
-        let opens = opens.clone();
-        let late = late.clone();
-        async move {
-            opens.acquire().await.expect("never closed").forget();
-            socket.on_disconnect(async move |socket: SocketRef, reason: DisconnectReason| {
-                late.send((socket.id.to_string(), reason, false, vec![])).expect("the test listens");
-            });
+    let register_late = {
+        let disconnects_tx = disconnects_tx.clone();
+        let gate = gate.clone();
+        let begun = begun.clone();
+        move |socket: SocketRef| {
+            begun.add_permits(1);
+            let gate = gate.clone();
+            let disconnects_tx = disconnects_tx.clone();
+            async move {
+                gate.acquire().await.expect("never closed").forget();
+                socket.on_disconnect(async move |socket: SocketRef, reason: DisconnectReason| {
+                    let disconnect =
+                        Disconnect { sid: socket.id.to_string(), reason, in_table: false, received: vec![] };
+                    disconnects_tx.send(disconnect).expect("the test listens");
+                });
+            }
         }
-    });
+    };
+    let handlers = Handlers::default().on_connect("/late", register_late);
     let handlers = handlers.on_connect("/game", move |socket: SocketRef| {
         socket.join("table");
-        let ended = ended.clone();
+        let disconnects_tx = disconnects_tx.clone();
         let received = Arc::new(Mutex::new(Vec::new()));
         let writer = received.clone();
         socket.on("say", async move |Data::<u32>(word)| writer.lock().expect("no panic").push(word));
@@ -65,13 +79,17 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
         socket.on_disconnect(async move |socket: SocketRef, reason: DisconnectReason| {
             let in_table = socket.rooms().iter().any(|room| room == "table");
             let received = received.lock().expect("no panic").clone();
-            ended.send((socket.id.to_string(), reason, in_table, received)).expect("the test listens");
+            let disconnect = Disconnect { sid: socket.id.to_string(), reason, in_table, received };
+            disconnects_tx.send(disconnect).expect("the test listens");
         });
         std::future::ready(())
     });
+    let mut next_disconnect =
+        async || timeout(TEST_WAIT_TIMEOUT, disconnects.recv()).await.expect("called").expect("open");
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.connect_client().await;
-    // The client does this more often than one connection may have sessions.
+
+    // Repeat this more often than one connection may have sessions.
     for n in 0..40 {
         let reply = connect_namespace_and_wait(&mut ws, "/game", "").await;
         send_packet(&mut ws, r#"42/game,["say",1]"#).await;
@@ -81,14 +99,16 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
             _ => (r#"42/game,["go"]"#, DisconnectReason::ServerNSDisconnect),
         };
         send_packet(&mut ws, last).await;
-        let end = timeout(TEST_WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
-        assert_eq!(end, (reply["sid"].as_str().expect("text").to_owned(), reason, true, vec![1, 2]));
+        let sid = reply["sid"].as_str().expect("text").to_owned();
+        assert_eq!(next_disconnect().await, Disconnect { sid, reason, in_table: true, received: vec![1, 2] });
     }
-    // The chat still works. This join is behind the end of the last session in the log.
+
+    // The chat still works. This join also follows the end of the last session in the log.
     send_packet(&mut ws, r#"421["join","lobby"]"#).await;
     assert!(wait_for_packet(&mut ws, "431").await.contains(r#""ok":true"#));
     assert_eq!(list_sessions(&node, "/game").await, Vec::<Value>::new());
-    // A disconnect is also reported if it happens before the connect handler has registered a handler for it.
+
+    // A disconnect is reported even if it happens before the connect handler has registered for it.
     send_packet(&mut ws, "40/late,").await;
     let reply: Value =
         serde_json::from_str(&wait_for_packet(&mut ws, "40/late,").await["40/late,".len()..]).expect("JSON");
@@ -98,12 +118,13 @@ async fn app_disconnect_handler_runs_in_addition_to_the_chats() {
         sleep(Duration::from_millis(20)).await;
     }
     gate.add_permits(1);
-    let (id, reason, ..) = timeout(TEST_WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
-    assert_eq!((id.as_str(), reason), (reply["sid"].as_str().expect("text"), DisconnectReason::ClientNSDisconnect));
-    // The end of the connection is reported too, and the session waits for its client.
+    let Disconnect { sid, reason, .. } = next_disconnect().await;
+    assert_eq!((sid.as_str(), reason), (reply["sid"].as_str().expect("text"), DisconnectReason::ClientNSDisconnect));
+
+    // A lost connection is reported too, while its session waits for the client to return.
     connect_namespace_and_wait(&mut ws, "/game", "").await;
     drop(ws);
-    let (_, reason, in_table, _) = timeout(TEST_WAIT_TIMEOUT, ends.recv()).await.expect("called").expect("open");
+    let Disconnect { reason, in_table, .. } = next_disconnect().await;
     assert!(in_table && reason != DisconnectReason::ClientNSDisconnect, "{reason:?}");
     assert_eq!(list_sessions(&node, "/game").await.len(), 1);
 }
@@ -113,11 +134,11 @@ async fn events_reach_their_handlers_in_order_however_long_connecting_takes() {
     const ORDERED_EVENT_COUNT: usize = 300;
     #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
-    let opens = gate.clone();
+    let permits = gate.clone();
     let handlers = Handlers::default().on_connect("/game", move |socket: SocketRef| {
-        let opens = opens.clone();
+        let permits = permits.clone();
         async move {
-            opens.acquire().await.expect("never closed").forget();
+            permits.acquire().await.expect("never closed").forget();
             socket.on("move", async |socket: SocketRef, Data::<usize>(n)| _ = socket.emit("moved", &n));
             socket.on("slow", async |socket: SocketRef| {
                 std::future::pending::<()>().await;
@@ -153,13 +174,13 @@ async fn handlers_see_the_same_socket_id_as_the_client() {
         socket.emit("you", &json!({ "id": socket.id })).expect("connected");
         socket.join(socket.id.to_string());
         socket.on("me", async |io: SocketIo, socket: SocketRef, ack: AckSender| {
-            // `io` itself stands for `/`, so it does not know this socket.
-            let known = io.of("/game").expect("it is served").to(socket.id).sockets();
-            ack.send(&(known == [socket.clone()], io.get_socket(socket.id).is_none())).expect("connected");
+            // `io` refers to `/`, so it does not know this socket.
+            let selected = io.of("/game").expect("it is served").to(socket.id).sockets();
+            ack.send(&(selected == [socket.clone()], io.get_socket(socket.id).is_none())).expect("connected");
         });
         socket.on("whisper", async |io: SocketIo, socket: SocketRef, Data::<String>(to), ack: AckSender| {
-            let all = io.of("/game").expect("it is served");
-            all.to(to).emit("whisper", &json!({ "from": socket.id })).await.expect("sent");
+            let game = io.of("/game").expect("it is served");
+            game.to(to).emit("whisper", &json!({ "from": socket.id })).await.expect("sent");
             ack.send(&json!({ "rooms": socket.rooms(), "debug": format!("{socket:?}") })).expect("connected");
         });
     });
@@ -261,7 +282,7 @@ async fn a_client_recovers_after_an_event_that_ends_in_a_string() {
     };
 
     let mut ada = RecoveringClient::connect(&node, json!({ "user": "ada" })).await;
-    assert_eq!(ada.next_event().await, json!(["welcome", "hi"]), "exactly what the handler gave");
+    assert_eq!(ada.next_event().await, json!(["welcome", "hi"]), "exactly what the handler emitted");
     ada.wait_for_event("ready").await;
     // Nothing but the handler's events has come so far.
     let mut ada = ada.reconnect(&node).await;
@@ -298,11 +319,11 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
     ];
     let handlers = Handlers::default().on_connect("/", async |socket: SocketRef| {
         socket.join("table");
-        socket.on("send", async |io: SocketIo, socket: SocketRef, Data::<String>(way)| {
+        socket.on("send", async |io: SocketIo, socket: SocketRef, Data::<String>(method)| {
             let ack_timeout = Duration::from_secs(5);
             let args = ("to you", "all");
             // `to` and `broadcast` leave out the sender, so the other client triggers them.
-            let sent = match way.as_str() {
+            let sent = match method.as_str() {
                 "volatile" => socket.volatile().emit("sent", &args).is_ok(),
                 "timeout" => socket.timeout(ack_timeout).emit("sent", &args).is_ok(),
                 "to" => socket.to("table").emit("sent", &args).await.is_ok(),
@@ -318,7 +339,7 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
                 }
                 _ => socket.emit("sent", &(Bytes::from_static(b"x"), "name")).is_ok(),
             };
-            assert!(sent, "{way}");
+            assert!(sent, "{method}");
         });
         socket.on("ask", async |socket: SocketRef| {
             // The socket of the former connection leaves its rooms only after its disconnect handler has run.
@@ -334,23 +355,23 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
     let mut other = node.connect_client().await;
     let mut ada = RecoveringClient::connect_to(&node, "/", json!({ "user": "ada" })).await;
     ada.wait_for_event("ready").await;
-    for way in EMIT_METHODS {
-        let send_it = format!(r#"42["send","{way}"]"#);
-        match way {
-            "to" | "broadcast" => send_packet(&mut other, &send_it).await,
-            _ => send_packet(&mut ada.ws, &send_it).await,
+    for method in EMIT_METHODS {
+        let trigger = format!(r#"42["send","{method}"]"#);
+        match method {
+            "to" | "broadcast" => send_packet(&mut other, &trigger).await,
+            _ => send_packet(&mut ada.ws, &trigger).await,
         }
         let event = ada.next_event().await;
-        if way == "file" {
+        if method == "file" {
             assert_eq!(event, json!(["sent", { "_placeholder": true, "num": 0 }, "name"]));
             let attachment = ada.ws.next().await.expect("it is still there").expect("a frame");
             assert_eq!(attachment, Message::binary("x"));
         } else {
-            assert_eq!(event, json!(["sent", "to you", "all"]), "{way}");
+            assert_eq!(event, json!(["sent", "to you", "all"]), "{method}");
         }
-        assert_eq!(ada.next_event().await[0], "moim:offset", "{way}");
+        assert_eq!(ada.next_event().await[0], "moim:offset", "{method}");
         ada = ada.reconnect(&node).await;
-        assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true, "{way}");
+        assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true, "{method}");
     }
     send_packet(&mut ada.ws, r#"42["ask"]"#).await;
     let request = wait_for_packet(&mut ada.ws, "42").await;
@@ -380,10 +401,10 @@ async fn app_admits_clients_and_reads_their_identity() {
         })
         .on_connect(TENANT_NAMESPACE_PATTERN, async |socket: SocketRef| {
             let invite = socket.auth::<InviteAuthPayload>().expect("it was read before").invite;
-            let known = json!({
+            let identity = json!({
                 "user": socket.user(), "invite": invite, "recovered": socket.recovered(), "rooms": socket.chat_rooms(),
             });
-            socket.emit("known", &known).expect("connected");
+            socket.emit("known", &identity).expect("connected");
         });
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
@@ -392,7 +413,7 @@ async fn app_admits_clients_and_reads_their_identity() {
     send_packet(&mut ws, r#"40/t/a/game,{"user":"late"}"#).await;
     assert_eq!(next_websocket_text(&mut ws).await, None, "its client retries");
 
-    let known = async |ws: &mut WebSocketStream<TcpStream>| -> Value {
+    let next_identity = async |ws: &mut WebSocketStream<TcpStream>| -> Value {
         let event = wait_for_packet(ws, r#"42/t/a/game,["known""#).await;
         serde_json::from_str::<Value>(&event["42/t/a/game,".len()..]).expect("JSON")[1].clone()
     };
@@ -400,11 +421,14 @@ async fn app_admits_clients_and_reads_their_identity() {
     send_packet(&mut ws, r#"40/t/a/game,{"user":"ada","invite":"x"}"#).await;
     let reply = wait_for_packet(&mut ws, "40/t/a/game,").await;
     let reply: Value = serde_json::from_str(&reply["40/t/a/game,".len()..]).expect("JSON");
-    assert_eq!(known(&mut ws).await, json!({ "user": "ada", "invite": "x", "recovered": false, "rooms": [] }));
+    assert_eq!(next_identity(&mut ws).await, json!({ "user": "ada", "invite": "x", "recovered": false, "rooms": [] }));
     send_packet(&mut ws, r#"42/t/a/game,1["join","r"]"#).await;
     wait_for_packet(&mut ws, "43/t/a/game,1").await;
     drop(ws);
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, &format!(r#"40/t/a/game,{{"user":"ada","invite":"y","pid":{}}}"#, reply["pid"])).await;
-    assert_eq!(known(&mut ws).await, json!({ "user": "ada", "invite": "y", "recovered": true, "rooms": ["r"] }));
+    assert_eq!(
+        next_identity(&mut ws).await,
+        json!({ "user": "ada", "invite": "y", "recovered": true, "rooms": ["r"] })
+    );
 }

@@ -113,7 +113,11 @@ async fn a_session_is_opened_only_by_a_request_that_follows_the_protocol() {
 #[tokio::test(flavor = "multi_thread")]
 async fn client_stays_connected_while_it_responds_to_pings() {
     let interval = Duration::from_millis(400);
-    let node = start_echo_node_with(|config| (config.ping.interval, config.ping.timeout) = (interval, interval)).await;
+    let node = start_echo_node_with(|config| {
+        config.ping.interval = interval;
+        config.ping.timeout = interval;
+    })
+    .await;
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40/echo,").await;
     let mut pings = 0;

@@ -80,13 +80,13 @@ async fn app_serves_its_routes_and_handlers_on_one_port() {
 #[tokio::test(flavor = "multi_thread")]
 async fn startup_errors_explain_the_fix() {
     let data = tempfile::tempdir().expect("a directory");
-    let why = |config: Config| Server::builder(config).build().err().map(|error| format!("{error:?}"));
-    let unknown = why(Config { auth: None, ..minimal_config(&data) }).expect("nobody is known");
-    assert!(unknown.starts_with("the settings do not say how to authenticate users. Set `auth`"), "{unknown}");
+    let build_error = |config: Config| Server::builder(config).build().err().map(|error| format!("{error:?}"));
+    let no_auth = build_error(Config { auth: None, ..minimal_config(&data) }).expect("`auth` is required");
+    assert!(no_auth.starts_with("the settings do not say how to authenticate users. Set `auth`"), "{no_auth}");
 
     let server = Server::builder(minimal_config(&data)).build().expect("nothing is missing");
     let taken = server.addresses();
-    let why = why(Config { admin: taken.admin, ..minimal_config(&data) }).expect("the port is taken");
+    let why = build_error(Config { admin: taken.admin, ..minimal_config(&data) }).expect("the port is taken");
     assert!(why.starts_with(&format!("`admin` {}: ", taken.admin)) && why.contains("choose another"), "{why}");
 
     // A data directory belongs to one node. `main` exits with the reason, and not with 0.

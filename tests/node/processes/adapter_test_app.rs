@@ -32,24 +32,24 @@ fn namespace_operators(io: &SocketIo) -> socketioxide::operators::BroadcastOpera
 }
 
 fn register_broadcast_handlers(socket: &SocketRef) {
-    socket.on("broadcast", async |all: SocketIo, socket: SocketRef, ack: AckSender| {
-        namespace_operators(&all).emit("broadcast", &greeting_text(&socket)).await.unwrap();
+    socket.on("broadcast", async |io: SocketIo, socket: SocketRef, ack: AckSender| {
+        namespace_operators(&io).emit("broadcast", &greeting_text(&socket)).await.unwrap();
         ack.send(&()).unwrap();
     });
-    socket.on("volatile_broadcast", async |all: SocketIo, socket: SocketRef, ack: AckSender| {
-        namespace_operators(&all).volatile().emit("volatile_broadcast", &greeting_text(&socket)).await.unwrap();
+    socket.on("volatile_broadcast", async |io: SocketIo, socket: SocketRef, ack: AckSender| {
+        namespace_operators(&io).volatile().emit("volatile_broadcast", &greeting_text(&socket)).await.unwrap();
         ack.send(&()).unwrap();
     });
-    socket.on("emit_text", async |all: SocketIo, Data::<String>(text), ack: AckSender| {
-        let sent = namespace_operators(&all).emit("text", &json!({ "text": text })).await;
+    socket.on("emit_text", async |io: SocketIo, Data::<String>(text), ack: AckSender| {
+        let sent = namespace_operators(&io).emit("text", &json!({ "text": text })).await;
         ack.send(&sent.is_ok()).unwrap();
     });
-    socket.on("emit_binary", async |all: SocketIo, ack: AckSender| {
-        namespace_operators(&all).emit("binary", &bytes::Bytes::from_static(&[1, 2, 3])).await.unwrap();
+    socket.on("emit_binary", async |io: SocketIo, ack: AckSender| {
+        namespace_operators(&io).emit("binary", &bytes::Bytes::from_static(&[1, 2, 3])).await.unwrap();
         ack.send(&()).unwrap();
     });
-    socket.on("fence", async |all: SocketIo, ack: AckSender| {
-        namespace_operators(&all).emit("fence", &1).await.unwrap();
+    socket.on("fence", async |io: SocketIo, ack: AckSender| {
+        namespace_operators(&io).emit("fence", &1).await.unwrap();
         ack.send(&()).unwrap();
     });
 }
@@ -71,36 +71,36 @@ fn register_targeting_handlers(socket: &SocketRef) {
         socket.within(rooms).emit("within_room", &1).await.unwrap();
         ack.send(&()).unwrap();
     });
-    socket.on("except_rooms", async |all: SocketIo, Data::<Vec<String>>(rooms), ack: AckSender| {
-        namespace_operators(&all).except(rooms).emit("except_rooms", &1).await.unwrap();
+    socket.on("except_rooms", async |io: SocketIo, Data::<Vec<String>>(rooms), ack: AckSender| {
+        namespace_operators(&io).except(rooms).emit("except_rooms", &1).await.unwrap();
         ack.send(&()).unwrap();
     });
-    socket.on("local", async |all: SocketIo, ack: AckSender| {
-        namespace_operators(&all).local().emit("local", &1).await.unwrap();
+    socket.on("local", async |io: SocketIo, ack: AckSender| {
+        namespace_operators(&io).local().emit("local", &1).await.unwrap();
         ack.send(&()).unwrap();
     });
 }
 
 fn register_ack_handlers(socket: &SocketRef) {
-    socket.on("broadcast_with_ack", async |all: SocketIo, ack: AckSender| {
-        let acks = namespace_operators(&all).emit_with_ack::<_, String>("broadcast_with_ack", &1).await.unwrap();
+    socket.on("broadcast_with_ack", async |io: SocketIo, ack: AckSender| {
+        let acks = namespace_operators(&io).emit_with_ack::<_, String>("broadcast_with_ack", &1).await.unwrap();
         let acks: Vec<String> = acks.filter_map(async |(_, ack)| ack.ok()).collect().await;
         ack.send(&acks).unwrap();
     });
-    socket.on("who_acks", async |all: SocketIo, ack: AckSender| {
-        let acks = namespace_operators(&all).emit_with_ack::<_, String>("who_acks", &1).await.unwrap();
+    socket.on("who_acks", async |io: SocketIo, ack: AckSender| {
+        let acks = namespace_operators(&io).emit_with_ack::<_, String>("who_acks", &1).await.unwrap();
         let sids: Vec<Sid> = acks.map(|(sid, _)| sid).collect().await;
         ack.send(&sids).unwrap();
     });
-    // The sender also gets each ack as it comes.
-    socket.on("acks_within", async |all: SocketIo, me: SocketRef, Data::<u64>(ms), ack: AckSender| {
-        let all = namespace_operators(&all).timeout(Duration::from_millis(ms));
-        let acks = all.emit_with_ack::<_, String>("acks_within", &1).await.unwrap();
-        let word =
+    // The sender is also told of each ack as it arrives.
+    socket.on("acks_within", async |io: SocketIo, me: SocketRef, Data::<u64>(ms), ack: AckSender| {
+        let operators = namespace_operators(&io).timeout(Duration::from_millis(ms));
+        let acks = operators.emit_with_ack::<_, String>("acks_within", &1).await.unwrap();
+        let describe =
             |ack: Result<String, socketioxide::AckError>| ack.map_or_else(|e| e.to_string(), |_| "ok".to_owned());
         let acks: BTreeMap<String, String> = acks
             .inspect(|(sid, _)| _ = me.emit("acked", &json!({ "by": sid.to_string() })))
-            .map(|(sid, ack)| (sid.to_string(), word(ack)))
+            .map(|(sid, ack)| (sid.to_string(), describe(ack)))
             .collect()
             .await;
         ack.send(&acks).unwrap();
@@ -108,25 +108,25 @@ fn register_ack_handlers(socket: &SocketRef) {
 }
 
 fn register_socket_query_events(socket: &SocketRef) {
-    socket.on("fetch_sockets", async |all: SocketIo, ack: AckSender| {
-        let sockets = namespace_operators(&all).broadcast().fetch_sockets().await.unwrap();
+    socket.on("fetch_sockets", async |io: SocketIo, ack: AckSender| {
+        let sockets = namespace_operators(&io).broadcast().fetch_sockets().await.unwrap();
         let sids: Vec<Sid> = sockets.into_iter().map(|socket| socket.into_data().id).collect();
         ack.send(&sids).unwrap();
     });
-    socket.on("rooms", async |all: SocketIo, ack: AckSender| {
-        ack.send(&namespace_operators(&all).broadcast().rooms().await.unwrap()).unwrap();
+    socket.on("rooms", async |io: SocketIo, ack: AckSender| {
+        ack.send(&namespace_operators(&io).broadcast().rooms().await.unwrap()).unwrap();
     });
     socket.on("own_rooms", async |socket: SocketRef, ack: AckSender| ack.send(&socket.rooms()).unwrap());
-    socket.on("join_room", async |all: SocketIo, ack: AckSender| {
-        namespace_operators(&all).broadcast().join("room7").await.unwrap();
+    socket.on("join_room", async |io: SocketIo, ack: AckSender| {
+        namespace_operators(&io).broadcast().join("room7").await.unwrap();
         ack.send(&()).unwrap();
     });
-    socket.on("leave_room", async |all: SocketIo, ack: AckSender| {
-        namespace_operators(&all).broadcast().leave("room4").await.unwrap();
+    socket.on("leave_room", async |io: SocketIo, ack: AckSender| {
+        namespace_operators(&io).broadcast().leave("room4").await.unwrap();
         ack.send(&()).unwrap();
     });
-    socket.on("disconnect_socket", async |all: SocketIo| {
-        namespace_operators(&all).broadcast().disconnect().await.unwrap();
+    socket.on("disconnect_socket", async |io: SocketIo| {
+        namespace_operators(&io).broadcast().disconnect().await.unwrap();
     });
 }
 
@@ -135,36 +135,36 @@ type PeerRemoteSocket = socketioxide::socket::RemoteSocket<moim::adapter::PeerAd
 /// A remote socket that a handler keeps.
 static SAVED_REMOTE_SOCKET: Mutex<Option<PeerRemoteSocket>> = Mutex::new(None);
 
-async fn fetch_remote_socket(all: &SocketIo, id: Sid) -> PeerRemoteSocket {
-    let mut sockets = namespace_operators(all).to(id).fetch_sockets().await.unwrap();
+async fn fetch_remote_socket(io: &SocketIo, id: Sid) -> PeerRemoteSocket {
+    let mut sockets = namespace_operators(io).to(id).fetch_sockets().await.unwrap();
     assert_eq!(sockets.len(), 1);
     sockets.remove(0)
 }
 
 fn register_remote_socket_ops(socket: &SocketRef) {
-    socket.on("emit_from_remote_sock", async |all: SocketIo, me: SocketRef, Data::<Sid>(id), ack: AckSender| {
-        fetch_remote_socket(&all, id).await.emit("emit", &greeting_text(&me)).await.unwrap();
+    socket.on("emit_from_remote_sock", async |io: SocketIo, me: SocketRef, Data::<Sid>(id), ack: AckSender| {
+        fetch_remote_socket(&io, id).await.emit("emit", &greeting_text(&me)).await.unwrap();
         ack.send(&()).unwrap();
     });
-    socket.on("emit_with_ack_from_remote_sock", async |all: SocketIo, Data::<Sid>(id), ack: AckSender| {
+    socket.on("emit_with_ack_from_remote_sock", async |io: SocketIo, Data::<Sid>(id), ack: AckSender| {
         let response: String =
-            fetch_remote_socket(&all, id).await.emit_with_ack("with_ack", &1).await.unwrap().await.unwrap();
+            fetch_remote_socket(&io, id).await.emit_with_ack("with_ack", &1).await.unwrap().await.unwrap();
         ack.send(&response).unwrap();
     });
-    socket.on("join_room_from_remote_sock", async |all: SocketIo, me: SocketRef, Data::<Sid>(id), ack: AckSender| {
-        fetch_remote_socket(&all, id).await.join(greeting_text(&me)).await.unwrap();
+    socket.on("join_room_from_remote_sock", async |io: SocketIo, me: SocketRef, Data::<Sid>(id), ack: AckSender| {
+        fetch_remote_socket(&io, id).await.join(greeting_text(&me)).await.unwrap();
         ack.send(&()).unwrap();
     });
-    socket.on("leave_room_from_remote_sock", async |all: SocketIo, Data::<Vec<String>>(named), ack: AckSender| {
-        let id = named[0].parse().unwrap();
-        fetch_remote_socket(&all, id).await.leave(named[1].clone()).await.unwrap();
+    socket.on("leave_room_from_remote_sock", async |io: SocketIo, Data::<Vec<String>>(args), ack: AckSender| {
+        let [id, room] = args.try_into().expect("a sid and a room");
+        fetch_remote_socket(&io, id.parse().unwrap()).await.leave(room).await.unwrap();
         ack.send(&()).unwrap();
     });
-    socket.on("get_rooms_remote_sock", async |all: SocketIo, Data::<Sid>(id), ack: AckSender| {
-        ack.send(&fetch_remote_socket(&all, id).await.rooms().await.unwrap()).unwrap();
+    socket.on("get_rooms_remote_sock", async |io: SocketIo, Data::<Sid>(id), ack: AckSender| {
+        ack.send(&fetch_remote_socket(&io, id).await.rooms().await.unwrap()).unwrap();
     });
-    socket.on("keep_remote_sock", async |all: SocketIo, Data::<Sid>(id), ack: AckSender| {
-        *SAVED_REMOTE_SOCKET.lock().unwrap() = Some(fetch_remote_socket(&all, id).await);
+    socket.on("keep_remote_sock", async |io: SocketIo, Data::<Sid>(id), ack: AckSender| {
+        *SAVED_REMOTE_SOCKET.lock().unwrap() = Some(fetch_remote_socket(&io, id).await);
         ack.send(&()).unwrap();
     });
     socket.on("emit_to_kept_sock", async |me: SocketRef, ack: AckSender| {
@@ -172,8 +172,8 @@ fn register_remote_socket_ops(socket: &SocketRef) {
         kept.emit("kept", &greeting_text(&me)).await.unwrap();
         ack.send(&()).unwrap();
     });
-    socket.on("disconnect_remote_sock", async |all: SocketIo, Data::<Sid>(id), ack: AckSender| {
-        fetch_remote_socket(&all, id).await.disconnect().await.unwrap();
+    socket.on("disconnect_remote_sock", async |io: SocketIo, Data::<Sid>(id), ack: AckSender| {
+        fetch_remote_socket(&io, id).await.disconnect().await.unwrap();
         ack.send(&()).unwrap();
     });
 }

@@ -21,6 +21,10 @@ use tokio_util::task::AbortOnDropHandle;
 use super::adapter_test_app::ADAPTER_NAMESPACE;
 use crate::harness::{TEST_WAIT_TIMEOUT, http};
 
+const EVENT: char = '2';
+const ACK: char = '3';
+const BINARY_EVENT: char = '5';
+
 pub struct SocketIoTestClient {
     pub sid: String,
     /// Secret with which the session can be resumed.
@@ -55,7 +59,7 @@ impl SocketIoTestClient {
     async fn try_to_connect(address: SocketAddr, node: usize, auth: &Value) -> Option<Self> {
         let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
         let (ws, _) = tokio_tungstenite::connect_async(url).await.ok()?;
-        let (mut to, mut from) = ws.split();
+        let (mut sink, mut stream) = ws.split();
         let (send_queue, mut outgoing) = mpsc::unbounded_channel();
         let shared = Arc::new(TestClientSharedState {
             send_queue,
@@ -67,38 +71,38 @@ impl SocketIoTestClient {
             disconnected: false.into(),
             changed: Notify::new(),
         });
-        let incoming = shared.clone();
+        let state = shared.clone();
         let (sid_sender, sid) = oneshot::channel();
         let mut sid_sender = Some(sid_sender);
         let task = tokio::spawn(async move {
-            let mut me = String::new();
+            let mut own_sid = String::new();
             let mut pid = String::new();
             loop {
                 tokio::select! {
-                    Some(message) = outgoing.recv() => if to.send(message).await.is_err() { break },
-                    message = incoming.next_message(&mut from) => match message {
+                    Some(message) = outgoing.recv() => if sink.send(message).await.is_err() { break },
+                    message = state.next_message(&mut stream) => match message {
                         Some(Ok(Message::Text(text))) => {
                             if let Some(connected) = text.strip_prefix(&format!("40{ADAPTER_NAMESPACE},")) {
                                 let reply: Value = serde_json::from_str(connected).unwrap();
-                                me = reply["sid"].as_str().unwrap().to_owned();
+                                own_sid = reply["sid"].as_str().unwrap().to_owned();
                                 pid = reply["pid"].as_str().unwrap().to_owned();
                             }
-                            incoming.handle_packet(&text, &me);
+                            state.handle_packet(&text, &own_sid);
                             if text.contains("[\"ready\"") && let Some(sender) = sid_sender.take() {
-                                sender.send((me.clone(), pid.clone())).ok();
+                                sender.send((own_sid.clone(), pid.clone())).ok();
                             }
                         }
                         Some(Ok(Message::Binary(bytes))) => {
-                            incoming.attachments.lock().unwrap().push(bytes.to_vec());
-                            incoming.changed.notify_waiters();
+                            state.attachments.lock().unwrap().push(bytes.to_vec());
+                            state.changed.notify_waiters();
                         }
                         Some(Ok(_)) => {}
                         Some(Err(_)) | None => break,
                     },
                 }
             }
-            incoming.disconnected.store(true, SeqCst);
-            incoming.changed.notify_waiters();
+            state.disconnected.store(true, SeqCst);
+            state.changed.notify_waiters();
         });
         shared.send_queue.send(Message::text(format!("40{ADAPTER_NAMESPACE},{auth}"))).ok()?;
         let (sid, pid) = sid.await.ok()?;
@@ -140,8 +144,9 @@ impl SocketIoTestClient {
     pub async fn expect_event(&self, name: &str) -> Value {
         self.wait_for(name, || {
             let mut events = self.shared.events.lock().unwrap();
-            let at = events.iter().position(|(incoming, _)| incoming == name)?;
-            Some(events.remove(at).1)
+            let index = events.iter().position(|(event, _)| event == name)?;
+            let (_, args) = events.remove(index);
+            Some(args)
         })
         .await
     }
@@ -161,19 +166,19 @@ impl SocketIoTestClient {
     /// Takes all events of this name that have come so far.
     pub fn take_events(&self, name: &str) -> Vec<Value> {
         let mut events = self.shared.events.lock().unwrap();
-        let (taken, rest) = std::mem::take(&mut *events).into_iter().partition(|(incoming, _)| incoming == name);
+        let (taken, rest) = std::mem::take(&mut *events).into_iter().partition(|(event, _)| event == name);
         *events = rest;
         taken.into_iter().map(|(_, args)| args).collect()
     }
 
-    async fn wait_for<T>(&self, what: &str, mut found: impl FnMut() -> Option<T>) -> T {
+    async fn wait_for<T>(&self, what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
         let waits = async {
             loop {
                 let changed = self.shared.changed.notified();
                 let mut changed = std::pin::pin!(changed);
                 changed.as_mut().enable();
-                if let Some(found) = found() {
-                    return found;
+                if let Some(value) = poll() {
+                    return value;
                 }
                 changed.await;
             }
@@ -183,21 +188,21 @@ impl SocketIoTestClient {
 }
 
 impl TestClientSharedState {
-    /// The next packet from the server, unless reading is paused.
-    async fn next_message<S: futures_util::Stream + Unpin>(&self, from: &mut S) -> Option<S::Item> {
+    /// Reads the next message, waiting first while reading is paused.
+    async fn next_message<S: futures_util::Stream + Unpin>(&self, stream: &mut S) -> Option<S::Item> {
         self.paused.subscribe().wait_for(|paused| !paused).await.ok()?;
-        from.next().await
+        stream.next().await
     }
 
-    fn handle_packet(&self, text: &str, me: &str) {
+    fn handle_packet(&self, text: &str, own_sid: &str) {
         if text == "2" {
             self.send_queue.send(Message::text("3")).ok();
         } else if text == format!("41{ADAPTER_NAMESPACE},") {
             self.disconnected.store(true, SeqCst);
         } else if let Some((kind, id, args)) = parse_socketio_packet(text) {
             match kind {
-                '2' | '5' => self.handle_event(id, args, me),
-                '3' => {
+                EVENT | BINARY_EVENT => self.handle_event(id, args, own_sid),
+                ACK => {
                     let waiting = id.and_then(|id| self.acks.lock().unwrap().remove(&id));
                     if let Some(waiting) = waiting {
                         waiting.send(args.into()).ok();
@@ -209,14 +214,14 @@ impl TestClientSharedState {
         self.changed.notify_waiters();
     }
 
-    fn handle_event(&self, id: Option<u64>, mut args: Vec<Value>, me: &str) {
+    fn handle_event(&self, id: Option<u64>, mut args: Vec<Value>, own_sid: &str) {
         let name = args.remove(0).as_str().unwrap().to_owned();
         self.events.lock().unwrap().push((name, args.into()));
         if let Some(id) = id
             && self.acking.load(SeqCst)
         {
             self.send_queue
-                .send(Message::text(format!("43{ADAPTER_NAMESPACE},{id}{}", json!([format!("ack from {me}")]))))
+                .send(Message::text(format!("43{ADAPTER_NAMESPACE},{id}{}", json!([format!("ack from {own_sid}")]))))
                 .ok();
         }
     }

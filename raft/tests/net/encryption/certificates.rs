@@ -9,33 +9,36 @@ use tempfile::TempDir;
 use tokio::net::TcpStream;
 
 use super::{
-    ALL_LANES, CLUSTER_SECRET, FixedLevelsClusterView, NetworkTestNode, PRE_TLS_LEVELS, crypto_provider,
+    ALL_LANES, CLUSTER_SECRET, NetworkTestNode, PRE_TLS_CLUSTER, PRE_TLS_LEVELS, crypto_provider,
     pre_tls_dial_handshake, pre_tls_hello, refusal_reason, start_node_with_secret,
 };
 
 use crate::temp_directory;
 
-struct TestCertAuthority(Issuer<'static, KeyPair>, RootCertStore);
+struct TestCertAuthority {
+    issuer: Issuer<'static, KeyPair>,
+    root_store: RootCertStore,
+}
 
 impl TestCertAuthority {
     fn new() -> Self {
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().unwrap();
-        let mut store = RootCertStore::empty();
-        store.add(params.self_signed(&key).unwrap().der().clone()).unwrap();
-        Self(Issuer::new(params, key), store)
+        let mut root_store = RootCertStore::empty();
+        root_store.add(params.self_signed(&key).unwrap().der().clone()).unwrap();
+        Self { issuer: Issuer::new(params, key), root_store }
     }
 
-    fn issue_certificate(&self, until: i32) -> Arc<CertifiedKey> {
-        self.issue_for_name("a-node", until)
+    fn issue_certificate(&self, expiry_year: i32) -> Arc<CertifiedKey> {
+        self.issue_for_name("a-node", expiry_year)
     }
 
-    fn issue_for_name(&self, name: &str, until: i32) -> Arc<CertifiedKey> {
+    fn issue_for_name(&self, name: &str, expiry_year: i32) -> Arc<CertifiedKey> {
         let mut params = CertificateParams::new([name.to_owned()]).unwrap();
-        params.not_after = date_time_ymd(until, 1, 1);
+        params.not_after = date_time_ymd(expiry_year, 1, 1);
         let key = KeyPair::generate().unwrap();
-        let certificate = params.signed_by(&key, &self.0).unwrap();
+        let certificate = params.signed_by(&key, &self.issuer).unwrap();
         let key = PrivateKeyDer::try_from(key.serialize_der()).unwrap();
         Arc::new(CertifiedKey::from_der(vec![certificate.into()], key, &crypto_provider()).unwrap())
     }
@@ -56,8 +59,12 @@ async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
     let authority = TestCertAuthority::new();
     let nodes: [NetworkTestNode; 4] = start_nodes_with_secret(&temp).await;
     nodes[1].local.certificates.set(Some(authority.issue_certificate(2100)), None).unwrap();
-    for demanding in &nodes[2..] {
-        demanding.local.certificates.set(Some(authority.issue_certificate(2100)), Some(authority.1.clone())).unwrap();
+    for strict in &nodes[2..] {
+        strict
+            .local
+            .certificates
+            .set(Some(authority.issue_certificate(2100)), Some(authority.root_store.clone()))
+            .unwrap();
     }
     for (i, from) in nodes.iter().enumerate() {
         for (j, to) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
@@ -79,19 +86,19 @@ async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
     let temp = temp_directory::temp_dir();
     let authority = TestCertAuthority::new();
     let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
-    a.local.certificates.set(Some(authority.issue_certificate(2100)), Some(authority.1.clone())).unwrap();
+    a.local.certificates.set(Some(authority.issue_certificate(2100)), Some(authority.root_store.clone())).unwrap();
     let cases = [
         (TestCertAuthority::new().issue_certificate(2100), "is signed by a different CA", Lane::Raft),
         (authority.issue_certificate(2001), "has expired", Lane::Beat),
     ];
-    // Each case uses another lane, because a node that was refused backs off on that lane.
-    for (shown, why, lane) in cases {
-        b.local.certificates.set(Some(shown), None).unwrap();
+    // Each case uses a different lane, because a refused node backs off on that lane.
+    for (presented, why, lane) in cases {
+        b.local.certificates.set(Some(presented), None).unwrap();
         assert!(refusal_reason(dial(&a.local, &b.addr, lane, Some(b.id)).await).contains(why));
         assert!(refusal_reason(dial(&b.local, &a.addr, lane, Some(a.id)).await).contains(why));
     }
-    // A program without TLS has no certificate to present.
-    a.local.set_cluster_view(FixedLevelsClusterView(2, PRE_TLS_LEVELS));
+    // A binary without TLS support has no certificate to present.
+    a.local.set_cluster_view(PRE_TLS_CLUSTER);
     let mut old = TcpStream::connect(&a.addr).await.unwrap();
     let why =
         pre_tls_dial_handshake(&mut old, CLUSTER_SECRET, &pre_tls_hello(Lane::Raft, PRE_TLS_LEVELS)).await.unwrap_err();
@@ -106,7 +113,8 @@ async fn a_certificate_needs_one_of_the_allowed_names_if_any_are_listed() {
     let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
     let names = ["a.moim.example", "10.0.0.1"].map(|name| name.try_into().unwrap());
     a.local.certificates.set_names(names.into());
-    let set = |name| a.local.certificates.set(Some(authority.issue_for_name(name, 2100)), Some(authority.1.clone()));
+    let set =
+        |name| a.local.certificates.set(Some(authority.issue_for_name(name, 2100)), Some(authority.root_store.clone()));
     assert!(refusal_reason(set("shop.example")).contains("peer-tls.names"), "no other node would accept it");
     set("a.moim.example").unwrap();
     let cases = [("10.0.0.1", Lane::Raft), ("*.moim.example", Lane::Beat), ("shop.example", Lane::Call)];
@@ -127,15 +135,15 @@ async fn the_authority_can_be_changed_and_a_node_keeps_no_certificate_that_other
     let old = TestCertAuthority::new();
     let new = TestCertAuthority::new();
     let [a, b]: [NetworkTestNode; 2] = start_nodes_with_secret(&temp).await;
-    let mut both = old.1.clone();
-    both.extend(new.1.roots.iter().cloned());
+    let mut both = old.root_store.clone();
+    both.extend(new.root_store.roots.iter().cloned());
     for (first, second) in [(&old, &old), (&new, &old), (&new, &new)] {
         a.local.certificates.set(Some(first.issue_certificate(2100)), Some(both.clone())).unwrap();
         b.local.certificates.set(Some(second.issue_certificate(2100)), Some(both.clone())).unwrap();
         dial(&a.local, &b.addr, Lane::Raft, Some(b.id)).await.unwrap();
         dial(&b.local, &a.addr, Lane::Raft, Some(a.id)).await.unwrap();
     }
-    let why = refusal_reason(a.local.certificates.set(Some(old.issue_certificate(2100)), Some(new.1.clone())));
+    let why = refusal_reason(a.local.certificates.set(Some(old.issue_certificate(2100)), Some(new.root_store.clone())));
     assert!(why.contains("is signed by a different CA"), "{why}");
     dial(&a.local, &b.addr, Lane::Call, Some(b.id)).await.unwrap();
 }

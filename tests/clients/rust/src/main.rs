@@ -8,10 +8,10 @@ use std::{io, time::Duration};
 use rust_socketio::{ClientBuilder, Event, Payload, RawClient};
 use serde_json::{Value, json};
 
-fn told(event: &str, payload: Payload) {
-    let Payload::Text(mut all) = payload else { return println!("{}", json!([event, "binary"])) };
-    all.insert(0, json!(event));
-    println!("{}", Value::Array(all));
+fn print_event(event: &str, payload: Payload) {
+    let Payload::Text(mut arguments) = payload else { return println!("{}", json!([event, "binary"])) };
+    arguments.insert(0, json!(event));
+    println!("{}", Value::Array(arguments));
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -22,13 +22,13 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .reconnect(true)
         .reconnect_on_disconnect(true)
         .reconnect_delay(50, 500)
-        .on_any(|event: Event, payload: Payload, _: RawClient| told(&String::from(event), payload))
+        .on_any(|event: Event, payload: Payload, _: RawClient| print_event(&String::from(event), payload))
         .connect()?;
-    let answered = |event: &'static str| move |payload: Payload, _: RawClient| told(event, payload);
-    client.emit_with_ack("join", json!(room), Duration::from_secs(5), answered("join answered"))?;
+    let print_ack = |event: &'static str| move |payload: Payload, _: RawClient| print_event(event, payload);
+    client.emit_with_ack("join", json!(room), Duration::from_secs(5), print_ack("join answered"))?;
     for line in io::stdin().lines() {
         let message = json!({ "room": room, "text": line? });
-        client.emit_with_ack("message", message, Duration::from_secs(5), answered("message answered"))?;
+        client.emit_with_ack("message", message, Duration::from_secs(5), print_ack("message answered"))?;
     }
     Ok(client.disconnect()?)
 }
