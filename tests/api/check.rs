@@ -1,7 +1,8 @@
-//! Compares the public API of both crates with the lists in this directory. `scripts/api.sh` runs it and describes its modes.
+//! Compares the public API of both crates with the lists in this directory. `scripts/api.sh` runs this and describes
+//! its modes.
 //!
-//! `released.txt` has the signatures that releases have promised. No mode removes one, so an update cannot hide a break.
-//! `unreleased.txt` has all others.
+//! `released.txt` lists the signatures that releases have promised. No mode removes one, so an update cannot hide a
+//! breaking change. `unreleased.txt` lists the rest.
 
 mod signatures;
 

@@ -1,4 +1,4 @@
-//! The signatures from `public-api`, adjusted so that a line changes only if a program could notice.
+//! Reads signatures with `public-api`, and normalizes them so that a line changes only if downstream code could notice.
 
 use std::{
     collections::{BTreeSet, HashMap},
@@ -9,7 +9,7 @@ use rustdoc_types::{Attribute, Crate, Id, Item, ItemEnum, ItemKind, Struct, Stru
 
 use crate::Result;
 
-/// Traits that programs on stable Rust cannot name.
+/// Traits that stable Rust cannot name.
 const UNSTABLE_TRAITS: [&str; 4] = ["Freeze", "StructuralPartialEq", "TrivialClone", "UnsafeUnpin"];
 const LOCAL_CRATE: u32 = 0;
 const TYPE_DECLARATIONS: [&str; 4] = ["pub struct ", "pub enum ", "pub trait ", "pub type "];
@@ -17,7 +17,7 @@ const TYPE_DECLARATIONS: [&str; 4] = ["pub struct ", "pub enum ", "pub trait ", 
 #[derive(Default)]
 pub struct Api {
     lines: Vec<String>,
-    /// Maps each path of a type to one of them, so that a rename with an alias changes no signature.
+    /// Maps every path of a type to one canonical path, so that renaming the type behind an alias changes no signature.
     canonical_paths: HashMap<String, String>,
 }
 
@@ -66,7 +66,7 @@ impl Api {
 
     fn add_type(&mut self, definition: &[String], public_paths: Vec<String>) {
         let [crate_name, .., name] = definition else { return };
-        // A signature may contain a type that has no public path. Such a type is free to move.
+        // A signature may mention a type without a public path. Such a type may move freely.
         let unnameable = format!("{crate_name}::_::{name}");
         let is_alias = |path: &str| path.split("::").any(|segment| !definition.iter().any(|own| own == segment));
         let shortest = public_paths.iter().min_by_key(|path| (is_alias(path), path.len(), *path));
@@ -80,7 +80,7 @@ impl Api {
         self.lines.iter().map(|line| self.with_canonical_paths(line)).collect()
     }
 
-    /// Replaces the paths of types. A declaration keeps its own, because each alias must stay.
+    /// Replaces type paths with their canonical ones, except in declarations, because every alias must be kept.
     pub fn with_canonical_paths(&self, line: &str) -> String {
         let mut result = String::new();
         for piece in line.split_inclusive(is_outside_path) {
@@ -101,7 +101,7 @@ fn is_outside_path(c: char) -> bool {
     !c.is_alphanumeric() && c != '_' && c != ':'
 }
 
-/// False for lines that promise nothing, or that follow from other lines.
+/// Returns false for lines that promise nothing or follow from other lines.
 fn is_promise(item: &Item, parent: Option<&Item>) -> bool {
     match (&item.inner, parent.map(|parent| &parent.inner)) {
         (ItemEnum::Impl(block), _) => match &block.trait_ {
@@ -113,7 +113,8 @@ fn is_promise(item: &Item, parent: Option<&Item>) -> bool {
     }
 }
 
-/// The members that a literal, a `match` or an `impl` must name. They share one line, because a further one is a break.
+/// Returns the members that a literal, `match` or `impl` must name. They share one line, because adding one is a
+/// breaking change.
 fn exhaustive_members<'a>(krate: &'a Crate, item: &Item, path: &str) -> Option<Vec<&'a str>> {
     let members = match &item.inner {
         _ if item.attrs.contains(&Attribute::NonExhaustive) => return None,

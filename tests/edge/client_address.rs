@@ -1,4 +1,5 @@
-//! Address of a client behind a balancer, from the `X-Forwarded-For` header or the PROXY protocol to the transport.
+//! Tests how a node learns the address of a client behind a load balancer, from `X-Forwarded-For` or the PROXY
+//! protocol.
 
 use moim::client::{ClientPortLimits, TrustedProxies};
 use tokio::{

@@ -1,4 +1,7 @@
-//! CONNECTs that socketioxide would ignore, over each transport.
+//! Tests duplicate and early CONNECTs, which socketioxide would silently ignore, on both transports.
+//!
+//! In raw packets, `40` is CONNECT, `41` DISCONNECT, `42` EVENT and `44` CONNECT_ERROR. `\x1e` separates them in a
+//! POST.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,8 +15,8 @@ use crate::harness::client_port::*;
 
 type WebSocket = WebSocketStream<TcpStream>;
 
-/// Starts a node with three namespaces: `/` accepts a CONNECT at once, `/slow` when the semaphore has a permit, and
-/// `/never` refuses the auth `{"n":1}`.
+/// Starts a node with three namespaces: `/` accepts immediately, `/slow` waits for a permit from the returned
+/// semaphore, and `/never` refuses the auth `{"n":1}`.
 async fn start_three_namespace_node() -> (ClientPortFixture, Arc<Semaphore>) {
     let node = ClientPortFixture::start_default().await;
     node.add_namespace("/");
@@ -62,14 +65,14 @@ async fn a_second_connect_that_would_be_ignored_closes_the_websocket() {
         send_packets(&mut ws, &[second]).await;
         assert_eq!(next_websocket_text(&mut ws).await, None, "{first} {second}");
     }
-    // The first CONNECT has no reply yet, and the second has other credentials.
+    // The first CONNECT is still pending, and the second has different credentials.
     let mut ws = node.open_websocket().await;
     send_packets(&mut ws, &["40/slow,{\"n\":1}", "40/slow,{\"n\":2}"]).await;
     assert_eq!(next_websocket_text(&mut ws).await, None);
     wait_until("no transport is left", || node.transports.is_empty()).await;
 }
 
-/// rust_socketio sends an event this early when a program emits right after `connect()`.
+/// rust_socketio sends events this early if an app emits right after `connect()`.
 #[tokio::test(flavor = "multi_thread")]
 async fn events_right_behind_a_connect_wait_for_its_reply() {
     let (node, gate) = start_three_namespace_node().await;
@@ -84,7 +87,7 @@ async fn events_right_behind_a_connect_wait_for_its_reply() {
     assert!(seen[0].starts_with("40/slow,{"), "{seen:?}");
     // socketioxide runs the handlers concurrently.
     assert!((1..=2).all(|n| seen.contains(&format!("42/slow,[\"heard\",{n}]"))), "{seen:?}");
-    // The transport can end while events are pending. That must not hang anything.
+    // Cutting the transport while events are pending must not hang anything.
     let mut ws = node.open_websocket().await;
     send_packets(&mut ws, &["40/slow,{}", "42/slow,[\"hey\",1]"]).await;
     wait_until("it is there", || node.transports.len() == 2).await;
@@ -153,7 +156,7 @@ async fn connects_sent_by_post_are_remembered_after_the_upgrade() {
     let mut ws = node.try_upgrade(&path).await.unwrap();
     send_packets(&mut ws, &["2probe"]).await;
     while next_websocket_text(&mut ws).await.unwrap() != "3probe" {}
-    // All packets arrive at once. Those after the upgrade packet are handled from their first byte.
+    // Send everything at once: the packets behind the upgrade packet (`5`) must not be lost.
     send_packets(&mut ws, &["5", "41/never,", "40/never,{\"n\":2}"]).await;
     while !next_websocket_text(&mut ws).await.unwrap().starts_with("40/never,") {}
     send_packets(&mut ws, &["40"]).await;

@@ -1,4 +1,4 @@
-//! The client port as a client sees it: real sockets, real WebSockets, and socketioxide behind them.
+//! Tests the life cycle of connections to the client port: handshakes, limits, drains, delivery and closing.
 
 use std::{
     sync::{Arc, atomic::Ordering::SeqCst},
@@ -99,15 +99,15 @@ async fn drain_rejects_new_handshakes_and_keeps_sessions() {
     node.admit.store(false, SeqCst);
     let path = "/socket.io/?EIO=4&transport=websocket";
     assert_eq!(node.get(path).await, (503, "draining".to_owned()));
-    // The WebSocket is opened for a moment. A stock client with `tryAllTransports` would stay on long-polling after any
-    // other refusal.
+    // A browser's WebSocket is accepted and then closed, because after any other refusal a stock client with
+    // `tryAllTransports` would stay on long-polling.
     let mut rejected = node.open_browser_websocket().await;
     send_packet(&mut rejected, "40").await;
     match next_non_ping_message(&mut rejected).await {
         Some(Ok(Message::Close(Some(frame)))) => assert_eq!(u16::from(frame.code), 1012),
         other => panic!("{other:?}"),
     }
-    // A client that is not JavaScript gets the status.
+    // Other clients get the HTTP status.
     let rejected = node.try_open_websocket("").await;
     assert!(matches!(rejected, Err(WebSocketError::Http(response)) if response.status() == 503));
     assert_eq!(node.transports.len(), 1);
@@ -271,7 +271,7 @@ async fn events_acks_and_volatiles_arrive_as_they_were_encoded_and_are_all_count
         socket.on("ask", async move |ack: AckHandle| {
             sink.send_event(&message()).unwrap();
             sink.send_ack(ack, &RawValue::from_string(r#"{"ok":true}"#.to_owned()).unwrap()).unwrap();
-            // This would wait for ever if more bytes were counted than are written.
+            // This would hang if more bytes were counted than written.
             sink.transport().wait_until_drained(0).await;
             sink.send_volatile(&EncodedEvent::from_json("typing", "{}".to_owned()).unwrap());
         });

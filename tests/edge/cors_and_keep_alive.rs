@@ -1,4 +1,4 @@
-//! Requests from pages of other origins, as browsers send them, and connections that load balancers keep open.
+//! Tests cross-origin requests from browsers, and the keep-alive connections of load balancers.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::harness::client_port::*;
 
 const POLLING_HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
-/// Sends a request, and returns status line and headers of the response, in lower case.
+/// Sends a request, and returns the response's status line and headers in lower case.
 async fn fetch_response_head(node: &ClientPortFixture, method: &str, path: &str, headers: &str) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     let request = format!("{method} {path} HTTP/1.1\r\nhost: {}\r\nconnection: close\r\n{headers}\r\n", node.address);
@@ -42,7 +42,7 @@ async fn cors_headers_are_sent_on_success_and_on_refusal() {
         response.starts_with("http/1.1 503") && response.contains("allow-origin: http://localhost:5173"),
         "{response}"
     );
-    // A browser first sends a preflight request if a page adds its own headers.
+    // A browser sends a preflight request first if the page adds custom headers.
     let preflight =
         format!("{page}access-control-request-method: GET\r\naccess-control-request-headers: authorization\r\n");
     let response = fetch_response_head(&node, "OPTIONS", POLLING_HANDSHAKE_PATH, &preflight).await;
@@ -74,8 +74,7 @@ async fn unlisted_origin_is_rejected_on_every_transport() {
     );
 }
 
-/// A balancer sends the next client's request on a connection that it has kept. The server must not close it at that
-/// moment.
+/// A balancer reuses an idle connection for the next client, so the server must not close it just then.
 #[tokio::test(flavor = "multi_thread")]
 async fn keep_alive_connection_outlives_the_header_timeout() {
     let header_timeout = Duration::from_millis(200);

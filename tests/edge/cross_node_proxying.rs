@@ -1,5 +1,5 @@
-//! Proxying of requests for sessions of another node, between two client ports in one process: which node gets them,
-//! how often, and what remains when one of the two is gone.
+//! Tests how a node proxies requests for another node's polling session, and what happens when either node goes away.
+//! Both client ports run in this process.
 
 use std::{
     collections::HashMap,
@@ -92,7 +92,7 @@ async fn polls_posts_and_upgrades_are_proxied_to_the_sessions_node() {
     let (a, proxy, b, peers) = start_proxying_node_pair().await;
     let path = b.open_polling_session().await;
     a.post(&path, "40").await;
-    // On a busy machine `ready` comes in a later poll than the reply.
+    // On a busy machine, `ready` arrives in a later poll than the CONNECT reply.
     let mut packets = a.poll_packets(&path).await;
     while !packets.iter().any(|packet| packet.starts_with("42")) {
         packets.extend(a.poll_packets(&path).await);
@@ -253,8 +253,8 @@ async fn session_on_a_dead_or_unresponsive_node_is_unknown() {
     assert_eq!(read_http_response(&mut waiting).await, unknown_sid_response());
 }
 
-/// The proxying node is blocked by backpressure, because the client does not read. So it does not notice that the
-/// session's node has closed the connection.
+/// The client does not read, so backpressure keeps the proxying node from noticing that the session's node has closed
+/// the connection.
 #[cfg_attr(not(target_os = "linux"), ignore = "needs Linux")]
 #[tokio::test(flavor = "multi_thread")]
 async fn stalled_client_is_disconnected_by_the_proxying_node_too() {

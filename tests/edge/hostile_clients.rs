@@ -1,5 +1,5 @@
-//! Requests and packets that no honest client sends, as raw bytes where a library would refuse to send them. The server
-//! must still run after each group, its memory must not have grown, and another client must have noticed nothing.
+//! Sends requests and packets that no honest client would, as raw bytes where a library refuses to. After each group,
+//! the server must still run, its memory must not have grown, and a bystander must have noticed nothing.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -17,10 +17,10 @@ use tokio_tungstenite::{WebSocketStream, tungstenite::Message};
 
 use crate::harness::{binary::rerun_in_subprocess, client_port::*};
 
-/// Largest growth of the process during one group. Each group sends or announces more than this.
+/// How much the process may grow during one group. Each group sends or announces more than this.
 const MEMORY_GROWTH_MAX: usize = 24 << 20;
 
-/// A server, and a client on it that takes no part in the hostile input.
+/// A server and a well-behaved client that is connected to it.
 struct ServerWithBystander {
     node: ClientPortFixture,
     bystander: WebSocketStream<TcpStream>,
@@ -39,8 +39,8 @@ impl ServerWithBystander {
         Self { node, bystander, last_ack_id: 0 }
     }
 
-    /// Runs a group twice, and checks the other client and the memory. Only growth during the second run counts,
-    /// because the process keeps memory that was freed after the first.
+    /// Runs a group twice, and checks the bystander and the memory. Only growth in the second run counts, because the
+    /// allocator keeps memory that the first has freed.
     async fn assert_survives_input(&mut self, group: &str, attempts: impl AsyncFn(&ClientPortFixture)) {
         self.run_and_check_bystander(group, &attempts).await;
         let before = resident_bytes();
@@ -61,15 +61,15 @@ impl ServerWithBystander {
     }
 }
 
-/// Resident memory of this process, in bytes. The server runs in it.
+/// Returns the resident memory of this process, which includes the server.
 fn resident_bytes() -> usize {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap_or_default();
     line.trim().trim_end_matches(" kB").parse::<usize>().unwrap_or_default() << 10
 }
 
-/// Sends packets on a new connection. Returns true if the connection still works afterwards: a bad packet is ignored,
-/// or ends its own connection and no other.
+/// Sends packets on a new connection, and returns true if it still works. A bad packet is either ignored or closes only
+/// its own connection.
 async fn connection_survives_packets(node: &ClientPortFixture, packets: impl IntoIterator<Item = Message>) -> bool {
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "").await;
@@ -90,8 +90,8 @@ async fn connection_survives_packets(node: &ClientPortFixture, packets: impl Int
     }
 }
 
-/// Sends a packet on a new connection. Returns true if the server closes the connection. The client sends nothing after
-/// the packet, because the server may respond to later packets before the close takes effect.
+/// Sends a packet on a new connection, and returns true if the server closes it. Nothing else is sent, because the
+/// server may still respond to later packets before the close takes effect.
 async fn packet_closes_connection(node: &ClientPortFixture, packet: &str) -> bool {
     let mut ws = node.open_websocket().await;
     connect_until_ready(&mut ws, "").await;
@@ -99,13 +99,13 @@ async fn packet_closes_connection(node: &ClientPortFixture, packet: &str) -> boo
     timeout(TEST_WAIT_TIMEOUT, async { while next_websocket_text(&mut ws).await.is_some() {} }).await.is_ok()
 }
 
-/// Makes a client's WebSocket frame, with a mask of zeros.
+/// Builds a client's WebSocket frame with an all-zero mask.
 fn masked_websocket_frame(head: u8, payload: &[u8]) -> Vec<u8> {
     assert!(payload.len() < 126, "the length must fit into one byte");
     [&[head, 0x80 | payload.len() as u8, 0, 0, 0, 0], payload].concat()
 }
 
-/// Sends bytes on a new connection. Reads until the server closes it, or has responded and waits for more.
+/// Sends bytes on a new connection, and returns the start of the response, or nothing if the server closes it.
 async fn exchange_tcp_bytes(node: &ClientPortFixture, bytes: &[u8]) -> String {
     let mut tcp = TcpStream::connect(&node.address).await.unwrap();
     // The server may close the connection before it has read everything.

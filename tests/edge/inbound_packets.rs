@@ -1,5 +1,5 @@
-//! Packets of a client as socketioxide receives them, over a WebSocket and over long-polling: events with any name, and
-//! packets of any length. Also the end of a session that socketioxide aborts.
+//! Tests packets from clients on both transports: events with unusual names, oversized packets, and sessions that
+//! socketioxide aborts.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ impl<'a> Client<'a> {
         [Self::WebSocket(Box::new(ws)), Self::Polling(node, path)]
     }
 
-    /// Sends these packets and waits for one that begins with `start`.
+    /// Sends packets, and waits for a packet that begins with `start`.
     async fn send_and_await(&mut self, packets: &[Message], start: &str) -> String {
         match self {
             Self::WebSocket(ws) => {
@@ -46,7 +46,7 @@ impl<'a> Client<'a> {
             Self::Polling(node, path) => {
                 let body = packets.iter().map(|packet| match packet {
                     Message::Text(text) => text.to_string(),
-                    // Three bytes of zero in base 64.
+                    // Three zero bytes in base64.
                     _ => "bAAAA".to_owned(),
                 });
                 node.post(path, &body.collect::<Vec<_>>().join("\x1e")).await;
@@ -56,7 +56,7 @@ impl<'a> Client<'a> {
     }
 }
 
-/// Starts a node that acks each event with the name of the handler that got it and the arguments that it read.
+/// Starts a node that acks each event with the name of its handler and the arguments it received.
 async fn start_acking_node() -> ClientPortFixture {
     let node = ClientPortFixture::start_default().await;
     node.io.ns("/", async |socket: SocketRef| {

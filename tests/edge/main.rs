@@ -1,4 +1,4 @@
-//! The client port alone: real sockets, real WebSockets, and socketioxide behind them.
+//! Tests of the client port in isolation, with real sockets and socketioxide but no store.
 
 #[path = "../harness/mod.rs"]
 mod harness;

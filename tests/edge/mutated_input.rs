@@ -1,5 +1,5 @@
-//! Fuzz tests with randomly damaged input, made from seeds: packets of clients, packets that are rewritten on their way
-//! to clients, and headers in which balancers report a client's address. `scripts/fuzz.sh` runs them for hours.
+//! Seeded fuzz tests for packets from clients, the rewriting of packets to clients, and the headers that balancers use
+//! to report a client's address. `scripts/fuzz.sh` runs them for hours.
 
 use std::time::{Duration, Instant};
 
@@ -20,9 +20,9 @@ use tokio_tungstenite::tungstenite::Message;
 
 use crate::harness::client_port::*;
 
-/// Number of cases of each test that needs no server, unless `MOIM_TEST_SECONDS` sets a duration.
+/// Cases per parser test, unless `MOIM_TEST_SECONDS` sets a duration.
 const PARSER_FUZZ_CASE_COUNT: u64 = 2000;
-/// The same for each test that sends its input to a server.
+/// The same for tests that need a server.
 const SERVER_FUZZ_CASE_COUNT: u64 = 50;
 
 /// Valid packets, as clients and servers write them.
@@ -42,11 +42,11 @@ const VALID_PACKET_CORPUS: [&str; 14] = [
     "0{\"sid\":\"0123456789abcdef\",\"upgrades\":[\"websocket\"],\"pingInterval\":25000,\"pingTimeout\":20000,\"maxPayload\":1000000}",
     "\x1e",
 ];
-/// Fragments of packets that have a meaning in the protocols.
+/// Fragments that have a meaning in the protocols.
 const FUZZ_PACKET_FRAGMENTS: [&str; 16] =
     ["\"", "\\", "\\u", "[", "]", "{", "}", ",", "-", "/", "0", "9999999999", "4", "5", "\x1e", "\u{10ffff}"];
 
-/// Random number generator xorshift64*. The same seed gives the same numbers.
+/// A seeded random number generator (xorshift64*).
 struct FuzzRng(u64);
 
 impl FuzzRng {
@@ -154,7 +154,7 @@ async fn server_survives_mutated_packets() {
     }
 }
 
-/// Fragments of the headers that report a request's source address.
+/// Fragments of the headers that report a client's address.
 const FORWARDED_HEADER_FRAGMENTS: [&str; 16] = [
     "6.6.6.6",
     "10.0.0.9",
@@ -174,8 +174,7 @@ const FORWARDED_HEADER_FRAGMENTS: [&str; 16] = [
     "\u{e9}",
 ];
 
-/// Balancers append to the headers that a client has sent. So the client's address is found, whatever the client
-/// writes.
+/// Balancers append to the client's headers, so nothing that the client writes can hide its address.
 #[test]
 fn client_address_is_found_despite_forged_headers() {
     let trusted = ["10.0.0.0/8", "fd00::/8"].map(|network| network.parse().unwrap());
@@ -221,10 +220,10 @@ async fn server_survives_mutated_proxy_headers() {
     let probe_status = async |header: &[u8], is_whole: bool| {
         let mut tcp = TcpStream::connect(&node.address).await.unwrap();
         let request = b"GET /livez HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-        // An error is no failure: the server may have closed already.
+        // Ignore errors, because the server may already have closed the connection.
         tcp.write_all(&[header, request].concat()).await.ok();
         if !is_whole {
-            // The header may announce more than it has. Then it takes part of the request, and would wait for the rest.
+            // A damaged header may announce more bytes than it has, so the server would wait for the rest.
             tcp.shutdown().await.ok();
         }
         read_http_response(&mut tcp).await.0

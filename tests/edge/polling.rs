@@ -1,4 +1,6 @@
-//! Long-polling as a client sees it: pending polls, ends of sessions, refusals, and the upgrade to a WebSocket.
+//! Tests long-polling: pending polls, the end of a session, refusals, and the upgrade to a WebSocket.
+//!
+//! In raw packets, `1` is close, `2` ping, `3` pong, `5` upgrade, `6` noop, `40` CONNECT and `42` EVENT.
 
 use std::{pin::pin, sync::atomic::Ordering::SeqCst, time::Duration};
 
@@ -43,7 +45,7 @@ async fn upgrade_releases_the_poll_and_continues_on_the_websocket() {
     assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
     assert_eq!(read_http_response(&mut waiting).await, (200, "6".to_owned()), "the pending poll was released");
     send_packet(&mut ws, "5").await;
-    // The CONNECT reply takes another code path on a WebSocket. It is still moim's.
+    // A WebSocket takes a different code path, which must also send moim's CONNECT reply.
     connect_until_ready(&mut ws, "/group-chat,").await;
     let bad = (400, r#"{"code":3,"message":"Bad request"}"#.to_owned());
     assert_eq!(node.get(&path).await, bad, "a poll of a WebSocket session");
@@ -108,7 +110,7 @@ async fn failed_upgrade_leaves_the_session_polling() {
         for frame in frames {
             send_packet(&mut ws, frame).await;
         }
-        // The session continues to poll until the client has chosen the WebSocket.
+        // The session keeps polling until the client commits to the WebSocket.
         node.post(&path, r#"42["say"]"#).await;
         assert_eq!(poll_for_packet(&node, &path, "42").await, r#"42["said",1]"#, "{frames:?}");
     }
@@ -377,7 +379,7 @@ async fn session_may_poll_and_upgrade_during_a_drain() {
     assert_eq!(next_websocket_text(&mut ws).await.unwrap(), "3probe");
 }
 
-/// python-engineio discards a longer response completely.
+/// python-engineio discards a longer response entirely.
 #[tokio::test(flavor = "multi_thread")]
 async fn poll_response_has_at_most_16_packets() {
     let node = ClientPortFixture::start_default().await;

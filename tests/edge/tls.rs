@@ -1,4 +1,4 @@
-//! Client port with TLS: WebSockets and polls, the usual forms of certificate files, and the reload of a certificate.
+//! Tests TLS on the client port: WebSockets and polls, common certificate file formats, and certificate reloads.
 
 use std::{
     path::{Path, PathBuf},
@@ -101,7 +101,7 @@ async fn open_tls_websocket(node: &ClientPortFixture, files: &CertFiles) -> TlsW
     ws
 }
 
-/// Returns the next text message. `None` if the connection has ended.
+/// Returns the next text message, or `None` if the connection has ended.
 async fn next_tls_websocket_text(ws: &mut TlsWebSocket) -> Option<String> {
     match timeout(TEST_WAIT_TIMEOUT, ws.next()).await.expect("a message in time") {
         Some(Ok(Message::Text(text))) => Some(text.to_string()),
@@ -179,7 +179,6 @@ async fn plain_http_gets_an_error_and_a_stalled_handshake_times_out() {
     };
     let begin_stalled_handshake = async |node: &ClientPortFixture| {
         let mut silent = TcpStream::connect(&node.address).await.unwrap();
-        // This is the start of a handshake that never continues.
         silent.write_all(&[0x16, 3, 1, 2, 0, 1]).await.unwrap();
         silent
     };
@@ -218,7 +217,7 @@ async fn certificate_reload_keeps_connections_open() {
     watching.abort();
 }
 
-/// Runs a command until it exits, while the node keeps running. Returns its exit code and standard error.
+/// Runs a `moim` command without blocking the node, and returns its exit code and stderr.
 async fn run_moim_command(arguments: [&str; 5]) -> (Option<i32>, String) {
     let command = binary::moim_command(&arguments);
     tokio::task::spawn_blocking(|| binary::run_for_exit_code_and_stderr(command)).await.unwrap()
@@ -256,7 +255,7 @@ async fn commands_reach_an_admin_port_over_tls() {
     assert!(code == Some(1) && why.contains("--admin-ca"), "{why}");
 }
 
-/// People put certificates into a file in any order. TLS demands the server's own first, then the one that signed it.
+/// People put certificates into a file in any order, but TLS needs the server's first, followed by its issuer's.
 #[test]
 fn certificate_chain_is_sorted_leaf_first() {
     let files = CertFiles::new();

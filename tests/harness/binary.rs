@@ -20,8 +20,8 @@ pub fn run_for_exit_code_and_stderr(mut command: Command) -> (Option<i32>, Strin
     (status.code(), String::from_utf8_lossy(&stderr).into_owned())
 }
 
-/// Reruns a test in a subprocess, for tests that measure or change their process. Returns true in the parent, and false
-/// in the subprocess, where the test has to do its work.
+/// Reruns a test in a subprocess, for tests that measure or modify their process. Returns true in the parent, and false
+/// in the subprocess, which does the work.
 pub fn rerun_in_subprocess(test: &str) -> bool {
     const TEST_SUBPROCESS_ENV_VAR: &str = "MOIM_TEST_APART";
     if std::env::var_os(TEST_SUBPROCESS_ENV_VAR).is_some() {
@@ -31,12 +31,12 @@ pub fn rerun_in_subprocess(test: &str) -> bool {
     command.args(["--exact", test, "--nocapture"]).env(TEST_SUBPROCESS_ENV_VAR, "1").stdin(Stdio::null());
     let Output { status, stdout, stderr } = command.output().expect("the test program runs");
     assert!(status.success(), "{}", String::from_utf8_lossy(&stderr));
-    // A name that matches no test is a success too.
+    // libtest also succeeds if the name matches no test.
     assert!(String::from_utf8_lossy(&stdout).contains(" 1 passed;"), "there is no test {test}");
     true
 }
 
-/// Polls `holds`, and returns true as soon as it holds. Returns false after a timeout of `seconds`.
+/// Polls `holds` until it returns true. Returns false if `seconds` pass first.
 pub fn becomes_true_within(seconds: u64, mut holds: impl FnMut() -> bool) -> bool {
     let deadline = Instant::now() + Duration::from_secs(seconds);
     loop {

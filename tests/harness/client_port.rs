@@ -1,4 +1,8 @@
-//! A client port for tests: real sockets, real WebSockets, and socketioxide behind them.
+//! A client port for tests, with real sockets and socketioxide but no store, and helpers that exchange raw packets with
+//! it.
+//!
+//! Engine.IO's packets are `0` open, `1` close, `2` ping, `3` pong, `5` upgrade and `6` noop. Socket.IO's are `40`
+//! CONNECT, `41` DISCONNECT, `42` EVENT, `43` ACK and `44` CONNECT_ERROR.
 
 use std::{
     convert::Infallible,
@@ -112,7 +116,7 @@ impl ClientPortFixture {
             let transport = service::transport_of_socket(&socket).unwrap();
             let sink = SocketSink::new(&hub, socket, transport.clone()).unwrap();
             sink.send_event(&EncodedEvent::from_json("moim:drain", r#"{"within":1}"#.to_owned()).unwrap()).unwrap();
-            // This would wait for ever if fewer bytes were counted as written than as queued.
+            // This would hang if fewer bytes were counted as written than as queued.
             transport.wait_until_drained(0).await;
             transport.close_gracefully().await;
         });
@@ -162,7 +166,6 @@ impl ClientPortFixture {
             .with_header("user-agent", "Mozilla/5.0")
     }
 
-    /// Status and body of a GET.
     pub async fn get(&self, path: &str) -> (u16, String) {
         self.request("GET", path, "").await
     }
@@ -172,12 +175,12 @@ impl ClientPortFixture {
         read_http_response(&mut tcp).await
     }
 
-    /// Sends a request. The caller reads the response.
+    /// Sends a request, and leaves reading the response to the caller.
     pub async fn start_request(&self, method: &str, path: &str, body: &str) -> TcpStream {
         let mut tcp = TcpStream::connect(&self.address).await.unwrap();
         let length = body.len();
         let head = format!("{method} {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\ncontent-length: {length}\r\n");
-        // An error is no failure: the server may have read enough and closed already.
+        // Ignore errors, because the server may already have read enough and closed the connection.
         tcp.write_all(format!("{head}\r\n{body}").as_bytes()).await.ok();
         tcp
     }
@@ -232,7 +235,7 @@ pub async fn read_http_response(tcp: &mut TcpStream) -> (u16, String) {
     (head.get(9..12).and_then(|status| status.parse().ok()).unwrap_or(0), body.to_owned())
 }
 
-/// The next message, without Engine.IO's pings, which may come at any moment.
+/// Returns the next message, skipping Engine.IO's pings, which may arrive at any time.
 pub async fn next_non_ping_message(ws: &mut WebSocketStream<TcpStream>) -> Option<tungstenite::Result<Message>> {
     loop {
         match timeout(TEST_WAIT_TIMEOUT, ws.next()).await.expect("a message in time") {
@@ -242,7 +245,7 @@ pub async fn next_non_ping_message(ws: &mut WebSocketStream<TcpStream>) -> Optio
     }
 }
 
-/// The next text message; `None` if the transport has ended, in whatever way.
+/// Returns the next text message, or `None` if the transport has ended in any way.
 pub async fn next_websocket_text(ws: &mut WebSocketStream<TcpStream>) -> Option<String> {
     match next_non_ping_message(ws).await {
         Some(Ok(Message::Text(text))) => Some(text.to_string()),
@@ -271,12 +274,11 @@ pub async fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
     timeout(TEST_WAIT_TIMEOUT, waits).await.expect(what);
 }
 
-/// Waits until a poll has arrived at its session.
 pub async fn wait_for_pending_poll(node: &ClientPortFixture) {
     wait_until("a poll waits", || node.transports.all().iter().any(|transport| transport.has_waiting_poll())).await;
 }
 
-/// Polls until a packet begins with `start`, and drops those before it.
+/// Polls until a packet begins with `start`, discarding all others.
 pub async fn poll_for_packet(node: &ClientPortFixture, path: &str, start: &str) -> String {
     loop {
         if let Some(packet) = node.poll_packets(path).await.into_iter().find(|packet| packet.starts_with(start)) {

@@ -1,4 +1,4 @@
-//! HTTP without a client library, so that a test sends exactly the bytes that it names.
+//! HTTP without a client library, so that tests control exactly which bytes are sent.
 
 use std::{io, net::SocketAddr, time::Duration};
 
@@ -12,7 +12,7 @@ use super::TEST_WAIT_TIMEOUT;
 
 pub const LOCALHOST_HOST_HEADER: &str = "Host: localhost\r\n";
 
-/// Returns head and body of the response. `headers` are whole lines; the length of the body is added to them.
+/// Returns the response's head and body. `headers` must be whole lines; `Content-Length` is added.
 pub async fn send_http_request(
     address: SocketAddr,
     method: &str,
@@ -31,12 +31,11 @@ pub async fn send_http_request(
     Ok((head.to_owned(), body.to_owned()))
 }
 
-/// Returns head and body of the response to a GET.
 pub async fn send_http_get(address: SocketAddr, path: &str) -> io::Result<(String, String)> {
     send_http_request(address, "GET", path, LOCALHOST_HOST_HEADER, "").await
 }
 
-/// Returns status and body of the response; `None` if there is none.
+/// Returns the response's status and body, or `None` if there is no response.
 pub async fn try_http_request(
     address: SocketAddr,
     method: &str,
@@ -64,8 +63,8 @@ pub async fn wait_for_node_ready(address: SocketAddr) {
     assert!(is_ready, "not ready; its last response: {last:?}");
 }
 
-/// Connects a client as stock clients do: a node that is busy or has no leader closes the connection before it serves
-/// the client, and the client retries. `connect` returns `None` for such an attempt.
+/// Retries `connect` while it returns `None`, as stock clients do when a busy or leaderless node closes the connection
+/// before serving them.
 pub async fn connect_with_retry<T>(connect: impl AsyncFn() -> Option<T>) -> T {
     let connected = async {
         loop {

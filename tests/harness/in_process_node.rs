@@ -1,4 +1,4 @@
-//! A node inside the test's own process.
+//! Runs a node inside the test process.
 
 use std::{net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -11,7 +11,7 @@ use moim::{
 };
 use tokio::{sync::oneshot, task::JoinHandle, time::timeout};
 
-/// Settings of a cluster of one node that admits every client and drains at once.
+/// Returns the settings for a single-node cluster that admits every client and drains almost immediately.
 pub fn single_node_config(name: &str, data: PathBuf, [client, admin, peer]: [SocketAddr; 3]) -> Config {
     let auth = Some(Auth::Open);
     let mut config =
@@ -23,7 +23,7 @@ pub fn single_node_config(name: &str, data: PathBuf, [client, admin, peer]: [Soc
     config
 }
 
-/// A running node. If this is dropped, the node runs until the runtime ends.
+/// A running node. Dropping this leaves the node running until the runtime shuts down.
 pub struct InProcessNode {
     stop: Option<oneshot::Sender<()>>,
     task: JoinHandle<moim_raft::Result<ExitReason>>,
@@ -50,7 +50,7 @@ impl InProcessNode {
         }
     }
 
-    /// Waits until the node has exited, by itself or on request.
+    /// Waits until the node has exited, for whatever reason.
     pub async fn exit_result(self, wait_timeout: Duration) -> moim_raft::Result<ExitReason> {
         timeout(wait_timeout, self.task).await.expect("it ends").expect("no panic")
     }

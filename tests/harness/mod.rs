@@ -1,4 +1,4 @@
-//! Helpers for the test programs in Rust. Each of them includes these modules.
+//! Helpers shared by the Rust test binaries, each of which includes this module.
 
 #![allow(dead_code, reason = "each test program uses a part of it")]
 
@@ -15,5 +15,5 @@ pub mod signals;
 
 use std::time::Duration;
 
-/// Timeout of each wait, which only ends a test that hangs. Nothing here takes that long, even on a busy machine.
+/// Timeout for every wait. Only a test that hangs should reach it, even on a busy machine.
 pub const TEST_WAIT_TIMEOUT: Duration = Duration::from_secs(120);

@@ -1,7 +1,8 @@
-//! Game tables: a server that uses every feature of application handlers. `tests/clients/library.test.mjs` runs three
-//! of them, with stock clients.
+//! A game server that uses every feature of application handlers. `tests/clients/library.test.mjs` runs three instances
+//! with stock clients.
 //!
-//! Each table is a namespace, such as `/table/red`. The chat is there too: players `join` rooms and send a `message`.
+//! Each table is a namespace, such as `/table/red`. The chat also runs there, so players can `join` rooms and send a
+//! `message`.
 
 use std::{
     sync::{
@@ -21,7 +22,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 const TABLE_NAMESPACE: &str = "/table/{name}";
-/// Room in which the players read who has left permanently.
+/// The room that announces players who have left permanently.
 const DEPARTURES_ROOM: &str = "door";
 
 /// Number of players on this node.
@@ -58,8 +59,8 @@ async fn main() -> Result<(), moim::Error> {
     Builder::from(FullConfig::from_env()?).handlers(handlers).build()?.run().await
 }
 
-/// Admits clients that have a ticket. Every third check fails as if the ticket office did not respond, and the client
-/// retries by itself.
+/// Admits clients that have a ticket. Every third check fails as if the ticket service were down, and the client
+/// retries automatically.
 async fn check_ticket(client: Handshake, nth: usize) -> Result<(), Refusal> {
     if nth.is_multiple_of(3) {
         return Err(Refusal::ForNow);
@@ -86,7 +87,7 @@ async fn validate_event(_: SocketRef, event: Event) -> Result<(), &'static str> 
     }
 }
 
-/// Replaces the message `/roll` by a number, which differs at each attempt.
+/// Replaces the message `/roll` with a number that differs on each attempt.
 async fn roll_dice(_: SocketRef, event: Event) -> Result<Verdict, &'static str> {
     static ROLLS: AtomicUsize = AtomicUsize::new(1);
     let mut message: serde_json::Value = event.data().unwrap_or_default();
@@ -105,18 +106,18 @@ async fn echo_move(socket: SocketRef, Data(n): Data<u32>) {
         2 => socket.emit("moved", &n),
         _ => socket.emit("moved", &n).and_then(|()| socket.emit("turn", &[(); 0])),
     };
-    // An error means that the client has gone. It gets nothing that was emitted while it is away.
+    // An error means that the client is gone. It misses whatever is emitted while it is away.
     sent.ok();
 }
 
-/// Sends a text to one player, on whichever node that is.
+/// Sends a text to one player, on any node.
 async fn send_whisper(socket: SocketRef, io: SocketIo, Data(whisper): Data<Whisper>, ack: AckSender) {
     let Some(table) = io.of(socket.ns()) else { return };
     let sent = table.to(whisper.to).emit("whisper", &json!({ "from": socket.id, "text": whisper.text })).await;
     ack.send(&json!({ "ok": sent.is_ok() })).ok();
 }
 
-/// Counts the players of all nodes. Each node only knows its own.
+/// Counts the players across all nodes, each of which knows only its own.
 async fn count_players(io: SocketIo, State(players): State<PlayerCount>, ack: AckSender) {
     let response = match io.server_side_emit::<usize>("players", &()).await {
         Ok(others) => {

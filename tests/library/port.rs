@@ -1,8 +1,8 @@
-//! The port of `tests/clients/parity/app.mjs`, which is an app for Socket.IO on Node.js. `tests/clients/parity.test.mjs` runs the same
-//! clients against both, and finds each line of `src/docs/extend/rust-handlers.md` in them.
+//! A Rust port of `tests/clients/parity/app.mjs`, a Socket.IO app for Node.js. `tests/clients/parity.test.mjs` runs the
+//! same clients against both, and checks that they contain the API equivalents in `src/docs/extend/rust-handlers.md`.
 //!
-//! The namespace `/work` and the route `/work` have no counterpart: `tests/clients/team_work.test.mjs` stops the node while they run.
-//! The variable `KEEP` is `events`, `connections` or empty.
+//! The `/work` namespace and route exist only here: `tests/clients/team_work.test.mjs` stops the node while they run.
+//! The `KEEP` environment variable is `events`, `connections` or empty.
 
 use std::{collections::BTreeSet, env, path::PathBuf, sync::Arc, time::Duration};
 
@@ -214,7 +214,7 @@ async fn register_work_events(socket: SocketRef) {
     socket.on("tick", async |cluster: Cluster| cluster.stopping().await);
 }
 
-/// Runs until the test makes a file of this name beside the data directory.
+/// Runs until the test creates a file with this name next to the data directory.
 async fn run_job(name: &str) {
     println!("{name} begins");
     let file = PathBuf::from(env::var_os("MOIM_DATA").unwrap_or_default()).with_file_name(name);

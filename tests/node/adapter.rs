@@ -1,5 +1,5 @@
-//! socketioxide's adapter across three nodes: everything that socketioxide's own end-to-end tests check for its Redis
-//! adapter, with 10 clients on 3 nodes. Then one of the nodes is killed or stops responding.
+//! Tests moim's socketioxide adapter with 10 clients on 3 nodes. This covers socketioxide's end-to-end tests for its
+//! Redis adapter, and nodes that die or hang. The handlers for the events are in `processes/adapter_test_app.rs`.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -124,7 +124,7 @@ async fn acks_come_back_from_all_nodes() {
         let acks = client.emit_and_await_ack("broadcast_with_ack", json!(null)).await;
         assert_eq!(json_to_unique_strings(&acks[0]), expected);
     }
-    // Acks carry the sids that clients know.
+    // Acks carry the public sids, which clients know.
     let all: BTreeSet<String> = client_sids(&clients);
     assert_eq!(query(&clients[0], "who_acks", json!(null)).await, all);
     // A missing ack becomes an error after the timeout, without affecting the others.
@@ -166,7 +166,7 @@ async fn sockets_and_rooms_are_seen_and_moved_from_any_node() {
 async fn remote_socket_operations_reach_only_their_target() {
     let cluster = ChildProcessCluster::start().await;
     let clients = cluster.connect_clients(10).await;
-    // Each node acts on a socket of each node, its own included.
+    // Each node acts on a socket of every node, including its own.
     for from in &clients[..3] {
         for to in &clients[3..6] {
             from.emit_and_await_ack("emit_from_remote_sock", json!(to.sid)).await;
@@ -227,7 +227,6 @@ async fn slow_consumer_is_cut_without_affecting_others() {
     let [sender, slow, other, neighbour] = clients.try_into().ok().unwrap();
     sender.emit_and_await_ack("enter", json!("sender")).await;
     slow.set_reading_paused(true);
-    // Enough events to fill the kernel's buffers.
     const BUFFER_FILLING_EVENT_COUNT: usize = 500;
     for _ in 0..BUFFER_FILLING_EVENT_COUNT {
         sender.emit_and_await_ack("emit_text", json!("x".repeat(40 << 10))).await;
@@ -252,7 +251,7 @@ async fn dead_node_does_not_block_the_others() {
     for client in &doomed[1..] {
         client.set_auto_ack(false);
     }
-    // Acks that a dying node owes become errors at once, without the timeout of 30 s.
+    // Acks that a dead node still owes fail immediately, not after the 30 s timeout.
     let pending = here[0].emit_with_ack("acks_within", json!(30_000)).await;
     wait_for_ack_from(&here[0], &doomed[0]).await;
     cluster.kill_node(2).await;
@@ -294,7 +293,7 @@ async fn wait_for_ack_from(requester: &SocketIoTestClient, responder: &SocketIoT
     while requester.expect_event("acked").await[0] != json!({ "by": responder.sid }) {}
 }
 
-/// Checks that everything works for the other nodes' clients, while the last node does not respond.
+/// Checks that everything works for the clients of the surviving nodes.
 async fn assert_surviving_nodes_work(here: &[SocketIoTestClient]) {
     let done = async |name: &str| here[0].emit_and_await_ack(name, json!(null)).await;
     assert_eq!(json_to_unique_strings(&done("fetch_sockets").await[0]), client_sids(here));

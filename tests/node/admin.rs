@@ -1,4 +1,4 @@
-//! Admin port of a cluster with one real node: access, routes and errors.
+//! Tests the admin port of a single real node: access checks, routes and errors.
 
 use futures_util::StreamExt;
 use serde_json::{Value, json};
@@ -164,7 +164,7 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
     assert_eq!(next.as_str(), r#"42["bell",null]"#, "each socket once");
     wait_for_packet(&mut bo, r#"42["dot",1]"#).await;
 
-    // A client that cannot recover gets the emitted arguments and nothing else.
+    // A client without recovery receives only the emitted arguments.
     let mut plain = node.connect_with_auth(json!({ "user": "plain", "csr": false }), &[]).await;
     assert_eq!(recipient_count(json!({ "all": true, "event": "say", "args": ["text"] })).await, json!(3));
     wait_for_packet(&mut ann, r#"42["say","text",null]"#).await;
@@ -187,7 +187,7 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
         let (status, response) = emit(body.clone()).await;
         assert_eq!((status, &response["error"]["code"]), (400, &json!("bad_request")), "{body}");
     }
-    // Ids from a database are numbers. Clients may send them as they are, and so may operators.
+    // Database ids are often numbers, so operators may send them unquoted, as clients can.
     let (status, joined) = node.admin_post("/v1/users/bo/join", r#"{ "room": 42 }"#).await;
     assert_eq!((status, &joined["room"]), (200, &json!("42")));
     assert_eq!(recipient_count(json!({ "rooms": [42], "users": [7], "event": "x" })).await, json!(1));
@@ -195,7 +195,7 @@ async fn admin_emit_reaches_rooms_users_and_sids_once() {
     assert_eq!(node.admin_get_json("/v1/rooms/42/messages").await["messages"][1]["user"], json!("7"));
     let (status, response) = emit(json!({ "ns": "/nothing", "rooms": ["here"], "event": "x" })).await;
     assert_eq!((status, &response["error"]["code"]), (404, &json!("not_found")), "nobody can be there");
-    // This is one byte more than the node accepts.
+    // A body one byte over the limit is refused.
     let event = json!({ "rooms": ["here"], "event": "x", "args": [""] });
     let blob = "x".repeat((1 << 20) + 1 - event.to_string().len());
     assert_eq!(emit(json!({ "rooms": ["here"], "event": "x", "args": [blob] })).await.0, 413);
@@ -214,7 +214,7 @@ async fn a_client_that_does_not_read_is_cut_off_and_counted() {
     let _silent = node.connect_client("ann", &[]).await;
     assert_eq!(slow_consumer_count().await, "0");
     let large = json!({ "users": ["ann"], "event": "x", "args": ["x".repeat(1_000_000)] }).to_string();
-    // The kernel's buffers hold a few events, and the queue holds one. The seat is closed after that.
+    // The kernel's buffers hold a few events and the queue holds one. After that, the client is disconnected.
     for _ in 0..64 {
         if node.admin_post("/v1/emit", &large).await.1["sockets"] == json!(0) || slow_consumer_count().await == "1" {
             break;
@@ -232,7 +232,7 @@ async fn stalled_request_does_not_block_shutdown() {
     let node = SingleNodeFixture::start().await;
     let mut half = TcpStream::connect(node.admin).await.expect("a connection");
     half.write_all(b"GET /v1/cluster HTTP/1.1\r\nHost: local").await.expect("sent");
-    // A body has no timeout, so a node that waited for this one would never exit.
+    // Request bodies have no timeout, so a node that waited for this one would never exit.
     let mut bodiless = TcpStream::connect(node.admin).await.expect("a connection");
     let head = "POST /v1/emit HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: 9\r\nExpect: 100-continue\r\n\r\n";
     bodiless.write_all(head.as_bytes()).await.expect("sent");

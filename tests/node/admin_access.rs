@@ -1,5 +1,4 @@
-//! Access to an admin port that has tokens. Tests each route of the router's table, with each method and each kind of
-//! caller.
+//! Tests access to an admin port with tokens: every route, with every method and every kind of caller.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -22,7 +21,7 @@ use crate::{
 
 const HTTP_METHODS: [&str; 5] = ["GET", "POST", "PUT", "PATCH", "DELETE"];
 
-/// Makes a token and its line for the file, with `moim token admin`.
+/// Runs `moim token admin`, and returns the token and its line for the tokens file.
 fn create_admin_token(role: &str, name: &str) -> (String, String) {
     let output = moim_command(&["token", "admin", "--role", role, "--name", name]).output().expect("the binary runs");
     let text = String::from_utf8(output.stdout).expect("text");
@@ -34,15 +33,14 @@ async fn start_node_with_admin_tokens(file: &Path) -> SingleNodeFixture {
     SingleNodeFixture::with_config(|config| config.admin_tokens_file = Some(file.to_owned())).await
 }
 
-/// Returns the status of a request whose `Host` is a name that another machine would use.
+/// Sends a request with a `Host` that another machine would use, and returns the status.
 async fn remote_admin_request_status(node: &SingleNodeFixture, method: &str, path: &str, token: Option<&str>) -> u16 {
     let bearer = token.map(|token| format!("Authorization: Bearer {token}\r\n")).unwrap_or_default();
     let headers = format!("Host: node1.example:3100\r\n{bearer}");
     node.admin_request(method, path, &headers).await.unwrap_or_else(|| panic!("{method} {path}: no response")).0
 }
 
-/// Returns true if a role may use a route. These rules are written down a second time here, so that they test the
-/// router's table.
+/// Returns true if a role may use a route. The rules are deliberately duplicated here, to test the router's table.
 fn role_may_use_route(role: Role, method: &str, path: &str) -> bool {
     let is_status = ["/metrics", "/openapi.json", "/v1/gaps", "/v1/namespaces", "/v1/compact", "/v1/state/hash"]
         .contains(&path)
@@ -79,7 +77,7 @@ async fn each_route_is_for_the_roles_that_may_use_it() {
     for path in paths {
         let url_path = path.replace("{name}", "nobody").replace("{room}", "nobody").replace("{sid}", "nobody");
         let url_path = url_path.replace("{user}", "nobody").replace("{id}", "00000000001");
-        // The response of this route is an endless stream by default.
+        // By default, this route responds with an endless stream.
         let url_path = if path == "/v1/events" { format!("{path}?follow=false") } else { url_path };
         assert!(!url_path.contains('{'), "{path}: add a value for its parameter");
         let is_probe = ["/", "/livez", "/readyz"].contains(&path);
@@ -160,7 +158,7 @@ async fn commands_take_a_token_from_a_file_or_the_environment() {
     let (token, line) = create_admin_token("operate", "ada");
     let (reader, reader_line) = create_admin_token("read", "eve");
     fs::write(&file, format!("{line}\n{reader_line}")).expect("written");
-    // The file has the token and its line, as the command writes them.
+    // The file contains both the token and its line, as the command prints them.
     fs::write(&token_file, format!("{token}\n{line}\n")).expect("written");
     let node = start_node_with_admin_tokens(&file).await;
     let admin = node.admin.to_string();
@@ -173,7 +171,7 @@ async fn commands_take_a_token_from_a_file_or_the_environment() {
 
     let (code, error) = run(&["status", "--admin", &admin], &[]).await;
     assert!(code == Some(1) && error.contains("--admin-token-file"), "{error}");
-    // A server that closes every connection simulates a node that is down. The command then tries the next address.
+    // Simulate a node that is down by closing every connection. The command then tries the next address.
     let down = TcpListener::bind("127.0.0.1:0").await.expect("a port");
     let down_address = down.local_addr().expect("bound").to_string();
     let _down = AbortOnDropHandle::new(tokio::spawn(async move { while down.accept().await.is_ok() {} }));

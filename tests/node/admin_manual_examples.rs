@@ -1,5 +1,5 @@
-//! Test of the admin port's manual: each example is sent to a node, and the response must have the shape that the
-//! manual shows. The manual also lists each route and each metric.
+//! Checks the admin API's manual against a real node. Each example must get a response of the documented shape, and
+//! every route and metric must be listed.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,6 @@ use crate::{
 const ADMIN_MANUAL: &str = include_str!("../../src/docs/reference/admin.md");
 const METRICS_PAGE: &str = include_str!("../../src/docs/reference/metrics.md");
 
-/// An example of the manual: a request with its body, and the response to it.
 struct AdminManualExample<'a> {
     method: &'a str,
     path: &'a str,
@@ -23,7 +22,7 @@ struct AdminManualExample<'a> {
     response: &'a str,
 }
 
-/// Reads the examples of the manual. Each is a block of HTTP, followed by a block of JSON.
+/// Parses the manual's examples, each an HTTP block followed by a JSON block.
 fn parse_admin_manual_examples() -> impl Iterator<Item = AdminManualExample<'static>> {
     ADMIN_MANUAL.split("```http\n").skip(1).map(|text| {
         let (request, rest) = text.split_once("```").expect("the request ends");
@@ -35,8 +34,8 @@ fn parse_admin_manual_examples() -> impl Iterator<Item = AdminManualExample<'sta
     })
 }
 
-/// Returns the shape of a value: its keys and the types of its leaves. A list has the shape of its first element.
-/// `null` matches anything.
+/// Reduces a value to its keys and leaf types, and a list to its first element. A `null` in `value` or at the same
+/// place in `other` matches anything.
 fn json_shape(value: &Value, other: &Value) -> Value {
     match (value, other) {
         (Value::Null, _) | (_, Value::Null) => Value::Null,
@@ -82,7 +81,7 @@ async fn each_manual_example_gets_the_documented_response() {
     node.stop().await;
 }
 
-/// The first cells of a page's tables that are written as code.
+/// Returns the code spans in the first column of a page's tables.
 fn code_in_first_column(page: &str) -> impl Iterator<Item = &str> {
     page.lines().filter_map(|line| Some(line.strip_prefix("| `")?.split_once('`')?.0))
 }
@@ -95,7 +94,8 @@ async fn table_of_routes_has_each_route_and_no_success_is_shown_as_an_error() {
     for (path, operations) in document["paths"].as_object().expect("paths") {
         for (method, operation) in operations.as_object().expect("methods") {
             routes.insert(format!("{} {path}", method.to_uppercase()));
-            // The document takes a route's first example from the manual, so the example of an error must come later.
+            // The OpenAPI document uses a route's first example from the manual, so an error example must not come
+            // first.
             let example = &operation["responses"]["200"]["content"]["application/json"]["example"];
             assert!(example.get("error").is_none(), "{method} {path}: {example}");
         }
@@ -110,7 +110,7 @@ async fn page_of_metrics_has_each_metric() {
     let node = SingleNodeFixture::start().await;
     let (_, scraped) = node.try_admin_get("/metrics").await.expect("a response");
     let of_node = scraped.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split(' ').next());
-    // Only a node with workers reports these.
+    // Only a node with workers reports these, so take them from the source.
     let of_workers = include_str!("../../src/admin/monitoring/worker_metrics.rs").split('"');
     let is_metric = |name: &&str| name.starts_with("moim_") || name.starts_with("process_");
     let metrics: BTreeSet<_> = of_node.chain(of_workers.filter(is_metric)).collect();

@@ -1,5 +1,4 @@
-//! Limits on clients. Each is reached by one client that does too much, while the tests check how other clients are
-//! affected.
+//! Tests the limits on clients: one client exceeds a limit, and the tests check how it and the others are affected.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -28,7 +27,7 @@ use crate::harness::{
 
 type WebSocket = WebSocketStream<TcpStream>;
 
-/// A whole node with these limits.
+/// An in-process node with custom limits.
 struct NodeWithLimits {
     client_address: SocketAddr,
     admin: SocketAddr,
@@ -61,7 +60,6 @@ impl NodeWithLimits {
         ws
     }
 
-    /// Number of times that a limit was reached.
     async fn limit_hit_count(&self, limit: &str) -> u64 {
         let (_, metrics) = http::try_http_request(self.admin, "GET", "/metrics", http::LOCALHOST_HOST_HEADER, "")
             .await
@@ -71,7 +69,7 @@ impl NodeWithLimits {
     }
 }
 
-/// Sends the same event `count` times at once, and returns the acks.
+/// Sends the same event `count` times without waiting, and returns the acks.
 async fn flood_events(ws: &mut WebSocket, count: usize) -> Vec<Value> {
     for n in 0..count {
         ws.feed(Message::text(format!("42{n}[\"rooms\"]"))).await.unwrap();
@@ -88,7 +86,6 @@ async fn flood_events(ws: &mut WebSocket, count: usize) -> Vec<Value> {
     acks
 }
 
-/// Waits for a packet that contains `word`.
 async fn wait_for_packet_containing(ws: &mut WebSocket, word: &str) {
     while !next_websocket_text(ws).await.expect("admitted after waiting").contains(word) {}
 }
@@ -215,7 +212,7 @@ async fn connect_rate_limit_admits_returning_clients_first() {
     let mut ws = node.open_websocket().await;
     send_packet(&mut ws, "40").await;
     let reply: Value = serde_json::from_str(&next_websocket_text(&mut ws).await.unwrap()[2..]).unwrap();
-    // The session of a client that leaves before its `ready` is closed at once.
+    // Wait for `ready`, because a client that leaves earlier has its session closed immediately.
     assert!(next_websocket_text(&mut ws).await.unwrap().contains("ready"));
     drop(ws);
     let began = Instant::now();
@@ -240,7 +237,7 @@ async fn connect_rate_limit_admits_returning_clients_first() {
     assert!(node.limit_hit_count("handshakes").await >= 10);
 }
 
-/// Balancers and operators notice a full node, and a supervisor does not restart it.
+/// Balancers and operators must notice a full node, but a supervisor must not restart it.
 #[tokio::test(flavor = "multi_thread")]
 async fn full_node_is_not_ready_but_live() {
     let node = NodeWithLimits::start(|config| config.limits.connections = 2).await;
@@ -262,7 +259,7 @@ async fn full_node_is_not_ready_but_live() {
 
 const POLLING_HANDSHAKE_PATH: &str = "/socket.io/?EIO=4&transport=polling";
 
-/// Starts a client port behind a balancer of this machine. Each client address may have two sessions.
+/// Starts a client port behind a local balancer, with a limit of two sessions per client address.
 async fn start_address_limited_port(speaks_proxy: bool) -> client_port::ClientPortFixture {
     let proxies = TrustedProxies::new(&["127.0.0.0/8".parse().unwrap()], "x-forwarded-for", speaks_proxy).unwrap();
     client_port::ClientPortFixture::start(client::ClientPortLimits {
@@ -281,7 +278,7 @@ async fn send_polling_handshake(node: &client_port::ClientPortFixture, preamble:
     tcp
 }
 
-/// Reads the status of a response. The connection stays open.
+/// Reads a response's status without closing the connection.
 async fn read_http_status(tcp: &mut TcpStream) -> String {
     let mut start = [0; 12];
     tokio::io::AsyncReadExt::read_exact(tcp, &mut start).await.unwrap();
@@ -296,7 +293,7 @@ async fn sessions_are_limited_per_forwarded_address() {
     {
         assert_eq!(read_http_status(&mut send_polling_handshake(&node, "", address).await).await, wanted, "{address}");
     }
-    // The server accepts the WebSocket and then closes it. A refused upgrade would make the client use long-polling
+    // The WebSocket is accepted and then closed, because a refused upgrade would leave the client on long-polling
     // permanently.
     let request = node.browser_handshake().with_header("x-forwarded-for", "203.0.113.9");
     let tcp = TcpStream::connect(&node.address).await.unwrap();

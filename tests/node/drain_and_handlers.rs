@@ -1,5 +1,5 @@
-//! A cluster of one node, as its clients see it: a drain ends when the last client has gone, and a new client waits for
-//! an application handler. `cluster_api` has the tests with three nodes.
+//! Tests drains and application handlers as clients see them, and provides the fixtures for the submodules. Most tests
+//! use a single node; `cluster_api` uses three.
 
 mod app_guarantees;
 mod cluster_api;
@@ -32,9 +32,9 @@ use crate::harness::{
     ports,
 };
 
-/// Window of a drain: far longer than any wait.
+/// Far longer than any wait in these tests.
 const LONG_DRAIN_WINDOW: Duration = Duration::from_secs(3600);
-/// Delay of a slow connect handler: longer than the timeout with which a seat waits for its socket.
+/// Longer than a seat, the queue in front of a socket, waits for that socket.
 const SLOW_CONNECT_HANDLER_DELAY: Duration = Duration::from_secs(6);
 
 struct NodeWithAppHandlers {
@@ -66,7 +66,6 @@ impl NodeWithAppHandlers {
         open_websocket(self.client_address).await
     }
 
-    /// Connects a client and waits until it is ready.
     async fn connect_client(&self) -> WebSocketStream<TcpStream> {
         let mut ws = self.open_websocket().await;
         connect_until_ready(&mut ws, "").await;
@@ -74,7 +73,6 @@ impl NodeWithAppHandlers {
     }
 }
 
-/// Opens an Engine.IO session over a WebSocket.
 async fn open_websocket(address: SocketAddr) -> WebSocketStream<TcpStream> {
     let url = format!("ws://{address}/socket.io/?EIO=4&transport=websocket");
     let tcp = TcpStream::connect(address).await.expect("accepted");
@@ -83,12 +81,11 @@ async fn open_websocket(address: SocketAddr) -> WebSocketStream<TcpStream> {
     ws
 }
 
-/// Waits until the transport is closed.
 async fn wait_for_websocket_close(ws: &mut WebSocketStream<TcpStream>) {
     while next_websocket_text(ws).await.is_some() {}
 }
 
-/// Waits for a packet that begins with `start`, and drops those before it.
+/// Waits for a packet that begins with `start`, discarding earlier ones.
 async fn wait_for_packet(ws: &mut WebSocketStream<TcpStream>, start: &str) -> String {
     loop {
         let packet = next_websocket_text(ws).await.expect("it is still there");
@@ -141,7 +138,7 @@ async fn drain_does_not_wait_for_a_client_that_has_left() {
     assert_eq!(node.running.exit_result(TEST_WAIT_TIMEOUT).await.expect("no error"), ExitReason::Shutdown);
 }
 
-/// Handlers of a namespace `/slow`, where each connect takes one permit of this semaphore.
+/// Returns handlers for `/slow`, where each connect waits for a permit from the returned semaphore.
 fn gated_connect_handlers() -> (Handlers, Arc<Semaphore>) {
     #[expect(clippy::disallowed_methods, reason = "a test")]
     let gate = Arc::new(Semaphore::new(0));
@@ -233,7 +230,7 @@ async fn client_recovers_messages_that_each_fill_its_queue() {
     }
 
     let mut back = node.open_websocket().await;
-    // A small receive buffer, because bytes that the kernel takes at once do not wait in the queue.
+    // Shrink the receive buffer, so that the bytes wait in the server's queue and not in the kernel.
     socket2::SockRef::from(back.get_ref()).set_recv_buffer_size(64 << 10).expect("it is open");
     send_packet(&mut back, &format!(r#"40{{"user":"away","pid":{}}}"#, reply["pid"])).await;
     assert!(wait_for_packet(&mut back, r#"42["ready""#).await.contains(r#""recovered":true"#));
@@ -269,7 +266,7 @@ async fn client_is_disconnected_when_its_handler_panics() {
     let handlers = Handlers::default().on_connect("/broken", move |_: SocketRef| {
         let gate = gate.clone();
         async move {
-            // The cut discards what has not been written yet.
+            // Wait until the client has its reply, because the cut discards unwritten data.
             gate.notified().await;
             panic!("a deliberate panic")
         }

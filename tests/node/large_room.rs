@@ -1,6 +1,6 @@
-//! A room of 20,000 members. A join costs only what its limits allow, however large the room is.
+//! Tests that the cost of a join is bounded by the limits, even in a room with 20,000 members.
 //!
-//! The members are written directly through a store. Then a node is started on its directory, and clients connect.
+//! The members are written directly to a store. A node then starts on that directory, and clients connect to it.
 
 use std::{
     collections::BTreeSet,
@@ -29,7 +29,7 @@ use crate::harness::{
 };
 
 const LARGE_ROOM_MEMBER_COUNT: usize = 20_000;
-/// Number of members whose commands are in flight at a time.
+/// How many members' commands are in flight at once.
 const JOIN_BATCH_SIZE: usize = 100;
 
 fn nth_room_member(n: usize) -> User {
@@ -106,7 +106,7 @@ async fn fill_room_with_members(data: &Path, port: TcpListener) -> Vec<Vec<Effec
 struct ChatTestClient {
     ws: WebSocketStream<MaybeTlsStream<TcpStream>>,
     last_ack_id: u64,
-    /// Events that came while the client waited for something else.
+    /// All events received so far.
     events: Vec<Value>,
 }
 
@@ -129,7 +129,7 @@ impl ChatTestClient {
         self.ws.send(Message::text(packet)).await.unwrap();
     }
 
-    /// The next packet; `None` if the connection was closed. Events are kept.
+    /// Returns the next packet, or `None` if the connection was closed. Answers pings and records events.
     async fn next_packet(&mut self) -> Option<String> {
         let Some(Ok(Message::Text(packet))) = timeout(TEST_WAIT_TIMEOUT, self.ws.next()).await.expect("in time") else {
             return None;
@@ -143,7 +143,7 @@ impl ChatTestClient {
         Some(packet.to_string())
     }
 
-    /// Sends a request, and returns its ack and the size of the ack's packet.
+    /// Sends a request, and returns its ack and the ack's size in bytes.
     async fn request(&mut self, event: &str, payload: Value) -> (Value, usize) {
         self.last_ack_id += 1;
         let ack_id = self.last_ack_id;

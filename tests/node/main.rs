@@ -1,4 +1,4 @@
-//! Whole nodes: a cluster of one or three in this process, or as processes of their own where one of them is killed.
+//! Tests of complete nodes, alone or in clusters of three. They run in this process, unless a test has to kill one.
 
 #[path = "../../raft/tests/process/fault_proxy.rs"]
 mod fault_proxy;

@@ -1,4 +1,4 @@
-//! Membership changes, over admin HTTP and the command line. Any node accepts the request; the leader decides.
+//! Tests membership changes through the admin API and the CLI. Any node accepts the request, and the leader decides.
 
 use std::{net::SocketAddr, process::Stdio, time::Duration};
 
@@ -93,12 +93,12 @@ impl MembershipTestCluster {
         self.nodes.iter().position(|node| leader == node.name.as_str()).expect("it is one of them")
     }
 
-    /// Exit code, standard output and standard error of `moim node …` against one node.
+    /// Runs `moim node …` against node `i`.
     async fn run_node_command(&self, i: usize, args: &[&str]) -> (Option<i32>, String, String) {
         self.run_cli_command(i, &[&["node"], args].concat()).await
     }
 
-    /// The same for any command.
+    /// Runs a command against node `i`, and returns its exit code, stdout and stderr.
     async fn run_cli_command(&self, i: usize, args: &[&str]) -> (Option<i32>, String, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_moim"));
         command.args(args).args(["--admin", &self.nodes[i].admin.to_string()]);
@@ -175,7 +175,7 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
     let (status, body) = c.admin_request_json(queried, "POST", "/v1/nodes", json!({ "name": "node4" })).await;
     assert_eq!((status, &body["role"]), (200, &json!("voter")), "a second request succeeds at once");
 
-    // Another node gets the request to remove the leader, which transfers leadership first.
+    // Ask another node to remove the leader, which transfers leadership first.
     let (code, out, error) = c.run_node_command(other, &["remove", &c.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
     assert!(out.contains("was removed for good: 3 voters; can tolerate losing 1 of them"), "{out}");
@@ -190,7 +190,7 @@ async fn fourth_node_joins_as_learner_is_promoted_and_leaders_are_removed() {
         "{nodes}"
     );
 
-    // The leader itself gets the request. Once it is removed, it no longer knows the voters.
+    // Ask the leader to remove itself. Afterwards it no longer knows the voters.
     let leader = c.leader().await;
     let (code, out, error) = c.run_node_command(leader, &["remove", &c.nodes[leader].name]).await;
     assert_eq!(code, Some(0), "{error}");
@@ -223,7 +223,7 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
         ("POST", "/v1/cluster/leader", json!({ "to": "node1" }), 400, "bad_request"),
         ("POST", "/v1/cluster/leader", json!({ "node": "node9" }), 404, "not_found"),
         ("PUT", "/v1/nodes", Value::Null, 405, "method_not_allowed"),
-        // These nodes run within this test, whose process cannot be replaced.
+        // These nodes run inside the test process, which cannot be replaced.
         ("POST", "/v1/nodes/node1/upgrade", Value::Null, 409, "needs_restart"),
         ("POST", "/v1/nodes/node9/upgrade", Value::Null, 404, "not_found"),
     ];
@@ -252,6 +252,7 @@ async fn unsafe_change_is_refused_with_its_reason_and_exit_code_3() {
     })
     .await;
 
+    // With one voter down, only that voter may be removed.
     c.nodes[dead].running.request_stop();
     c.wait_for_node_list(alive, "it is shown as down", |nodes| {
         find_node_row(nodes, "name", &json!(dead_name)).is_some_and(|row| row["up"] == json!(false))
@@ -308,7 +309,7 @@ async fn without_a_quorum_no_leader_is_shown_and_errors_name_the_quorum() {
     let leader = c.leader().await;
     let others = [(leader + 1) % 3, (leader + 2) % 3];
     assert_eq!(c.run_cli_command(leader, &["status", "--check"]).await, (Some(0), String::new(), String::new()));
-    // The leader itself does not notice for a while.
+    // The leader takes a while to notice.
     others.iter().for_each(|other| c.nodes[*other].running.request_stop());
     c.wait_for_node_list(leader, "it has no quorum", |nodes| leader_row(nodes).is_none()).await;
     let (_, metrics) = c.admin_request(leader, "GET", "/metrics", "").await.expect("a response");

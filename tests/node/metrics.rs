@@ -1,4 +1,4 @@
-//! `GET /metrics` of three nodes, around the restart of one and the death of another.
+//! Tests `GET /metrics` on three nodes, including across the restart of one and the death of another.
 
 use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
@@ -9,7 +9,6 @@ use crate::{
     processes::{ChildProcessCluster, socketio_client::SocketIoTestClient},
 };
 
-/// Time for which clients stay disconnected.
 const CLIENT_RECONNECT_DELAY: Duration = Duration::from_millis(300);
 const EXPECTED_METRIC_TYPES: [(&str, &str); 32] = [
     ("moim_messages_accepted_total", "counter"),
@@ -46,7 +45,7 @@ const EXPECTED_METRIC_TYPES: [(&str, &str); 32] = [
     ("moim_raft_log_bytes", "gauge"),
 ];
 
-/// Samples by name and labels.
+/// One response from `/metrics`, with its samples indexed by name and labels.
 struct MetricsScrape {
     text: String,
     samples: BTreeMap<String, f64>,
@@ -160,7 +159,7 @@ async fn moved_clients_are_counted_on_their_new_node() {
     assert_eq!(messages, [1.0, 6.0], "one message, to each of them");
     assert_eq!(scrapes[0].get("moim_messages_accepted_total"), 0.0, "it came to another node");
 
-    // Their node is stopped cleanly and started again.
+    // Restart their node gracefully.
     cluster.stop_node(2).await;
     let mut clients = reconnect_to_other_nodes(&cluster, clients, [0, 1]).await;
     cluster.restart_node(2).await;
@@ -186,7 +185,7 @@ async fn moved_clients_are_counted_on_their_new_node() {
     assert!(gaps.iter().all(|gap| gap.seconds >= gap.count * CLIENT_RECONNECT_DELAY.as_secs_f64()), "{gaps:?}");
     assert_eq!(scrapes.iter().map(|node| node.get("moim_sessions_resumed_total")).collect::<Vec<_>>(), [6.0, 0.0]);
 
-    // No node knows that this connection is dead, so its session is taken over.
+    // No node considers this connection dead, so resuming its session is a takeover.
     let auth = json!({ "pid": moved[0].pid });
     let back = SocketIoTestClient::connect_with_auth(cluster.client_addresses[2], 2, &auth).await;
     assert_eq!(back.sid, moved[0].sid);

@@ -1,5 +1,5 @@
-//! Three nodes as child processes, which exit with this process. Each is this test program, started with an environment
-//! that makes it a node.
+//! Runs three nodes as child processes that exit with this one. Each child is this test binary, started to run
+//! [`node`].
 
 mod adapter_test_app;
 pub mod socketio_client;
@@ -61,14 +61,13 @@ impl ChildProcessCluster {
         self.nodes[n] = Some(child.unwrap());
     }
 
-    /// Waits until all nodes are ready.
     async fn wait_ready(&self) {
         for node in &self.client_addresses {
             http::wait_for_node_ready(*node).await;
         }
     }
 
-    /// Stops a node as a signal does, and waits until it has exited.
+    /// Stops a node gracefully, as a signal would, and waits until it has exited.
     pub async fn stop_node(&mut self, n: usize) {
         let mut node = self.nodes[n].take().unwrap();
         node.stdin.as_mut().unwrap().write_all(b"stop\n").await.unwrap();
@@ -76,7 +75,7 @@ impl ChildProcessCluster {
         assert!(ended.unwrap().success());
     }
 
-    /// Restarts a node on its data and its ports.
+    /// Restarts a node with the same data and ports.
     pub async fn restart_node(&mut self, n: usize) {
         self.spawn_node(n);
         self.wait_ready().await;
@@ -112,8 +111,8 @@ impl ChildProcessCluster {
     }
 }
 
-/// Not a test: the process of a node. It runs the node that the environment describes, until standard input has a line
-/// (the request to stop) or is closed.
+/// The entry point of a child process, not a real test. It runs the node that the environment describes, until a line
+/// on stdin asks it to stop or stdin closes.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by the tests, as the process of a node"]
 async fn node() {
@@ -126,7 +125,7 @@ async fn node() {
     config.expect = Some(3);
     config.drain.window = Duration::from_millis(200);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    // Reading has its own thread, because the runtime would wait for it at the end.
+    // Use a plain thread, because the runtime would wait for a blocked read when it shuts down.
     std::thread::spawn(move || {
         let mut lines = std::io::stdin().lines();
         if let Some(Ok(_)) = lines.next() {

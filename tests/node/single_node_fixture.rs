@@ -1,4 +1,4 @@
-//! A cluster of one node in this process, with its admin port and clients of its chat.
+//! Runs a single-node cluster in this process, with helpers for its admin port and for chat clients.
 
 use std::net::SocketAddr;
 
@@ -52,7 +52,7 @@ impl SingleNodeFixture {
         node
     }
 
-    /// Sends one request to the admin port, and returns status and body. `headers` are whole header lines.
+    /// Sends a request to the admin port, and returns the status and body. `headers` must be whole lines.
     pub async fn admin_request(&self, method: &str, path: &str, headers: &str) -> Option<(u16, String)> {
         http::try_http_request(self.admin, method, path, headers, "").await
     }
@@ -78,12 +78,12 @@ impl SingleNodeFixture {
         body
     }
 
-    /// A client of the chat that has joined these rooms. It stays connected until the stream is dropped.
+    /// Connects a chat client and joins it to `rooms`. It stays connected until the stream is dropped.
     pub async fn connect_client(&self, user: &str, rooms: &[&str]) -> ChatClientWebSocket {
         self.connect_with_auth(json!({ "user": user }), rooms).await
     }
 
-    /// The same, with this `auth` in the handshake.
+    /// Like [`Self::connect_client`], with a custom `auth`.
     pub async fn connect_with_auth(&self, auth: Value, rooms: &[&str]) -> ChatClientWebSocket {
         let url = format!("ws://{}/socket.io/?EIO=4&transport=websocket", self.client_address);
         let (mut socket, _) = tokio_tungstenite::connect_async(url).await.expect("a connection");

@@ -1,9 +1,8 @@
-//! A chat on plain socketioxide and Redis that speaks the same events as moim, to be measured beside it by `moim bench`.
+//! A chat on plain socketioxide and Redis with the same events as moim, as a baseline for `moim bench`.
 //!
-//! It is what an application would build from these two off the shelf: rooms are in each node's memory, broadcasts go
-//! through Redis, and nothing is ordered, stored or recovered. Joins are also written to a set in Redis, and
-//! acknowledged when Redis has them. Such a membership survives a restart if Redis runs with `appendfsync always`, as a
-//! join does in moim.
+//! It is what an application would build off the shelf: rooms live in each node's memory, broadcasts go through Redis,
+//! and nothing is ordered, stored or recovered. Joins are also written to a Redis set before they are acknowledged, so
+//! with `appendfsync always` they survive a restart, as in moim.
 //!
 //! `peer PORT REDIS_URL`
 
@@ -99,7 +98,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     })
     .await?;
     let listener = TcpListener::bind(("127.0.0.1", port)).await?;
-    // The CONNECT reply and `ready` would otherwise be 41 ms apart. moim sets this option too.
+    // Without `TCP_NODELAY`, which moim also sets, the CONNECT reply and `ready` would be 41 ms apart.
     let listener = axum::serve::ListenerExt::tap_io(listener, |stream| _ = stream.set_nodelay(true));
     axum::serve(listener, axum::Router::<()>::new().layer(layer)).await?;
     Ok(())

@@ -1,8 +1,8 @@
-//! The same random operations on our log and on the crate `raft-log`, which is independent of it. Both must have the
-//! same state after each step.
+//! Runs the same random operations on moim's log and on the independent `raft-log` crate, and compares their states
+//! after each step.
 //!
-//! The limits of `raft-log` are set so that its cache evicts nothing, which avoids its known bugs. `MOIM_TEST_SEED=<n>` runs
-//! one seed.
+//! `raft-log` is configured never to evict from its cache, which avoids its known bugs. `MOIM_TEST_SEED=<n>` runs one
+//! seed.
 
 #[path = "../../raft/tests/log/log_test_rig.rs"]
 mod common;
@@ -175,7 +175,7 @@ fn log_entry_payload_text(entry: LogEntry) -> String {
     }
 }
 
-/// A small pseudo-random generator. A seed gives the same numbers in every run.
+/// A small seeded random number generator.
 struct SeededRng(u64);
 
 impl SeededRng {
@@ -202,7 +202,7 @@ async fn compare_with_reference_log(seed: u64) {
                 term += 1;
                 pair.save_vote(term).await;
             }
-            // A conflict: uncommitted entries are truncated, and entries of an older or a newer term replace them.
+            // Simulate a conflict: replace uncommitted entries with entries of an older or newer term.
             1 | 2 if next > committed => {
                 let from = committed + rng.below(next - committed);
                 let last = from.checked_sub(1).and_then(id_at);
@@ -217,7 +217,7 @@ async fn compare_with_reference_log(seed: u64) {
                     pair.purge(upto).await;
                 }
             }
-            // An installed snapshot that reaches beyond the end of the log.
+            // Simulate installing a snapshot that reaches beyond the end of the log.
             4 if rng.below(4) == 0 => {
                 let upto = (term, next + rng.below(20));
                 pair.purge(upto).await;

@@ -1,4 +1,4 @@
-//! The built binary as an operator uses it: exit codes, and errors that say what to do next.
+//! Tests the `moim` binary as an operator uses it: exit codes, and errors that say what to do next.
 
 use std::{
     fs::File,
@@ -62,7 +62,7 @@ fn invalid_config_file_is_refused_with_line_and_column() {
     assert!(code == Some(1) && error.contains("none.toml"), "its disk may not be mounted yet: {error}");
 }
 
-/// `config check` is what people run before a restart. So it must know every reason for which `serve` would not start.
+/// People run `config check` before a restart, so it must catch everything that would keep `serve` from starting.
 #[test]
 fn config_check_refuses_what_serve_refuses() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -221,10 +221,10 @@ fn change_command_prints_the_admin_address_unless_given_by_flag() {
     assert!(code == Some(1) && !error.contains("moim: asking"), "{error}");
 }
 
-/// A backup of the first format, which every later version can restore.
+/// A backup in the first format, which every later version can restore.
 pub const GOLDEN_BACKUP: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/raft/tests/golden/backup-1");
 
-/// Root restores, and the node runs as another user.
+/// Root runs the restore, but the node runs as another user.
 #[test]
 fn a_restored_directory_belongs_to_the_owner_of_the_directory_above() {
     let parent = tempfile::tempdir().expect("a directory");
@@ -254,7 +254,7 @@ fn a_restored_directory_belongs_to_the_owner_of_the_directory_above() {
     assert!(file_count > 5, "{file_count} files");
     let (code, error) = restore();
     assert!(code == Some(3) && error.contains("is not empty") && error.contains("Nothing was written"), "{error}");
-    // A repeated command makes no further cluster, because the other nodes would not belong to it.
+    // Recovering the restored node must not create another cluster, because the other nodes would not belong to it.
     let mut recover = moim_command(&["node", "recover", "--force", "--data"]);
     let Output { status, stdout, .. } = recover.arg(&data).output().expect("the binary runs");
     let output = String::from_utf8_lossy(&stdout);
@@ -273,8 +273,8 @@ fn a_backup_does_not_replace_another_file() {
     assert_eq!(std::fs::read_to_string(&letter).expect("it is there"), "dear");
 }
 
-/// The admin ports of three machines are all on loopback, so a reported address does not identify a node. The node that
-/// gets the request has to forward it.
+/// On three machines, all admin ports may be on loopback, so a reported address does not identify a node. The node that
+/// receives the request has to forward it.
 #[tokio::test(flavor = "multi_thread")]
 async fn drain_and_undrain_name_the_target_node_in_the_path() {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
@@ -295,7 +295,7 @@ async fn drain_and_undrain_name_the_target_node_in_the_path() {
 
 #[test]
 fn rolling_restart_requires_a_method_and_shows_examples() {
-    // The command gets an address, because it would otherwise restart the "moim dev" of another test.
+    // Pass an address, or the command could restart another test's `moim dev`.
     let nobody = ports::reserve_address().to_string();
     let run = |flags: &[&str]| {
         run_for_exit_code_and_stderr(moim_command(&[&["rolling-restart", "--admin", &nobody], flags].concat()))
@@ -310,14 +310,14 @@ fn rolling_restart_requires_a_method_and_shows_examples() {
     assert!(code == Some(1) && error.contains("--restart has no {name}"), "{error}");
 }
 
-/// A development cluster of one test. It is stopped when dropped.
+/// A running `moim dev` cluster, which is stopped when dropped.
 struct DevClusterFixture {
     process: Child,
     port: u16,
     directory: PathBuf,
 }
 
-/// A port with which `moim dev` finds all of its ports free.
+/// Returns a base port that leaves all the ports of `moim dev` free.
 fn find_free_base_port() -> u16 {
     ports::reserve_port_group(&[1, 2, 3, 101, 102, 103, 201, 202, 203])
 }
@@ -330,7 +330,7 @@ impl DevClusterFixture {
         let mut lines = output.lines().map_while(Result::ok);
         let hint =
             lines.find(|line| line.contains("kill -9 $(cat ")).expect("dev becomes ready and prints its instructions");
-        // Output that nobody reads would make the process fail when it prints.
+        // Keep reading, or the process would fail when it prints.
         std::thread::spawn(move || lines.count());
         let file = hint.split("$(cat ").nth(1).and_then(|rest| rest.strip_suffix(')')).expect("a pid file");
         Self { process, port, directory: Path::new(file).parent().expect("in a directory").to_path_buf() }
@@ -359,7 +359,7 @@ impl Drop for DevClusterFixture {
     }
 }
 
-/// True if the process is gone, or has ended and nobody has waited for it.
+/// Returns true if the process is gone or a zombie.
 fn has_process_exited(pid: &str) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(')').next().is_none_or(|rest| rest.is_empty() || rest.trim_start().starts_with('Z'))
@@ -403,7 +403,7 @@ fn dev_nodes_exit_when_dev_gets_sigkill() {
 #[test]
 fn dev_names_a_port_in_use_before_it_starts_anything() {
     let port = find_free_base_port();
-    // The last of the ports is taken. If nodes were started one by one, some would be running by now.
+    // Take the last port. If nodes were started one by one, some would already be running when that is noticed.
     let _taken = TcpListener::bind(("127.0.0.1", port + 203)).expect("a free port");
     let mut command = moim_command(&["dev", "--port", &port.to_string()]);
     let Output { status, stdout, stderr } = command.output().expect("the binary runs");
@@ -416,7 +416,7 @@ fn dev_names_a_port_in_use_before_it_starts_anything() {
 #[test]
 fn dev_warns_of_ports_that_browsers_refuse() {
     for (port, refused) in [(6000, 6000), (5898, 6000)] {
-        // One of the ports is taken, by this test or by somebody else, so no node is started.
+        // Make sure that a port is in use, so that no node starts.
         let _taken = TcpListener::bind(("127.0.0.1", port + 203));
         let Output { status, stdout, .. } =
             moim_command(&["dev", "--port", &port.to_string()]).output().expect("the binary runs");

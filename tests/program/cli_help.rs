@@ -1,4 +1,4 @@
-//! The help that the command line gives a newcomer: help screens, tips, warnings and completions.
+//! Tests how the CLI guides a newcomer: help screens, tips, warnings and completions.
 
 use std::process::Command;
 
@@ -6,7 +6,7 @@ use moim::config::keys::FULL_KEYS;
 
 use crate::harness::binary::moim_command;
 
-/// Standard output and standard error of a command, as one line.
+/// Returns a command's stdout and stderr, joined into one line.
 fn printed(command: &mut Command) -> String {
     let output = command.output().expect("it runs");
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).split_whitespace().collect::<Vec<_>>().join(" ")

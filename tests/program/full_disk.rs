@@ -1,5 +1,5 @@
-//! A node on a disk that fills up or fails, as its operator sees it. The tests mount a small file system of their own,
-//! and need `strace` for a failing one.
+//! Tests what an operator sees when a node's disk fills up or fails. The tests mount a small tmpfs, and use `strace` to
+//! inject failures.
 
 use std::{
     fs::{self, OpenOptions},
@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::harness::{TEST_WAIT_TIMEOUT, binary::becomes_true_within, ports};
 
-/// A file system of 16 MiB in memory, unmounted when dropped.
+/// A 16 MiB tmpfs that is unmounted when dropped.
 struct SmallTmpfsDisk(TempDir);
 
 impl SmallTmpfsDisk {
@@ -26,8 +26,8 @@ impl SmallTmpfsDisk {
         Self(dir)
     }
 
-    /// Resizes one filler file until `percent` of the disk are used. Usage never drops below both the previous and the
-    /// requested level on the way.
+    /// Resizes a filler file until the disk is `percent` full. Meanwhile, usage stays between the old and the new
+    /// level.
     fn fill_to_percent(&self, percent: u64) {
         let df = Command::new("df").args(["--output=used,size", "-k"]).arg(self.0.path()).output().unwrap();
         let text = String::from_utf8(df.stdout).unwrap();
@@ -71,7 +71,7 @@ fn spawn_node_process(program: &mut Command, data: &Path, admin: SocketAddr) -> 
         .args(["--admin", &admin.to_string()])
         .arg("--data")
         .arg(data)
-        // Operators may set this for other programs. The reason must still be easy to find.
+        // Operators may have this set globally, and the reason must still be easy to find.
         .env("RUST_BACKTRACE", "1")
         .stdout(Stdio::null())
         .stderr(Stdio::piped())
@@ -87,7 +87,6 @@ impl SmallDiskNode {
         Self { child, admin }
     }
 
-    /// The node's response to `/readyz`.
     fn get_readiness(&self) -> Option<String> {
         self.get("/readyz")
     }
@@ -101,7 +100,6 @@ impl SmallDiskNode {
         Some(response)
     }
 
-    /// Waits until the node's readiness contains this text.
     #[track_caller]
     fn wait_for_readiness(&mut self, wanted: &str) {
         self.wait_for_response("/readyz", wanted);
@@ -137,7 +135,6 @@ impl Drop for SmallDiskNode {
     }
 }
 
-/// Waits until a process has ended. One that does not end in time is killed.
 fn wait_for_exit_or_kill(child: &mut Child) -> ExitStatus {
     if !becomes_true_within(TEST_WAIT_TIMEOUT.as_secs(), || child.try_wait().unwrap().is_some()) {
         child.kill().unwrap();
@@ -166,21 +163,20 @@ fn full_disk_makes_a_node_unready_until_space_is_freed() {
     disk.remove_filler();
     node.wait_for_readiness("200 OK");
 
-    // The node still starts with no byte left, because it uses its reserve.
+    // The node starts even with no space left, by releasing its reserve.
     let reserve = disk.0.path().join("data/reserve");
     assert!(becomes_true_within(TEST_WAIT_TIMEOUT.as_secs(), || reserve.exists()), "no new reserve");
     node.kill();
     disk.fill_to_percent(200);
     let mut node = SmallDiskNode::start(&disk);
-    // The reserve is a quarter of this small disk. Once it is released there is free space again for a moment.
+    // The reserve is a quarter of this small disk, so releasing it makes the node ready for now.
     node.wait_for_readiness("200 OK");
     assert!(!reserve.exists());
     disk.fill_to_percent(95);
     node.wait_for_readiness("disk");
     node.kill();
 
-    // A node without a reserve reports what is missing. It ends if it needs space to start, and waits for space
-    // otherwise.
+    // Without a reserve, the node reports the lack of space. It exits if it needs space to start, and waits otherwise.
     disk.remove_filler();
     disk.fill_to_percent(200);
     let mut node = SmallDiskNode::start(&disk);
@@ -211,7 +207,7 @@ fn a_failed_sync_ends_the_node_with_a_line_that_says_what_to_do() {
     let status = wait_for_exit_or_kill(&mut child);
     let why = read_stderr(&mut child);
     assert_eq!(status.code(), Some(1), "{why}");
-    // One line is for the log, and the last one is the final message.
+    // The error appears twice: in the log, and as the final message.
     let lines: Vec<&str> = why.lines().collect();
     let [logged, last] = lines[..] else { panic!("{} lines: {why}", lines.len()) };
     assert!(logged.contains("ERROR moim_raft") && last.starts_with("moim: "), "{why}");

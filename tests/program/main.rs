@@ -1,4 +1,4 @@
-//! The built program `moim`: its commands, and its nodes as an operator sees them.
+//! Tests of the built `moim` binary: its commands, and its nodes as an operator sees them.
 
 #[path = "../harness/mod.rs"]
 mod harness;

@@ -1,4 +1,4 @@
-//! The reference pages are complete: the settings, the commands, and the words and alerts of the troubleshooting page.
+//! Checks that the manual's reference pages list every setting, command, exit code, readiness reason and alert.
 
 use std::{collections::BTreeSet, env, fs};
 
@@ -37,7 +37,7 @@ fn settings_tables() -> String {
     FULL_KEYS.chunk_by(|a, b| section(a) == section(b)).map(table).collect()
 }
 
-/// This test rewrites the tables, instead of comparing them, if `MOIM_GOLDEN=write` is set.
+/// With `MOIM_GOLDEN=write`, this rewrites the tables instead of comparing them.
 #[test]
 fn settings_page_is_generated_from_the_table_of_keys() {
     let page = fs::read_to_string(SETTINGS_PAGE).expect("the page");
@@ -54,7 +54,7 @@ fn commands_page_lists_every_command() {
     let output = moim_command(&["--help"]).env("NO_COLOR", "1").output().expect("it runs");
     let help = String::from_utf8(output.stdout).expect("text");
     let list = help.lines().skip_while(|line| *line != "Commands:").skip(1).take_while(|line| !line.is_empty());
-    // The further lines of a description are indented more, so their first word is empty here.
+    // Continuation lines are indented further, so their first word is empty here.
     let names = list.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     let commands: BTreeSet<_> = names.filter(|name| !["", "help"].contains(name)).chain(HIDDEN_COMMANDS).collect();
     let listed =
@@ -62,13 +62,13 @@ fn commands_page_lists_every_command() {
     assert_eq!(listed.filter_map(|row| row.split('`').next()).collect::<BTreeSet<_>>(), commands);
 }
 
-/// Each word of `text` that follows one of the prefixes.
+/// Returns each word in `text` that follows one of the prefixes.
 fn words_after<'a>(text: &'a str, prefixes: &[&str]) -> BTreeSet<&'a str> {
     let rests = prefixes.iter().flat_map(|prefix| text.split(*prefix).skip(1));
     rests.filter_map(|rest| rest.split(|c: char| !c.is_alphanumeric() && c != '_').next()).collect()
 }
 
-/// First column of the tables under a heading of a page.
+/// Returns the first column of the tables under a heading.
 fn explained_under(page: &'static str, heading: &str) -> BTreeSet<&'static str> {
     let section = page.split("\n## ").find(|section| section.starts_with(heading)).expect(heading);
     words_after(section, &["\n| `", "\n| [`"])

@@ -1,4 +1,4 @@
-//! `moim rolling-restart` against a mock cluster: which nodes it touches, in which order, and when it stops.
+//! Tests `moim rolling-restart` against a mock cluster: which nodes it touches, in what order, and when it stops.
 
 use std::{path::PathBuf, process::Stdio, sync::Arc};
 
@@ -12,32 +12,29 @@ use serde_json::{Value, json};
 use tokio::{net::TcpListener, process::Command, sync::Mutex};
 use tokio_util::task::AbortOnDropHandle;
 
-/// Three nodes behind one admin listener. A node counts as restarted when the restart command has left a file with
+/// Three nodes behind one admin listener. A node counts as restarted once the restart command has created a file with
 /// its name.
 struct MockAdminCluster {
     leader: &'static str,
     directory: PathBuf,
-    /// Every drain and upgrade is refused.
+    /// Refuses every drain and upgrade.
     refuses_requests: bool,
-    /// Node that is not ready from the start.
     unready_node: Option<&'static str>,
-    /// Node during whose restart the command is interrupted.
+    /// Interrupts the command with `signal` during this node's restart.
     interrupt_during: Option<&'static str>,
-    /// Name of the signal that interrupts it.
     signal: &'static str,
-    /// Node whose restart command fails.
+    /// The node whose restart command fails.
     failing_node: Option<&'static str>,
-    /// Node after whose return the command is interrupted, while it waits for clients that do not come.
+    /// Interrupts the command after this node returns, while it waits for clients that never come.
     interrupt_after: Option<&'static str>,
-    /// Node without a vote.
     learner: Option<&'static str>,
-    /// Node that never comes back from its restart.
+    /// The node that never comes back from its restart.
     lost_node: Option<&'static str>,
-    /// Node whose version cannot be upgraded in place. All others are.
+    /// The one node that cannot be upgraded in place. Setting it adds `--in-place`.
     needs_restart: Option<&'static str>,
     drained: Vec<String>,
     upgraded: Vec<String>,
-    /// Nobody reads what the command writes.
+    /// Closes the command's stdout and stderr pipes.
     output_closed: bool,
 }
 
@@ -95,7 +92,7 @@ async fn mock_upgrade_route(
         return refused("needs_restart", "its version cannot be upgraded in place");
     }
     mock.upgraded.push(name);
-    // The response of a node may be lost with its process.
+    // Simulate a response that is lost when the process is replaced.
     let status = if mock.upgraded.len() == 1 { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
     (status, Json(json!({ "ok": true })))
 }
@@ -105,7 +102,7 @@ struct SessionGapsQueryParams {
     after: usize,
 }
 
-/// Gaps of two clients for each drain: one of 100 ms, and one of the drain's number times 1,000 ms.
+/// Reports two client gaps for the nth drain: 100 ms and n seconds.
 async fn mock_session_gaps_route(
     State(mock): State<SharedMockCluster>,
     Query(SessionGapsQueryParams { after }): Query<SessionGapsQueryParams>,
@@ -163,6 +160,7 @@ async fn run_rolling_restart(change: impl FnOnce(&mut MockAdminCluster)) -> Roll
     let address = listener.local_addr().expect("bound").to_string();
     let _server = AbortOnDropHandle::new(tokio::spawn(async move { axum::serve(listener, routes).await }));
 
+    // Each line of the script handles one option. The last also records the restart.
     let restart = format!(
         "test {{name}} != '{interrupt_during}' || {{ kill -{signal} $PPID; exec sleep 30; }}; \
          test {{name}} != '{interrupt_after}' || {{ sleep 0.5; kill -INT $PPID; }} >&- 2>&- & \

@@ -1,4 +1,4 @@
-//! `moim serve` as an operator sees it: the reasons for which it refuses to start, and the warnings in its log.
+//! Tests `moim serve` as an operator sees it: why it refuses to start, and what it logs.
 
 use std::{
     fs::{File, Permissions},
@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// A supervisor restarts the node after this exit code, until the transient error is gone.
+/// This exit code tells a supervisor to keep restarting the node until the error goes away.
 #[test]
 fn serve_exits_1_on_transient_errors() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
@@ -54,7 +54,7 @@ fn serve_exits_1_on_transient_errors() {
     }
 }
 
-/// The exit code shows a supervisor that a retry does not help. It differs from that for a wrong flag.
+/// This exit code tells a supervisor that retrying will not help. A wrong flag has a different one.
 #[test]
 fn serve_exits_3_on_a_data_directory_that_it_must_not_use() {
     for (file, why) in [("identity", "cannot be used"), ("letter", "it contains letter")] {
@@ -65,7 +65,7 @@ fn serve_exits_3_on_a_data_directory_that_it_must_not_use() {
     }
 }
 
-/// A node with its log. It is a cluster by itself, or joins one.
+/// A node process and the lines that it logs.
 struct NodeProcessWithLog {
     process: Child,
     log: Receiver<String>,
@@ -83,12 +83,12 @@ impl NodeProcessWithLog {
         let mut process = command.stderr(Stdio::piped()).spawn().expect("the binary runs");
         let lines = BufReader::new(process.stderr.take().expect("piped")).lines().map_while(Result::ok);
         let (sender, log) = channel();
-        // The log is read to its end, because the node must be able to write.
+        // Keep draining the log, so that the node can always write to it.
         std::thread::spawn(move || lines.for_each(|line| _ = sender.send(line)));
         Self { process, log }
     }
 
-    /// Waits for the first line of the log that contains `what`.
+    /// Waits for the next log line that contains `what`.
     fn wait_for_log(&self, what: &str) -> String {
         let mut lines = std::iter::from_fn(|| self.log.recv_timeout(TEST_WAIT_TIMEOUT).ok());
         lines.find(|line| line.contains(what)).unwrap_or_else(|| panic!("it did not log {what:?}"))
@@ -149,16 +149,15 @@ fn node_warns_once_for_each_setting_that_differs_from_the_cluster() {
     leader.stop();
 }
 
-/// A user to whom no file here belongs.
+/// A user who owns no files here.
 const NOBODY_UID: u32 = 65534;
 
-/// `moim serve` on `data`, run by a user who may write only where it is allowed.
+/// Returns `moim serve` on `data`, run as an unprivileged user.
 fn serve_as_nobody(directory: &Path, data: &Path) -> Command {
     let binary = directory.join("binary");
     if !binary.exists() {
-        // The binary is copied, because this user may not be able to read the build directory. Another process copies
-        // it: a file that this process has written could still be open in a child of another test, and then it cannot
-        // be run.
+        // Copy the binary, because this user may not be able to read the build directory. Use `cp`, because a file that
+        // this process wrote could still be open in another test's child, and would then fail to execute.
         let copied = Command::new("cp").arg(env!("CARGO_BIN_EXE_moim")).arg(&binary).status();
         assert!(copied.expect("cp runs").success());
     }
@@ -172,7 +171,7 @@ fn serve_as_nobody(directory: &Path, data: &Path) -> Command {
     command
 }
 
-/// True if files that this user creates belong to root.
+/// Infers this from the owner of a directory that the test has created.
 fn is_running_as_root(directory: &Path) -> bool {
     directory.metadata().expect("it is there").uid() == 0
 }
@@ -203,12 +202,12 @@ fn unwritable_marker_is_refused_before_anything_is_written() {
     std::fs::set_permissions(directory.path(), Permissions::from_mode(0o755)).expect("its owner may");
 }
 
-/// A volume as Kubernetes mounts it with `fsGroup`: it belongs to root, and the group may write.
+/// Kubernetes mounts a volume like this with `fsGroup`: owned by root and writable by the group.
 #[test]
 #[ignore = "needs root"]
 fn writable_volume_of_another_user_is_accepted() {
     let directory = tempfile::tempdir().expect("a directory");
-    // The marker lies beside the data directory.
+    // The marker is written next to the data directory.
     std::fs::set_permissions(directory.path(), Permissions::from_mode(0o777)).expect("its owner may");
     let data = directory.path().join("volume");
     std::fs::create_dir(&data).expect("made");
@@ -343,7 +342,6 @@ fn clients_beyond_the_descriptor_limit_get_503_and_the_node_survives() {
     node.stop();
 }
 
-/// A full disk under the log, a reader that has ended, and one that does not read.
 #[test]
 fn unwritable_log_only_loses_its_lines() {
     let full = std::fs::File::options().write(true).open("/dev/full").expect("Linux has it");
@@ -394,7 +392,7 @@ fn cluster_secrets_listed_in_the_config_are_reloaded_on_sighup() {
     );
     node.wait_for_log("ready for clients");
     std::fs::write(&new, "a".repeat(32)).expect("written");
-    // A node that gets no signal reloads the files every 10 seconds, and logs nothing if they are unchanged.
+    // Without a signal, a node reloads the files every 10 seconds, and logs nothing if they are unchanged.
     for text in [
         "the cluster's secret has changed. This node uses the first of 2 secrets",
         "SIGHUP: the cluster's secret is the same",
@@ -404,13 +402,13 @@ fn cluster_secrets_listed_in_the_config_are_reloaded_on_sighup() {
     }
 }
 
-/// The lines that somebody finds in the log after an incident, and the messages to systemd.
+/// Checks the log lines that matter after an incident, and the messages to systemd.
 #[test]
 fn node_logs_its_status_and_notifies_systemd() {
     let directory = tempfile::tempdir().expect("a directory");
     let socket = UnixDatagram::bind(directory.path().join("notify")).expect("a socket");
     socket.set_read_timeout(Some(TEST_WAIT_TIMEOUT)).expect("it is not zero");
-    // The socket is read all the time, as systemd does. It holds ten messages, and a node that sends one more has to wait.
+    // Read the socket continuously, as systemd does. It buffers only ten messages, and then blocks the node.
     let (sender, messages) = channel();
     std::thread::spawn(move || {
         let mut text = [0; 200];
@@ -434,7 +432,7 @@ fn node_logs_its_status_and_notifies_systemd() {
         command.env("NOTIFY_SOCKET", directory.path().join("notify")).env("WATCHDOG_USEC", "300000");
         command
     });
-    // The data directory is not free yet.
+    // While the data directory is locked, the node asks for more time.
     while next() != "EXTEND_TIMEOUT_USEC=60000000\n" {}
     drop(used);
     let start = node.wait_for_log("moim starts");
@@ -495,8 +493,7 @@ fn a_proxy_header_that_is_not_expected_is_reported_once() {
     assert!(!rest.iter().any(|line| line.contains("PROXY")), "{rest:?}");
 }
 
-/// The files of `scripts/deploy/`, checked by the programs that read them. `clients/` tests those for HAProxy and
-/// nginx.
+/// `tests/clients/` checks the HAProxy and nginx files in `scripts/deploy/`.
 #[test]
 #[ignore = "needs systemd-analyze"]
 fn systemd_accepts_the_unit_file() {

@@ -1,22 +1,23 @@
-//! Conventions of the source, each with the one module that implements it. New code that goes its own way fails a test here,
-//! or a rule in `.clippy.toml`. That file restricts the wall clock, semaphores, and syncs of a whole file system.
+//! Enforces the source conventions, each of which has one module that implements it. Code that bypasses one fails a
+//! test here or a rule in `.clippy.toml`, which restricts the wall clock, semaphores and syncs of a whole file system.
 //!
-//! | convention | implemented in | also tested in |
-//! | --- | --- | --- |
-//! | An irreversible step needs proof | `src/docs/develop/design.md` names each such step and its evidence | `raft/tests/state/invariants/trimming.rs`, `tests/clients/clocks.test.mjs` |
-//! | Each address has a quota of what unauthenticated clients can use up | `limits::address_quota` | `tests/clients/small.test.mjs` |
-//! | Text that is not understood is refused | `auth::claims`, `auth::rights` | `src/auth/tests.rs` |
-//! | A right ends with its source | `auth::operators`, `chat::request::token_renewal` | `tests/node/admin_access.rs` |
-//! | Files that people write have one reader | `moim_raft::user_file` | `tests/program/user_file_formats.rs` |
-//! | A signal that is hidden in a packet has one module | `workarounds` | its unit tests |
-//! | Code asks for a level by the name of a feature | `moim_raft::level` | `raft/tests/cluster/mixed_versions.rs` |
+//! - An irreversible step needs evidence. `src/docs/develop/design.md` lists each one, and
+//!   `raft/tests/state/invariants/trimming.rs` and `tests/clients/clocks.test.mjs` test this.
+//! - Unauthenticated clients have a quota per address: `limits::address_quota`, tested in
+//!   `tests/clients/small.test.mjs`.
+//! - Text that is not understood is refused: `auth::claims` and `auth::rights`, tested in `src/auth/tests.rs`.
+//! - A right ends with its source: `auth::operators` and `chat::request::token_renewal`, tested in
+//!   `tests/node/admin_access.rs`.
+//! - User-written files have one reader: `moim_raft::user_file`, tested in `tests/program/user_file_formats.rs`.
+//! - Each signal hidden in a packet has one module in `workarounds`, with unit tests.
+//! - Code names a level by its feature: `moim_raft::level`, tested in `raft/tests/cluster/mixed_versions.rs`.
 
 use std::{fs, path::Path};
 
 use super::layers::for_each_source_file;
 
-/// Files that refuse a client permanently. A stock client does not reconnect by itself after that. Clippy cannot check
-/// this, because the refusals are variants of an enum.
+/// The files that may refuse a client permanently, after which a stock client does not reconnect. Clippy cannot check
+/// this, because the refusals are enum variants.
 const PERMANENT_REFUSAL_FILES: [&str; 7] = [
     "src/workers/connect.rs",
     "src/chat/connect.rs",
@@ -35,8 +36,8 @@ const ALLOWED_LEVEL_COMPARISONS: [(&str, &str); 4] = [
     ("(level::BASE..=level).rev()", "lists the directories of golden files"),
 ];
 
-/// Returns the files that contain one of `patterns` outside of their tests and comments, and whose path does not begin with one of
-/// `allowed`. Panics if a pattern or an allowed path matches nothing, because a rename would otherwise switch the check off.
+/// Returns the files outside `allowed` that contain one of `patterns`, ignoring tests and comments. Panics if a pattern
+/// or allowed path matches nothing, because a rename would otherwise disable the check.
 fn files_with_banned_patterns(patterns: &[&str], allowed: &[&str]) -> Vec<String> {
     let mut matches = Vec::new();
     for root in ["src", "raft/src"] {

@@ -1,4 +1,4 @@
-//! Files that people write or copy: each setting takes them in the form that an editor, a shell or a secret store gives them.
+//! Tests that settings accept their files in whatever form an editor, shell or secret store produces.
 
 use std::{fs, path::Path};
 
@@ -7,7 +7,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, PKCS_ECD
 
 use super::layers::for_each_source_file;
 
-/// Source files that read only files of moim itself or of the system, and so need no tolerant reader.
+/// Source files that read only moim's or the system's files, and so do not need the tolerant reader.
 const RAW_FILE_READ_ALLOWLIST: [&str; 14] = [
     "raft/src/user_file.rs",
     "raft/src/disk/",
@@ -16,7 +16,7 @@ const RAW_FILE_READ_ALLOWLIST: [&str; 14] = [
     "raft/src/golden",
     "src/node/upgrade/successor_record.rs",
     "src/config.rs",
-    // A backup is binary. An import may not fit into memory, so each of its lines goes through `user_file::text`.
+    // A backup is binary, and an import may not fit into memory, so each of its lines goes through `user_file::text`.
     "src/cli/data/file_argument.rs",
     "src/cli/data/backup/rotation.rs",
     "src/cli/dev/data_directory.rs",
@@ -27,7 +27,7 @@ const RAW_FILE_READ_ALLOWLIST: [&str; 14] = [
     "src/cli/dev/worker/source_watcher.rs",
 ];
 
-/// A form that a text may have in a file, and the function that gives it that form.
+/// The name of a file format, and a function that converts a text to it.
 type FileFormatVariant = (&'static str, fn(&str) -> Vec<u8>);
 
 const TEXT_ENCODING_VARIANTS: [FileFormatVariant; 4] = [

@@ -1,6 +1,8 @@
-//! Backups: their contents, the refusal of a damaged one before anything is written, and new clusters that begin with
-//! one. `tests/golden/backup-1` is a backup of the first format, which must stay restorable forever. `MOIM_GOLDEN=write
-//! cargo test --test cluster backup` rewrites it, as long as that format was not released.
+//! Tests backups: what they contain, that a damaged one is refused before anything is written, and that a new cluster
+//! can start from one.
+//!
+//! `tests/golden/backup-1` uses the first format, which must stay restorable forever. Until a format is released,
+//! `MOIM_GOLDEN=write cargo test --test cluster backup` may regenerate it.
 
 use std::{
     env, fs,
@@ -56,7 +58,7 @@ async fn write_backup(node: &InProcessNode, file: &Path) {
     backup.write(fs::File::create(file).unwrap()).unwrap();
 }
 
-/// Restarts node `i` on a directory that is restored from `file`.
+/// Restarts node `i` on a directory restored from `file`.
 async fn restart_from_backup(c: &mut InProcessCluster, i: usize, file: &Path) {
     c.stop_node(i).await;
     fs::remove_dir_all(c.data_dir(i)).unwrap();
@@ -99,7 +101,7 @@ async fn a_new_cluster_begins_with_a_backup_and_the_others_join_it() {
     assert_restored_state(c.node(0));
     assert_ne!(c.store(0).cluster(), old_cluster);
 
-    // A retry of a message from before the backup is recognised, and new ids are above all ids of the old cluster.
+    // A retry of a message from before the backup is deduplicated, and new ids are above all ids of the old cluster.
     let ann = c.node(0).open_session("ann2", "ann").await;
     let retry = Command::Publish {
         by: ann.clone(),
@@ -191,7 +193,7 @@ async fn a_damaged_or_truncated_backup_is_refused_and_nothing_is_written() {
         assert!(!data.exists() && !temp.path().join("n1.cluster").exists());
         why
     };
-    // The file is changed in place, because a file system may sync a file that is rewritten.
+    // Modify the file in place, because some file systems sync a file whenever it is rewritten.
     fs::write(&file, &intact).unwrap();
     let handle = fs::File::options().write(true).open(&file).unwrap();
     for (offset, byte) in intact.iter().enumerate() {
@@ -308,7 +310,7 @@ async fn an_idle_cluster_indexes_the_users_of_a_backup() {
     write_backup(c.node(0), &file).await;
     restart_from_backup(&mut c, 0, &file).await;
     let namespaces_of = |user| c.store(0).read(|state| state.namespaces_of_user(&test_user(user)));
-    // Each user counts as being in all namespaces until the index is complete.
+    // Until the index is complete, every user is reported as being in all namespaces.
     wait_until(|| namespaces_of("nobody").is_empty()).await;
     assert_eq!(namespaces_of("999"), [test_ns()]);
     c.stop_node(0).await;

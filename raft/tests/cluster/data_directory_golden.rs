@@ -1,7 +1,7 @@
-//! The data directory of a released version must open forever, with its contents. `tests/golden/folder-1` is one, with an
-//! identity, a log whose beginning is purged, and snapshots. Everything that is derived from them is left out.
+//! Checks that the data directory of a released version still opens with its contents. `tests/golden/folder-1` contains
+//! an identity, a partly purged log and snapshots, but no derived data.
 //!
-//! `MOIM_GOLDEN=write cargo test --test cluster directory_golden` rewrites it, as long as its format was not released.
+//! Until its format is released, `MOIM_GOLDEN=write cargo test --test cluster directory_golden` may regenerate it.
 
 use std::{
     env, fs,
@@ -20,7 +20,7 @@ use tokio::{
 
 use crate::harness::{InProcessNode, TEST_WAIT_TIMEOUT, lobby_room, ports, publish_command, test_ns, wait_until};
 
-/// Number of messages, each in its own entry: enough that the log is purged behind a snapshot.
+/// Enough messages, at one per entry, for the log to be purged behind a snapshot.
 const GOLDEN_MESSAGE_COUNT: usize = 40;
 
 async fn open_node_on_directory(data: &Path) -> InProcessNode {
@@ -76,7 +76,7 @@ async fn the_data_directory_of_the_first_version_opens_with_its_contents() {
         assert_eq!(state.members(&test_ns(), &lobby_room(), None, 9), [User::new("bob").unwrap()]);
         assert!(state.level() >= Some(1));
     });
-    // The node does not only read the directory. It also continues from there, like any node of this version.
+    // The node must also be able to continue from this directory, like any node of this version.
     wait_until(|| node.store.status().level == Some(KNOWN.max)).await;
     let by = node.open_lobby_session("carol").await;
     node.execute_with_retry(publish_command(&by, "\"after\"")).await;
@@ -103,7 +103,7 @@ async fn write_golden() {
     let (index, hash) = node.store.hash_at(None).unwrap();
     _ = fs::remove_dir_all(golden_data_directory_path());
     copy_dir(&data, &golden_data_directory_path().join("data"));
-    // The checkpoint is derived from the rest, and built again.
+    // Leave out the checkpoint, which is derived data and will be rebuilt.
     _ = fs::remove_dir_all(golden_data_directory_path().join("data/state"));
     _ = fs::remove_file(golden_data_directory_path().join("data/reserve"));
     fs::write(golden_data_directory_path().join("known"), format!("{index} {hash:032x}\n")).unwrap();

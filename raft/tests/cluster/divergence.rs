@@ -1,5 +1,4 @@
-//! A node whose state differs from that of the others is detected, reported and kept from leading, whatever caused the
-//! difference.
+//! Tests that a node whose state has diverged, for whatever reason, is detected, reported and kept from leading.
 
 use std::{cell::Cell, collections::BTreeSet, fs, path::Path, pin::pin, time::Duration};
 
@@ -41,8 +40,8 @@ async fn a_diverged_node_is_reported_by_all_and_does_not_lead() {
     let id = c.store(diverged).node();
     make_diverged(&mut c, diverged).await;
 
-    // Leadership goes to the next higher id among voters with the same log, and from the highest to the lowest. So the
-    // diverged node would be the next after `first`.
+    // Among voters with equal logs, leadership passes to the next higher id and wraps around. `ring` starts at the
+    // diverged node, so that node would normally succeed `last`.
     let ring: Vec<NodeId> = voters.range(id..).chain(voters.range(..id)).copied().collect();
     let [middle_id, last_id] = [ring[1], ring[2]];
     let [middle, last] = [middle_id, last_id].map(|id| (0..4).find(|i| c.store(*i).node() == id).unwrap());
@@ -76,7 +75,7 @@ async fn a_diverged_spare_takes_no_vote() {
     c.takes_votes = true;
     make_diverged(&mut c, diverged).await;
 
-    // The healthy spare starts later, so the diverged one would have been first.
+    // The healthy spare starts later, so the diverged one would otherwise be chosen.
     let leaving = c.store((0..4).find(|i| ![leader, diverged].contains(i)).unwrap());
     internal::declare_leaving(&leaving).await;
     let healthy = c.add_node("healthy").await;
@@ -84,7 +83,7 @@ async fn a_diverged_spare_takes_no_vote() {
     c.wait_for_voters(staying.chain([c.store(healthy).node()])).await;
 }
 
-/// The leader takes no writes during a transfer, and the only other running voter never stands.
+/// The leader accepts no writes during a transfer, and the only other running voter never stands for election.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_is_elected_again_if_its_only_fit_successor_is_lost_during_a_transfer() {
     let (mut c, links) = cluster_with_fault_links(3).await;
@@ -102,11 +101,11 @@ async fn a_leader_is_elected_again_if_its_only_fit_successor_is_lost_during_a_tr
     assert!(c.store(leader).status().term > term);
 }
 
-/// Changes the message "true" in the log of that node, and waits until all nodes have noticed it.
+/// Changes the message "true" in the node's log, and waits until all nodes report the divergence.
 async fn make_diverged(c: &mut InProcessCluster, diverged: usize) {
     let id = c.store(diverged).node();
     c.stop_node(diverged).await;
-    // The log differs in one word. No checksum is wrong, and no file is damaged.
+    // Only one word changes, and all checksums stay valid.
     fs::remove_dir_all(c.data_dir(diverged).join("state")).unwrap();
     tamper_with_logged_message(&c.data_dir(diverged).join("log"), "true", "lies").await;
     c.reopen_node(diverged).await;
@@ -120,7 +119,7 @@ async fn make_diverged(c: &mut InProcessCluster, diverged: usize) {
     .await;
 }
 
-/// Retries a change until it succeeds, and returns all nodes that some node saw leading meanwhile.
+/// Retries a change until it succeeds, and returns every leader that any node saw in the meantime.
 async fn leaders_seen_during_change(c: &InProcessCluster, by: &Store, change: &MembershipChange) -> BTreeSet<NodeId> {
     let mut leaders = BTreeSet::new();
     let last_error = Cell::new(None);
@@ -140,7 +139,7 @@ async fn leaders_seen_during_change(c: &InProcessCluster, by: &Store, change: &M
     }
 }
 
-/// Replaces a text in one of the log's messages by another of the same length.
+/// Replaces the text of a logged message with another of the same length.
 async fn tamper_with_logged_message(dir: &Path, text: &str, other: &str) {
     let mut log = Log::open(dir, WalOptions::default()).unwrap();
     let entries = log.try_get_log_entries(..).await.unwrap();

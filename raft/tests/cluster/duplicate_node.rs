@@ -1,4 +1,4 @@
-//! A copy of a data directory that is started beside its original, so that two processes claim to be the same node.
+//! Tests a copied data directory that is started next to its original, so that two processes claim to be the same node.
 
 use std::{fs, path::Path};
 
@@ -7,7 +7,7 @@ use tokio::{net::TcpListener, time::timeout};
 
 use crate::harness::{InProcessCluster, InProcessNode, TEST_WAIT_TIMEOUT, ports, publish_command, wait_until};
 
-/// Index of the copy among the nodes. The third node is the original.
+/// The copy's index in the cluster. Node 2 is the original.
 const COPIED_NODE_INDEX: usize = 3;
 
 fn copy_dir(from: &Path, to: &Path) {
@@ -22,7 +22,7 @@ fn copy_dir(from: &Path, to: &Path) {
     }
 }
 
-/// Creates a cluster of three. Its last node is stopped, and has a copy with the same name.
+/// Starts three nodes, then stops the last one and copies its directory and name.
 async fn cluster_with_copied_node() -> (InProcessCluster, SessionEpoch) {
     let mut c = InProcessCluster::new(3).await;
     let by = c.node(0).open_lobby_session("client").await;
@@ -35,7 +35,7 @@ async fn cluster_with_copied_node() -> (InProcessCluster, SessionEpoch) {
     (c, by)
 }
 
-/// Creates a cluster in which the original runs again, and has data that its copy lacks.
+/// Like [`cluster_with_copied_node`], but the original is running again and has data that its copy lacks.
 async fn cluster_with_stale_copy() -> InProcessCluster {
     let (mut c, by) = cluster_with_copied_node().await;
     c.reopen_node(2).await;
@@ -45,7 +45,7 @@ async fn cluster_with_stale_copy() -> InProcessCluster {
     c
 }
 
-/// Starts the copy. It advertises `addr`, or else the address at which it listens.
+/// Starts the copy, which advertises `addr` if given, and its listen address otherwise.
 async fn start_copied_node(c: &mut InProcessCluster, addr: Option<String>) -> InProcessNode {
     let listener = TcpListener::bind(ports::reserve_address()).await.unwrap();
     let listen_addr = listener.local_addr().unwrap().to_string();
@@ -59,7 +59,7 @@ fn is_refused_as_duplicate(node: &InProcessNode) -> bool {
     refused.is_some_and(|why| why.contains("runs at") && why.contains("copy of its data folder"))
 }
 
-/// The other nodes are stopped one after the other, while the copy claims to be its original.
+/// The other nodes are stopped in turn while the copy claims to be the original.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_copy_of_a_running_node_is_refused_by_all_peers() {
     let mut c = cluster_with_stale_copy().await;
@@ -69,7 +69,7 @@ async fn a_copy_of_a_running_node_is_refused_by_all_peers() {
     wait_until(|| is_refused_as_duplicate(&copy)).await;
     for away in [0, 1] {
         c.stop_node(away).await;
-        // Two of three nodes are left and need each other. The vote of the copy would count as much as the original's.
+        // The two remaining nodes need each other for a quorum, so a vote from the copy would matter.
         let by = c.node(2).open_lobby_session(&format!("client{away}")).await;
         c.node(1 - away).execute_with_retry(publish_command(&by, format!("without {away}"))).await;
         c.reopen_node(away).await;

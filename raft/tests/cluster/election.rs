@@ -1,4 +1,4 @@
-//! A majority that can work together must get a leader that it reaches and that can do its job.
+//! Tests elections: a connected majority must get a working leader, and must not lose one needlessly.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use crate::fault_link_setup::cluster_with_fault_links;
 use crate::fault_proxy::LinkMode;
 use crate::harness::{InProcessCluster, publish_command, wait_until};
 
-/// A time that is longer than the lease of a leader in these clusters.
+/// Longer than the leader's lease in these clusters.
 const LEASE_EXPIRY_WAIT: Duration = Duration::from_secs(2);
 
 /// Heartbeat responses still count if they take longer than the heartbeat interval.
@@ -28,8 +28,8 @@ async fn nodes_with_high_latency_keep_their_leader_while_idle() {
     c.assert_converged().await;
 }
 
-/// One node of five is down. The leader reaches only one of the other three, and these reach each other, so they can
-/// elect a new leader.
+/// One node of five is down. The leader reaches only one of the other three, but they reach each other and can elect a
+/// new leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_without_a_quorum_does_not_keep_a_majority_from_electing() {
     let (mut c, links) = cluster_with_fault_links(5).await;
@@ -52,7 +52,7 @@ async fn a_leader_whose_port_is_closed_is_replaced_before_its_lease_ends() {
     let leader = c.restart_with_endless_lease().await;
     let follower = (leader + 1) % 3;
     let by = c.node(follower).open_lobby_session("one").await;
-    // No entry is in flight, so the voters agree on the order in which they stand for election.
+    // No entry is in flight, so the voters agree on who stands for election first.
     c.assert_converged().await;
     let term = c.store(follower).status().term;
     c.stop_node(leader).await;

@@ -1,4 +1,4 @@
-//! A cluster whose nodes reach each other through links that can be cut and delayed.
+//! Starts a cluster whose nodes reach each other through links that a test can cut or delay.
 
 use tokio::net::TcpListener;
 

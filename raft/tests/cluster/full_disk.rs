@@ -1,5 +1,5 @@
-//! Full disks. A node without space for a checkpoint exits with one clear line for its operator. A node without space
-//! for a snapshot continues, because a snapshot only shortens the log.
+//! Tests full disks. A node that cannot write a checkpoint exits with a clear one-line error. A node that cannot write
+//! a snapshot continues, because a snapshot only shortens the log.
 
 use std::{fs, path::Path, sync::mpsc, thread};
 
@@ -24,7 +24,7 @@ use crate::{
 const SMALL_DISK_SIZE: &str = "1m";
 const KV_PAIR_COUNT: u64 = 2000;
 
-/// Bytes that do not compress.
+/// Returns 1,000 incompressible bytes.
 fn random_bytes(seed: u64) -> Vec<u8> {
     let mut state = seed;
     let next_byte = || {
@@ -34,7 +34,7 @@ fn random_bytes(seed: u64) -> Vec<u8> {
     std::iter::repeat_with(next_byte).take(1000).collect()
 }
 
-/// A state with many pairs that no checkpoint contains, and their point.
+/// Returns a state with many pairs that are not in any checkpoint yet, and its applied point.
 fn uncheckpointed_state(state: &Path, snapshots: &Snapshots) -> (Checkpoints, Kv, AppliedPoint) {
     let (checkpoints, LoadedCheckpoint { mut kv, .. }) = Checkpoints::open(state, snapshots).unwrap();
     (0..KV_PAIR_COUNT).for_each(|n| kv.put([&[0x30][..], &n.to_be_bytes()].concat().into(), random_bytes(n).into()));
@@ -74,8 +74,8 @@ async fn a_start_on_a_full_disk_fails_and_leaves_the_checkpoint_intact() {
     let why = Checkpoints::open(&state, &snapshots).err().expect("the disk is full").to_string();
     assert!(why.starts_with("fatal: cannot open the checkpoint"), "{why}");
     assert!(why.contains("os error 28") && why.contains("Free up space") && !why.contains('\n'), "{why}");
-    // The file is truncated, not removed: a child process that is being spawned holds it open, and would keep its space
-    // in use for a moment.
+    // Truncate the file instead of removing it, because a child process that is being spawned may briefly hold it open
+    // and keep its space in use.
     fs::write(&ballast, "").unwrap();
     let (_base, loaded) = Checkpoints::open(&state, &snapshots).unwrap();
     assert_eq!(loaded.point, Some(point));
@@ -144,7 +144,7 @@ async fn a_node_without_space_for_a_snapshot_continues_and_writes_it_later() {
 async fn a_compaction_reports_a_snapshot_that_failed_and_retries() {
     let mut c = InProcessCluster::new(1).await;
     c.stop_node(0).await;
-    // Only inodes are lacking, so the check of the free space passes.
+    // Only inodes run out, so the free space check passes.
     let disk = Mount::tmpfs(c.data_dir(0).join("snapshots"), "256m,nr_inodes=1").unwrap();
     c.reopen_node(0).await;
     c.wait_started().await;

@@ -1,5 +1,5 @@
-//! A cluster in one process: stores on loopback listeners, data in temporary directories, and a player for each that
-//! records what it plays.
+//! Runs a cluster in one process, with stores on loopback listeners and data in temporary directories. Each node has a
+//! *player*, a task that records the applied commands from the store's feed.
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
@@ -32,40 +32,35 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-/// Timeout of each wait. It only ends a test that hangs.
+/// Timeout for every wait. Only a test that hangs should reach it.
 pub const TEST_WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Number of entries after which these clusters write a snapshot, and which their logs keep.
+/// How many entries these clusters write between snapshots, and keep in their logs.
 pub const ENTRIES_PER_SNAPSHOT: u64 = 100;
 /// `presence.grace` of these clusters: longer than a restart, and shorter than `session.ttl`.
 pub const PRESENCE_GRACE: Duration = Duration::from_secs(2);
 
-/// Election timeout of these clusters.
 const ELECTION_TIMEOUT: Duration = Duration::from_millis(250);
-/// Election timeout, and so the leader's lease, for tests that depend on the current leader: longer than any of their
-/// steps takes on a busy machine.
+/// Election timeout, and thus leader lease, for tests that depend on the current leader. It outlasts any of their steps
+/// on a busy machine.
 const LONG_ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 /// `node.replace-after` of these clusters: longer than a restart.
 pub const NODE_REPLACE_DELAY: Duration = Duration::from_secs(6);
 
 pub struct InProcessCluster {
     dir: TempDir,
-    /// Addresses at which the nodes listen.
     pub listen_addrs: Vec<String>,
-    /// Addresses that the nodes advertise.
+    /// The addresses that the nodes advertise.
     pub addrs: Vec<String>,
     pub expected_voters: usize,
     pub nodes: Vec<Option<InProcessNode>>,
-    /// Name of each node, used from its next start on.
+    /// Each node's name. Changes to this and the following fields take effect when a node next starts.
     pub names: Vec<String>,
-    /// Levels that the program of each node knows, used from its next start on.
+    /// The levels that each node's binary supports.
     pub levels: Vec<Levels>,
     pub limits: Limits,
-    /// `node.replace-after` of each node, used from its next start on.
     pub replace_after: Duration,
-    /// True if each node takes votes, from its next start on.
     pub takes_votes: bool,
-    /// The cluster's secret, used from the next start of each node on.
     pub secret: Secret,
     election_timeout: Duration,
 }
@@ -73,9 +68,8 @@ pub struct InProcessCluster {
 pub struct InProcessNode {
     pub store: Store,
     pub played: Arc<Mutex<Vec<AppliedCommand>>>,
-    /// True while the player reads its feed.
+    /// Set this to false to pause the player.
     pub playing: watch::Sender<bool>,
-    /// Number of installed snapshots.
     pub installed_snapshots: Arc<AtomicUsize>,
     player: JoinHandle<()>,
 }
@@ -85,7 +79,7 @@ impl InProcessCluster {
         Self::with_voters(size, size).await
     }
 
-    /// Starts `size` nodes, of which `expect` are voters when they form a cluster.
+    /// Starts `size` nodes that form a cluster with `expect` voters.
     pub async fn with_voters(size: usize, expect: usize) -> Self {
         Self::with_levels(KNOWN, size, expect).await
     }
@@ -97,8 +91,8 @@ impl InProcessCluster {
         Self::start(listeners, addrs, expect, KNOWN, LONG_ELECTION_TIMEOUT).await
     }
 
-    /// Restarts all nodes, the followers with a lease that outlasts the test, so that only a failover can replace the
-    /// leader. Returns the leader.
+    /// Restarts all nodes and returns the leader. The followers get a lease that outlasts the test, so only a failover
+    /// can replace it.
     pub async fn restart_with_endless_lease(&mut self) -> usize {
         let leader = self.leader_index().await;
         let size = self.nodes.len();
@@ -114,13 +108,13 @@ impl InProcessCluster {
         leader
     }
 
-    /// Like [`InProcessCluster::with_voters`], with programs that know these levels.
+    /// Like [`InProcessCluster::with_voters`], but the nodes support only `levels`.
     pub async fn with_levels(levels: Levels, size: usize, expect: usize) -> Self {
         let (listeners, addrs) = bind_listeners(size).await;
         Self::start(listeners, addrs, expect, levels, ELECTION_TIMEOUT).await
     }
 
-    /// Starts nodes that advertise other addresses than those at which they listen.
+    /// Starts nodes that listen on `listeners` but advertise `addrs`.
     pub async fn with_listeners(listeners: Vec<TcpListener>, addrs: Vec<String>, expect: usize) -> Self {
         Self::start(listeners, addrs, expect, KNOWN, ELECTION_TIMEOUT).await
     }
@@ -176,8 +170,8 @@ impl InProcessCluster {
             secret: self.secret.clone(),
             certificates: Default::default(),
             limits: self.limits.clone(),
-            // On a busy machine a node may be silent for a second or two. If that got it declared down, its commands
-            // would be refused.
+            // On a busy machine a node may be silent for a second or two. It must not be declared down for that, or its
+            // commands would be refused.
             node_timeout: Duration::from_secs(5),
             replace_after: self.replace_after,
             session_ttl: Duration::from_secs(3),
@@ -187,9 +181,9 @@ impl InProcessCluster {
             snapshot_every: ENTRIES_PER_SNAPSHOT,
             disk: Default::default(),
         };
-        // Boxed, because without optimisation the frame of each caller would contain the future again, and the stack of a
-        // test has 2 MiB.
         let options = StoreOptions { limits: None, takes_votes: self.takes_votes };
+        // The future is boxed because a debug build would copy it into every caller's frame, and a test has only 2 MiB
+        // of stack.
         Box::pin(internal::open_with_options(config, options, listener))
             .await
             .map(|(store, feeds)| InProcessNode::new(store, feeds))
@@ -235,7 +229,7 @@ impl InProcessCluster {
         self.nodes[i] = Some(self.open_node(i, listener).await);
     }
 
-    /// Starts stopped nodes at new addresses. Each of them gets all of these in its `join` list.
+    /// Starts stopped nodes at new addresses, all of which appear in each node's `join` list.
     pub async fn reopen_at_new_addrs(&mut self, which: &[usize]) {
         let mut listeners = Vec::new();
         for i in which {
@@ -249,7 +243,7 @@ impl InProcessCluster {
         }
     }
 
-    /// Adds a node with that name.
+    /// Starts an additional node and returns its index.
     pub async fn add_node(&mut self, name: &str) -> usize {
         self.names.push(name.to_owned());
         self.levels.push(KNOWN);
@@ -261,7 +255,7 @@ impl InProcessCluster {
         i
     }
 
-    /// Stops a node, deletes its disk and starts it again: a new node with the old name.
+    /// Stops a node, deletes its data and starts it as a new node with the old name.
     pub async fn wipe_and_restart(&mut self, i: usize) {
         self.stop_node(i).await;
         std::fs::remove_dir_all(self.data_dir(i)).unwrap();
@@ -285,8 +279,8 @@ impl InProcessCluster {
         }
     }
 
-    /// Writes until the running followers have purged all entries that exist now. A log is kept back to the older of two
-    /// snapshots, so it is purged by the time that a third is written.
+    /// Writes until the running followers have purged all current entries. The log is kept back to the older of two
+    /// snapshots, so this takes three snapshots.
     pub async fn write_until_log_is_purged(&self, leader: usize, by: &SessionEpoch) {
         for _ in 0..3 {
             let applied = self.store(leader).status().applied;
@@ -298,8 +292,8 @@ impl InProcessCluster {
         }
     }
 
-    /// Makes another node lead. One leadership transfer does not guarantee that: a target whose disk is slow declines,
-    /// and any node may win the election that follows.
+    /// Transfers leadership until another node leads. One transfer may not be enough: a target with a slow disk
+    /// declines, and any node may win the election.
     pub async fn replace_leader(&self, old: usize) {
         let replaced = async {
             while self.leader_index().await == old {
@@ -325,8 +319,7 @@ impl InProcessCluster {
         timeout(TEST_WAIT_TIMEOUT, wait_for_leader).await.expect("somebody leads")
     }
 
-    /// Waits until all nodes have reached the highest applied index among them, and compares their hashes at that
-    /// index.
+    /// Waits until all nodes reach the highest applied index among them, and compares their state hashes there.
     pub async fn assert_converged(&self) {
         let index = self.running_nodes().map(|node| node.store.status().applied).max().unwrap();
         let mut hashes = Vec::new();
@@ -352,7 +345,7 @@ impl InProcessNode {
                 }
                 let play = tokio::select! {
                     play = feeds.plays.recv() => play,
-                    // The loop checks again whether it may play.
+                    // Check again whether the player is paused.
                     _ = may_play.changed() => continue,
                 };
                 match play {
@@ -379,7 +372,7 @@ impl InProcessNode {
         SessionEpoch { sid: test_sid(name), generation: 1 }
     }
 
-    /// The command that resumes a session which was opened here under that name, for the user with the same name.
+    /// Returns the command that resumes the session `name` for the user of the same name.
     pub fn resume_session_command(&self, read: &SessionEpoch, name: &str) -> Command {
         Command::Resume { read: read.clone(), ns: test_ns(), user: User::new(name).unwrap(), pid: test_pid(name) }
     }
@@ -403,7 +396,7 @@ impl InProcessNode {
         timeout(TEST_WAIT_TIMEOUT, retry).await.expect("the command is accepted in time")
     }
 
-    /// Writes `count` entries. Each message is proposed when the last one was applied, so that each is an entry of its own.
+    /// Writes `count` messages one at a time, so that each is a separate log entry.
     pub async fn write_filler_entries(&self, by: &SessionEpoch, count: u64) {
         for n in 0..count {
             self.execute_with_retry(publish_command(by, format!("{n} {}", "x".repeat(1000)))).await;

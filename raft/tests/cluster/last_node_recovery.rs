@@ -1,4 +1,4 @@
-//! Recovering the last node of a cluster. Nothing that it holds is lost, and there are never two live clusters.
+//! Tests recovery from a cluster's last node: none of its data is lost, and there are never two live clusters.
 
 use std::{fs, path::Path};
 
@@ -53,7 +53,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
         c.reopen_node(1).await;
         c.wait_started().await;
     };
-    // The second node has lost its disk, and is configured to join the remaining one.
+    // Node 1 has lost its disk, and is configured to join the remaining node.
     fs::remove_dir_all(c.data_dir(1)).unwrap();
     c.reopen_node(1).await;
     let old = c.store(0).cluster();
@@ -77,7 +77,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     assert_ne!(c.store(0).cluster(), old);
     wait_until(|| wiped.cluster() == c.store(0).cluster()).await;
 
-    // The third one comes back with its disk.
+    // Node 2 returns with its old disk.
     c.reopen_node(2).await;
     let why = c.wait_for_refusal(2).await;
     assert!(
@@ -89,6 +89,7 @@ async fn the_recovered_last_node_keeps_its_whole_log_and_the_others_join_it() {
     c.wait_for_voters(c.running_nodes().map(|node| node.store.node()).collect::<Vec<_>>()).await;
     c.assert_converged().await;
 
+    // A copy of node 0 from before the recovery cannot be recovered again.
     c.stop_node(0).await;
     fs::remove_dir_all(c.data_dir(0)).unwrap();
     fs::rename(&aside, c.data_dir(0)).unwrap();
@@ -116,7 +117,7 @@ async fn a_node_is_not_recovered_while_it_runs_or_another_voter_does() {
     assert_eq!(c.store(0).cluster(), old, "nothing has changed");
 }
 
-/// The majority was not lost: it was only down, and comes back. Only one of the two clusters may have clients.
+/// The majority was only down, not lost, and comes back. Only one of the two clusters may serve clients.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_recovered_node_yields_to_a_live_majority() {
     let mut c = three_node_cluster().await;

@@ -1,4 +1,4 @@
-//! Log retention: a node that was down for a short time needs no snapshot, and one that needs a snapshot gets it.
+//! Tests log retention: a node that was down briefly needs no snapshot, and one that does need a snapshot gets it.
 
 use std::{
     sync::{
@@ -24,7 +24,7 @@ async fn a_briefly_absent_node_catches_up_from_the_log() {
     let leader = c.leader_index().await;
     let away = (leader + 1) % 3;
     let by = c.node(leader).open_lobby_session("client").await;
-    // There are snapshots, and the beginning of the log is purged.
+    // Write enough to create snapshots and purge the start of the log.
     c.node(leader).write_filler_entries(&by, ENTRIES_PER_SNAPSHOT * 3).await;
     for _ in 0..3 {
         c.stop_node(away).await;

@@ -1,4 +1,4 @@
-//! Membership changes: promotions, replacements and removals of nodes.
+//! Tests membership changes: promoting, replacing, removing and moving nodes.
 
 use std::{
     collections::BTreeSet,
@@ -27,7 +27,7 @@ async fn try_change_members(by: &Store, change: MembershipChange) -> Result<(), 
     }
 }
 
-/// Retries a change until it succeeds, because a node that has just started has not caught up yet.
+/// Retries a change until it succeeds, because a node that has just started may still be catching up.
 async fn change_members_with_retry(by: &Store, wanted: MembershipChange) {
     let done = async {
         while try_change_members(by, wanted.clone()).await.is_err() {
@@ -38,7 +38,6 @@ async fn change_members_with_retry(by: &Store, wanted: MembershipChange) {
     assert!(timeout(TEST_WAIT_TIMEOUT, done).await.is_ok(), "{wanted:?}: {first_attempt:?}");
 }
 
-/// Waits until the store reports that its node was removed.
 async fn wait_until_node_removed(store: &Store) {
     let why = timeout(TEST_WAIT_TIMEOUT, store.wait_for_fatal_error()).await.expect("it cannot continue");
     assert!(matches!(&why, Error::Refused(text) if text.contains("removed") && text.contains("directory")), "{why}");
@@ -91,7 +90,7 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
     let id = c.store(learner).node();
     let store = c.store(leader);
     c.stop_node(learner).await;
-    // One at a time, so that each is an entry of its own.
+    // Write one at a time, so that each message is a separate entry.
     for n in 0..1100 {
         c.node(leader).execute_with_retry(publish_command(&by, n.to_string())).await;
     }
@@ -121,8 +120,8 @@ async fn a_lagging_learner_is_promoted_only_after_it_has_kept_up_for_a_while() {
     c.wait_for_voters(node_ids(&c, 0..4)).await;
 }
 
-/// A node that lost its disk cannot keep its id. With the same name and an empty disk it is a new node, and reports why
-/// it is a learner. The test wipes the disk twice in a row.
+/// A node that lost its disk cannot keep its id. It returns as a new node with the same name, and reports why it is a
+/// learner. The test does this twice.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_wiped_node_joins_as_a_learner_with_a_new_id_and_replaces_its_old_id() {
     let mut c = InProcessCluster::new(3).await;
@@ -208,13 +207,13 @@ async fn removing_the_leader_transfers_leadership_first() {
         wait_until(|| attached(i) == Some(false)).await;
     }
     assert!(c.store(others[0]).status().term > before);
-    // There is one voter less, and both that are left are needed.
     let why = try_change_members(&c.store(others[0]), MembershipChange::Remove { node: 1 }).await.unwrap_err();
     assert!(why.contains("no such node"), "{why}");
+    // The two remaining voters still commit.
     c.node(others[1]).open_session("another", "another").await;
 }
 
-/// The next leader has to observe for itself that the learner keeps up, before it can promote it.
+/// The next leader must see for itself that the learner keeps up before promoting it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_request_is_enough_to_replace_the_leader() {
     let c = InProcessCluster::with_voters(4, 3).await;
@@ -266,7 +265,6 @@ async fn a_removal_that_would_lose_the_quorum_is_refused_but_the_dead_node_can_b
     assert!(c.store(leader).read(|state| state.is_removed(dead_id)));
 }
 
-/// The directory of a removed node is put back. It must not take part again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_old_directory_of_a_removed_node_is_refused_and_an_empty_one_is_a_new_node() {
     let mut c = InProcessCluster::new(3).await;
@@ -290,7 +288,7 @@ async fn the_old_directory_of_a_removed_node_is_refused_and_an_empty_one_is_a_ne
     assert_eq!(c.store(leader).status().term, before, "nobody's election was disturbed");
 }
 
-/// A removed node that was cut off keeps requesting votes. It is notified of its removal, and disturbs no other node.
+/// A removed node that was cut off keeps requesting votes. It learns of its removal without disturbing the others.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_was_removed_while_it_was_cut_off_changes_no_term_when_it_is_back() {
     let (c, links) = cluster_with_fault_links(3).await;
@@ -300,8 +298,7 @@ async fn a_node_that_was_removed_while_it_was_cut_off_changes_no_term_when_it_is
     links.set_all_of(away, LinkMode::Hold);
     change_members_with_retry(&c.store(leader), MembershipChange::Remove { node: id }).await;
     let term = c.store(leader).status().term;
-    // The removed node keeps requesting votes while it has no contact with a leader. That must not disturb the others
-    // later.
+    // Give the removed node time to request votes.
     wait_until(|| c.store(away).status().silent_for.is_some_and(|silent| silent > Duration::from_secs(2))).await;
     links.heal();
     wait_until_node_removed(&c.store(away)).await;
@@ -382,8 +379,7 @@ async fn nodes_with_swapped_ports_replicate_nothing_and_report_it() {
     assert_eq!(c.node(2).lobby_texts(), ["before"]);
 }
 
-/// A restarted node must not serve an older state: everything that was acknowledged to it is there when it serves
-/// again.
+/// Everything that a node acknowledged before a restart must be there as soon as it serves again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_restarted_node_serves_nothing_older_than_it_served_before() {
     let mut c = InProcessCluster::new(3).await;
@@ -455,8 +451,8 @@ async fn a_restarted_nodes_new_name_or_address_is_recorded() {
     c.assert_converged().await;
 }
 
-/// The new addresses cannot be stored while there is no leader. The nodes find each other because each announces its
-/// own address.
+/// The new addresses cannot be stored without a leader. The nodes still find each other, because each announces its
+/// address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_majority_that_changes_addresses_at_once_reconnects() {
     let mut c = InProcessCluster::new(3).await;

@@ -1,5 +1,5 @@
-//! Mixed versions: a cluster rises to a higher level when its last node knows that level, and never falls. Other
-//! versions are simulated by this program announcing other levels.
+//! Tests clusters of mixed versions. The cluster's format *level* rises once every node supports the next one, and
+//! never falls. Other versions are simulated by announcing other levels.
 
 use bytes::Bytes;
 use moim_raft::{
@@ -36,8 +36,8 @@ async fn restart_with_levels(c: &mut InProcessCluster, i: usize, levels: Levels)
     c.wait_started().await;
 }
 
-/// Waits until the leader has compared the levels and its decision has been applied. The limits serve as a probe: each
-/// check of the leader first restores its configured limits, if the cluster has others.
+/// Waits until the leader has compared the levels and its decision is applied. The limits serve as a probe, because
+/// each check first restores the leader's configured limits.
 async fn wait_for_level_check(c: &InProcessCluster) {
     let node = c.running_nodes().next().expect("a node that runs");
     let configured = node.store.read(|state| state.limits().clone());
@@ -64,7 +64,7 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
             "one node does not know the next level yet"
         );
     }
-    // Each node can go back to the old version until the last one has the new one.
+    // Any node can roll back until the last one is upgraded.
     restart_with_levels(&mut c, 0, CURRENT_RELEASE_LEVELS).await;
     restart_with_levels(&mut c, 0, NEXT_RELEASE_LEVELS).await;
     restart_with_levels(&mut c, 2, NEXT_RELEASE_LEVELS).await;
@@ -73,7 +73,7 @@ async fn a_rolling_upgrade_ends_at_the_higher_level_and_an_old_node_stays_out_of
     c.node(1).execute_with_retry(publish_command(&by, "after")).await;
     c.assert_converged().await;
 
-    // Now no node can go back. The old version refuses its own directory.
+    // Now no node can roll back: the old version refuses its directory.
     c.stop_node(2).await;
     c.levels[2] = CURRENT_RELEASE_LEVELS;
     let listener = ports::listen(&c.listen_addrs[2]).await;
@@ -184,11 +184,11 @@ async fn a_node_that_applies_an_unknown_command_stops_with_an_explanation() {
     assert_eq!(c.node(0).lobby_texts(), ["before"]);
 }
 
-/// Appends an entry to the log of the one stopped node, as a later version would write it. Returns its index.
+/// Appends an entry, as a later version would write it, to the log of the stopped node 0. Returns its index.
 async fn append_unknown_command(c: &InProcessCluster) -> u64 {
     let mut log = Log::open(&c.data_dir(0).join("log"), WalOptions::default()).unwrap();
     let last = WireLogId::from(&log.get_log_state().await.unwrap().last_log_id.expect("it has entries"));
-    // A batch with one command of an unknown number.
+    // A batch with a single command, whose tag (200) is unknown.
     let batch = codec::encode_with_envelope(
         EnvelopeKind::Batch,
         &(last.node, 1_u64, 1_000_000_u64, 0_u64, [200_u8].as_slice()),

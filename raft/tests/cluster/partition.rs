@@ -1,4 +1,5 @@
-//! Network partitions of one node. Its links lose nothing: bytes are held back, and arrive when the partition heals.
+//! Tests a node that is partitioned from the others. Its links lose nothing: they hold bytes back until the partition
+//! heals.
 
 use std::time::{Duration, Instant};
 
@@ -13,10 +14,10 @@ use crate::fault_proxy::LinkMode;
 use crate::harness::{InProcessCluster, TEST_WAIT_TIMEOUT, lobby_room, publish_command, test_ns, test_sid, wait_until};
 use crate::session_status::SessionStatus;
 
-/// Session lifetime, as the harness sets it, and a lower bound for the harness's node timeout.
+/// The harness's `session_ttl`, and a lower bound for its `node_timeout`.
 const SESSION_TTL: Duration = Duration::from_secs(3);
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Tolerance for a time that is measured on another node, or at the next tick.
+/// Tolerance for times that are measured on another node or at the next tick.
 const TIME_TOLERANCE: Duration = Duration::from_millis(200);
 
 fn session_status(store: &Store, name: &str) -> SessionStatus {

@@ -1,4 +1,4 @@
-//! Distant nodes: batches and appends overlap, and commands still take effect once and in order.
+//! Tests pipelining between distant nodes: batches and appends overlap, yet commands take effect once and in order.
 
 use std::{
     sync::{Arc, Mutex},
@@ -11,7 +11,7 @@ use crate::fault_link_setup::cluster_with_fault_links;
 use crate::fault_proxy::{LinkMode, Links};
 use crate::harness::{InProcessCluster, publish_command, wait_until};
 
-/// Three nodes that have measured a round trip of 40 ms, and their leader.
+/// Starts three nodes that have measured a 40 ms round trip. Also returns the leader's index.
 async fn distant_cluster() -> (InProcessCluster, Links, usize) {
     let (mut c, links) = cluster_with_fault_links(3).await;
     (0..3).for_each(|i| links.set_delay(i, (i + 1) % 3, Duration::from_millis(20)));
@@ -23,13 +23,13 @@ async fn distant_cluster() -> (InProcessCluster, Links, usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batches_and_appends_do_not_wait_for_the_responses_to_earlier_ones() {
     let (c, links, first_leader) = distant_cluster().await;
-    // The other nodes have an endless election timeout, so no response becomes overdue for them.
+    // The other nodes have an endless election timeout, so they never consider a response overdue.
     c.replace_leader(first_leader).await;
     let leader = c.leader_index().await;
     let [proposer, other] = [1, 2].map(|nth| (leader + nth) % 3);
     let by = c.node(proposer).open_lobby_session("a").await;
     c.assert_converged().await;
-    // No entry can be committed: one follower receives nothing, and the acks of the other do not arrive.
+    // Nothing can commit: one follower receives no entries, and the other's acks are held back.
     links.set(leader, proposer, LinkMode::Hold);
     links.set(other, leader, LinkMode::Hold);
     let texts = ["1", "2", "3"].map(|digit| digit.repeat(3000));
@@ -51,7 +51,7 @@ async fn a_leader_that_gets_no_responses_stops_renewing_its_lease_with_appends()
     c.assert_converged().await;
     let before = c.store(follower).status().log_bytes;
     links.set(follower, leader, LinkMode::Hold);
-    // Each commit takes at least a round trip to the third node, and the first response is overdue after four of them.
+    // Each commit takes at least one round trip to the third node, and a response is overdue after four round trips.
     for _ in 0..20 {
         c.node(leader).execute_with_retry(publish_command(&by, "x".repeat(3000))).await;
     }
@@ -77,7 +77,7 @@ async fn overlapping_batches_take_effect_once_and_in_order_through_resets_and_a_
             wait_until(|| store.gauges().queued_commands == 0).await;
         }
     };
-    // First batches are lost, then the responses to batches that were committed. Healing resets the connections.
+    // First drop batches, then the responses to committed batches. Healing resets the connections.
     for (first, (from, to)) in [(0, (proposer, leader)), (20, (leader, proposer))] {
         propose(first..first + 17).await;
         links.set(from, to, LinkMode::Drop);

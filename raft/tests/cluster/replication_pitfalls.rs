@@ -1,7 +1,7 @@
-//! Known pitfalls of replicated stores, our solution for each, and the tests that prove it.
+//! Lists known pitfalls of replicated stores, each with moim's solution and the tests that prove it.
 //!
-//! Most are from the issue trackers and guides of openraft, sled and etcd. Every test that is named here must exist,
-//! which is checked below. A pitfall without a test is not in the table.
+//! Most come from the issue trackers and guides of openraft, sled and etcd. Only pitfalls with a test are listed, and a
+//! test below checks that every named test exists.
 
 use std::{
     collections::BTreeSet,
@@ -403,7 +403,7 @@ fn every_pitfall_names_tests_that_exist() {
     }
 }
 
-/// True if there is a function of that name with a test's attribute above it.
+/// Returns true if `source` has a function `name` with a test attribute.
 fn has_test_function(source: &str, name: &str) -> bool {
     let lines: Vec<&str> = source.lines().map(str::trim_start).collect();
     let signature = format!("fn {name}(");
@@ -422,7 +422,7 @@ fn only_functions_with_a_test_attribute_count_as_tests() {
     );
 }
 
-/// All sources of the crate, without comments.
+/// Returns the crate's source files, with comments removed.
 fn crate_sources() -> Vec<(PathBuf, String)> {
     fn collect_files_below(directory: &Path, paths: &mut Vec<PathBuf>) {
         for path in fs::read_dir(directory).unwrap().map(|file| file.unwrap().path()) {

@@ -1,4 +1,4 @@
-//! Growth from one node to three, with nodes that were started alone first.
+//! Tests growing a cluster from one node to three, including nodes that first ran as separate clusters.
 
 use crate::harness::{InProcessCluster, wait_until};
 
@@ -48,7 +48,7 @@ async fn two_single_node_clusters_report_the_conflict_until_one_joins_the_other(
     wait_until(|| conflict(&kept).is_empty() && conflict(&other).is_empty()).await;
 }
 
-/// One node has been serving for a long time. Then a machine is switched on that once ran as a single node.
+/// One node has been serving for a long time when a machine that once ran as a single node is switched on.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newcomer_with_other_data_is_rejected_and_the_serving_node_continues() {
     let mut incumbent = InProcessCluster::new(1).await;
@@ -71,7 +71,7 @@ async fn a_newcomer_with_other_data_is_rejected_and_the_serving_node_continues()
     }
 }
 
-/// One address accepts connections and sends nothing, as a frozen node does. That delays the first poll.
+/// One address accepts connections but sends nothing, like a frozen node, which delays the first poll.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_newcomer_does_not_start_before_it_knows_of_the_other_cluster() {
     let incumbent = InProcessCluster::new(1).await;

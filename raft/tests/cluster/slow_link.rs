@@ -1,4 +1,4 @@
-//! A follower behind a link with little bandwidth.
+//! Tests a follower behind a low-bandwidth link.
 
 use crate::fault_link_setup::cluster_with_fault_links;
 use crate::fault_proxy::LinkMode;
@@ -17,9 +17,10 @@ async fn a_follower_catches_up_although_its_backlog_takes_longer_than_the_timeou
     }
     links.set_bandwidth(leader, slow, Some(400_000));
     links.heal();
-    // The next commit needs the ack of the slow follower.
+    // Cut off the other follower, so that the next commit needs the slow one's ack.
     links.set_all_of(other, LinkMode::Reset);
-    // A proposal that is queued behind one of the leader's own times out before the follower has caught up.
+    // This may need retries: if it is queued behind a proposal of the leader, it times out before the follower catches
+    // up.
     c.node(leader).execute_with_retry(publish_command(&by, "last")).await;
     wait_until(|| c.node(slow).lobby_texts().last().is_some_and(|text| text == "last")).await;
 }

@@ -1,5 +1,5 @@
-//! Damaged or missing snapshot files: a node that needs a snapshot eventually gets an intact one, and a start continues
-//! from the remaining files.
+//! Tests damaged or missing snapshot files: a node that needs a snapshot eventually receives an intact one, and a
+//! starting node recovers from the remaining files.
 
 use std::{
     fs,
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::harness::{ENTRIES_PER_SNAPSHOT, InProcessCluster, InProcessNode, TEST_WAIT_TIMEOUT, wait_until};
 
-/// Complete snapshot files, newest first.
+/// Returns the complete snapshot files, newest first.
 fn snapshot_files(data: &Path) -> Vec<PathBuf> {
     let files = fs::read_dir(data.join("snapshots")).unwrap().map(|file| file.unwrap().path());
     let mut files: Vec<PathBuf> = files.filter(|path| path.extension().is_some_and(|e| e == "moim")).collect();
@@ -31,8 +31,7 @@ fn snapshot_file_log_index(snapshot: &Path) -> u64 {
     SnapshotReader::open(snapshot).unwrap().point().index().unwrap()
 }
 
-/// Writes enough entries for another snapshot, and some more, so that the log alone does not reach back to the one
-/// before it.
+/// Writes until there is a new snapshot, and far enough that the log no longer reaches back to the previous one.
 async fn write_until_next_snapshot(node: &InProcessNode, by: &SessionEpoch, data: &Path) -> PathBuf {
     let before = snapshot_files(data).first().cloned();
     node.write_filler_entries(by, ENTRIES_PER_SNAPSHOT + 50).await;
@@ -53,7 +52,7 @@ async fn log_index_range(data: &Path) -> RangeInclusive<u64> {
     (last + 1 - entries as u64)..=last
 }
 
-/// Replaces all entries of a stopped node by those of an earlier leader, and adds some more.
+/// Replaces all of a stopped node's entries with entries from an earlier term, and appends five more.
 async fn rewrite_log_with_old_term(data: &Path) {
     let mut log = Log::open(&data.join("log"), WalOptions::default()).unwrap();
     let id = |index| WireLogId { term: 0, node: 1, index };
@@ -64,7 +63,6 @@ async fn rewrite_log_with_old_term(data: &Path) {
     log.close().await.unwrap();
 }
 
-/// Changes one byte in the middle.
 fn corrupt_file(file: &Path) {
     let mut bytes = fs::read(file).unwrap();
     let middle = bytes.len() / 2;
@@ -72,7 +70,7 @@ fn corrupt_file(file: &Path) {
     fs::write(file, bytes).unwrap();
 }
 
-/// Adds a node, which must get the state of the others.
+/// Adds a node and checks that it receives the state as a snapshot.
 async fn assert_joins_by_snapshot(c: &mut InProcessCluster) {
     let new = c.add_node("new").await;
     c.wait_started().await;
@@ -137,7 +135,7 @@ async fn a_start_writes_a_snapshot_if_the_checkpoint_is_ahead_of_the_log() {
     assert_joins_by_snapshot(&mut c).await;
 }
 
-/// The log has lost unsynced entries after a power cut, and still has the older ones that they replaced.
+/// A power cut has lost unsynced entries, and left the older entries that they had replaced.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_continues_from_the_checkpoint_if_the_log_conflicts_with_it() {
     let mut c = InProcessCluster::new(1).await;
@@ -173,7 +171,7 @@ async fn a_leader_rewrites_its_damaged_snapshot_for_a_node_that_needs_it() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previous_one() {
-    // While there is only one snapshot, the state before it is the beginning of the log.
+    // With only one snapshot, the fallback is the start of the log.
     for count in [1, 2] {
         let mut c = InProcessCluster::new(1).await;
         let by = c.node(0).open_lobby_session("client").await;
@@ -181,7 +179,8 @@ async fn a_start_without_checkpoint_and_newest_snapshot_falls_back_to_the_previo
         for _ in 0..count {
             write_until_next_snapshot(c.node(0), &by, &data).await;
         }
-        // The log is purged in the background, some time after the second snapshot. Only a stopped node shows it.
+        // The log is purged in the background after the second snapshot, but can be inspected only while the node is
+        // stopped.
         let purged = async {
             loop {
                 c.stop_node(0).await;

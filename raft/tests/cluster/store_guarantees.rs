@@ -1,4 +1,4 @@
-//! Three stores in one process: the guarantees of a cluster whose nodes stop, restart, change leaders and lag behind.
+//! Tests the store's guarantees in clusters whose nodes stop, restart, change leaders and lag behind.
 
 use std::{
     collections::HashMap,
@@ -73,7 +73,7 @@ async fn the_first_leader_stores_the_limits_also_when_they_are_the_defaults() {
     wait_until(|| (0..3).all(|i| c.store(i).read(|state| *state.limits() == Limits::default()))).await;
 }
 
-/// Presence changes that a node has played, in order: the user, and whether it is online.
+/// Returns the presence changes that a node has played, in order, as `(user, is_online)`.
 fn played_presence_events(node: &InProcessNode) -> Vec<(String, bool)> {
     let played = node.played.lock().unwrap();
     let effects = played.iter().flat_map(|applied| &applied.effects);
@@ -104,7 +104,7 @@ async fn a_lost_user_goes_offline_after_the_grace_period_but_not_on_a_node_resta
     let online = |name: &str| c.store(0).read(|state| state.is_online(&test_ns(), &User::new(name).unwrap()));
     wait_until(|| !online("gone")).await;
     assert!(online("back"));
-    // This took longer than the leader needs for a user that was lost with its node.
+    // By now the leader would also have taken "back" offline, had the restart counted as a loss.
     assert!(c.running_nodes().all(|node| played_presence_events(node) == [("gone".to_owned(), false)]));
 }
 
@@ -192,7 +192,7 @@ async fn a_batch_delayed_by_a_slow_player_is_logged_only_once() {
     c.assert_converged().await;
 }
 
-/// Number of times that `text` occurs in the log files of a data directory.
+/// Counts the occurrences of `text` in a data directory's log files.
 fn count_in_log(data: &Path, text: &str) -> usize {
     let files = fs::read_dir(data.join("log")).unwrap().filter_map(|file| fs::read(file.ok()?.path()).ok());
     files.map(|bytes| String::from_utf8_lossy(&bytes).matches(text).count()).sum()
@@ -306,7 +306,7 @@ async fn a_node_without_a_quorum_acknowledges_and_confirms_nothing() {
         assert!(matches!(result, Err(Error::Unavailable(_))), "{result:?}");
     }
     assert!(store.linearizable().await.is_err());
-    // The node knows by now that there is no quorum, so no proposal waits for a response.
+    // By now the node knows that there is no quorum, so it refuses proposals without waiting.
     let refused = async {
         loop {
             let result = store.propose_and_wait(publish_command(&by, "lost")).await;
@@ -421,7 +421,7 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
         proposer.await.unwrap();
     }
     c.assert_converged().await;
-    // The history keeps the last 1,000 messages, and the players have recorded all.
+    // The history keeps only the last 1,000 messages, so check what the players have recorded.
     for i in 0..3 {
         let end = c.store(i).read(|state| state.position());
         wait_until(|| c.node(i).played.lock().unwrap().last().unwrap().position >= end).await;
@@ -448,7 +448,7 @@ async fn each_of_2000_proposals_takes_effect_once_and_in_order_over_two_leader_c
     }
 }
 
-/// The outcome of each proposal by its text: its position, or the reason why it was refused.
+/// Maps each proposal's text to its position, or to the reason it was refused.
 type ProposalOutcomes = Arc<Mutex<HashMap<String, Result<Position, String>>>>;
 
 fn lobby_message_of_effect(effect: &Effect) -> Option<(Position, String)> {
@@ -488,16 +488,15 @@ async fn a_node_that_was_away_for_longer_than_the_log_reaches_back_gets_a_snapsh
     let by = c.node(leader).open_lobby_session("client").await;
     c.stop_node(away).await;
     c.write_until_log_is_purged(leader, &by).await;
-    // A leader keeps the entries that a node still needs, if it had contact with that node a moment ago. A follower has
-    // purged them already.
+    // A leader keeps the entries that a recently seen node still needs, whereas a follower has already purged them.
     c.replace_leader(leader).await;
     c.reopen_node(away).await;
     c.wait_started().await;
     c.assert_converged().await;
-    // The log alone was not enough to catch up. The player learns of the snapshot after apply.
+    // The player learns of the snapshot only after it has been applied.
     wait_until(|| c.node(away).installed_snapshots.load(Ordering::SeqCst) == 1).await;
     assert_eq!(c.node(away).lobby_texts(), c.node(leader).lobby_texts());
-    // The node works on the installed snapshot: its proposals take effect, and its next start continues from there.
+    // The installed snapshot is usable: the node's proposals take effect, and it restarts from there.
     let local_session = c.node(away).open_lobby_session("own").await;
     c.node(away).execute_with_retry(publish_command(&local_session, "after")).await;
     c.stop_node(away).await;
@@ -550,7 +549,7 @@ async fn a_node_whose_log_is_gone_is_refused_and_not_taken_for_a_new_one() {
     cluster.wait_started().await;
 }
 
-/// The node's next incarnation number was used before, by a start that its directory does not know.
+/// The restored identity file would make the node reuse an incarnation number.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
     let mut cluster = InProcessCluster::new(3).await;
@@ -572,7 +571,7 @@ async fn a_node_with_an_old_identity_file_starts_with_an_unused_incarnation() {
     cluster.assert_converged().await;
 }
 
-/// Copies a directory, and replaces the target if it exists.
+/// Copies a directory, replacing the target if it exists.
 fn copy_dir(from: &Path, to: &Path) {
     _ = fs::remove_dir_all(to);
     fs::create_dir(to).unwrap();
@@ -591,7 +590,7 @@ async fn expect_node_open_error(cluster: &InProcessCluster, i: usize) -> String 
     }
 }
 
-/// The old copy and another node that lagged behind would be a majority that lacks acknowledged commands.
+/// Together with a lagging node, the old copy could form a majority that lacks acknowledged commands.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_old_copy_of_a_data_directory_does_not_start() {
     let mut c = InProcessCluster::new(1).await;
@@ -626,7 +625,7 @@ async fn an_old_copy_of_a_data_directory_does_not_start() {
     assert!(c.node(0).lobby_texts().is_empty());
 }
 
-/// The leader notices the old copy if there is no marker.
+/// Without a marker, it is the leader that detects the old copy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_with_a_reverted_log_is_refused_until_its_current_log_is_restored() {
     let mut c = InProcessCluster::new(3).await;

@@ -1,4 +1,5 @@
-//! Encrypted tunnels through an upgrade in place. One store plays both the predecessor and the successor.
+//! Tests that encrypted tunnels between nodes survive an upgrade in place, which parks them and then resumes them. One
+//! store acts as both the old and the new process.
 
 use std::{collections::HashSet, time::Duration};
 
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::harness::InProcessCluster;
 
-/// Timeout of each wait. It only ends a test that hangs.
+/// Timeout for every wait. Only a test that hangs should reach it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn start_encrypted_pair() -> InProcessCluster {
@@ -29,8 +30,8 @@ async fn start_encrypted_pair() -> InProcessCluster {
     cluster
 }
 
-/// Both ends of a new tunnel from the first node to the second one. It has carried a byte, so its tasks are running
-/// and it can be parked.
+/// Opens a tunnel from node 0 to node 1 and returns both ends. Sending a byte starts its tasks, so that it can be
+/// parked.
 async fn open_tunnel(cluster: &InProcessCluster, accepted: &mut Receiver<Pipe>) -> [ByteStream; 2] {
     let mut near = cluster.store(0).open_tunnel(cluster.store(1).node()).await.unwrap();
     let mut far = ByteStream::Pipe(accepted.recv().await.unwrap());
@@ -72,7 +73,7 @@ async fn tunnel_whose_reader_has_stopped_is_parked_and_loses_no_byte() {
     let store = cluster.store(0);
     let mut accepted = cluster.store(1).accept_pipes();
     let [mut near, mut far] = open_tunnel(&cluster, &mut accepted).await;
-    // More than both pipes hold.
+    // Send more than the two pipes can buffer.
     let sent: Vec<u8> = (0..550_000).map(|n| (n % 251) as u8).collect();
     far.write_all(&sent).await.unwrap();
 

@@ -1,4 +1,4 @@
-//! Forming a cluster: in whatever order nodes start and stop, there is one cluster.
+//! Tests cluster formation: in whatever order nodes start and stop, they end up in a single cluster.
 
 use std::{
     collections::BTreeSet,
@@ -26,7 +26,7 @@ use crate::{node_fixture::NetworkTestNode, ports, temp_directory};
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const CLUSTER_SECRET: &str = "a secret that is long enough for a new cluster";
 
-/// Directory, address and id of a node, which stay the same over restarts.
+/// The parts of a node that survive a restart.
 #[derive(Clone)]
 struct NodeSetup {
     dir: PathBuf,
@@ -34,7 +34,6 @@ struct NodeSetup {
     id: NodeId,
 }
 
-/// A running node that is forming a cluster.
 struct FormingNode {
     node: NetworkTestNode,
     formation: JoinHandle<Result<FormationOutcome>>,
@@ -104,7 +103,8 @@ fn formed_cluster_id(outcome: &FormationOutcome) -> &str {
     }
 }
 
-/// Waits for all nodes and checks that they are in one cluster with one founder. Returns the ids of its members.
+/// Waits for all nodes and checks that they form one cluster with one founder. Returns the cluster's id and its
+/// founding members.
 async fn assert_one_cluster_formed(nodes: &mut [FormingNode]) -> (String, Vec<NodeId>) {
     let outcomes = futures_util::future::join_all(nodes.iter_mut().map(FormingNode::wait_for_formation)).await;
     let clusters: BTreeSet<&str> = outcomes.iter().map(formed_cluster_id).collect();
@@ -153,8 +153,7 @@ async fn a_waiting_node_names_the_missing_node() {
     assert_eq!(text, format!("waiting for 1 of 3 nodes: {} does not answer", setups[2].addr));
 }
 
-/// Each of the three nodes is stopped when one member has accepted the proposal and the other has not, and is started
-/// again.
+/// Restarts each of the three nodes at the point where one member has accepted the proposal and the other has not.
 #[tokio::test]
 async fn a_restart_during_formation_continues_with_the_same_cluster() {
     for stopped in 0..3 {
@@ -230,7 +229,8 @@ async fn two_founders_that_share_only_one_member_make_one_cluster() {
     }
 }
 
-/// As above, but the shared node is bound to a proposal that cannot be completed. No other founder may take the node.
+/// Like the previous test, but the shared node is bound to a proposal that cannot complete. No other founder may take
+/// it.
 #[tokio::test]
 async fn a_bound_node_accepts_no_other_founder() {
     let temp = temp_directory::temp_dir();
@@ -267,7 +267,7 @@ async fn bind_to_other_founder(forming: &FormingNode, cluster: &str) {
     assert_eq!(forming.node.formation.handle_peer_request(&from, &request).await, Some(CallResponse::Form(Ok(()))));
 }
 
-/// All members have accepted. But while the last response was in flight, the founder itself accepted another proposal.
+/// All members accept, but the founder accepts another proposal while the last response is in flight.
 #[tokio::test]
 async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
     let temp = temp_directory::temp_dir();
@@ -291,7 +291,7 @@ async fn a_founder_does_not_settle_a_proposal_that_it_abandoned() {
     );
 }
 
-/// A node saw a formed cluster, and accepts a proposal before it acts on that.
+/// A node probes a formed cluster, but accepts a proposal before the response arrives.
 #[tokio::test]
 async fn a_node_bound_meanwhile_ignores_an_earlier_probe() {
     let temp = temp_directory::temp_dir();
@@ -343,7 +343,7 @@ async fn with_surplus_nodes_the_lowest_ids_form_and_the_others_join() {
     for setup in &setups[..5] {
         nodes.push(FormingNode::start(setup, &join, 3).await);
     }
-    // Three nodes are no majority of six. While one is missing, the others could form a cluster without these.
+    // Three nodes are not a majority of six, so while one is missing, the rest could form a second cluster.
     nodes[4].wait_for_status("waiting for all 6 nodes").await;
     nodes.push(FormingNode::start(&setups[5], &join, 3).await);
     let (_, members) = assert_one_cluster_formed(&mut nodes).await;
@@ -353,7 +353,8 @@ async fn with_surplus_nodes_the_lowest_ids_form_and_the_others_join() {
     assert!(setups[3..].iter().all(|setup| joined.contains(&setup.id)));
 }
 
-/// Five pods share a list of three. The two others have the lowest ids, and are there before the last listed one.
+/// Five pods share a `join` list of three. The two unlisted pods have the lowest ids and start before the last listed
+/// one.
 #[tokio::test]
 async fn nodes_that_no_list_names_do_not_found_the_cluster() {
     let temp = temp_directory::temp_dir();

@@ -1,4 +1,5 @@
-//! Encryption of the connections between nodes, and attacks by a man in the middle. Everything listens on loopback.
+//! Tests the encryption of connections between nodes, including man-in-the-middle attacks. Everything listens on
+//! loopback.
 
 mod certificates;
 
@@ -36,7 +37,7 @@ use crate::ports;
 use crate::temp_directory;
 
 const CLUSTER_SECRET: &str = "secret";
-/// Timeout of each wait. It only ends a test that hangs.
+/// Timeout for every wait. Only a test that hangs should reach it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Levels of the last version without TLS.
 const PRE_TLS_LEVELS: Levels = Levels { min: 1, max: 2 };
@@ -89,7 +90,7 @@ fn refusal_reason<T>(result: Result<T>) -> String {
     }
 }
 
-/// Starts a proxy in front of a node. `handler` gets each pair of streams.
+/// Starts a proxy in front of a node. `handler` receives the dialer's stream and the node's.
 async fn start_intercepting_proxy<F>(
     node: &NetworkTestNode,
     handler: impl Fn(TcpStream, TcpStream) -> F + Send + 'static,
@@ -123,7 +124,6 @@ async fn nodes_with_a_secret_encrypt_every_lane_and_nodes_without_one_do_not() {
     }
 }
 
-/// An eavesdropper finds neither names nor messages.
 #[tokio::test]
 async fn an_eavesdropper_sees_no_plaintext() {
     let temp = temp_directory::temp_dir();
@@ -159,7 +159,7 @@ async fn an_eavesdropper_sees_no_plaintext() {
     }
 }
 
-/// One bit is changed on the way, in either direction. The connection ends, and the next one works.
+/// Flips one bit in transit, in each direction. That connection fails, and the next one works.
 #[tokio::test]
 async fn an_altered_byte_ends_the_connection() {
     let temp = temp_directory::temp_dir();
@@ -202,7 +202,7 @@ async fn an_altered_byte_ends_the_connection() {
     call("0 after").await.unwrap();
 }
 
-/// The steps of a rotation: the new secret is added last, moved to the front, and the old one is dropped.
+/// A rotation appends the new secret, moves it to the front, and then drops the old one.
 #[tokio::test]
 async fn nodes_one_step_apart_in_a_secret_rotation_reach_each_other() {
     let temp = temp_directory::temp_dir();
@@ -339,13 +339,13 @@ async fn a_downgrade_to_plaintext_is_refused() {
     assert!(why.contains("something between them blocks"), "{why}");
     assert_eq!(plain.load(SeqCst), 1, "it was tried");
 
-    // The other end refuses it too, if a dialer continues.
+    // The listener refuses as well, in case a dialer does continue in plaintext.
     let mut old = TcpStream::connect(&b.addr).await.unwrap();
     let why = pre_tls_dial_handshake(&mut old, CLUSTER_SECRET, &pre_tls_hello(Lane::Raft, KNOWN)).await.unwrap_err();
     assert!(why.contains("accepts encrypted connections only"), "{why}");
 }
 
-/// Hello of the released version's handshake, in the released form.
+/// The hello message, exactly as the released version without TLS encodes it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct PreTlsHello {
     lane: Lane,
@@ -390,7 +390,7 @@ async fn read_handshake_step(stream: &mut TcpStream) -> PreTlsHandshakeStep {
     frame::read_peer_frame(stream, 4096).await.unwrap().expect("it says something")
 }
 
-/// The released version's handshake on a connection that it made. The error is the reason of a refusal.
+/// Performs the dialer's side of the old handshake. Returns the listener's hello, or its reason for refusing.
 async fn pre_tls_dial_handshake(
     stream: &mut TcpStream,
     secret: &str,
@@ -412,7 +412,7 @@ async fn pre_tls_dial_handshake(
     Ok(theirs)
 }
 
-/// The released version's handshake on a connection that it accepted. Records whether it understands the preamble.
+/// Performs the listener's side of the old handshake, and records whether it understood the preamble.
 async fn pre_tls_accept_handshake(stream: &mut TcpStream, understood: &Mutex<Vec<bool>>) {
     let mut preamble = [0; 12];
     stream.read_exact(&mut preamble).await.unwrap();

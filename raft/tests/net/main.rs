@@ -1,4 +1,4 @@
-//! Connections between nodes, and their users without a store: forming a cluster, and Raft with storage in memory.
+//! Tests of the network between nodes, without a store: connections, cluster formation, and Raft on in-memory storage.
 
 mod memory_storage;
 mod node_fixture;

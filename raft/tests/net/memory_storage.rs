@@ -1,4 +1,4 @@
-//! openraft's storage in memory: a log, and a state machine that keeps all payloads in order.
+//! In-memory storage for openraft: a log, and a state machine that keeps all payloads in order.
 
 use std::{
     collections::BTreeMap,
@@ -97,7 +97,7 @@ pub struct InMemoryAppliedState {
     pub payloads: Vec<Bytes>,
     applied: Option<LogId>,
     membership: StoredMembership,
-    /// Snapshots that came from another node.
+    /// How many snapshots were received from another node.
     pub installed: usize,
 }
 

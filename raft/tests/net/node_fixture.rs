@@ -1,4 +1,4 @@
-//! Nodes with a real network, and a Raft that only records its requests.
+//! Test nodes with a real network, but a mock Raft that only records its requests.
 #![allow(dead_code)] // Each test file uses its part.
 
 use std::{
@@ -39,6 +39,7 @@ use crate::ports;
 pub struct RecordingRaft {
     pub initialized: AtomicBool,
     pub appended: Mutex<Vec<AppendEntriesRequest<TypeConfig>>>,
+    /// Each request, and whether it was a pre-vote.
     pub votes: Mutex<Vec<(bool, VoteRequest<TypeConfig>)>>,
     pub installed: Mutex<Vec<(SnapshotMeta, SnapshotFile)>>,
     /// If true, appends without entries get no response.
@@ -88,7 +89,7 @@ impl Consensus for RecordingRaft {
     }
 }
 
-/// Responds to `Ask("<ms> …")` with the same bytes after that many milliseconds. Frames of the bus go to a channel.
+/// Echoes `Ask("<ms> …")` after that many milliseconds, and forwards bus frames and tunnels to channels.
 pub struct EchoPeerApp {
     pub formation: Arc<Formation>,
     pub bus: mpsc::UnboundedSender<(NodeId, Bytes)>,
@@ -96,13 +97,13 @@ pub struct EchoPeerApp {
     /// If true, this node adds learners, as a leader would.
     pub leads: AtomicBool,
     pub joined: Mutex<Vec<NodeId>>,
-    /// If true, `Form` gets `Unavailable`, as from a node that stops at that moment.
+    /// If true, `Form` fails with `Unavailable`, as if the node were stopping.
     pub rejects_form: AtomicBool,
-    /// Milliseconds between making a response about forming and sending it.
+    /// Delay before each response to a formation request.
     pub delay_ms: AtomicU64,
-    /// Number of requests about forming that got a response or will get one.
+    /// How many formation requests have been handled, including those whose response is still delayed.
     pub formation_requests: AtomicU64,
-    /// `Ask("gate")` gets its response once there is a permit.
+    /// `Ask("gate")` waits for a permit before it responds.
     pub gate: Semaphore,
 }
 
@@ -216,7 +217,8 @@ impl NetworkTestNode {
     pub async fn stop(self) {
         self.stop.cancel();
         self.task.await.unwrap();
-        // The end of a process also unlocks its directory. Here, a connection that is being made keeps the node's `LocalNode` for a moment.
+        // A process exit would unlock the directory. Here, a pending connection may keep the `LocalNode` alive for a
+        // moment.
         self.local.identity().unlock();
     }
 

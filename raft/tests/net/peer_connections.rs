@@ -1,4 +1,4 @@
-//! The network between nodes, over real loopback connections.
+//! Tests the network between nodes over real loopback connections.
 
 use std::{
     fs,
@@ -38,7 +38,7 @@ use crate::ports;
 use crate::temp_directory;
 
 const ONE_SECOND: Duration = Duration::from_secs(1);
-/// Timeout of each wait. It only ends a test that hangs.
+/// Timeout for every wait. Only a test that hangs should reach it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 fn default_rpc_option() -> RPCOption {
@@ -136,7 +136,7 @@ async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
         a.peers.set_address_hint(b.id, wrong);
         assert_eq!(reached_node(&a, &b.addr, Lane::Raft, b.id).await, b.id, "{wrong}");
     }
-    // The node was not reached there. If it is there after all, it announces the address again.
+    // A hint that failed stays forgotten until the node announces the address again.
     a.peers.set_address_hint(b.id, &b.addr);
     let id = b.id;
     let addr = b.addr.clone();
@@ -149,7 +149,7 @@ async fn a_moved_node_is_dialed_at_its_new_address_then_at_its_old_one() {
     assert_eq!(reached_node(&a, nobody, Lane::Raft, id).await, b.id);
 }
 
-/// A node of another cluster is refused, and backs off however often its caller retries.
+/// A node of another cluster is refused, and backs off no matter how often its caller retries.
 #[tokio::test]
 async fn a_refused_dialer_backs_off_and_keeps_retrying() {
     let temp = temp_directory::temp_dir();
@@ -188,7 +188,7 @@ async fn a_refused_dialer_backs_off_and_keeps_retrying() {
         a.local.last_refusal_by_peer()
     );
 
-    // The right node is there now.
+    // A node of the right cluster now takes over the address.
     forwarding.abort();
     _ = forwarding.await;
     let c = NetworkTestNode::start_in_cluster_at(&temp.path().join("c"), &addr, "one", "secret").await;
@@ -255,7 +255,7 @@ async fn another_protocol_version_is_refused_and_named_at_both_ends() {
     let addr = listener.local_addr().unwrap().to_string();
     let later_version = tokio::spawn(async move {
         let mut open = Vec::new();
-        // The first connection begins with TLS, which it does not know either.
+        // The first connection tries TLS, which this listener does not understand either.
         for _ in 0..2 {
             let (mut stream, _) = listener.accept().await.unwrap();
             stream.write_all(b"moimpeer\x00\x07\x00\x09").await.unwrap();
@@ -311,7 +311,7 @@ async fn a_silent_handshake_times_out_at_both_ends() {
     assert!(closed && matches!(dialed, Err(Error::Unavailable(_))));
 }
 
-/// Sends 300 requests over one connection. The first one gets its response last.
+/// Sends 300 requests over one connection, and answers the first one last.
 #[tokio::test]
 async fn responses_out_of_order_reach_their_callers() {
     let temp = temp_directory::temp_dir();
@@ -401,7 +401,7 @@ async fn raft_requests_and_responses_arrive_unchanged() {
     assert_eq!(transferred, Err(changed));
 }
 
-/// Every second write would need two round trips if the leader waited for a response to each new commit index.
+/// If the leader waited for a response to each new commit index, every other write would need two round trips.
 #[tokio::test]
 async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
     let temp = temp_directory::temp_dir();
@@ -413,7 +413,7 @@ async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
         let responses = client.stream_append(stream::iter(requests), default_rpc_option()).await.unwrap();
         responses.map(|response| response.unwrap().unwrap()).collect::<Vec<_>>().await
     };
-    // The first request always waits for its response, because it finds out which entries the peer has.
+    // The first request always waits for its response, because it probes which entries the peer has.
     assert_eq!(responses(vec![committed.clone(), committed.clone()]).await, [Some(log_id(4))]);
     b.raft.stalls_empty_appends.store(true, Ordering::SeqCst);
     let requests = vec![entry.clone(), committed.clone(), committed, entry];
@@ -421,7 +421,7 @@ async fn entries_do_not_wait_for_the_response_to_a_commit_index() {
     assert_eq!(b.raft.appended.lock().unwrap().len(), 6);
 }
 
-/// openraft only limits the number of entries in an append.
+/// openraft limits only the number of entries in an append, not their size.
 #[tokio::test]
 async fn entries_over_the_byte_limit_are_sent_in_several_requests() {
     let temp = temp_directory::temp_dir();
@@ -481,7 +481,7 @@ async fn a_snapshot_of_20_mib_arrives_byte_for_byte() {
     assert_eq!(count_incoming_snapshots(&b), 0);
 }
 
-/// A snapshot without enough free disk space is refused, because a failed installation would end the node.
+/// Refusing is necessary because a failed installation would stop the node.
 #[tokio::test]
 async fn a_snapshot_is_refused_without_enough_free_space() {
     let temp = temp_directory::temp_dir();
@@ -549,7 +549,7 @@ async fn a_bus_broadcast_is_delivered_or_refused_but_never_dropped() {
     let temp = temp_directory::temp_dir();
     let (a, mut b) = start_node_pair(&temp).await;
     a.peers.set_peers([(b.id, peer_info(&b))]);
-    // Nothing is sent before this test waits, so the queue fills.
+    // The queue fills up, because nothing is sent until this test awaits.
     let small = Bytes::from_static(b"small");
     let large = Bytes::from(vec![1; 1 << 20]);
     let frames = std::iter::repeat_n(small, 10_000).chain(std::iter::repeat_n(large, 100));
@@ -562,7 +562,7 @@ async fn a_bus_broadcast_is_delivered_or_refused_but_never_dropped() {
     assert_eq!(a.peers.bus_dropped(), 0);
 }
 
-/// A peer accepts the connection and never reads. Nobody waits while 200 MB are offered to it.
+/// A peer accepts the connection but never reads. Offering it 200 MB must not block the sender.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_full_bus_drops_and_counts_frames_without_blocking() {
     let temp = temp_directory::temp_dir();

@@ -1,4 +1,5 @@
-//! openraft over this network: three real Rafts with storage in memory, then a fourth that needs a snapshot.
+//! Tests openraft over moim's network: three real Raft nodes with in-memory storage, then a fourth that needs a
+//! snapshot.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -58,7 +59,7 @@ async fn start_in_memory_raft(temp: &TempDir, name: &str) -> InMemoryRaftNode {
     let local = Arc::new(LocalNode::new(identity, peer.clone(), Secret::new("secret")));
     let config = Config {
         heartbeat_interval: 50,
-        // Nobody stands for election by itself in this test.
+        // No node starts an election on its own in this test.
         election_timeout_min: 600_000,
         election_timeout_max: 1_200_000,
         enable_pre_vote: Some(true),
@@ -90,13 +91,13 @@ impl InMemoryRaftNode {
         self.raft.metrics().borrow_watched().current_leader
     }
 
-    /// Waits for the next request of the leader.
+    /// Waits for the leader's next request.
     async fn wait_for_leader_contact(&self) {
         let now = Instant::now();
         wait_until("the leader is heard", || self.leader_contact.last() > Some(now)).await;
     }
 
-    /// A follower knows the leader from its first request. The leader accepts writes only once a quorum has responded.
+    /// Followers know the leader from its first request, but it accepts writes only once a quorum has responded.
     fn accepts_writes(&self) -> bool {
         self.leader() == Some(self.id) && self.raft.metrics().borrow_watched().last_quorum_acked.is_some()
     }

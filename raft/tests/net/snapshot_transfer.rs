@@ -1,5 +1,5 @@
-//! Snapshots between nodes over links that break. Bytes that have arrived are not sent again, memory does not grow, and
-//! heartbeats are not delayed.
+//! Tests snapshot transfers between nodes: a broken transfer resumes, memory use does not grow, and heartbeats are not
+//! delayed.
 
 use std::{
     fs::{self, File},
@@ -34,7 +34,7 @@ use crate::node_fixture::NetworkTestNode;
 use crate::temp_directory;
 
 const MIB: u64 = 1 << 20;
-/// Timeout of each wait. It only ends a test that hangs.
+/// Timeout for every wait. Only a test that hangs should reach it.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
 type TestSnapshot = openraft::type_config::alias::SnapshotOf<TypeConfig, SnapshotFile>;
@@ -45,7 +45,7 @@ async fn start_node_pair(temp: &TempDir) -> (NetworkTestNode, NetworkTestNode) {
     (a, b)
 }
 
-/// A sparse file of this size. Each MiB differs from the others, and the file from those with another mark.
+/// Creates a sparse snapshot file. Each MiB starts with `mark` and its own number, so that mix-ups show.
 fn make_sparse_snapshot(temp: &TempDir, mark: u8, bytes: u64) -> TestSnapshot {
     let path = temp.path().join(format!("snapshot-{mark}"));
     let file = File::create(&path).unwrap();
@@ -58,7 +58,7 @@ fn make_sparse_snapshot(temp: &TempDir, mark: u8, bytes: u64) -> TestSnapshot {
     Snapshot { meta, snapshot: SnapshotFile { path } }
 }
 
-/// A proxy that counts the bytes to the listener, and breaks the connection after a given number.
+/// A proxy that counts the bytes it forwards to the listener, and drops the connection at `breaks_at`.
 struct DisconnectingProxy {
     addr: String,
     forwarded: Arc<AtomicU64>,
@@ -161,7 +161,7 @@ async fn a_transfer_does_not_resume_from_another_file_of_the_same_name() {
     assert!(files_are_equal(&files[0].path, &temp.path().join("snapshot-2")));
 }
 
-/// Compares files in parts.
+/// Compares two files one MiB at a time.
 fn files_are_equal(one: &Path, other: &Path) -> bool {
     let [one, other] = [one, other].map(|path| File::open(path).unwrap());
     let len = one.metadata().unwrap().len();
@@ -180,7 +180,7 @@ fn resident_memory_bytes() -> u64 {
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() << 10
 }
 
-/// Set in a process that does nothing but the test below, which measures the memory of its whole process.
+/// Set in the child process that runs the test below alone, because it measures the memory of the whole process.
 const CHILD_PROCESS_VAR: &str = "MOIM_TEST_ALONE";
 
 #[test]
@@ -193,7 +193,7 @@ fn a_large_snapshot_stays_out_of_memory_and_out_of_the_way_of_heartbeats() {
     let mut child = std::process::Command::new(std::env::current_exe().unwrap());
     let done = child.args(["--exact", test, "--nocapture"]).env(CHILD_PROCESS_VAR, "1").output().unwrap();
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    // A name that matches no test is a success too.
+    // libtest also succeeds if the name matches no test.
     assert!(String::from_utf8_lossy(&done.stdout).contains(" 1 passed;"), "there is no test {test}");
 }
 

@@ -1,4 +1,4 @@
-//! Fills a state with messages of random text that no test counts.
+//! Fills a store with random messages to make its state large. The tests do not check these messages.
 
 use moim_raft::{
     Error, Store,
@@ -9,7 +9,6 @@ use tokio::{task::JoinSet, time::sleep};
 
 use crate::{child_node::open_session_in_namespace, load_generator::WRITE_RETRY_DELAY, seeded_rng::FaultRng};
 
-/// Largest number of messages that wait for their commit.
 const UNCOMMITTED_MESSAGES_MAX: usize = 32;
 
 /// Writes `total_bytes` in messages of `message_bytes` each, and waits until all are committed.
@@ -41,7 +40,7 @@ pub async fn write_filler_messages(
     Ok(())
 }
 
-/// Retries an operation as long as there is no quorum, as clients do. A busy machine may have none for a moment.
+/// Retries an operation until there is a quorum, as clients do. A busy machine may briefly lose it.
 async fn retry_until_quorum<T, F: Future<Output = moim_raft::Result<T>>>(
     attempt: impl Fn() -> F,
 ) -> moim_raft::Result<T> {
@@ -61,7 +60,7 @@ async fn finish_one_write(in_flight: &mut JoinSet<moim_raft::Result<AppliedComma
     }
 }
 
-/// Random text with six random bits per byte, so that it hardly compresses.
+/// Returns text with six random bits per byte, so that it barely compresses.
 fn random_text(random: &mut FaultRng, bytes: usize) -> String {
     let mut text = String::with_capacity(bytes + 4);
     while text.len() < bytes {

@@ -1,13 +1,14 @@
-//! Random faults under load. Nodes are killed, are paused and lose their disks; leadership is transferred; links are
-//! cut in one direction or both, and have delays as within a building or between continents. Then all faults are
-//! repaired, and every node must hold each acknowledged write, once.
+//! Injects random faults under load. Nodes are killed, paused or lose their disks, leadership is transferred, and links
+//! are cut in one or both directions, with delays from LAN to intercontinental. After all faults are repaired, every
+//! node must hold each acknowledged write exactly once.
 //!
-//! The short run has each fault once, with one seed. The long one has episodes of about a minute, each with the next
-//! seed. Their rounds have some ten seconds of random faults and a check each:
+//! The short run injects each fault once. The long run consists of *episodes* of about a minute, each with the next
+//! seed. An episode consists of *rounds*: about ten seconds of faults, then a check. To start a long run, or replay one
+//! episode:
 //!
 //! ```text
 //! MOIM_TEST_CHAOS_SECONDS=7200 cargo test --test process chaos -- --nocapture
-//! MOIM_TEST_CHAOS_SECONDS=0 MOIM_TEST_CHAOS_SEED=812 cargo test --test process chaos -- --nocapture     # one episode again
+//! MOIM_TEST_CHAOS_SECONDS=0 MOIM_TEST_CHAOS_SEED=812 cargo test --test process chaos -- --nocapture
 //! ```
 
 use std::{
@@ -26,19 +27,18 @@ use crate::{
     signals::Signal,
 };
 
-/// Duration of one episode.
 const CHAOS_EPISODE_DURATION: Duration = Duration::from_secs(55);
-/// Duration of the faults in one round, without the repair and the check.
+/// How long a round injects faults, excluding the repair and the check.
 const CHAOS_ROUND_DURATION: Duration = Duration::from_secs(9);
 /// One-way delays of links, in milliseconds. Loopback alone is so fast that no fault would hit a message in flight.
 const LINK_DELAYS_MS: [u64; 5] = [0, 0, 1, 10, 40];
-/// Time after which a silent node is replaced. It is longer than some pauses of a node, and shorter than others.
+/// How long a node may be silent before it is replaced. Some pauses are shorter than this, and some longer.
 const NODE_REPLACE_DELAY: Duration = Duration::from_secs(2);
-/// Smallest number of acks in a round. A round continues until it has that many.
+/// A round continues until it has this many acks.
 const CHAOS_ROUND_ACKS_MIN: usize = 100;
-/// Smallest number of terms in an episode.
+/// An episode continues until it has seen this many terms.
 const CHAOS_RAFT_TERMS_MIN: usize = 5;
-/// Time without contact after which a node counts as having lost its leader.
+/// A node counts as having lost its leader after this long without contact.
 const LEADER_LOSS_TIMEOUT: Duration = Duration::from_millis(500);
 
 fn env_number(variable: &str) -> Option<u64> {
@@ -65,8 +65,8 @@ async fn acknowledged_writes_survive_random_faults() {
 enum ChaosFault {
     Kill,
     KillAll,
-    /// The node is killed, and its disk is replaced by an empty one. A second disk is lost only after the first node
-    /// was replaced, because the guarantees depend on two of three disks.
+    /// Kills the node and empties its disk. A second disk is lost only after the first node has been replaced, because
+    /// the guarantees need two of three disks.
     LoseDisk,
     Pause,
     TransferLeadership,
@@ -77,7 +77,7 @@ enum ChaosFault {
 
 use ChaosFault::{CutBothWays, CutOneWay, Isolate, Kill, KillAll, LoseDisk, Pause, TransferLeadership};
 
-/// Faults to choose from. One that is listed twice comes twice as often.
+/// The faults to draw from. Duplicates make a fault more frequent.
 const ALL_FAULTS: [ChaosFault; 14] = [
     Kill,
     Kill,
@@ -106,12 +106,12 @@ enum FaultRepair {
 struct ChaosRun {
     fleet: ProcessFleet,
     random: FaultRng,
-    /// Active faults, with the time at which each is repaired.
+    /// Active faults and their repair times.
     repairs: Vec<(Instant, FaultRepair)>,
     paused: [bool; 3],
     /// True if a disk was lost in this round.
     disk_lost: bool,
-    /// Faults that are still to come.
+    /// Faults that have not been drawn yet.
     pending_faults: Vec<ChaosFault>,
     fault_counts: BTreeMap<ChaosFault, usize>,
     began: Instant,
@@ -139,8 +139,7 @@ impl ChaosRun {
         }
     }
 
-    /// Injects each fault at the leader. A fault has had its effect before it is repaired, and the cluster has
-    /// recovered before the next one.
+    /// Injects each fault at the leader, waits for it to take effect, repairs it, and lets the cluster recover.
     async fn run_each_fault_once(mut self) {
         self.set_random_delays();
         self.fleet.start_all_loads().await;
@@ -162,7 +161,7 @@ impl ChaosRun {
         self.fleet.close().await;
     }
 
-    /// Waits until another node has lost contact with this leader, or follows another one.
+    /// Waits until another node has lost contact with this leader or follows a different one.
     async fn wait_for_leader_loss(&self, leader: usize, id: u64) {
         let has_lost_leader = |status: &str| {
             let follows_another = ![0, id].contains(&parse_key_value::<u64>(status, "leader"));
@@ -207,8 +206,8 @@ impl ChaosRun {
         let end = Instant::now() + CHAOS_ROUND_DURATION;
         let mut first = self.uncovered_fault();
         while Instant::now() < end || self.fleet.ack_count() - acked < CHAOS_ROUND_ACKS_MIN {
-            // Faults at this rate may leave no quorum for many minutes, above all when a disk is lost. So once the
-            // round's duration is over, the cluster is repaired before each further fault.
+            // Faults at this rate can prevent a quorum for many minutes, especially after a disk loss. Once the round
+            // is overdue, repair the cluster before each new fault.
             if Instant::now() >= end {
                 self.repair_all().await;
                 self.fleet.wait_for_acks(CHAOS_ROUND_ACKS_MIN / 5).await;
@@ -233,8 +232,8 @@ impl ChaosRun {
         self.log(&format!("recovered, {} acknowledged", self.fleet.ack_count() - acked));
     }
 
-    /// A fault that had no effect in the earlier rounds. A new round begins with it, because every fault can have its
-    /// effect while all nodes are healthy.
+    /// Returns a fault that earlier rounds could not inject. A round starts with it, because every fault is possible
+    /// while all nodes are healthy.
     fn uncovered_fault(&self) -> Option<ChaosFault> {
         if self.fault_counts.is_empty() {
             return None;
@@ -255,14 +254,13 @@ impl ChaosRun {
         eprintln!("{:8.3} {what}", self.began.elapsed().as_secs_f64());
     }
 
-    /// Ends all faults, and waits until every node is back.
+    /// Repairs all faults, and waits until every node is back.
     async fn repair_all(&mut self) {
         self.repair_due_faults(Instant::now() + Duration::from_secs(3600)).await;
         let healed = self.fleet.wait_started().await;
         self.log(&format!("all healed after {healed:?}"));
     }
 
-    /// Ends the faults that are due.
     async fn repair_due_faults(&mut self, now: Instant) {
         let (mut due, later): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.repairs).into_iter().partition(|(at, _)| *at <= now);
@@ -289,12 +287,12 @@ impl ChaosRun {
         self.repairs.push((at, repair));
     }
 
-    /// Nodes that run and are not paused.
+    /// Returns the nodes that are running and not paused.
     fn active_nodes(&self) -> Vec<usize> {
         self.fleet.running_indexes().into_iter().filter(|i| !self.paused[*i]).collect()
     }
 
-    /// Injects a fault at node `i`, which runs and is not paused. Returns false if the fault is not possible now.
+    /// Injects a fault at the active node `i`. Returns false if the fault is not possible right now.
     async fn inject_fault(&mut self, fault: ChaosFault, i: usize) -> bool {
         let active = self.active_nodes();
         let mode = self.random.pick(&[LinkMode::Hold, LinkMode::Drop, LinkMode::Reset]);
@@ -349,7 +347,7 @@ impl ChaosRun {
         }
     }
 
-    /// The node among the active ones that reports itself as leader.
+    /// Returns the active node that reports itself as leader.
     async fn leader(&self, active: &[usize]) -> Option<usize> {
         for i in active {
             if self.fleet.is_leader(*i).await {

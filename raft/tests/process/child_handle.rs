@@ -1,16 +1,14 @@
-//! Nodes as separate processes, so that they can be killed, paused and cut off like real ones.
+//! Runs nodes as child processes, so that tests can kill, pause and isolate them like real ones.
 //!
-//! A node is this very program, started again: it runs its test [`CHILD_ENTRY_TEST_NAME`] with [`NODE_ADDR_VAR`] in its
-//! environment.
+//! A node is this test binary, started again to run [`CHILD_ENTRY_TEST_NAME`] with [`NODE_ADDR_VAR`] set.
 //!
 //! Requests and responses are lines on the child's stdin and stdout. See [`child_node`]. Invariants:
 //!
-//! * A node responds only for itself. Its requests come through a pipe that no other process has, it opens its own
-//!   listener, and each start has a higher incarnation than the one before, which [`ProcessFleet`] checks.
-//! * A node exits with its parent, however the parent ends, because its stdin is closed. If the node is paused at that
-//!   moment, the kernel wakes it with a hang-up: it leads a process group that has lost its parent.
-//! * Everything that a node printed before it was killed is read. The pipe is read to its end before
-//!   [`NodeProcess::wait_for_exit`] returns.
+//! * A node responds only for itself: it has a private pipe and opens its own listener, and [`ProcessFleet`] checks
+//!   that each start has a higher incarnation.
+//! * A node exits with its parent, however the parent dies, because its stdin closes. If the node is paused, the kernel
+//!   wakes it with `SIGHUP`, because it leads an orphaned process group.
+//! * Nothing that a node printed is lost: [`NodeProcess::wait_for_exit`] reads the pipe to its end.
 
 use std::{
     collections::HashMap,
@@ -35,14 +33,14 @@ use crate::{
     signals::{Signal, send_signal},
 };
 
-/// Variable that makes a process a node. Its value is the address at which to listen.
+/// The environment variable that makes a process a node. Its value is the listen address.
 pub const NODE_ADDR_VAR: &str = "MOIM_PROCESS_NODE";
-/// The test that turns this program into a node.
+/// The test that turns this binary into a node.
 pub const CHILD_ENTRY_TEST_NAME: &str = "process_node";
-/// Timeout of each wait. It only ends a test that hangs.
+/// Timeout for every wait. Only a test that hangs should reach it.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// Becomes a node and never returns, if this process was started as one.
+/// If this process was started as a node, runs the node and never returns.
 pub fn run_node_if_child() {
     if let Ok(listen) = std::env::var(NODE_ADDR_VAR) {
         child_node::run_child_node(&listen);
@@ -52,7 +50,6 @@ pub fn run_node_if_child() {
 /// The parent's handle on one node.
 pub struct NodeProcess {
     pub pid: u32,
-    /// Address at which the node listens.
     pub addr: String,
     child: Child,
     stdin: tokio::sync::Mutex<ChildStdin>,
@@ -64,8 +61,8 @@ pub struct NodeProcess {
 type PendingChildRequests = Arc<Mutex<HashMap<u64, oneshot::Sender<Result<String, String>>>>>;
 
 impl NodeProcess {
-    /// Starts a node that listens on `listen` (port 0 for any free port), and waits until it does. Its event lines,
-    /// those that are not responses, go to `on_event`.
+    /// Starts a node and waits until it listens on `listen` (port 0 for any free port). Lines that are not responses go
+    /// to `on_event`.
     pub async fn spawn(listen: &str, on_event: impl Fn(&str) + Send + 'static) -> Self {
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", CHILD_ENTRY_TEST_NAME, "--ignored", "--nocapture"])
@@ -105,7 +102,7 @@ impl NodeProcess {
     /// Sends a request without waiting for its response.
     pub async fn send(&self, request: &str) {
         let number = self.next_request_id.fetch_add(1, Ordering::Relaxed);
-        // If the node is gone, nothing has to be done.
+        // A node that is gone is not an error here.
         _ = self.stdin.lock().await.write_all(format!("{number} {request}\n").as_bytes()).await;
     }
 
@@ -113,14 +110,14 @@ impl NodeProcess {
         send_signal(self.pid, signal);
     }
 
-    /// Kills the node like `kill -9`. Returns when everything that it printed was read.
+    /// Kills the node like `kill -9`, and waits until all its output has been read.
     pub async fn kill(mut self) {
-        // The node may have exited by itself meanwhile.
+        // The node may already have exited.
         _ = self.child.start_kill();
         self.wait_for_exit().await;
     }
 
-    /// Waits until the node has exited by itself.
+    /// Waits until the node has exited and all its output has been read.
     pub async fn wait_for_exit(&mut self) -> ExitStatus {
         let status = timeout(WAIT_TIMEOUT, self.child.wait()).await.expect("it ends in time").unwrap();
         timeout(WAIT_TIMEOUT, &mut self.reader).await.expect("its pipe is closed").unwrap();
@@ -160,12 +157,12 @@ async fn read_child_output(
     pending.lock().unwrap().clear();
 }
 
-/// Value of `key=value` among words.
+/// Finds the value of `key` in a line of space-separated `key=value` pairs.
 pub fn find_key_value<'a>(words: &'a str, key: &str) -> Option<&'a str> {
     words.split(' ').find_map(|word| word.strip_prefix(key)?.strip_prefix('='))
 }
 
-/// Parses the value of `key=value`. A missing or malformed one is a bug of the harness.
+/// Like [`find_key_value`], but parses the value. A missing or malformed value is a bug in the harness.
 #[track_caller]
 pub fn parse_key_value<T: std::str::FromStr>(words: &str, key: &str) -> T {
     let value = find_key_value(words, key).and_then(|value| value.parse().ok());

@@ -8,25 +8,28 @@
 //!
 //! | request | arguments | response |
 //! | --- | --- | --- |
-//! | `open` | `data= name= at= join=A,B expect= heartbeat= election= replace= snapshot=` (milliseconds, entries) | `node=` |
-//! | `status` | | `node= leader= term= committed= applied= snapshot= incarnation= started= voters= silent=` (milliseconds since the last contact with a leader that has a quorum) |
-//! | `hash` | an index | `index= hash=`, once that much is applied |
+//! | `open` | `data= name= at= join=A,B expect= heartbeat= election= replace= snapshot=` | `node=` |
+//! | `status` | | `node= leader= term= committed= applied= snapshot= incarnation= started= voters= silent=` |
+//! | `hash` | an index | `index= hash=`, once that index is applied |
 //! | `load` | see [`WriteLoadOptions`] | |
 //! | `acked` | | `acked=` of that load, so far |
-//! | `unload` | | see [`crate::load::LoadStats`] |
-//! | `fill` | bytes, bytes of each | messages of that size were written, in a namespace that is not dumped |
-//! | `snapshot` | | `index=` of a new snapshot, which has everything that this node has applied |
-//! | `members` | | `silent=ID:MS,ID:MS`: each node's id, and the milliseconds since the leader's last contact with it |
+//! | `unload` | | see [`crate::load_generator::WriteLoadStats`] |
+//! | `fill` | total bytes, bytes per message | the messages were written, to a namespace that is not dumped |
+//! | `snapshot` | | `index=` of a new snapshot that covers everything this node has applied |
+//! | `members` | | `silent=ID:MS,ID:MS`: the time since the leader's last contact with each node |
 //! | `fresh` | | `applied=`, after a linearizable read |
 //! | `write` | | one session was opened, so proposals of this node take effect |
 //! | `transfer` | a node's id, or nothing | leadership was transferred, or this node did not lead |
 //! | `arm` | `POINT NTH kill\|eio\|enospc\|pause` | a failpoint is armed (also before `open`) |
 //! | `go` | | threads that are paused at a failpoint resume |
-//! | `dump` | a path | all messages of all rooms are in that file: `room position text` a line |
+//! | `dump` | a path | the file lists all messages, one `room position text` per line |
 //! | `close` | | the node then exits with 0 |
 //!
-//! Events: `listening ADDR`, `term T LEADER` (whenever either changes), `ack`, `unknown` and `refused` of its load,
-//! `hit POINT`; `fatal WHY` and `answered` (or `hanging`, if a caller got no response) before it exits with 1.
+//! Times are in milliseconds. In `status`, `silent` is the time since the last contact with a leader that has a quorum.
+//!
+//! The events are `listening ADDR`, `term T LEADER` (whenever either changes), the load's `ack`, `unknown` and
+//! `refused`, and `hit POINT`. Before exiting with 1, a node prints `fatal WHY`, then `answered`, or `hanging` if a
+//! caller got no response.
 
 use std::{
     fmt::Display,
@@ -58,20 +61,18 @@ use crate::{
     load_generator::{RunningWriteLoad, WriteLoadOptions},
 };
 
-/// True once the request `go` has ended all pauses at failpoints.
+/// Set by the `go` request, which ends all pauses at failpoints.
 static FAILPOINTS_RESUMED: AtomicBool = AtomicBool::new(false);
 
 /// First character of every line that a node prints.
 pub const CHILD_OUTPUT_PREFIX: char = '@';
 
-/// Interval of polling, such as for a new term or leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
-/// Timeout for closing a store that has failed, and for responding to its callers.
+/// How long a failed store may take to close, and to respond to its callers.
 const STORE_CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout of one request.
 const PARENT_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Prints one line. It is a single write to a pipe and shorter than a page, so it arrives completely or not at all.
+/// Prints one line. A single pipe write of less than a page is atomic, so the line arrives whole or not at all.
 pub fn print_to_parent(line: impl Display) {
     let line = format!("{CHILD_OUTPUT_PREFIX}{line}\n");
     let mut out = std::io::stdout().lock();
@@ -125,7 +126,7 @@ async fn serve_parent_requests(listen: &str, mut requests: mpsc::UnboundedReceiv
                 let node = node.clone();
                 let number = number.to_owned();
                 let request = request.to_owned();
-                // A request may take long, and others must not wait for it.
+                // Spawn a task, so that a slow request does not block the others.
                 tokio::spawn(async move {
                     let completed = timeout(PARENT_REQUEST_TIMEOUT, node.handle_request(&request)).await;
                     match completed.unwrap_or_else(|_| Err("it took too long".to_owned())) {
@@ -171,7 +172,6 @@ struct ChildNode {
     name: String,
     load: Arc<Mutex<Option<RunningWriteLoad>>>,
     writes: AtomicU64,
-    /// Waits for a fatal error of the store.
     fatal_watcher: JoinHandle<()>,
 }
 
@@ -303,7 +303,7 @@ impl ChildNode {
                 Ok(String::new())
             }
             "close" => {
-                // A Raft that was shut down has not failed.
+                // Stop watching first, because a deliberate shutdown is not a failure.
                 self.fatal_watcher.abort();
                 self.store.close().await.map(|()| String::new()).map_err(|e| e.to_string())
             }
@@ -336,7 +336,6 @@ impl ChildNode {
         Ok(format!("index={index} hash={hash:032x}"))
     }
 
-    /// A name that was not used yet.
     fn unique_name(&self) -> String {
         let n = self.writes.fetch_add(1, Ordering::Relaxed);
         format!("w.{}.{}.{n}", self.name, self.store.incarnation())
@@ -368,7 +367,7 @@ pub fn test_ns() -> Namespace {
     Namespace::new("/").unwrap()
 }
 
-/// Opens a session for a user with that name, which must be new.
+/// Opens a session for the user `name`, which must not have been used before.
 pub async fn open_session(store: &Store, name: &str) -> moim_raft::Result<(Sid, AppliedCommand)> {
     open_session_in_namespace(store, test_ns(), name).await
 }
@@ -379,6 +378,7 @@ pub async fn open_session_in_namespace(
     name: &str,
 ) -> moim_raft::Result<(Sid, AppliedCommand)> {
     let user = User::new(name).expect("a short name");
+    // Derive the session's ids from the name with FNV-1a.
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     let mut pid = [0; 32];
     for (i, byte) in pid.iter_mut().enumerate() {

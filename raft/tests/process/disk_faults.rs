@@ -1,5 +1,5 @@
-//! Disk faults. A node whose disk fails or is full reports that and exits. Its callers get responses, the other nodes
-//! continue, and nothing that was acknowledged is lost. A slow disk has no noticeable effect.
+//! Tests disk faults. A node whose disk fails or fills up reports it and exits. Its callers get responses, the other
+//! nodes continue, and no acknowledged write is lost. A slow disk has no noticeable effect.
 
 use std::time::{Duration, Instant};
 
@@ -16,7 +16,7 @@ fn disk_fault_fleet_options() -> FleetOptions {
     FleetOptions { load, snapshot_every: 50, ..FleetOptions::default() }
 }
 
-/// Checks that the node has exited with one line that gives the reason, after it had responded to all callers.
+/// Checks that the node responded to all its callers, and exited with a single line that contains `why`.
 async fn assert_exited_with_reason(fleet: &mut ProcessFleet, victim: usize, why: &str) {
     let status = fleet.wait_for_exit(victim).await;
     let reported = std::mem::take(&mut fleet.ledger.lock().unwrap().fatal);
@@ -27,8 +27,7 @@ async fn assert_exited_with_reason(fleet: &mut ProcessFleet, victim: usize, why:
     assert_eq!(completed, [victim], "all of its callers got responses");
 }
 
-/// Waits until the node has accepted a write, which a node with a failed log never does. Returns false if it has
-/// exited.
+/// Waits until the node accepts a write, which it never does after its log has failed. Returns false if it exits.
 async fn wait_for_accepted_write(fleet: &mut ProcessFleet, i: usize) -> bool {
     let began = Instant::now();
     loop {
@@ -41,7 +40,7 @@ async fn wait_for_accepted_write(fleet: &mut ProcessFleet, i: usize) -> bool {
     }
 }
 
-/// One random write or sync fails, and no other. A retry would succeed, and this test would notice it.
+/// Exactly one write or sync fails. A retry would succeed, which this test would detect.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
     let mut fleet = ProcessFleet::new(disk_fault_fleet_options()).await;
@@ -59,7 +58,7 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
         fleet.start_all_loads().await;
         fleet.wait_for_acks(20).await;
         let leader = fleet.leader().await;
-        // The leader or a follower fails, at random. A vote is saved by the node that stands for election.
+        // Pick the leader or a follower at random. A vote needs a follower, which saves it when it stands for election.
         let is_vote = point.starts_with("vote");
         let victim = if random.below(2) == 0 && !is_vote { leader } else { (leader + 1) % 3 };
         let nth = 1 + random.below(max_nth);
@@ -82,7 +81,7 @@ async fn a_failed_write_or_sync_ends_the_node_and_loses_nothing() {
     fleet.close().await;
 }
 
-/// The snapshot would only have shortened the log, so the node continues.
+/// A snapshot only shortens the log, so the node continues without it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_snapshot_on_a_full_disk_stops_no_node_and_leaves_no_file() {
     let mut fleet = ProcessFleet::new(disk_fault_fleet_options()).await;
@@ -153,7 +152,7 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             fleet.wait_for_acks(50).await;
-            // The clients of the full node are served: the log grows by their messages whichever node they are on.
+            // The full node still serves its clients, since their messages enter the log whichever node they use.
             fleet.poll_until(0, "write", |_| true, Instant::now()).await;
         } else {
             let refusal = loop {
@@ -179,7 +178,7 @@ async fn a_leader_whose_disk_fills_up_transfers_leadership_and_recovers_once_the
     }
 }
 
-/// A disk of 64 MiB is filled at once by another program, and no space is left for the log.
+/// Another process suddenly fills a 64 MiB disk, leaving no space for the log.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs mount"]
 async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
@@ -199,7 +198,7 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
             .stderr(std::process::Stdio::null())
             .status();
         assert!(!filled.unwrap().success(), "dd writes until the disk is full");
-        // The log fails only when it has used up half of its preallocated bytes, which large messages do sooner.
+        // The log fails only after using half of its preallocated space, so write large messages to get there sooner.
         let began = Instant::now();
         while !fleet.nodes[0].as_mut().is_some_and(NodeProcess::has_exited) {
             let written = fleet.node(1).request("fill 65536 8192").await;
@@ -208,8 +207,8 @@ async fn a_node_with_a_full_disk_exits_and_catches_up_once_there_is_space() {
         assert_exited_with_reason(&mut fleet, 0, "os error 28").await;
         fleet.wait_for_acks(50).await;
 
-        // The node starts on its reserve, or reports why it cannot. When there is free space again it continues by
-        // itself, unless the reserve was used up before; then it has exited as above.
+        // The node starts on its reserve, or reports why it cannot. It continues once there is free space, unless it
+        // used up the reserve first and exited as above.
         let started = fleet.start_node(0).await;
         std::fs::remove_file(&ballast).unwrap();
         disk.resize("128m");

@@ -1,4 +1,5 @@
-//! A node that dies at a failpoint, as leader or as follower: nothing acknowledged is lost, and the node comes back.
+//! Crashes a leader or follower at each failpoint, and checks that it comes back and that no acknowledged write is
+//! lost.
 //!
 //! `MOIM_TEST_NIGHTLY=1 cargo test --test process crash` tries each point in both roles.
 
@@ -12,9 +13,8 @@ use crate::{
     test_size::test_size,
 };
 
-/// Signal that ends a process that aborts.
 const SIGABRT: i32 = 6;
-/// Number of entries after which a snapshot is written. It is small, so that there is one every other second.
+/// Small enough to get a snapshot about every two seconds.
 const ENTRIES_PER_SNAPSHOT: u64 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -23,7 +23,7 @@ enum CrashVictimRole {
     Follower,
 }
 
-/// A fleet in which one node after another dies.
+/// A fleet whose nodes are crashed one after another.
 struct FailpointCrashRun {
     fleet: ProcessFleet,
     random: FaultRng,
@@ -60,7 +60,7 @@ impl FailpointCrashRun {
         self.restart_after_crash(victim, point, &format!("{role:?}, time {nth}")).await;
     }
 
-    /// Crashes two nodes, and then kills the third. So the acknowledged writes exist on disks alone.
+    /// Crashes two nodes and then kills the third, so that the acknowledged writes exist only on disk.
     async fn crash_all_nodes(&mut self, point: &str) {
         self.fleet.start_all_loads().await;
         self.fleet.wait_for_acks(20).await;
@@ -80,7 +80,7 @@ impl FailpointCrashRun {
         self.assert_recovered(point, "All").await;
     }
 
-    /// Crashes a node while it votes for itself, as the next leader, or for another node.
+    /// Crashes a node while it votes, either for itself as the next leader or for another node.
     async fn crash_during_vote(&mut self, point: &str, role: CrashVictimRole) {
         self.fleet.start_all_loads().await;
         self.fleet.wait_for_acks(20).await;
@@ -89,7 +89,7 @@ impl FailpointCrashRun {
         let other = (leader + 2) % 3;
         self.arm_failpoint(victim, point, 1).await;
         let to = self.fleet.ids[if role == CrashVictimRole::Leader { victim } else { other }];
-        // The response depends on which node dies when.
+        // The response depends on when the victim dies.
         _ = self.fleet.node(leader).request(&format!("transfer {to}")).await;
         self.restart_after_crash(victim, point, &format!("{role:?}")).await;
     }
@@ -106,7 +106,7 @@ impl FailpointCrashRun {
         self.fleet
             .poll_until(leader, "status", |status| parse_key_value::<u64>(status, "committed") >= goal, Instant::now())
             .await;
-        // A leader keeps the log that an absent node needs. A follower has purged it already.
+        // A leader keeps the entries that an absent node needs, whereas a follower has already purged them.
         self.fleet.node(leader).request(&format!("transfer {}", self.fleet.ids[other])).await.unwrap();
         self.fleet.spawn_process(victim).await;
         self.arm_failpoint(victim, point, 1).await;
@@ -139,8 +139,8 @@ impl FailpointCrashRun {
     }
 }
 
-/// The roles in which a failpoint is tested. Leader and follower alternate, or both are tested at each failpoint if
-/// `MOIM_TEST_NIGHTLY` is set. Only a lagging node installs snapshots.
+/// Returns the roles to test at a failpoint. Leader and follower alternate, unless `MOIM_TEST_NIGHTLY` asks for both.
+/// Only followers install snapshots.
 fn roles_for_failpoint(nth: usize, point: &str) -> Vec<CrashVictimRole> {
     if point.starts_with("install-") {
         vec![CrashVictimRole::Follower]

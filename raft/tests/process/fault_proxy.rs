@@ -1,12 +1,10 @@
-//! A TCP proxy that injects faults: links between nodes can be held, cut and reset, in each direction separately.
+//! A TCP proxy that injects faults: each direction of a link between two nodes can be held, cut or reset.
 //!
-//! There is one listener in front of each node, and the node advertises that listener's address. The first bytes of a
-//! connection, its hello, identify the node that has connected. So the sender and receiver of each byte are known,
-//! whichever connection it uses: requests and heartbeats from A to B, and A's responses to B, are one link. Connections
-//! of unknown nodes pass.
+//! Each node advertises the address of a proxy listener in front of it. The first bytes of a connection, its *hello*,
+//! identify the dialer, so the proxy knows each byte's sender and receiver. A *link* is everything that A sends to B on
+//! any connection: requests, heartbeats and responses. Connections from unknown nodes always pass.
 //!
-//! A link can have a bandwidth limit, which its connections share as on a wire. It can also have a delay, which applies
-//! to each byte.
+//! A link can also have a delay, and a bandwidth limit that its connections share.
 
 #![allow(dead_code, reason = "each test binary uses a part of it")]
 
@@ -26,7 +24,7 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 
-/// Treatment of the bytes on a link.
+/// What a link does with its bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LinkMode {
     #[default]
@@ -35,10 +33,9 @@ pub enum LinkMode {
     Hold,
     /// Bytes are dropped. Once the link passes again, connections that have lost bytes are closed.
     Drop,
-    /// All connections end at once, and so do new ones.
+    /// Closes all connections immediately, including new ones.
     Reset,
-    /// Ends the connections that the sender has made. Its bytes on connections of the other side pass. Some firewalls
-    /// do that.
+    /// Closes only the connections that the sender has dialed, as some firewalls do. Its bytes pass on the others.
     Refuse,
 }
 
@@ -47,9 +44,9 @@ struct LinkTable {
     modes: Vec<Vec<LinkMode>>,
     bandwidths: Vec<Vec<Option<Arc<BandwidthLimit>>>>,
     delays: Vec<Vec<Duration>>,
-    /// Ids of the nodes, as a hello contains them.
+    /// The node ids, encoded as in a hello.
     ids: Vec<Option<[u8; 8]>>,
-    /// Addresses at which the nodes really listen.
+    /// The nodes' real listen addresses.
     targets: Vec<String>,
 }
 
@@ -74,7 +71,7 @@ impl BandwidthLimit {
 
 pub struct Links {
     table: watch::Sender<LinkTable>,
-    /// Addresses at which the nodes are reached.
+    /// The proxy addresses that the nodes advertise.
     pub addrs: Vec<String>,
     _listeners: JoinSet<()>,
 }
@@ -99,17 +96,16 @@ impl Links {
         Self { table, addrs, _listeners: listeners }
     }
 
-    /// Sets the address at which node `i` listens.
+    /// Sets the real listen address of node `i`.
     pub fn set_target(&self, i: usize, addr: &str) {
         self.table.send_modify(|table| table.targets[i] = addr.to_owned());
     }
 
-    /// Sets the id of node `i`.
     pub fn set_node_id(&self, i: usize, id: u64) {
         self.table.send_modify(|table| table.ids[i] = Some(id.to_be_bytes()));
     }
 
-    /// Sets the treatment of everything that `from` sends to `to`.
+    /// Sets the mode for everything that `from` sends to `to`.
     pub fn set(&self, from: usize, to: usize, mode: LinkMode) {
         self.table.send_modify(|table| table.modes[from][to] = mode);
     }
@@ -131,7 +127,7 @@ impl Links {
         self.table.send_modify(|table| table.bandwidths[from][to] = bandwidth);
     }
 
-    /// Sets the time that a byte takes from one node to the other, in each direction.
+    /// Sets the one-way delay between two nodes, in both directions.
     pub fn set_delay(&self, a: usize, b: usize, delay: Duration) {
         self.table.send_modify(|table| {
             table.delays[a][b] = delay;
@@ -156,12 +152,12 @@ async fn accept_connections(listener: TcpListener, to: usize, table: watch::Rece
     }
 }
 
-/// A connection to the node `to`. Its dialer is not known at first.
+/// A connection to node `to`. Its dialer is unknown until the hello arrives.
 struct Connection {
     to: usize,
     hello: Mutex<Hello>,
     table: watch::Receiver<LinkTable>,
-    /// True for each direction in which bytes were dropped.
+    /// For each direction, whether any bytes have been dropped.
     dropped: watch::Sender<[bool; 2]>,
 }
 
@@ -171,7 +167,7 @@ struct Hello {
     from: Option<usize>,
 }
 
-/// Largest number of chunks in flight in one direction of a connection.
+/// The limit for each direction of a connection.
 const IN_FLIGHT_CHUNKS_MAX: usize = 16;
 
 const FROM_DIALER: usize = 0;
@@ -198,7 +194,7 @@ async fn forward_connection(dialer: TcpStream, to: usize, table: watch::Receiver
 }
 
 impl Connection {
-    /// Sender and receiver of one direction, once they are known.
+    /// Returns the sender and receiver for a direction, once the dialer is known.
     fn endpoints(&self, direction: usize) -> Option<(usize, usize)> {
         let from = self.hello.lock().unwrap().from?;
         Some(if direction == FROM_DIALER { (from, self.to) } else { (self.to, from) })
@@ -208,7 +204,7 @@ impl Connection {
         self.endpoints(direction).map_or(LinkMode::Pass, |(from, to)| table.modes[from][to])
     }
 
-    /// Waits until the bandwidth limit and the delay of the link let these bytes arrive. They were sent at `at`.
+    /// Waits until bytes that were sent at `at` may arrive, given the link's bandwidth and delay.
     async fn wait_for_transit(&self, direction: usize, bytes: usize, at: Instant) {
         let Some((from, to)) = self.endpoints(direction) else { return };
         let (bandwidth, delay) = {
@@ -221,7 +217,7 @@ impl Connection {
         sleep_until(at + delay).await;
     }
 
-    /// Waits until the connection has to end: its link is reset, or passes again after dropping bytes.
+    /// Waits until the connection must close, because its link is reset or passes again after dropping bytes.
     async fn wait_for_reset(&self) {
         let mut table = self.table.clone();
         let mut dropped = self.dropped.subscribe();
@@ -258,10 +254,10 @@ impl Connection {
     async fn read_chunks(&self, direction: usize, mut from: OwnedReadHalf, sender: mpsc::Sender<(Instant, Vec<u8>)>) {
         let mut bytes = vec![0; 64 << 10];
         loop {
-            // The end of a connection is forwarded, or held back, like any byte.
+            // EOF is an empty chunk, which is forwarded or held like any other.
             let read = from.read(&mut bytes).await.unwrap_or(0);
             if direction == FROM_DIALER && self.identify_dialer(&bytes[..read]) {
-                // Wakes the tasks that wait for a change of the connection's state.
+                // Wake `wait_for_reset`, since the connection now belongs to a link.
                 self.dropped.send_modify(|_| {});
             }
             if sender.send((Instant::now(), bytes[..read].to_vec())).await.is_err() || read == 0 {
@@ -302,7 +298,7 @@ impl Connection {
 
     /// Collects the first bytes of the connection. Returns true if they have just identified the dialer.
     fn identify_dialer(&self, bytes: &[u8]) -> bool {
-        // The table is always locked before the hello, which avoids a deadlock.
+        // Always lock the table before the hello, to avoid a deadlock.
         let table = self.table.borrow();
         let mut hello = self.hello.lock().unwrap();
         if hello.from.is_some() {

@@ -1,4 +1,4 @@
-//! Tests of the harness: it does what it promises, and a cluster of processes without faults passes its checks.
+//! Tests the process harness itself, including that a cluster without faults passes its checks.
 
 use std::time::{Duration, Instant};
 
@@ -34,7 +34,7 @@ async fn a_killed_node_restarts_with_its_id_and_a_higher_incarnation() {
     fleet.close().await;
 }
 
-/// Benches run without links.
+/// The benchmarks run without the fault proxy.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn nodes_without_a_fault_proxy_restart_at_the_same_address() {
     let load = WriteLoadOptions { proposers: 8, joins: true, acks: false, ..WriteLoadOptions::default() };
@@ -54,7 +54,7 @@ async fn each_direction_of_a_link_can_be_cut_separately() {
     let mut fleet = ProcessFleet::new(FleetOptions::default()).await;
     for mode in [LinkMode::Hold, LinkMode::Drop, LinkMode::Reset] {
         let leader = fleet.leader().await;
-        // No node receives from the leader, but the leader receives from all. Another node is elected.
+        // The leader can receive but not send, so another node is elected.
         for other in (0..3).filter(|i| *i != leader) {
             fleet.links().set(leader, other, mode);
         }
@@ -75,8 +75,8 @@ async fn each_direction_of_a_link_can_be_cut_separately() {
     fleet.close().await;
 }
 
-/// A leader was paused and replaced, and gets read requests before it can learn that. A read that trusts a lease would
-/// return stale data here.
+/// A leader is paused and replaced, and receives reads before it can find out. A read that trusted a lease would return
+/// stale data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_that_was_paused_serves_no_stale_read() {
     let fleet = ProcessFleet::new(FleetOptions::default()).await;
@@ -104,7 +104,7 @@ async fn a_leader_that_was_paused_serves_no_stale_read() {
 
 const PARENT_MODE_VAR: &str = "MOIM_PROCESS_PARENT";
 
-/// Run by the test below in its own process: starts a node, pauses it if requested, and exits without closing it.
+/// The next test runs this in a separate process. It starts a node, optionally pauses it, and exits without closing it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "a child of other tests"]
 async fn process_parent() {
@@ -112,7 +112,7 @@ async fn process_parent() {
     let node = NodeProcess::spawn("127.0.0.1:0", |_| {}).await;
     if mode == "stop" {
         node.signal(Signal::STOP);
-        // A process group gets the hang-up at its parent's exit only if all of its threads are stopped by then.
+        // An orphaned process group receives `SIGHUP` only if all its threads have stopped by then.
         let threads = || std::fs::read_dir(format!("/proc/{}/task", node.pid)).expect("it is there").flatten();
         let stat = |thread: std::fs::DirEntry| std::fs::read_to_string(thread.path().join("stat")).unwrap_or_default();
         while !threads().all(|thread| stat(thread).contains(") T ")) {

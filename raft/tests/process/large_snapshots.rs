@@ -1,5 +1,5 @@
-//! Large snapshots between processes. Only the node that needs one is affected, memory does not grow with them, and a
-//! process that dies in the middle leaves nothing that looks like a complete snapshot.
+//! Tests large snapshot transfers between processes. They affect only the receiver, memory use does not grow with their
+//! size, and a crash midway leaves nothing that looks like a complete snapshot.
 
 use std::{
     fs,
@@ -18,18 +18,16 @@ use crate::{
 };
 
 const MIB: u64 = 1 << 20;
-/// Size of each message that fills the state.
 const FILLER_MESSAGE_BYTES: u64 = 8 << 10;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Three nodes. One was down while the others wrote so much that it needs a snapshot.
+/// Three nodes, one of which was down for so many writes that it needs a snapshot.
 struct FleetWithLaggingNode {
     fleet: ProcessFleet,
-    /// The node that was down.
     lagging: usize,
     leader: usize,
     other: usize,
-    /// Index that the lagging node had applied.
+    /// The lagging node's applied index when it went down.
     applied: u64,
 }
 
@@ -42,7 +40,7 @@ impl FleetWithLaggingNode {
         let leader = (old + 2) % 3;
         let applied: u64 = parse_key_value(&fleet.node(lagging).request("status").await.unwrap(), "applied");
         fleet.kill(lagging).await;
-        // A log is purged only behind its second snapshot, so the writes must not outrun the first few.
+        // A log is purged only behind its second snapshot, so the writes must not outrun the first few snapshots.
         let has_kept_up = |status: &str| {
             let snapshot: u64 = parse_key_value(status, "snapshot");
             let is_due = parse_key_value::<u64>(status, "applied") >= snapshot + snapshot_every * 3 / 2;
@@ -52,8 +50,8 @@ impl FleetWithLaggingNode {
             fleet.node(old).request(&format!("fill {} {FILLER_MESSAGE_BYTES}", 2 * MIB)).await.expect("it is taken");
             fleet.poll_until(leader, "status", has_kept_up, Instant::now()).await;
         }
-        // The log of a former follower is purged already. A leader would have kept the entries that a node still needs,
-        // if it had contact with that node a moment ago.
+        // Promote a follower, whose log is already purged. The old leader keeps the entries that a recently seen node
+        // needs.
         fleet.make_leader(leader).await;
         Self { fleet, lagging, leader, other: old, applied }
     }
@@ -74,7 +72,7 @@ impl FleetWithLaggingNode {
         }
     }
 
-    /// The file of a snapshot that the node is receiving, and its current size.
+    /// Returns the path and current size of the snapshot that the lagging node is receiving.
     fn partial_snapshot(&self) -> Option<(PathBuf, u64)> {
         let mut files = list_files(&self.fleet.data_dirs[self.lagging]).into_iter();
         let path = files.find(|path| file_name(path).starts_with("incoming-partial-"))?;
@@ -91,8 +89,8 @@ impl FleetWithLaggingNode {
         }
     }
 
-    /// Waits until the node has installed a received snapshot. That takes longer for a larger snapshot and on a busy
-    /// machine, so the timeout applies only to a node that has stopped writing.
+    /// Waits until the lagging node has installed the snapshot. The duration depends on size and load, so the timeout
+    /// applies only while the node writes nothing.
     async fn wait_for_install(&self) {
         let mut stored = 0;
         let mut last_progress = Instant::now();
@@ -107,7 +105,7 @@ impl FleetWithLaggingNode {
         }
     }
 
-    /// Snapshot files of a node, complete or not.
+    /// Lists a node's snapshot files, complete or not.
     fn snapshot_files(&self, i: usize) -> Vec<PathBuf> {
         list_files(&self.fleet.data_dirs[i].join("snapshots"))
     }
@@ -126,7 +124,7 @@ impl FleetWithLaggingNode {
         self.fleet.poll_until(self.lagging, "status", lagging_has_heard, now).await;
     }
 
-    /// Checks that the node ends up with the state of the others, and that no incomplete file is left.
+    /// Checks that the lagging node reaches the state of the others, and that no partial file is left.
     async fn assert_caught_up(mut self) {
         self.fleet.assert_converged().await;
         assert!(
@@ -145,7 +143,7 @@ fn list_files(dir: &Path) -> Vec<PathBuf> {
     fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect()
 }
 
-/// Size of all files in a directory and below it. Files that are removed meanwhile do not count.
+/// Returns the total size of a directory tree, ignoring files that are removed in the meantime.
 fn directory_size_bytes(dir: &Path) -> u64 {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let bytes = |entry: fs::DirEntry| match entry.metadata() {

@@ -1,8 +1,8 @@
-//! Load inside a node: proposers that make one write after another and report each outcome.
+//! Generates write load inside a child node. Each *proposer* writes sequentially and reports every outcome.
 //!
-//! A proposer has its own session, user and room. Its writes are numbered, so the history of its room shows what was
-//! lost, doubled or out of order. When its session has ended, because its node was declared down, a new proposer with
-//! another name replaces it.
+//! A proposer has its own session, user and room. It numbers its writes, so the room's history shows what was lost,
+//! duplicated or reordered. If its session ends because its node was declared down, a proposer with a new name replaces
+//! it.
 
 use std::{
     fmt,
@@ -26,9 +26,9 @@ use crate::{
     child_node::{open_session, print_to_parent},
 };
 
-/// Delay before a proposer continues after a write that was not accepted.
+/// How long a proposer waits after a failed write.
 pub const WRITE_RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Number of rooms that a proposer of joins uses.
+/// How many rooms a proposer cycles through when it joins and leaves.
 const ROOM_COUNT: u64 = 100;
 
 /// Arguments of the `load` request: `proposers=8 pause=0 write=publish|join acks=yes|no`.
@@ -37,8 +37,8 @@ pub struct WriteLoadOptions {
     pub proposers: usize,
     /// Milliseconds between a response and the next write.
     pub pause_ms: u64,
-    /// Joins and leaves rooms instead of sending messages. These writes cannot be counted afterwards, so they are for
-    /// benches.
+    /// If true, proposers join and leave rooms instead of sending messages. Such writes cannot be verified, so only
+    /// benchmarks use them.
     pub joins: bool,
     /// True if each outcome is reported to the parent.
     pub acks: bool,
@@ -69,8 +69,8 @@ impl WriteLoadOptions {
     }
 }
 
-/// Result of a load, printed as `acked= unknown= refused= seconds= p50= p99= max= gap=` (in microseconds; `gap` is the
-/// longest time without an acknowledgement).
+/// The result of a load, printed as `acked= unknown= refused= seconds= p50= p99= max=
+/// gap=`. The last four are in microseconds, and `gap` is the longest time without an ack.
 #[derive(Default)]
 pub struct WriteLoadStats {
     latencies_us: Vec<u32>,
@@ -117,7 +117,6 @@ impl fmt::Display for WriteLoadStats {
     }
 }
 
-/// A load that is running.
 pub struct RunningWriteLoad {
     stop: CancellationToken,
     proposers: JoinSet<()>,
@@ -153,7 +152,6 @@ impl RunningWriteLoad {
         Self { stop, proposers, stats, began: Instant::now() }
     }
 
-    /// Number of acknowledged writes so far.
     pub fn ack_count(&self) -> usize {
         self.stats.lock().unwrap().latencies_us.len()
     }

@@ -1,4 +1,5 @@
-//! Tests of clusters whose nodes are processes, which are killed, paused and cut off, and whose disks fail.
+//! Tests of clusters whose nodes run as processes, so that they can be killed, paused, isolated and given failing
+//! disks.
 
 mod bulk_writer;
 mod child_handle;

@@ -1,10 +1,10 @@
-//! Power cuts: the writes that a node has acknowledged are on its disk, and not only in the memory of the system.
+//! Tests power cuts: a node's acknowledged writes must be on its disk, not just in the page cache.
 //!
-//! Each node has its own file system, in an image that is mounted through a loop device. The node is stopped while it
-//! writes, the image is copied, and the node continues with the copy. Everything that had not reached the image is
-//! lost, as in a power cut.
+//! Each node has its own file system, in an image mounted through a loop device. The test stops the node while it
+//! writes, copies the image, and restarts the node on the copy. Whatever had not reached the image is lost, as in a
+//! power cut.
 //!
-//! The tests need root and loop devices. `scripts/power-cut.sh` makes more cuts.
+//! The tests need root and loop devices. `scripts/power-cut.sh` runs them with more cuts.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ enum PowerCutScope {
 
 struct PowerCutRun {
     fleet: ProcessFleet,
-    /// Unmounted after the nodes have gone.
+    /// Declared after `fleet`, so that the disks are unmounted after the nodes exit.
     disks: Vec<Option<DiskImage>>,
     random: FaultRng,
     _dir: TempDir,
@@ -95,7 +95,7 @@ impl PowerCutRun {
         let before = self.fleet.ack_count();
         let victims = match cut {
             PowerCutScope::All => vec![first, second, third],
-            // The third node is cut off first, so these two are the quorum.
+            // Isolate the third node, so that the first two form the quorum.
             PowerCutScope::One => {
                 self.fleet.links().set_all_of(third, LinkMode::Hold);
                 vec![first]
@@ -118,7 +118,7 @@ impl PowerCutRun {
             self.fleet.data_dirs[*i] = disk.mount.path.join("data");
             self.disks[*i] = Some(disk);
         }
-        // The other node of that quorum stays down.
+        // The quorum's other node stays down, so that only the victim has the last writes.
         if let PowerCutScope::One = cut {
             self.fleet.kill(second).await;
         }

@@ -1,4 +1,4 @@
-//! A cluster of processes, the record of their reports, and the check of their states.
+//! Runs a *fleet*, a cluster of child processes, and checks their states against the writes that they reported.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -23,16 +23,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct FleetOptions {
     pub nodes: usize,
-    /// True if the nodes reach each other through [`Links`]. Benches do without.
+    /// Whether the nodes reach each other through [`Links`]. Benchmarks turn this off.
     pub links: bool,
     pub heartbeat_interval: Duration,
     pub election_timeout: Duration,
-    /// Time after which a node without its disk is replaced.
+    /// How long to wait before replacing a node that has lost its disk.
     pub replace_after: Duration,
     pub snapshot_every: u64,
-    /// Data directories of the nodes. They are in a temporary directory by default.
+    /// Defaults to subdirectories of a temporary directory.
     pub data_dirs: Option<Vec<PathBuf>>,
-    /// Load that every node's proposers create after [`ProcessFleet::start_load`].
+    /// The load that [`ProcessFleet::start_load`] starts on a node.
     pub load: WriteLoadOptions,
 }
 
@@ -51,17 +51,16 @@ impl Default for FleetOptions {
     }
 }
 
-/// Processes that form one cluster.
 pub struct ProcessFleet {
     pub dir: TempDir,
     pub options: FleetOptions,
     pub links: Option<Links>,
     pub nodes: Vec<Option<NodeProcess>>,
-    /// Ids of the nodes, once they have one.
+    /// The node ids, or 0 for a node that has none yet.
     pub ids: Vec<u64>,
     pub ledger: Arc<Mutex<WriteOutcomeLedger>>,
     pub data_dirs: Vec<PathBuf>,
-    /// Addresses at which the nodes are reached.
+    /// The addresses that the nodes advertise.
     addrs: Vec<String>,
     incarnations: Vec<SeenIncarnations>,
     loaded: bool,
@@ -74,7 +73,7 @@ struct SeenIncarnations {
 }
 
 impl ProcessFleet {
-    /// Starts all nodes and waits until they are a cluster.
+    /// Starts all nodes and waits until they form a cluster.
     pub async fn new(options: FleetOptions) -> Self {
         let n = options.nodes;
         let dir = temp_directory::temp_dir();
@@ -117,7 +116,7 @@ impl ProcessFleet {
         self.incarnations[i].of_previous_process = self.incarnations[i].latest;
     }
 
-    /// Opens the store of a process. If that fails, the reason is returned and the process exits.
+    /// Opens a process's store. On failure, the process exits and this returns the reason.
     pub async fn open_node_store(&mut self, i: usize) -> Result<(), String> {
         let FleetOptions {
             heartbeat_interval: heartbeat,
@@ -160,7 +159,7 @@ impl ProcessFleet {
         self.nodes[i].take().expect("it runs").kill().await;
     }
 
-    /// Deletes the disk of a stopped node. Its next start is that of a new node with the same name.
+    /// Deletes a stopped node's data, so that it next starts as a new node with the same name.
     pub fn wipe_disk(&mut self, i: usize) {
         assert!(self.nodes[i].is_none(), "it does not run");
         std::fs::remove_dir_all(&self.data_dirs[i]).unwrap();
@@ -195,7 +194,6 @@ impl ProcessFleet {
         }
     }
 
-    /// Waits until node `i` has exited by itself.
     pub async fn wait_for_exit(&mut self, i: usize) -> ExitStatus {
         self.nodes[i].take().expect("it runs").wait_for_exit().await
     }
@@ -208,7 +206,6 @@ impl ProcessFleet {
         self.links.as_ref().expect("these nodes have links")
     }
 
-    /// Indexes of all running nodes.
     pub fn running_indexes(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|i| self.nodes[*i].is_some()).collect()
     }
@@ -219,7 +216,7 @@ impl ProcessFleet {
         status.is_ok_and(|status| parse_key_value::<u64>(&status, "leader") == self.ids[i])
     }
 
-    /// The node that leads, once one does. No process may be paused.
+    /// Waits for a leader and returns its index. No process may be paused.
     pub async fn leader(&self) -> usize {
         let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
@@ -233,7 +230,7 @@ impl ProcessFleet {
         }
     }
 
-    /// Waits until every running node has started an incarnation that is newer than its process, and accepts writes.
+    /// Waits until every running node accepts writes, in a newer incarnation than its previous process had.
     pub async fn wait_started(&mut self) -> Duration {
         let began = Instant::now();
         for i in self.running_indexes() {
@@ -249,7 +246,7 @@ impl ProcessFleet {
         began.elapsed()
     }
 
-    /// Polls node `i` with a request until the response is as wanted. The deadline is [`WAIT_TIMEOUT`] after `began`.
+    /// Repeats a request to node `i` until `wanted` accepts the response, or until [`WAIT_TIMEOUT`] after `began`.
     pub async fn poll_until(&self, i: usize, request: &str, wanted: impl Fn(&str) -> bool, began: Instant) -> String {
         loop {
             let response = self.node(i).request(request).await;
@@ -269,7 +266,6 @@ impl ProcessFleet {
         }
     }
 
-    /// Starts the proposers of node `i`.
     pub async fn start_load(&mut self, i: usize) {
         self.loaded = true;
         self.node(i).request(&format!("load {}", self.options.load)).await.expect("it takes the load");
@@ -281,7 +277,6 @@ impl ProcessFleet {
         }
     }
 
-    /// Stops the proposers of all nodes.
     pub async fn stop_all_loads(&self) {
         for i in self.running_indexes() {
             _ = self.node(i).request("unload").await;
@@ -302,9 +297,8 @@ impl ProcessFleet {
         self.ledger.lock().unwrap().ack_count()
     }
 
-    /// Checks all running nodes, after all faults have been repaired and the load has ended. Waits until all have
-    /// reached the highest applied index among them, within [`WAIT_TIMEOUT`]. Then compares their hashes, and each
-    /// state with the ledger.
+    /// Waits until all running nodes reach the highest applied index among them, then compares their hashes and checks
+    /// each state against the ledger. Call it after repairing all faults and stopping the load.
     pub async fn assert_converged(&mut self) {
         self.wait_started().await;
         let mut index = 0;
@@ -333,7 +327,6 @@ impl ProcessFleet {
         assert!(violations.is_empty(), "{} violations, of which:\n{shown}", violations.len());
     }
 
-    /// Closes all nodes.
     pub async fn close(mut self) {
         for i in self.running_indexes() {
             let mut node = self.nodes[i].take().unwrap();

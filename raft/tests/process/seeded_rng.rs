@@ -1,11 +1,11 @@
-//! Reproducible random numbers.
+//! Reproducible random numbers, so that a seed replays the same faults.
 
 /// A seeded random number generator (xorshift64*).
 pub struct FaultRng(u64);
 
 impl FaultRng {
     pub fn new(seed: u64) -> Self {
-        // A seed of zero would stay zero, and small seeds would begin alike. One step of splitmix separates them.
+        // Mix the seed with a step of splitmix, because zero would stay zero and small seeds would start alike.
         let mixed = seed.wrapping_add(0x9e37_79b9_7f4a_7c15).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         Self((mixed ^ mixed >> 31) | 1)
     }

@@ -1,4 +1,4 @@
-//! File systems for one test: in an image file, whose copy simulates a power cut, or in memory, where they can fill up.
+//! Temporary file systems for tests: disk images that simulate power cuts, and small tmpfs mounts that can fill up.
 
 use std::{
     fs,
@@ -6,11 +6,11 @@ use std::{
     process::Command,
 };
 
-/// Size of an image. Its holes take no disk space.
+/// The image is sparse, so it takes less disk space than this.
 const IMAGE_BYTES: u64 = 320 << 20;
 
 fn run_program(program: &str, args: &[&str]) -> Result<(), String> {
-    // A user's `PATH` may lack the directories of system programs.
+    // A user's `PATH` may lack the `sbin` directories.
     let output = Command::new(program)
         .args(args)
         .env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin")
@@ -36,7 +36,6 @@ impl Mount {
         Ok(Self { path })
     }
 
-    /// Mounts a file system in memory, of this size.
     pub fn tmpfs(path: PathBuf, size: &str) -> Result<Self, String> {
         Self::new(path, &["-t", "tmpfs", "-o", &format!("size={size}"), "tmpfs"])
     }
@@ -55,7 +54,7 @@ impl Drop for Mount {
     }
 }
 
-/// A file system in a file.
+/// A file system in an image file.
 pub struct DiskImage {
     pub mount: Mount,
     file: PathBuf,
@@ -80,8 +79,8 @@ impl DiskImage {
         Ok(Self { mount, file, fs_type, copies })
     }
 
-    /// Copies the image as a power cut would leave it now. The copy is repeated until two agree, because the kernel may
-    /// be writing. Writers must be stopped. The copy is not mounted yet.
+    /// Copies the image as a power cut would leave it now. Writers must be stopped. The kernel may still be writing, so
+    /// this repeats until two copies agree.
     pub fn cut_power(&self) -> PowerCutImage {
         let copy = |name: &str| {
             let to = self.file.with_extension(name);
@@ -98,7 +97,7 @@ impl DiskImage {
         PowerCutImage(one)
     }
 
-    /// Replaces the image by the copy from a power cut, and mounts that. The old mount must not be in use any more.
+    /// Replaces the image with the copy from a power cut, and mounts it. The old mount must no longer be in use.
     pub fn remount_from(self, cut: PowerCutImage) -> Self {
         let Self { mount, file, fs_type, copies } = self;
         drop(mount);

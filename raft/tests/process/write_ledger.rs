@@ -1,12 +1,12 @@
-//! The ledger: a record of everything that the nodes reported, and the check that their states agree with it.
+//! The ledger records everything that the nodes report, and checks that their states agree with it.
 //!
-//! An acknowledged write must be on every node, once, at the position that was reported. A refused one must not be
-//! there. One with an unknown outcome may be there, but only once. The writes of a proposer are in their order. No term
-//! has two leaders.
+//! An acknowledged write must be on every node exactly once, at the reported position. A refused write must be absent,
+//! and one with an unknown outcome may appear at most once. Each proposer's writes must be in order, and no term may
+//! have two leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The id of a write: its proposer, and its number.
+/// A write's proposer and sequence number.
 type WriteId = (String, u64);
 
 #[derive(Default)]
@@ -16,9 +16,9 @@ pub struct WriteOutcomeLedger {
     refused: BTreeSet<WriteId>,
     pub unknown: usize,
     leaders: BTreeMap<u64, BTreeSet<u64>>,
-    /// Final messages of nodes that exited by themselves, with the node.
+    /// The index and final message of each node that exited with a fatal error.
     pub fatal: Vec<(usize, String)>,
-    /// Nodes among them that had responded to all callers.
+    /// Those of them that responded to all callers first.
     pub completed: Vec<usize>,
     /// Failpoints that nodes have reached.
     pub failpoint_hits: Vec<(usize, String)>,
@@ -57,7 +57,7 @@ impl WriteOutcomeLedger {
         self.leaders.len()
     }
 
-    /// Lists the contradictions between `dump`, the state of one node, and the nodes' reports. Empty if there are none.
+    /// Lists the contradictions between `dump`, one node's state, and the nodes' reports.
     pub fn violations(&self, dump: &str) -> Vec<String> {
         let mut violations = self.unexpected.clone();
         let contested_terms = self.leaders.iter().filter(|(_, leaders)| leaders.len() > 1);

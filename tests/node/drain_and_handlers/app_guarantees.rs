@@ -1,5 +1,5 @@
-//! Guarantees to an application that have no counterpart on Node.js, tested as an application would: with a
-//! [`TestCluster`].
+//! Tests guarantees to applications that have no counterpart on Node.js. The tests use a [`TestCluster`], as an
+//! application would.
 
 use moim::{Auth, Data, Namespace, Server, State, TestCluster};
 use serde_json::json;

@@ -1,4 +1,5 @@
-//! Handlers as applications wrote them for the first release. The main check is that they still compile.
+//! Handlers as applications wrote them for the first release. The main point is that they still compile, so each helper
+//! below exercises a type or signature of that release.
 
 use std::collections::HashMap;
 
@@ -18,7 +19,7 @@ use super::*;
 
 type SocketsBySid = Arc<Mutex<HashMap<Sid, SocketRef>>>;
 
-/// Application state in which a handler stores the server's handle.
+/// Application state that stores the server's handle.
 #[derive(Clone, Debug)]
 struct AppStateWithServerHandle {
     io: SocketIo,
@@ -60,7 +61,7 @@ async fn on_named_namespace_connect(socket: SocketRef) {
     socket.on_disconnect(async |socket: SocketRef, _: DisconnectReason| _ = public_sid_of_socket(&socket));
 }
 
-/// A function that also runs on plain socketioxide.
+/// A handler that also runs on plain socketioxide.
 async fn on_connect_with_any_adapter<A: Adapter>(socket: extract::SocketRef<A>) {
     socket.on("add", async |Data::<(i32, i32)>((a, b)), ack: extract::AckSender<A>| {
         ack.send(&(a + b)).expect("connected");
@@ -83,7 +84,7 @@ async fn handlers_of_the_first_release_compile_and_run() {
         .on("/generic", on_connect_with_any_adapter);
     let node = NodeWithAppHandlers::start(handlers).await;
     let mut ws = node.open_websocket().await;
-    // The events of a generic function are not found before it has registered them.
+    // Wait for `ready`, because a generic handler misses events that arrive before it has registered them.
     send_packet(&mut ws, "40/generic,").await;
     wait_for_packet(&mut ws, r#"42/generic,["ready""#).await;
     for ns in ["/named", "/untyped"] {

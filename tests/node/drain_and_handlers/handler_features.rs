@@ -1,5 +1,4 @@
-//! Features of application handlers: state, events of a namespace, middleware, rights, ids, and namespaces without the
-//! chat.
+//! Tests the features of application handlers: state, events, middleware, rights, ids, and namespaces without the chat.
 
 use std::sync::{
     Arc,
@@ -74,8 +73,10 @@ async fn events_pass_the_middleware_and_reach_the_handlers_of_their_namespace() 
     let mut ws = node.open_websocket().await;
     connect_namespace(&mut ws, "/game", r#"{"user":"ada","team":"red"}"#).await;
     send_packet(&mut ws, r#"42/game,1["team",1]"#).await;
+    // The event waits until the connect handler has returned.
     gate.add_permits(1);
     assert_eq!(wait_for_packet(&mut ws, "43/game,1").await, r#"43/game,1[{"count":0,"team":"red"}]"#);
+    // The first middleware that refuses an event decides the error.
     let refused = |message| json!({ "ok": false, "error": { "code": "refused", "message": message, "retry": false } });
     assert_eq!(emit_with_ack(&mut ws, "/game", json!(["team", 13])).await, refused("ada has bad luck"));
     assert_eq!(
@@ -128,7 +129,7 @@ async fn missing_handler_state_fails_the_start() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chat_can_be_disabled_for_a_namespace() {
-    // The slash may be left out.
+    // The leading slash is optional.
     const TENANT_NAMESPACE_PATTERN: &str = "t/{tenant}/game";
     let handlers = Handlers::default().without_chat(TENANT_NAMESPACE_PATTERN).event(
         TENANT_NAMESPACE_PATTERN,
@@ -245,7 +246,7 @@ async fn sockets_have_their_clients_ids_wherever_a_handler_finds_them() {
     assert!(!debug.contains("sid:") && main_namespace_sockets == 0, "{debug}");
 }
 
-/// Handlers as socketioxide's own examples have them, for any adapter.
+/// Handlers for any adapter, as in socketioxide's examples.
 mod generic {
     use socketioxide::extract::SocketRef;
 

@@ -1,5 +1,5 @@
-//! moim's guarantees also hold with application handlers: sessions end, no event is lost or overtakes another, and
-//! clients recover.
+//! Tests that moim's guarantees also hold with application handlers: sessions end, events are neither lost nor
+//! reordered, and clients recover.
 
 use std::sync::{Arc, Mutex};
 
@@ -16,7 +16,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 use super::*;
 
-/// The sessions of a namespace, as the admin port shows them.
+/// Lists a namespace's sessions through the admin port.
 pub async fn list_sessions(node: &NodeWithAppHandlers, ns: &str) -> Vec<Value> {
     let path = format!("/v1/sids?ns={ns}&consistency=linearizable");
     let (status, body) =
@@ -207,7 +207,7 @@ async fn handlers_see_the_same_socket_id_as_the_client() {
     assert!(ack[0]["debug"].as_str().expect("text").contains(two_id));
 }
 
-/// A client that recovers as stock ones do: it takes the last argument of any event for its offset if that is a string.
+/// A client that recovers like a stock one: if an event's last argument is a string, that becomes its offset.
 struct RecoveringClient {
     ws: WebSocketStream<TcpStream>,
     ns: &'static str,
@@ -236,7 +236,7 @@ impl RecoveringClient {
         Self { offset, ..back }
     }
 
-    /// The name and arguments of the next event.
+    /// Returns the next event's name and arguments.
     async fn next_event(&mut self) -> Value {
         let packet = loop {
             let packet = next_websocket_text(&mut self.ws).await.expect("it is still there");
@@ -251,7 +251,6 @@ impl RecoveringClient {
         event
     }
 
-    /// Reads events until one has this name, and returns it.
     async fn wait_for_event(&mut self, name: &str) -> Value {
         loop {
             let event = self.next_event().await;
@@ -284,7 +283,7 @@ async fn a_client_recovers_after_an_event_that_ends_in_a_string() {
     let mut ada = RecoveringClient::connect(&node, json!({ "user": "ada" })).await;
     assert_eq!(ada.next_event().await, json!(["welcome", "hi"]), "exactly what the handler emitted");
     ada.wait_for_event("ready").await;
-    // Nothing but the handler's events has come so far.
+    // Recovery works although the client has received only the handler's events.
     let mut ada = ada.reconnect(&node).await;
     assert_eq!(ada.wait_for_event("ready").await[1]["recovered"], true);
     send_packet(&mut ada.ws, r#"42/game,["join","r"]"#).await;
@@ -342,7 +341,7 @@ async fn every_emit_method_keeps_arguments_and_recovery_intact() {
             assert!(sent, "{method}");
         });
         socket.on("ask", async |socket: SocketRef| {
-            // The socket of the former connection leaves its rooms only after its disconnect handler has run.
+            // The previous connection's socket leaves its rooms only after its disconnect handler has run.
             while socket.within("table").sockets().len() > 2 {
                 tokio::task::yield_now().await;
             }

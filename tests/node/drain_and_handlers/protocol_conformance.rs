@@ -1,5 +1,5 @@
-//! The checks of the Engine.IO and Socket.IO protocol test suites, against a server with application handlers. Checks
-//! that `tests/edge` makes already are left out: refused requests of long-polling, its closes, and upgrades.
+//! Runs the checks of the Engine.IO and Socket.IO protocol test suites against a server with application handlers.
+//! `tests/edge` covers the rest: refusals, closes and upgrades in long-polling.
 
 use axum::body::Bytes;
 use futures_util::{SinkExt, StreamExt};
@@ -13,7 +13,6 @@ use tokio_tungstenite::tungstenite::{self, Message};
 
 use super::*;
 
-/// Starts a node that echoes events.
 async fn start_echo_node() -> NodeWithAppHandlers {
     start_echo_node_with(|_| {}).await
 }
@@ -21,7 +20,7 @@ async fn start_echo_node() -> NodeWithAppHandlers {
 async fn start_echo_node_with(change: impl FnOnce(&mut Config)) -> NodeWithAppHandlers {
     let handlers = Handlers::default().on_connect("/echo", async |socket: SocketRef| {
         socket.emit("auth", &socket.auth::<Value>().expect("JSON")).expect("connected");
-        // The chat has an event of this name too.
+        // The chat also has an event with this name.
         socket.on("message", async |socket: SocketRef, Data::<(u8, String, Value)>(args)| {
             socket.emit("back", &args).expect("connected");
         });
@@ -52,7 +51,7 @@ async fn connect_to_echo_namespace(node: &NodeWithAppHandlers) -> WebSocketStrea
     ws
 }
 
-/// Sends two attachments after `head`, and returns the head of the response, which must have the same attachments.
+/// Sends `head` and two attachments, checks that the attachments come back, and returns the response's head.
 async fn assert_attachments_echoed(ws: &mut WebSocketStream<TcpStream>, head: &str) -> String {
     send_packet(ws, head).await;
     for file in SAMPLE_ATTACHMENTS {
@@ -130,7 +129,7 @@ async fn client_stays_connected_while_it_responds_to_pings() {
     }
     send_packet(&mut ws, r#"42/echo,["message",1,"2",{}]"#).await;
     assert_eq!(wait_for_packet(&mut ws, "42/echo,[\"back\"").await, r#"42/echo,["back",1,"2",{}]"#);
-    // The client sends no more pongs.
+    // Without further pongs, the server closes the connection.
     wait_for_websocket_close(&mut ws).await;
 }
 
@@ -197,7 +196,7 @@ async fn events_of_one_post_are_handled_in_their_order() {
     let path = format!("/socket.io/?EIO=4&transport=polling&sid={}", open["sid"].as_str().expect("text"));
     assert_eq!(request("POST", &path, "40/echo,").await, "ok");
     while !request("GET", &path, "").await.contains("\"ready\"") {}
-    // Two files in base 64 lie between two events.
+    // Two events with two base64 attachments between them.
     let packets = [
         r#"42/echo,["message",1,"",{}]"#,
         r#"452-/echo,["files",{"_placeholder":true,"num":0},{"_placeholder":true,"num":1}]"#,

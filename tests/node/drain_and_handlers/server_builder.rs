@@ -1,4 +1,4 @@
-//! A server that an application builds, with the application's routes on the same port.
+//! Tests a server that an application builds itself, with its HTTP routes on the same port.
 
 use std::net::SocketAddr;
 
@@ -15,7 +15,7 @@ use tokio::{
 
 use super::{TEST_WAIT_TIMEOUT, client_port, http, wait_for_packet};
 
-/// The settings that a program has to give, and free ports.
+/// Returns the settings that an application must provide, with free ports.
 fn minimal_config(data: &TempDir) -> Config {
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
     let data = data.path().join("data");
@@ -49,7 +49,7 @@ async fn app_serves_its_routes_and_handlers_on_one_port() {
     let address = listener.local_addr().expect("an address");
     let running = tokio::spawn(server.serve(listener, app));
 
-    // The application's routes are served from the start. The application decides which origins may read them.
+    // The application's routes are served before the node is ready, and moim adds no CORS headers to them.
     let page = "Host: localhost\r\nOrigin: https://other.example\r\n";
     let (head, score) = http::send_http_request(address, "GET", "/score", page, "").await.expect("a response");
     assert!(head.starts_with("HTTP/1.1 200") && score.starts_with("127.0.0.1:"), "{head}\n{score}");
@@ -89,7 +89,7 @@ async fn startup_errors_explain_the_fix() {
     let why = build_error(Config { admin: taken.admin, ..minimal_config(&data) }).expect("the port is taken");
     assert!(why.starts_with(&format!("`admin` {}: ", taken.admin)) && why.contains("choose another"), "{why}");
 
-    // A data directory belongs to one node. `main` exits with the reason, and not with 0.
+    // Only one node may use a data directory. The second returns an error, so that `main` does not exit with 0.
     let other = Server::builder(minimal_config(&data)).build().expect("it has ports of its own");
     let (stop, stopped) = oneshot::channel::<()>();
     let first = tokio::spawn(server.with_graceful_shutdown(async { _ = stopped.await }).run());

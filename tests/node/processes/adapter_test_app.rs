@@ -1,4 +1,4 @@
-//! Application handlers of the child processes, written as an application would write them.
+//! The application handlers that the child processes run. Each event exercises one adapter operation for `adapter.rs`.
 
 use std::{collections::BTreeMap, sync::Mutex, time::Duration};
 
@@ -132,7 +132,7 @@ fn register_socket_query_events(socket: &SocketRef) {
 
 type PeerRemoteSocket = socketioxide::socket::RemoteSocket<moim::adapter::PeerAdapter>;
 
-/// A remote socket that a handler keeps.
+/// A remote socket that one handler stores for another.
 static SAVED_REMOTE_SOCKET: Mutex<Option<PeerRemoteSocket>> = Mutex::new(None);
 
 async fn fetch_remote_socket(io: &SocketIo, id: Sid) -> PeerRemoteSocket {

@@ -1,4 +1,4 @@
-//! A small Socket.IO client: events, acks both ways, attachments.
+//! A minimal Socket.IO client for tests, with events, acks in both directions, and attachments.
 
 use std::{
     collections::HashMap,
@@ -27,7 +27,7 @@ const BINARY_EVENT: char = '5';
 
 pub struct SocketIoTestClient {
     pub sid: String,
-    /// Secret with which the session can be resumed.
+    /// The secret that resumes the session.
     pub pid: String,
     pub node: usize,
     shared: Arc<TestClientSharedState>,
@@ -51,7 +51,6 @@ impl SocketIoTestClient {
         Self::connect_with_auth(address, node, &json!({})).await
     }
 
-    /// Connects with this as the handshake's `auth`.
     pub async fn connect_with_auth(address: SocketAddr, node: usize, auth: &Value) -> Self {
         http::connect_with_retry(async || Self::try_to_connect(address, node, auth).await).await
     }
@@ -109,12 +108,10 @@ impl SocketIoTestClient {
         Some(Self { sid, pid, node, shared, next_ack_id: AtomicU64::new(0), _task: AbortOnDropHandle::new(task) })
     }
 
-    /// Sets whether the client acknowledges events.
     pub fn set_auto_ack(&self, acking: bool) {
         self.shared.acking.store(acking, SeqCst);
     }
 
-    /// Pauses or resumes reading.
     pub fn set_reading_paused(&self, paused: bool) {
         self.shared.paused.send_replace(paused);
     }
@@ -123,7 +120,7 @@ impl SocketIoTestClient {
         self.shared.send_queue.send(Message::text(format!("42{ADAPTER_NAMESPACE},{}", json!([name, arg])))).unwrap();
     }
 
-    /// Emits an event with an ack. The receiver gets the ack's arguments.
+    /// Emits an event, and returns a receiver for the arguments of its ack.
     pub async fn emit_with_ack(&self, name: &str, arg: Value) -> oneshot::Receiver<Value> {
         let id = self.next_ack_id.fetch_add(1, SeqCst);
         let (sender, receiver) = oneshot::channel();
@@ -163,7 +160,7 @@ impl SocketIoTestClient {
         self.shared.disconnected.load(SeqCst)
     }
 
-    /// Takes all events of this name that have come so far.
+    /// Takes all events of this name that have arrived so far.
     pub fn take_events(&self, name: &str) -> Vec<Value> {
         let mut events = self.shared.events.lock().unwrap();
         let (taken, rest) = std::mem::take(&mut *events).into_iter().partition(|(event, _)| event == name);
@@ -227,7 +224,7 @@ impl TestClientSharedState {
     }
 }
 
-/// Kind, ack id and arguments of a packet of this namespace.
+/// Splits a packet of the test namespace into its Socket.IO type, ack id and arguments.
 fn parse_socketio_packet(text: &str) -> Option<(char, Option<u64>, Vec<Value>)> {
     let packet = text.strip_prefix('4')?;
     let kind = packet.chars().next()?;

@@ -1,4 +1,4 @@
-//! Certificates from an operator's authority, which nodes require of each other in addition to the secret.
+//! Tests certificates from an operator's CA, which nodes can require of each other in addition to the secret.
 
 use std::sync::Arc;
 
@@ -52,7 +52,7 @@ async fn start_nodes_with_secret<const N: usize>(temp: &TempDir) -> [NetworkTest
     nodes.try_into().unwrap_or_else(|_| unreachable!())
 }
 
-/// The steps in which certificates are introduced: every node gets one, then every node requires one.
+/// Certificates are rolled out in two steps: every node gets one, and then every node requires one.
 #[tokio::test]
 async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
     let temp = temp_directory::temp_dir();
@@ -70,6 +70,7 @@ async fn certificates_roll_out_node_by_node_and_a_missing_one_is_explained() {
         for (j, to) in nodes.iter().enumerate().filter(|(j, _)| *j != i) {
             for lane in ALL_LANES {
                 let dialed = dial(&from.local, &to.addr, lane, Some(to.id)).await;
+                // Node 0 has no certificate, and nodes 2 and 3 require one.
                 if i.min(j) == 0 && i.max(j) >= 2 {
                     let why = refusal_reason(dialed);
                     assert!(why.contains("--peer-tls-cert and --peer-tls-key"), "{i} to {j} for {lane:?}: {why}");
@@ -105,7 +106,7 @@ async fn a_certificate_of_another_authority_or_an_expired_one_is_refused() {
     assert!(why.contains("needs a newer version"), "{why}");
 }
 
-/// An authority that signs certificates of other programs too, as that of a company does.
+/// The CA also signs certificates for other services, as a company's CA does.
 #[tokio::test]
 async fn a_certificate_needs_one_of_the_allowed_names_if_any_are_listed() {
     let temp = temp_directory::temp_dir();
@@ -128,7 +129,7 @@ async fn a_certificate_needs_one_of_the_allowed_names_if_any_are_listed() {
     }
 }
 
-/// Both authorities are known while the certificates are renewed one by one. No process is restarted.
+/// Both CAs are trusted while the certificates are renewed one by one, without a restart.
 #[tokio::test]
 async fn the_authority_can_be_changed_and_a_node_keeps_no_certificate_that_others_refuse() {
     let temp = temp_directory::temp_dir();

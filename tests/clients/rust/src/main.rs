@@ -1,7 +1,7 @@
-//! A chat client as in the guide of rust_socketio: `rust-client URL USER ROOM`.
+//! A chat client that follows the rust_socketio guide: `rust-client URL USER ROOM`.
 //!
-//! It prints a line of JSON for every event, `[event, …arguments]`, and for the answers to its requests. It joins the
-//! room, and sends each line of its standard input as a message. It ends with its standard input.
+//! It joins the room, sends each line of stdin as a message, and exits at EOF. It prints every event and ack as a line
+//! of JSON, `[event, …arguments]`.
 
 use std::{io, time::Duration};
 
