@@ -13,9 +13,11 @@ const LICENSE_FILES: [&str; 2] = ["LICENSE-APACHE", "LICENSE-MIT"];
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-changed=src/build.rs");
     println!("cargo::rerun-if-env-changed=MOIM_COMMIT");
-    let named = env::var("MOIM_COMMIT").ok().filter(|commit| !commit.is_empty());
-    let is_optimised = env::var("PROFILE").is_ok_and(|profile| profile == "release");
-    let commit = named.or_else(|| is_optimised.then(current_commit).flatten());
+    let mut commit = env::var("MOIM_COMMIT").ok().filter(|commit| !commit.is_empty());
+    let is_release = env::var("PROFILE").is_ok_and(|profile| profile == "release");
+    if commit.is_none() && is_release {
+        commit = current_commit();
+    }
     println!("cargo::rustc-env=BUILD_METADATA={}", commit.map(|commit| format!("+{commit}")).unwrap_or_default());
     if env::var_os("CARGO_FEATURE_CLI").is_some() { write_npm_file_list() } else { Ok(()) }
 }

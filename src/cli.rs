@@ -238,13 +238,13 @@ mod tests {
 
     #[test]
     fn every_help_text_fits_a_terminal() {
-        let mut all = vec![Cli::command()];
-        while let Some(mut command) = all.pop() {
+        let mut pending = vec![Cli::command()];
+        while let Some(mut command) = pending.pop() {
             let mut narrow = command.clone().term_width(80);
             let help = format!("{}{}", narrow.render_help(), narrow.render_long_help());
             let long: Vec<&str> = help.lines().filter(|line| line.chars().count() > 80).collect();
             assert!(long.is_empty(), "{}: {long:#?}", command.get_name());
-            all.extend(command.get_subcommands_mut().map(|inner| inner.clone()));
+            pending.extend(command.get_subcommands_mut().map(|subcommand| subcommand.clone()));
         }
     }
 }

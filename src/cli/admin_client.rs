@@ -211,7 +211,8 @@ impl AdminClient {
     /// Sends a deletion that a node makes in many steps. It goes to a node that has just responded, because a frozen one
     /// would cost the long timeout.
     pub async fn delete_in_steps<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
-        let node = self.at_address(&self.status_and_responder::<ClusterStatus>().await?.1);
+        let (_, responder) = self.status_and_responder::<ClusterStatus>().await?;
+        let node = self.at_address(&responder);
         let response = node.send_with_failover(Method::DELETE, path, Bytes::new(), DELETION_TIMEOUT).await;
         match response {
             Ok(AdminResponse { status: status @ StatusCode::SERVICE_UNAVAILABLE, body, .. }) => {
@@ -276,7 +277,8 @@ impl AdminClient {
                 matches!(response, Err(_) | Ok(AdminResponse { status: StatusCode::SERVICE_UNAVAILABLE, .. }));
             let responder = response.as_ref().map_or(0, |response| self.position_of(&response.address));
             let result = response.and_then(|response| Self::read_change_response(&method, path, response));
-            self.addresses.rotate_left(responder + usize::from(is_transient));
+            let next_to_try = if is_transient { responder + 1 } else { responder };
+            self.addresses.rotate_left(next_to_try);
             if !is_transient || tokio::time::Instant::now() >= deadline {
                 return result;
             }
@@ -315,10 +317,10 @@ impl AdminClient {
     ) -> Result<AdminResponse, CliError> {
         let mut tried = Vec::new();
         let mut has_response = false;
-        let extra = HttpRequestOptions { body, authorization: self.authorization.clone() };
+        let options = HttpRequestOptions { body, authorization: self.authorization.clone() };
         let mut nodes = Failover::new(&self.addresses, ADMIN_REQUEST_TIMEOUT);
         while let Some(address) = nodes.next(&mut tried).await {
-            match fetch_http_with_options(method.clone(), &address, path, extra.clone(), timeout).await {
+            match fetch_http_with_options(method.clone(), &address, path, options.clone(), timeout).await {
                 Ok((status, body)) if may_fail_over(&method, status, &body) => {
                     has_response = true;
                     tried.push(format!(
@@ -399,7 +401,7 @@ impl AdminClient {
         timeouts: DownloadTimeouts,
         mut on_chunk: impl FnMut(&[u8]) -> Result<(), String>,
     ) -> Result<Endpoint, CliError> {
-        let mut begun = false;
+        let mut has_received_data = false;
         let mut tried = Vec::new();
         let mut nodes = Failover::new(&self.addresses, LIVENESS_PROBE_TIMEOUT);
         while let Some(address) = nodes.next(&mut tried).await {
@@ -409,7 +411,7 @@ impl AdminClient {
                 continue;
             }
             let write_chunk = |bytes: &[u8]| {
-                begun = true;
+                has_received_data = true;
                 on_chunk(bytes)
             };
             match download_body(&address, path, self.authorization.clone(), timeouts, write_chunk).await {
@@ -418,7 +420,7 @@ impl AdminClient {
                 Ok((status, body)) => {
                     tried.push(format!("{address} responds to GET {path} with {}", describe_http_error(status, &body)))
                 }
-                Err(why) if begun => return Err(CliError::Failed(why)),
+                Err(why) if has_received_data => return Err(CliError::Failed(why)),
                 Err(why) => tried.push(why),
             }
         }
@@ -472,9 +474,9 @@ fn describe_http_error(status: StatusCode, body: &[u8]) -> String {
 }
 
 /// Extracts the `code` or the `message` of `{ error: { code, message } }`.
-fn error_response_field(body: &[u8], which: &str) -> Option<String> {
+fn error_response_field(body: &[u8], field: &str) -> Option<String> {
     let value: Value = serde_json::from_slice(body).ok()?;
-    Some(value.get("error")?.get(which)?.as_str()?.to_string())
+    Some(value.get("error")?.get(field)?.as_str()?.to_string())
 }
 
 #[cfg(test)]
@@ -502,7 +504,7 @@ mod tests {
         while !head.ends_with("\r\n\r\n") {
             assert_ne!(stream.read_line(&mut head).await.unwrap(), 0);
         }
-        let length = body.len() + usize::from(!is_complete);
+        let length = if is_complete { body.len() } else { body.len() + 1 };
         stream
             .write_all(format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{body}").as_bytes())
             .await
@@ -519,14 +521,14 @@ mod tests {
         let mut last_id = "1".to_owned();
         let mut seen = Vec::new();
         let read = admin.stream_events(0, "/v1/events?type=", &mut last_id, |event| seen.push(event.data.clone()));
-        let all = async {
+        let exchange = async {
             tokio::join!(
                 read,
                 serve_events(&dying, "id: 2\ndata: a\n\n", false),
                 serve_events(&healthy, "id: 3\ndata: b\n\n", true),
             )
         };
-        let (node, first, second) = tokio::time::timeout(Duration::from_secs(120), all).await.unwrap();
+        let (node, first, second) = tokio::time::timeout(Duration::from_secs(120), exchange).await.unwrap();
         assert_eq!((node.ok(), seen), (Some(2), vec!["a".to_owned(), "b".to_owned()]));
         assert_eq!([first, second], ["1", "2"].map(|id| format!("GET /v1/events?type=&after={id} HTTP/1.1")));
     }
@@ -539,16 +541,16 @@ mod tests {
             let nodes = serde_json::json!([{ "name": "a", "admin": a }, { "name": "b", "admin": b }]);
             serde_json::from_value::<ClusterStatus>(serde_json::json!({ "nodes": nodes })).expect("a response")
         };
-        let named = nodes("127.0.0.1:1", "127.0.0.1:3");
-        assert_eq!(admin.with_discovered_nodes(&named).to_string(), "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3");
-        let unnamed = nodes("0.0.0.0:3100", "0.0.0.0:3101");
-        assert_eq!(admin.with_discovered_nodes(&unnamed).addresses, admin.addresses, "what was given is all there is");
+        let distinct = nodes("127.0.0.1:1", "127.0.0.1:3");
+        assert_eq!(admin.with_discovered_nodes(&distinct).to_string(), "127.0.0.1:1,127.0.0.1:2,127.0.0.1:3");
+        let unspecified = nodes("0.0.0.0:3100", "0.0.0.0:3101");
+        assert_eq!(admin.with_discovered_nodes(&unspecified).addresses, admin.addresses, "0.0.0.0 is not added");
         let secure = AdminClient::for_address("https://node1:3100".to_owned());
         assert_eq!(
-            secure.with_discovered_nodes(&named).to_string(),
+            secure.with_discovered_nodes(&distinct).to_string(),
             "https://node1:3100,https://127.0.0.1:1,https://127.0.0.1:3"
         );
         let loopback = nodes("127.0.0.1:3100", "127.0.0.1:3100");
-        assert_eq!(admin.with_discovered_nodes(&loopback).addresses, admin.addresses, "each on its own machine");
+        assert_eq!(admin.with_discovered_nodes(&loopback).addresses, admin.addresses, "a shared address is not added");
     }
 }

@@ -144,11 +144,11 @@ impl CommonBenchArgs {
 
     /// Opens `count` sockets and waits until each is `ready`.
     async fn connect_clients(&self, count: usize) -> Result<Vec<BenchClient>, CliError> {
-        let each = stream::iter(0..count).map(|number| async move {
+        let connects = stream::iter(0..count).map(|number| async move {
             let (client, _) = BenchClient::connect(self.connect_target(number), None).await?;
             Ok::<_, CliError>(client)
         });
-        each.buffered(CONCURRENT_CONNECTS_MAX).try_collect().await
+        connects.buffered(CONCURRENT_CONNECTS_MAX).try_collect().await
     }
 
     /// Opens `count` sockets and makes each a member of the room that `room` returns for its number. They join

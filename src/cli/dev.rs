@@ -158,7 +158,7 @@ impl DevClusterCommand {
     /// Reads the settings as a node will, so that a mistake is reported before anything starts.
     fn check_settings(&self) -> Result<FullConfig, CliError> {
         let settings = SettingsArgs::for_dev(self.config.clone(), self.mode());
-        let unread = settings.unread_file_warning().filter(|_| Path::new("moim.toml").is_file());
+        let unread = if Path::new("moim.toml").is_file() { settings.unread_file_warning() } else { None };
         let (config, _) = settings.node_config()?;
         if let Some(warning) = unread {
             print_stdout(&format!("Note: {warning}.\n"));
@@ -259,7 +259,7 @@ async fn run_dev_until_stopped(
 
 async fn upgrade_at_each_enter(cluster: &DevCluster, mut enter: mpsc::Receiver<()>) {
     while enter.recv().await.is_some() {
-        let _only_action = cluster.lock().await;
+        let _guard = cluster.lock().await;
         let nodes = cluster.nodes();
         match check_system_support() {
             Ok(()) => upgrade_all_dev_nodes(&nodes).await,

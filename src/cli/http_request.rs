@@ -49,14 +49,14 @@ pub async fn fetch_http_with_options(
 ) -> Result<(StatusCode, Bytes), String> {
     wait_for_first_lookup(&node.address).await;
     let exchange = async { read_status_and_body(start_http_request(method, node, path, options).await?).await };
-    let late = |_| {
+    let on_timeout = |_| {
         if resolver::is_unresolved(without_scheme(&node.address)) {
             Err("its name resolution has timed out; check DNS".to_owned())
         } else {
             Err(format!("no response within {} ms", duration.as_millis()))
         }
     };
-    timeout(duration, exchange).await.unwrap_or_else(late).map_err(|why| format!("{node}: {why}"))
+    timeout(duration, exchange).await.unwrap_or_else(on_timeout).map_err(|why| format!("{node}: {why}"))
 }
 
 /// Timeouts of a download: for the head of the response, and for each further chunk.
@@ -136,13 +136,13 @@ async fn start_http_request(
     let request = request.header(header::CONTENT_TYPE, "application/json").body(Full::new(options.body));
     let mut request = request.map_err(|error| error.to_string())?;
     request.headers_mut().extend(options.authorization.map(|value| (header::AUTHORIZATION, value)));
-    HttpClient::for_ip(request.uri(), *ip, trusted_certs::cli_tls_config())?.send(request).await.map_err(
-        |error| match () {
-            () if error.is_tls_handshake_failure() => format!("{error}; use --admin-ca FILE to trust its certificate"),
-            () if error.is_non_http_response() => {
-                "it does not respond in plain HTTP: a port with TLS needs https:// before its address".to_owned()
-            }
-            () => error.to_string(),
-        },
-    )
+    HttpClient::for_ip(request.uri(), *ip, trusted_certs::cli_tls_config())?.send(request).await.map_err(|error| {
+        if error.is_tls_handshake_failure() {
+            format!("{error}; use --admin-ca FILE to trust its certificate")
+        } else if error.is_non_http_response() {
+            "it does not respond in plain HTTP: a port with TLS needs https:// before its address".to_owned()
+        } else {
+            error.to_string()
+        }
+    })
 }

@@ -91,7 +91,7 @@ mod tests {
 
     #[test]
     #[cfg_attr(not(target_os = "linux"), ignore = "needs /proc")]
-    fn a_process_is_found_by_the_port_on_which_it_listens() {
+    fn process_is_found_by_its_listening_port() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
         let pid = std::process::id();

@@ -61,26 +61,26 @@ impl ServeCommand {
             print_stdout(&serde_json::to_string(&capabilities).map_err(CliError::failed)?);
             return Ok(());
         }
-        let legacy = self.take_over.map(InheritedState::open).transpose().map_err(CliError::failed)?;
-        if let (Some(legacy), Some(file)) = (&legacy, self.settings.file()) {
-            legacy.note_settings_file(file);
+        let inherited = self.take_over.map(InheritedState::open).transpose().map_err(CliError::failed)?;
+        if let (Some(inherited), Some(file)) = (&inherited, self.settings.file()) {
+            inherited.note_settings_file(file);
         }
         let mut format = self.settings.log_format();
         let mut log = None;
-        let Err(failure) = self.serve(legacy.clone(), &mut format, &mut log).await else { return Ok(()) };
-        let Some(legacy) = legacy.filter(InheritedState::can_roll_back) else {
+        let Err(failure) = self.serve(inherited.clone(), &mut format, &mut log).await else { return Ok(()) };
+        let Some(inherited) = inherited.filter(InheritedState::can_roll_back) else {
             return Err(log_setup::log_final_error(failure, format));
         };
         // Flushes the buffered log lines before the former program replaces this one.
         drop(log);
-        let error = legacy.roll_back(&failure.to_string());
+        let error = inherited.roll_back(&failure.to_string());
         Err(CliError::failed(format!("{failure}; the previous binary could not resume: {error}")))
     }
 
     /// Runs the node. Sets `format` and `log` as soon as the settings are known.
     async fn serve(
         &mut self,
-        legacy: Option<InheritedState>,
+        inherited: Option<InheritedState>,
         format: &mut LogFormat,
         log: &mut Option<WorkerGuard>,
     ) -> Result<(), CliError> {
@@ -90,12 +90,16 @@ impl ServeCommand {
             None => std::mem::take(&mut self.settings).node_config().map_err(missing_file_as_transient)?,
         };
         *format = config.log.format;
-        let in_place =
-            InPlaceUpgradeContext { program: UpgradableProgram::of_this_process().map_err(CliError::failed)?, legacy };
+        let in_place = InPlaceUpgradeContext {
+            program: UpgradableProgram::of_this_process().map_err(CliError::failed)?,
+            legacy: inherited,
+        };
         let Signals { stop, hurry } = catch_stop_signals(self.parent_stdin)
             .map_err(|error| CliError::failed(format!("cannot listen for signals: {error}")))?;
         *log = Some(log_setup::start_logging(&config.log)?);
-        unread.into_iter().for_each(|warning| tracing::warn!("{warning}"));
+        if let Some(warning) = unread {
+            tracing::warn!("{warning}");
+        }
         let ended =
             server::run_with_explicit_defaults(config, defaults, Handlers::default(), stop, hurry, Some(in_place))
                 .await;

@@ -81,9 +81,9 @@ impl FullConfig {
         if let Some(name) = forward.iter().find(|name| name.contains('*')) {
             return Err(format!("backend.forward does not accept patterns such as \"{name}\"; list each event"));
         }
-        let is_in_two =
-            |name: &&String| [check, forward, &self.relay].iter().filter(|it| it.contains(name)).count() > 1;
-        match check.iter().chain(forward).find(is_in_two) {
+        let is_in_several_lists =
+            |name: &&String| [check, forward, &self.relay].iter().filter(|list| list.contains(name)).count() > 1;
+        match check.iter().chain(forward).find(is_in_several_lists) {
             Some(name) => Err(format!("\"{name}\" can be in only one of relay, backend.check and backend.forward")),
             None => Ok(()),
         }
@@ -92,7 +92,7 @@ impl FullConfig {
     fn check_webhook(&self) -> Result<(), String> {
         let Webhook { url, events, timeout, backlog, .. } = &self.webhook;
         if url.is_empty() {
-            return events.is_empty().then_some(()).ok_or_else(|| "--webhook-events needs --webhook-url".to_owned());
+            return if events.is_empty() { Ok(()) } else { Err("--webhook-events needs --webhook-url".to_owned()) };
         }
         // A change of the leader is no command, so the outbox cannot store it.
         let types: Vec<_> = cluster_event_types().into_iter().filter(|name| *name != "leader").collect();

@@ -52,8 +52,8 @@ pub fn parse_hook_settings(config: &Config) -> Result<(Uri, Vec<HeaderName>), St
 /// True if nobody can read a request to this URL in transit: it is encrypted, or stays on this machine.
 pub fn is_https_or_loopback(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-    let is_here = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
-    uri.scheme() == Some(&Scheme::HTTPS) || is_here
+    let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
+    uri.scheme() == Some(&Scheme::HTTPS) || is_loopback
 }
 
 /// Headers that browsers send by themselves, for pages of every origin.

@@ -112,10 +112,11 @@ impl FullConfig {
         let difference = |(name, key)| {
             let here = explicit.get(key);
             let there = cluster.get(key);
-            (here.unwrap_or(unset.get(key)) != there && cluster.pending_value(key).is_none()).then(|| {
-                let here = here.map_or("not set".to_owned(), |here| show_value(key, here));
-                format!("{name} is {here} here and {} there", show_value(key, there))
-            })
+            if here.unwrap_or(unset.get(key)) == there || cluster.pending_value(key).is_some() {
+                return None;
+            }
+            let here = here.map_or("not set".to_owned(), |here| show_value(key, here));
+            Some(format!("{name} is {here} here and {} there", show_value(key, there)))
         };
         limit_keys().filter_map(difference).collect()
     }
@@ -181,15 +182,15 @@ mod tests {
 
     #[test]
     fn every_setting_that_bounds_the_state_is_compared() {
-        let (own, defaults) = from_variables(&[("history.size", "5000"), ("history.ttl", "7d")]);
-        let own = FullConfig::from(own);
+        let (config, defaults) = from_variables(&[("history.size", "5000"), ("history.ttl", "7d")]);
+        let config = FullConfig::from(config);
         let schedule = |limits, grace_ms| LimitSchedule { limits, grace_ms, pending: None };
-        assert_eq!(own.limit_differences(&defaults, &schedule(own.initial_limits(&defaults), 0)), [""; 0]);
+        assert_eq!(config.limit_differences(&defaults, &schedule(config.initial_limits(&defaults), 0)), [""; 0]);
         let there = Limits { history_ttl_ms: 60_000, history_bytes: 1 << 20, ..Limits::from_fn(|_| 10) };
-        let found = own.limit_differences(&defaults, &schedule(there, 10));
-        assert_eq!(found.len(), limit_keys().count(), "{found:?}");
+        let differences = config.limit_differences(&defaults, &schedule(there, 10));
+        assert_eq!(differences.len(), limit_keys().count(), "{differences:?}");
         assert_eq!(
-            found[..3],
+            differences[..3],
             [
                 "history.size is 5000 here and 10 there",
                 "history.ttl is 7d here and 1m there",

@@ -55,12 +55,15 @@ pub(crate) fn setting_changes(
 ) -> Vec<SettingChange> {
     let effects = effects_of_changes(now, &FullConfig::read_known(next), connections);
     let change = |(name, value): (&String, &String)| match keys::find_full(name) {
-        Ok(key) => Some((key.show)(now)).filter(|present| present != value).map(|present| SettingChange {
-            setting: name.clone(),
-            from: Some(without_secrets(key, &present)),
-            to: Some(without_secrets(key, value)),
-            open_connections: Some(effects.get(key.name).copied().unwrap_or(OpenConnections::Stay)),
-        }),
+        Ok(key) => {
+            let current = (key.show)(now);
+            (current != *value).then(|| SettingChange {
+                setting: name.clone(),
+                from: Some(without_secrets(key, &current)),
+                to: Some(without_secrets(key, value)),
+                open_connections: Some(effects.get(key.name).copied().unwrap_or(OpenConnections::Stay)),
+            })
+        }
         // This version cannot know whether the value is a secret.
         Err(_) => next_given.contains(name).then(|| SettingChange { setting: name.clone(), ..Default::default() }),
     };
@@ -107,17 +110,17 @@ mod tests {
     fn each_setting_declares_whether_it_is_a_rule() {
         for key in FULL_KEYS {
             assert_ne!(key.has_role(Role::Rule), key.has_role(Role::NoRule), "{}", key.name);
-            assert!(!key.has_role(Role::Broadcast) || key.kind != "URL" && !names_files(key), "{}", key.name);
+            assert!(!key.has_role(Role::Broadcast) || (key.kind != "URL" && !names_files(key)), "{}", key.name);
         }
     }
 
     #[test]
     fn nodes_of_one_deploy_have_the_same_rules() {
-        let of = |settings| rules_fingerprint(&with(settings));
-        let own = of(&[("tls.cert", "a.pem")]);
-        assert_eq!(own, of(&[("tls.cert", "b.pem"), ("name", "b"), ("history.size", "5")]));
-        assert_ne!(own, of(&[]));
-        assert_ne!(own, of(&[("tls.cert", "a.pem"), ("jwt.issuer", "x")]));
+        let rules = |settings| rules_fingerprint(&with(settings));
+        let baseline = rules(&[("tls.cert", "a.pem")]);
+        assert_eq!(baseline, rules(&[("tls.cert", "b.pem"), ("name", "b"), ("history.size", "5")]));
+        assert_ne!(baseline, rules(&[]));
+        assert_ne!(baseline, rules(&[("tls.cert", "a.pem"), ("jwt.issuer", "x")]));
     }
 
     #[test]

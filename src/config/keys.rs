@@ -154,8 +154,10 @@ fn env_var_name(name: &str) -> String {
 /// that a right name in the wrong section is found.
 fn most_similar_name<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> &'a str {
     let last = |text: &str| text.rsplit('.').next().unwrap_or_default().to_string();
-    let errors = |one: &str, other: &str| levenshtein(&one.to_lowercase(), &other.to_lowercase());
-    candidates.min_by_key(|other| errors(name, other).min(1 + errors(&last(name), &last(other)))).unwrap_or_default()
+    let distance = |one: &str, other: &str| levenshtein(&one.to_lowercase(), &other.to_lowercase());
+    candidates
+        .min_by_key(|other| distance(name, other).min(1 + distance(&last(name), &last(other))))
+        .unwrap_or_default()
 }
 
 macro_rules! keys {
@@ -303,16 +305,16 @@ keys! { in_config {
 
 /// The configuration with all defaults.
 pub(super) fn default_config() -> FullConfig {
-    let nobody: SocketAddr = ([127, 0, 0, 1], 0).into();
+    let placeholder: SocketAddr = ([127, 0, 0, 1], 0).into();
     let zero = Duration::ZERO;
     let base = Config {
         name: String::new(),
         data: Default::default(),
-        client: nobody,
-        admin: nobody,
+        client: placeholder,
+        admin: placeholder,
         advertise_admin: None,
         admin_tokens_file: None,
-        peer: nobody,
+        peer: placeholder,
         advertise_peer: None,
         join: Vec::new(),
         expect: None,

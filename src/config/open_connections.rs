@@ -41,8 +41,8 @@ pub(crate) fn effects_of_changes(
     let changed = FULL_KEYS.iter().filter(|key| items(key, before) != items(key, now));
     let mut effects: BTreeMap<_, _> = changed.map(|key| (key.name, key.open_connections())).collect();
     let abilities = |config: &FullConfig| Ability::usable_names(&config.can, &config.relay, |_| true);
-    let derived = [
-        // A client learns the size of a packet and its abilities only when it connects. Other settings may change them too.
+    let forces_reconnect = [
+        // Clients learn the packet size and their abilities only on connect, and these settings can affect them.
         ("limits.text", before.limits.packet_bytes() != now.limits.packet_bytes()),
         ("relay", abilities(before) != abilities(now)),
         // Only the default path is still served after a change.
@@ -50,7 +50,7 @@ pub(crate) fn effects_of_changes(
         // A polling client has no connection yet, so nobody can tell which clients a lower limit will leave out.
         ("limits.connections", now.limits.connections < before.limits.connections.min(connections)),
     ];
-    for (setting, _) in derived.into_iter().filter(|(_, affects_all)| *affects_all) {
+    for (setting, _) in forces_reconnect.into_iter().filter(|(_, affects_all)| *affects_all) {
         effects.entry(setting).and_modify(|effect| *effect = OpenConnections::Reconnect);
     }
     effects
@@ -98,20 +98,20 @@ mod tests {
     }
 
     #[test]
-    fn other_path_makes_all_reconnect_only_if_the_former_one_is_no_longer_served() {
+    fn new_path_makes_all_reconnect_only_if_the_old_one_is_no_longer_served() {
         assert_eq!(effects(&[("path", "/ws")]), [("path", Recheck)]);
         let before = FullConfig { path: "/ws".to_owned(), ..FullConfig::default() };
         assert_eq!(effects_of_changes(&before, &FullConfig::default(), 0)["path"], Reconnect);
     }
 
     #[test]
-    fn lower_limit_of_connections_makes_all_reconnect_only_if_they_do_not_fit() {
+    fn lower_connection_limit_makes_all_reconnect_only_if_they_do_not_fit() {
         assert_eq!(effects(&[("limits.connections", "10")]), [("limits.connections", Recheck)]);
         assert_eq!(effects(&[("limits.connections", "9")]), [("limits.connections", Reconnect)]);
     }
 
     #[test]
-    fn limit_of_a_text_makes_all_reconnect_only_if_the_size_of_a_packet_follows() {
+    fn text_limit_makes_all_reconnect_only_if_it_changes_the_packet_size() {
         assert_eq!(effects(&[("limits.text", "1KiB")]), [("limits.text", Recheck)]);
         assert_eq!(effects(&[("limits.text", "512KiB")]), [("limits.text", Reconnect)]);
     }

@@ -98,9 +98,9 @@ impl Settings {
             let offset = error.span().map_or(0, |span| span.start);
             Problem::new(format!("{}: {}{}", at(offset), error.message(), smart_punctuation_hint(text, offset)))
         })?;
-        let mut found = Vec::new();
-        collect_toml_values("", table.get_ref(), &mut found);
-        for (name, value, offset) in found.into_iter().filter(|(name, ..)| is_wanted(name)) {
+        let mut values = Vec::new();
+        collect_toml_values("", table.get_ref(), &mut values);
+        for (name, value, offset) in values.into_iter().filter(|(name, ..)| is_wanted(name)) {
             let key = keys::find_full(&name).map_err(|near| {
                 Problem::new(format!("{}: unknown setting \"{name}\"; {}", at(offset), unknown_name_hint(&name, &near)))
             })?;
@@ -256,14 +256,14 @@ type TomlValue<'i> = Spanned<DeValue<'i>>;
 fn collect_toml_values<'a, 'i>(
     section: &str,
     table: &'a DeTable<'i>,
-    found: &mut Vec<(String, &'a TomlValue<'i>, usize)>,
+    values: &mut Vec<(String, &'a TomlValue<'i>, usize)>,
 ) {
     for (name, value) in table {
         let full =
             if section.is_empty() { name.get_ref().to_string() } else { format!("{section}.{}", name.get_ref()) };
         match value.get_ref() {
-            DeValue::Table(inner) => collect_toml_values(&full, inner, found),
-            _ => found.push((full, value, name.span().start)),
+            DeValue::Table(inner) => collect_toml_values(&full, inner, values),
+            _ => values.push((full, value, name.span().start)),
         }
     }
 }
@@ -293,12 +293,12 @@ fn unknown_name_hint(name: &str, near: &str) -> String {
 /// Hint for a line with typographic characters, which word processors substitute for plain ones.
 fn smart_punctuation_hint(text: &str, offset: usize) -> &'static str {
     let line = text.lines().nth(text.get(..offset).unwrap_or(text).matches('\n').count()).unwrap_or_default();
-    match () {
-        () if line.contains(['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}']) => {
-            "; this line has curly quotes, write straight ones (\")"
-        }
-        () if line.contains(['\u{a0}', '\u{202f}']) => "; this line has a no-break space, write an ordinary one",
-        () => "",
+    if line.contains(['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}']) {
+        "; this line has curly quotes, write straight ones (\")"
+    } else if line.contains(['\u{a0}', '\u{202f}']) {
+        "; this line has a no-break space, write an ordinary one"
+    } else {
+        ""
     }
 }
 
@@ -329,21 +329,21 @@ const NON_SETTING_ENV_VARS: [&str; 11] = [
 /// True if a variable is meant as a setting. Kubernetes gives each pod variables such as `MOIM_SERVICE_HOST` and
 /// `MOIM_PORT_3000_TCP` if a service is called moim: these are not errors.
 fn is_setting_env_var(name: &str) -> bool {
-    let kubernetes = || {
+    let is_from_kubernetes = || {
         ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"].iter().any(|part| name.contains(part)) || name.ends_with("_PORT")
     };
     name.starts_with("MOIM_")
         && !NON_SETTING_ENV_VARS.contains(&name)
         && !name.starts_with("MOIM_TEST_")
-        && !kubernetes()
+        && !is_from_kubernetes()
 }
 
 /// True for a value of `MOIM_ADMIN` that only a CLI command can use, as the target of its requests: a URL, a host name,
 /// or several addresses. A node needs the IP address at which it listens.
 fn is_admin_value_for_cli(text: &str) -> bool {
     let is_name = |address: &str| {
-        let named = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
-        named.is_some_and(|(host, _)| host.starts_with(|c: char| c.is_ascii_alphabetic()))
+        let host_port = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());
+        host_port.is_some_and(|(host, _)| host.starts_with(|c: char| c.is_ascii_alphabetic()))
     };
     text.contains("://") || text.contains(',') || is_name(text.trim())
 }

@@ -1,3 +1,5 @@
+//! Tests for reading, parsing and validating settings.
+
 use super::{
     keys::{FULL_KEYS, FullKey, KEYS, Key},
     *,
@@ -92,7 +94,8 @@ fn every_key_is_set_from_every_source_in_order_of_precedence() {
         let variable = |text: &str| [(key.variable(), text.to_string())];
         let shown = |settings: Settings| {
             let (config, origins) = settings.explain_full().expect(key.name);
-            let origin = origins.into_iter().find(|(k, _)| k.name == key.name).expect("every key has an origin").1;
+            let (_, origin) =
+                origins.into_iter().find(|(other, _)| other.name == key.name).expect("every key has an origin");
             ((key.show)(&config), origin)
         };
 
@@ -209,18 +212,18 @@ fn conflicting_settings_are_refused_with_a_remedy() {
 }
 
 #[test]
-fn tokens_need_keys_and_patterns_of_namespaces_need_rights() {
+fn jwt_auth_needs_keys_and_namespace_patterns_need_rights() {
     assert!(config_error_for_flags([("auth", "jwt")]).contains("--jwt-keys"));
     let keys = ("jwt.keys", "a,b");
     assert_eq!(config_from_flags([("auth", "jwt"), keys]).expect("valid").jwt.keys, ["a", "b"]);
     let tenants = ("namespaces", "/,/t/{tenant}/chat");
     assert!(config_error_for_flags([("auth", "jwt"), keys, tenants]).contains("--rights-namespaces"));
     assert!(config_from_flags([("auth", "jwt"), keys, tenants, ("rights.namespaces", "/")]).is_ok());
-    assert!(config_from_flags([("auth", "open"), tenants]).is_ok(), "as released");
+    assert!(config_from_flags([("auth", "open"), tenants]).is_ok(), "released versions accept this");
 
     let file = |text: &str| Settings::default().file("moim.toml", text).and_then(Settings::finish);
     assert!(file("[jwt]\nguests = true").expect("valid").jwt.guests);
-    assert!(file("[jwt]\nguests = \"yes\"").expect_err("no truth").to_string().contains("neither true nor false"));
+    assert!(file("[jwt]\nguests = \"yes\"").expect_err("not a boolean").to_string().contains("neither true nor false"));
     assert!(file("[jwt]\nleeway = true").is_err());
 }
 
@@ -408,10 +411,11 @@ fn risky_settings_cause_warnings() {
     let hook = |url, proxies| warnings([("auth", "hook"), ("hook.url", url), ("trusted-proxies", proxies)]);
     assert_eq!(hook("https://app.example/user", "10.0.0.0/8"), Vec::<String>::new());
     assert_eq!(hook("http://127.0.0.1:5000/user", "10.0.0.0/8"), Vec::<String>::new());
-    let found = hook("http://app.example/user", "0.0.0.0/0");
+    let hook_warnings = hook("http://app.example/user", "0.0.0.0/0");
     assert!(
-        found[0].contains("trusted-proxies = 0.0.0.0/0") && found[1].contains("app.example in clear text"),
-        "{found:?}"
+        hook_warnings[0].contains("trusted-proxies = 0.0.0.0/0")
+            && hook_warnings[1].contains("app.example in clear text"),
+        "{hook_warnings:?}"
     );
     assert!(
         config_error_for_flags([("auth", "hook"), ("hook.url", "http://app.example:99999/")]).contains("up to 65535")

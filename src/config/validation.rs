@@ -16,17 +16,18 @@ impl Config {
 
     /// The same as [`Config::warnings`], for a node that was given these defaults.
     pub fn warnings_with(&self, defaults: &ExplicitDefaults) -> Vec<String> {
-        let mut found = self.contradicting_limits(self.history_bytes(defaults));
+        let mut warnings = self.contradicting_limits(self.history_bytes(defaults));
         if let Some(all) = self.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
-            found.push(format!(
+            warnings.push(format!(
                 "trusted-proxies = {all} lets every client spoof its address: list only your load balancers"
             ));
         }
-        let hook = backend_urls::parse_url_setting(&self.hook.url).ok().filter(|_| self.auth == Some(Auth::Hook));
-        if let Some(url) = hook
-            .filter(|url| !backend_urls::is_https_or_loopback(url) && backend_urls::forwards_browser_credentials(self))
+        if self.auth == Some(Auth::Hook)
+            && let Ok(url) = backend_urls::parse_url_setting(&self.hook.url)
+            && !backend_urls::is_https_or_loopback(&url)
+            && backend_urls::forwards_browser_credentials(self)
         {
-            found.push(format!(
+            warnings.push(format!(
                 "hook.url: users' cookies are sent to {} in clear text: use https://",
                 url.host().unwrap_or_default()
             ));
@@ -34,30 +35,30 @@ impl Config {
         for key in KEYS.iter().filter(|key| key.many) {
             let list = (key.show)(self);
             if list.starts_with('[') && list.ends_with(']') && !list.contains(',') {
-                found.push(format!(
+                warnings.push(format!(
                     "{}: the brackets of {list} are part of the name; remove them if they were meant as a list",
                     key.name
                 ));
             }
         }
-        found
+        warnings
     }
 
     /// Warnings about limits that cannot be reached, because another one applies first.
     fn contradicting_limits(&self, history_bytes: usize) -> Vec<String> {
         let bytes = value::bytes::show;
         let time = value::duration::show;
-        let mut found = Vec::new();
+        let mut warnings = Vec::new();
         let capacity = history_bytes / ORDINARY_MESSAGE_BYTES;
         if capacity < self.history.size {
-            found.push(format!(
+            warnings.push(format!(
                 "history.bytes ({}) holds {capacity} messages of {}, so a room may lose messages long before history.size \
                  ({}): raise history.bytes, or lower history.size",
                 bytes(&history_bytes), bytes(&ORDINARY_MESSAGE_BYTES), self.history.size
             ));
         }
         if self.history.ttl < self.session.ttl {
-            found.push(format!(
+            warnings.push(format!(
                 "history.ttl ({}) is shorter than session.ttl ({}), so a client that returns in time may not recover: \
                  raise history.ttl",
                 time(&self.history.ttl),
@@ -65,7 +66,7 @@ impl Config {
             ));
         }
         if self.limits.bytes < ORDINARY_MESSAGE_BYTES {
-            found.push(format!(
+            warnings.push(format!(
                 "limits.bytes ({}) lets a client send less than one ordinary message a second: check its unit",
                 bytes(&self.limits.bytes)
             ));
@@ -74,14 +75,14 @@ impl Config {
             [("limits.packet", self.limits.packet_bytes()), ("limits.history-per-user", self.limits.history_per_user)]
         {
             if limit < self.limits.text {
-                found.push(format!(
+                warnings.push(format!(
                     "{name} ({}) is less than one message of limits.text ({}): raise it, or lower limits.text",
                     bytes(&limit),
                     bytes(&self.limits.text)
                 ));
             }
         }
-        found
+        warnings
     }
 
     /// Checks the relations between settings, which would otherwise cause an error much later.
@@ -104,13 +105,13 @@ impl Config {
         let addresses = [("client", self.client), ("admin", self.admin), ("peer", self.peer)];
         for (i, (a, left)) in addresses.iter().enumerate() {
             for (b, right) in &addresses[i + 1..] {
-                rule(
+                ensure(
                     left.port() == 0 || left.port() != right.port(),
                     format!("--{a} and --{b} are both on port {}; give each its own", left.port()),
                 )?;
             }
         }
-        rule(
+        ensure(
             self.admin.ip().is_loopback() || self.admin_tokens_file.is_some(),
             format!(
                 "--admin {} can be reached from other machines, so operators need tokens: list them in a file and pass \
@@ -119,7 +120,7 @@ impl Config {
                 self.admin
             ),
         )?;
-        rule(
+        ensure(
             self.peer.ip().is_loopback() || self.cluster_secret_file.is_some(),
             format!(
                 "--peer {} can be reached from other machines, so nodes must authenticate each other: give every node \
@@ -127,7 +128,7 @@ impl Config {
                 self.peer
             ),
         )?;
-        rule(
+        ensure(
             !self.peer.ip().is_unspecified() || self.advertise_peer.is_some() || derives_peer_address,
             format!(
                 "--peer {} is not an address that other nodes can connect to; set one with --advertise-peer",
@@ -138,12 +139,12 @@ impl Config {
 
     fn check_expected_nodes(&self) -> Result<(), Problem> {
         if let Some(expect) = self.expect {
-            rule(expect >= 1, "--expect must be at least 1; leave it out to join an existing cluster".into())?;
-            rule(
+            ensure(expect >= 1, "--expect must be at least 1; leave it out to join an existing cluster".into())?;
+            ensure(
                 expect == 1 || !self.join.is_empty(),
                 format!("--expect {expect} needs --join with the peer addresses of the {expect} nodes"),
             )?;
-            rule(
+            ensure(
                 self.join.is_empty() || expect <= self.join.len() + 1,
                 format!("--expect {expect} cannot be met: --join lists only {}; list all nodes", self.join.len()),
             )?;
@@ -152,7 +153,7 @@ impl Config {
     }
 
     fn check_authentication(&self) -> Result<(), Problem> {
-        rule(
+        ensure(
             self.auth != Some(Auth::Jwt) || !self.jwt.keys.is_empty(),
             "--auth jwt needs the keys that tokens are signed with: give their files with --jwt-keys. \"(umask 077; \
              set -C; moim token secret > jwt.secret)\" generates one"
@@ -160,10 +161,13 @@ impl Config {
         )?;
         if self.auth == Some(Auth::Hook) {
             backend_urls::parse_hook_settings(self).map_err(Problem::new)?;
-            rule(!self.hook.timeout.is_zero(), "hook.timeout must be longer than 0s, or nobody could connect".into())?;
+            ensure(
+                !self.hook.timeout.is_zero(),
+                "hook.timeout must be longer than 0s, or nobody could connect".into(),
+            )?;
         }
         let pattern = self.namespaces.iter().find(|name| name.contains('{'));
-        rule(
+        ensure(
             self.auth != Some(Auth::Jwt) || pattern.is_none() || !self.rights.namespaces.is_empty(),
             format!(
                 "the namespaces of {} are for different clients, so set --rights-namespaces to those that a token \
@@ -175,7 +179,7 @@ impl Config {
 
     fn check_timeouts(&self) -> Result<(), Problem> {
         let shown = value::duration::show;
-        rule(
+        ensure(
             self.node.isolation > self.node.timeout,
             format!(
                 "node.isolation ({}) must be longer than node.timeout ({}), or nodes disconnect clients before they are declared down",
@@ -183,7 +187,7 @@ impl Config {
                 shown(&self.node.timeout)
             ),
         )?;
-        rule(
+        ensure(
             self.session.ttl >= self.node.isolation * 3,
             format!(
                 "session.ttl ({}) must be at least three times node.isolation ({}), or sessions expire before their \
@@ -193,7 +197,7 @@ impl Config {
                 shown(&(self.node.isolation * 3))
             ),
         )?;
-        rule(
+        ensure(
             self.drain.delay + self.drain.window < self.drain.deadline,
             format!(
                 "drain.delay ({}) and drain.window ({}) must together be shorter than drain.deadline ({})",
@@ -207,7 +211,7 @@ impl Config {
             ("ping.interval", self.ping.interval),
             ("ping.timeout", self.ping.timeout),
         ] {
-            rule(!time.is_zero(), format!("{name} must be longer than 0s"))?;
+            ensure(!time.is_zero(), format!("{name} must be longer than 0s"))?;
         }
         Ok(())
     }
@@ -222,7 +226,7 @@ impl Config {
             ("limits.events", self.limits.events),
             ("limits.bytes", self.limits.bytes),
         ] {
-            rule(count > 0, format!("{name} must be 1 or more, or nobody could connect"))?;
+            ensure(count > 0, format!("{name} must be 1 or more, or nobody could connect"))?;
         }
         for (name, is_zero) in [
             ("history.size", self.history.size == 0),
@@ -230,7 +234,7 @@ impl Config {
             ("limits.text", self.limits.text == 0),
             ("limits.rooms-per-user", self.limits.rooms_per_user == 0),
         ] {
-            rule(
+            ensure(
                 !is_zero,
                 format!("{name} = 0 does not mean \"no limit\": nothing would be kept or accepted; use a large number"),
             )?;
@@ -239,7 +243,7 @@ impl Config {
     }
 
     fn check_sizes(&self) -> Result<(), Problem> {
-        rule(
+        ensure(
             self.limits.text <= TEXT_BYTES_MAX,
             format!(
                 "limits.text ({}) must be {} or less, the largest message that the log accepts",
@@ -247,7 +251,7 @@ impl Config {
                 value::bytes::show(&TEXT_BYTES_MAX)
             ),
         )?;
-        rule(
+        ensure(
             (1 << 10..=16 << 20).contains(&self.limits.packet_bytes()),
             format!(
                 "limits.packet ({}) must be 1KiB to 16MiB; send larger files over HTTP",
@@ -259,7 +263,7 @@ impl Config {
             ("history.bytes", self.history.bytes),
             ("replay.bytes", self.replay.bytes),
         ] {
-            rule(
+            ensure(
                 bytes > self.limits.text,
                 format!("{name} ({}) must hold at least one message of limits.text", value::bytes::show(&bytes)),
             )?;
@@ -268,7 +272,7 @@ impl Config {
     }
 
     fn check_disk_thresholds(&self) -> Result<(), Problem> {
-        rule(
+        ensure(
             self.disk.warn <= self.disk.stop && (10..100).contains(&self.disk.stop),
             format!(
                 "disk.warn ({}%) must not be above disk.stop ({}%), which must be 10% to 99%",
@@ -278,7 +282,7 @@ impl Config {
     }
 
     fn check_namespaces_and_origins(&self) -> Result<(), Problem> {
-        rule(!self.namespaces.is_empty(), "namespaces must name at least one, such as /".into())?;
+        ensure(!self.namespaces.is_empty(), "namespaces must name at least one, such as /".into())?;
         ServedNamespaces::new(self.namespaces.iter().map(String::as_str))
             .map_err(|why| Problem::new(format!("namespaces: {why}")))?;
         client::AllowedOrigins::new(&self.origins).map_err(|why| Problem::new(format!("origins: {why}")))?;
@@ -292,7 +296,7 @@ impl Config {
             ("admin-tls", &self.admin_tls.cert, &self.admin_tls.key),
             ("peer-tls", &peer_tls.cert, &peer_tls.key),
         ] {
-            rule(
+            ensure(
                 cert.is_some() == key.is_some(),
                 format!(
                     "{name}.cert and {name}.key must be set together: give the certificate and its private key, or \
@@ -300,17 +304,17 @@ impl Config {
                 ),
             )?;
         }
-        rule(
+        ensure(
             peer_tls.ca.is_none() || peer_tls.cert.is_some(),
             "peer-tls.ca requires certificates from all nodes, so this one needs its own too: set peer-tls.cert and \
              peer-tls.key"
                 .into(),
         )?;
-        rule(
+        ensure(
             peer_tls.names.is_empty() || peer_tls.ca.is_some(),
             "peer-tls.names requires peer-tls.ca: set it to the CA that signs the nodes' certificates".into(),
         )?;
-        rule(
+        ensure(
             peer_tls.cert.is_none() || self.cluster_secret_file.is_some(),
             "peer-tls requires the cluster's secret, without which nodes do not encrypt: give every node the same \
              --cluster-secret-file"
@@ -320,7 +324,7 @@ impl Config {
 
     fn check_relayed_events(&self) -> Result<(), Problem> {
         let taken = self.relay.iter().find(|name| reserved_names::is_reserved_event_name(name));
-        rule(
+        ensure(
             taken.is_none(),
             format!(
                 "relay: \"{}\" is reserved by moim or Socket.IO; choose another name",
@@ -336,19 +340,19 @@ impl FullConfig {
         if !self.take_votes {
             return Ok(());
         }
-        rule(
+        ensure(
             !self.join.is_empty(),
             "node.take-votes needs --join, because such a node never forms a cluster. Start the first node without \
              node.take-votes, and let the others join it"
                 .into(),
         )?;
-        rule(
+        ensure(
             self.expect.is_none(),
             "node.take-votes cannot be combined with --expect, because new machines could form a second, empty \
              cluster: remove --expect. Only the nodes that form the cluster need it, at their first start"
                 .into(),
         )?;
-        rule(
+        ensure(
             !self.history_grace.is_zero(),
             "node.take-votes needs history.grace, or a mistyped history limit would delete messages as soon as the new \
              nodes have all votes: set it to 1d"
@@ -357,7 +361,6 @@ impl FullConfig {
     }
 }
 
-/// Fails with the error `text` unless the rule holds.
-fn rule(holds: bool, text: String) -> Result<(), Problem> {
+fn ensure(holds: bool, text: String) -> Result<(), Problem> {
     if holds { Ok(()) } else { Err(Problem::new(text)) }
 }

@@ -208,10 +208,11 @@ pub mod host_port {
         let address = text.split_once("://").map_or(text, |(_, rest)| rest).trim_end_matches('/');
         let is_host = |host: &str| !host.is_empty() && !host.contains(|c: char| c == '/' || c.is_whitespace());
         let parts = address.rsplit_once(':');
-        let is_right = parts.is_some_and(|(host, port)| is_host(host) && port.parse::<u16>().is_ok_and(|p| p > 0));
-        is_right
-            .then(|| address.to_string())
-            .ok_or_else(|| format!("\"{text}\" is not in the form HOST:PORT, such as node2:3200"))
+        if parts.is_some_and(|(host, port)| is_host(host) && port.parse::<u16>().is_ok_and(|port| port > 0)) {
+            Ok(address.to_string())
+        } else {
+            Err(format!("\"{text}\" is not in the form HOST:PORT, such as node2:3200"))
+        }
     }
 }
 
@@ -272,14 +273,14 @@ pub mod networks {
 
     /// A single address is shown without its length.
     pub fn show(value: &[IpNet]) -> String {
-        let one = |network: &IpNet| {
+        let show_network = |network: &IpNet| {
             if network.prefix_len() == network.max_prefix_len() {
                 network.addr().to_string()
             } else {
                 network.to_string()
             }
         };
-        value.iter().map(one).collect::<Vec<_>>().join(",")
+        value.iter().map(show_network).collect::<Vec<_>>().join(",")
     }
 }
 
@@ -372,7 +373,7 @@ pub mod log_filter {
     }
 
     fn replace_log_level_synonym(text: &str) -> String {
-        let (module, level) = text.rsplit_once('=').map_or(("", text), |(module, level)| (module, level));
+        let (module, level) = text.rsplit_once('=').unwrap_or(("", text));
         let synonym = LOG_LEVEL_SYNONYMS.iter().find(|(word, _)| word.eq_ignore_ascii_case(level));
         match (synonym, module) {
             (None, _) => text.to_owned(),

@@ -34,8 +34,11 @@ impl FullConfig {
 
     /// Names and patterns of the chat's namespaces.
     pub(crate) fn chat_namespaces(&self) -> Vec<String> {
-        let of_workers = self.worker_namespaces();
-        self.namespaces.iter().filter(|ns| self.has_chat() && !of_workers.contains(ns)).cloned().collect()
+        if !self.has_chat() {
+            return Vec::new();
+        }
+        let worker_namespaces = self.worker_namespaces();
+        self.namespaces.iter().filter(|ns| !worker_namespaces.contains(ns)).cloned().collect()
     }
 
     /// False for a node that only serves workers. It needs no `auth`, because they authenticate their own clients.

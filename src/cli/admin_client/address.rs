@@ -14,8 +14,8 @@ pub fn default_admin_address() -> SocketAddr {
 /// # Errors
 /// `Usage` if the list is empty, or an address has no port or an empty host.
 pub fn parse_admin_addresses(list: &str) -> Result<Vec<String>, CliError> {
-    let named = list.split(',').map(str::trim).filter(|address| !address.is_empty());
-    let addresses = named.map(normalize_admin_address).collect::<Result<Vec<_>, _>>()?;
+    let entries = list.split(',').map(str::trim).filter(|address| !address.is_empty());
+    let addresses = entries.map(normalize_admin_address).collect::<Result<Vec<_>, _>>()?;
     if addresses.is_empty() { Err(invalid_address_error("")) } else { Ok(addresses) }
 }
 

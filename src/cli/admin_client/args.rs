@@ -68,7 +68,7 @@ impl AdminConnectionArgs {
 
     /// True if a command with these options uses a cluster of `moim dev`.
     pub async fn finds_dev_cluster(&self) -> bool {
-        let caller = Caller { has_token: !matches!(self.named_token(), Ok(None)), changes_cluster: true };
+        let caller = Caller { has_token: !matches!(self.explicit_token(), Ok(None)), changes_cluster: true };
         matches!(self.choose_target(caller).await, Ok(Target::Dev(_)))
     }
 
@@ -78,7 +78,7 @@ impl AdminConnectionArgs {
                 print_error(&text);
             }
         };
-        let mut authorization = self.named_token()?.as_deref().map(bearer_header).transpose()?;
+        let mut authorization = self.explicit_token()?.as_deref().map(bearer_header).transpose()?;
         let caller = Caller { has_token: authorization.is_some(), changes_cluster: purpose == Purpose::Change };
         let target = self.choose_target(caller).await?;
         let (token_file, certificates_file) = match &target {
@@ -118,9 +118,9 @@ impl AdminConnectionArgs {
             Ok(Target::Flag(parse_admin_addresses(&self.admin.join(","))?))
         } else if let Some(file) = &self.config {
             read_target(file).await
-        } else if let Some(list) = variable("MOIM_NODES").or_else(|| variable("MOIM_ADMIN")) {
+        } else if let Some(list) = env_var("MOIM_NODES").or_else(|| env_var("MOIM_ADMIN")) {
             Ok(Target::Variable(parse_admin_addresses(&list)?))
-        } else if let Some(file) = variable("MOIM_CONFIG") {
+        } else if let Some(file) = env_var("MOIM_CONFIG") {
             read_target(Path::new(&file)).await
         } else {
             find_target(caller).await
@@ -131,7 +131,7 @@ impl AdminConnectionArgs {
         let read = |source: &str, file: &str| {
             trusted_certs::read_tls_config(file).map_err(|why| CliError::Usage(format!("{source}: {why}")))
         };
-        let trusted = match (&self.admin_ca, variable("MOIM_ADMIN_CA"), local_file) {
+        let trusted = match (&self.admin_ca, env_var("MOIM_ADMIN_CA"), local_file) {
             (Some(given), ..) => given.clone(),
             (None, Some(file), _) => read("MOIM_ADMIN_CA", &file)?,
             (None, None, Some(file)) => read(&file.to_string_lossy(), &file.to_string_lossy())?,
@@ -141,10 +141,10 @@ impl AdminConnectionArgs {
         Ok(())
     }
 
-    /// The token that a flag or a variable names.
-    fn named_token(&self) -> Result<Option<String>, CliError> {
-        let file = self.admin_token_file.clone().or_else(|| variable("MOIM_ADMIN_TOKEN_FILE").map(PathBuf::from));
-        let Some(file) = file else { return Ok(variable("MOIM_TOKEN")) };
+    /// Returns the token given by a flag or environment variable, if any.
+    fn explicit_token(&self) -> Result<Option<String>, CliError> {
+        let file = self.admin_token_file.clone().or_else(|| env_var("MOIM_ADMIN_TOKEN_FILE").map(PathBuf::from));
+        let Some(file) = file else { return Ok(env_var("MOIM_TOKEN")) };
         let problem = |why| CliError::Usage(format!("--admin-token-file {}: {why}", user_file::redacted_path(&file)));
         read_admin_token_file(&file).map(Some).map_err(problem)
     }
@@ -159,8 +159,8 @@ fn read_local_token(file: &Path) -> Result<String, CliError> {
     })
 }
 
-/// The value of an environment variable. An empty one counts as not set.
-fn variable(name: &str) -> Option<String> {
+/// Reads an environment variable, treating an empty value as unset.
+fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 

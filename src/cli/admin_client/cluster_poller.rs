@@ -62,16 +62,16 @@ impl ClusterPoller {
         if is_complete(&self.latest) || self.complete_responder.as_ref() == Some(&self.responder) {
             self.complete_responder = is_complete(&self.latest).then(|| self.responder.clone());
         }
-        let first = self.complete_responder.as_ref().unwrap_or(&self.responder).clone();
-        let own = self.read(&first).await;
-        let found = if own.as_ref().is_ok_and(ClusterStatus::has_leader) {
+        let preferred = self.complete_responder.as_ref().unwrap_or(&self.responder).clone();
+        let preferred_status = self.read(&preferred).await;
+        let alternative = if preferred_status.as_ref().is_ok_and(ClusterStatus::has_leader) {
             None
         } else {
-            self.find(&first, |cluster| cluster.has_leader() || own.is_err()).await
+            self.find(&preferred, |cluster| cluster.has_leader() || preferred_status.is_err()).await
         };
-        (self.responder, self.latest) = match found {
-            Some(found) => found,
-            None => (first, own?),
+        (self.responder, self.latest) = match alternative {
+            Some(alternative) => alternative,
+            None => (preferred, preferred_status?),
         };
         self.add_reported_addresses();
         Ok(&self.latest)
@@ -80,10 +80,10 @@ impl ClusterPoller {
     /// Changes to a node that passes on whole reports, if the responding one has an earlier version.
     pub async fn prefer_newer_version(&mut self) {
         if !is_complete(&self.latest)
-            && let Some(found) =
+            && let Some(newer) =
                 self.find(&self.responder, |cluster| cluster.has_leader() && is_complete(cluster)).await
         {
-            (self.responder, self.latest) = found;
+            (self.responder, self.latest) = newer;
         }
     }
 
@@ -93,11 +93,11 @@ impl ClusterPoller {
         let scheme = self.given.url_scheme();
         let port = address.rsplit_once(':').map_or("", |(_, port)| port);
         let hosts = self.given.given_addresses().filter_map(|given| given.rsplit_once(':'));
-        let mut all: Vec<_> = hosts.map(|(host, _)| format!("{host}:{port}")).collect();
+        let mut expected: Vec<_> = hosts.map(|(host, _)| format!("{host}:{port}")).collect();
         if !address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
-            all.push(format!("{scheme}{address}"));
+            expected.push(format!("{scheme}{address}"));
         }
-        all.into_iter().for_each(|address| self.add_with_tls_too(address));
+        expected.into_iter().for_each(|address| self.add_with_tls_too(address));
     }
 
     /// Also tries all addresses without TLS. This needs a node's own word, because the token is then sent in the clear.
@@ -148,8 +148,8 @@ impl ClusterPoller {
                     }
                 }
                 Some(response) = responses.next() => {
-                    if let Some(found) = response.ok().filter(|(_, cluster)| is_wanted(cluster)) {
-                        return Some(found);
+                    if let Ok((node, cluster)) = response && is_wanted(&cluster) {
+                        return Some((node, cluster));
                     }
                 }
                 else => return None,

@@ -58,7 +58,7 @@ impl LocalNode {
 
     /// The file with the token for commands on this machine, if the node needs a token.
     pub fn token_file(&self) -> Option<PathBuf> {
-        self.file_beside_settings("admin.token").filter(|_| self.config.admin_tokens_file.is_some())
+        if self.config.admin_tokens_file.is_some() { self.file_beside_settings("admin.token") } else { None }
     }
 
     /// The file with the certificates that commands on this machine trust, if there is one.
@@ -86,9 +86,9 @@ impl LocalNode {
         }
     }
 
-    /// The URL at which the node responds, or else the URL that its settings describe. They differ while a change of `admin` or
-    /// `admin-tls` waits for a reload. `own_token` is a token that the operator has named.
-    pub async fn responding_url(&self, listener: Listener, own_token: Option<HeaderValue>) -> String {
+    /// Returns the URL where the node responds, falling back to the configured one. They differ while a change to
+    /// `admin` or `admin-tls` awaits a reload. `explicit_token` is the token that the operator passed, if any.
+    pub async fn responding_url(&self, listener: Listener, explicit_token: Option<HeaderValue>) -> String {
         let mut urls = self.urls();
         match listener {
             Listener::Configured => {
@@ -100,8 +100,8 @@ impl LocalNode {
                 }
             }
             Listener::Default => {
-                // Another node may have the default address, so the name decides.
-                let default = AdminClient::new(&[default_admin_address().to_string()], own_token);
+                // A different node may be using the default address, so compare names.
+                let default = AdminClient::new(&[default_admin_address().to_string()], explicit_token);
                 if default.cluster_status().await.is_ok_and(|status| status.node == self.config.name) {
                     return default.to_string();
                 }

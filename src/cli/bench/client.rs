@@ -65,10 +65,14 @@ impl ServerUrl {
 /// Returns a message for the user that explains what is wrong.
 pub fn parse_url(text: &str) -> Result<ServerUrl, String> {
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("ws://")).unwrap_or(text);
-    let wrong = || format!("{text:?} is not a URL like http://127.0.0.1:3000 (TLS is not supported)");
-    let (host, port) = rest.trim_end_matches('/').rsplit_once(':').ok_or_else(wrong)?;
-    let port = port.parse().map_err(|_| wrong())?;
-    if host.is_empty() || host.contains('/') { Err(wrong()) } else { Ok(ServerUrl { host: host.to_owned(), port }) }
+    let make_error = || format!("{text:?} is not a URL like http://127.0.0.1:3000 (TLS is not supported)");
+    let (host, port) = rest.trim_end_matches('/').rsplit_once(':').ok_or_else(make_error)?;
+    let port = port.parse().map_err(|_| make_error())?;
+    if host.is_empty() || host.contains('/') {
+        Err(make_error())
+    } else {
+        Ok(ServerUrl { host: host.to_owned(), port })
+    }
 }
 
 /// Server, namespace and user of a connection.
@@ -156,28 +160,28 @@ impl BenchClient {
         target: BenchConnectTarget,
         recovery: Option<ClientResumeState>,
     ) -> Result<(Self, ConnectTiming), CliError> {
-        let wrong = |what: &str, error: &dyn std::fmt::Display| {
+        let make_error = |what: &str, error: &dyn std::fmt::Display| {
             CliError::failed(format!(
                 "{}:{}: {what}: {error}; is the server running, and are there enough open files (`ulimit -n`)?",
                 target.url.host, target.url.port
             ))
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         let stream = with_packet_timeout(target.url.connect()).await;
-        let stream = stream?.map_err(|e| wrong("cannot connect", &e))?;
-        stream.set_nodelay(true).map_err(|e| wrong("cannot connect", &e))?;
+        let stream = stream?.map_err(|e| make_error("cannot connect", &e))?;
+        stream.set_nodelay(true).map_err(|e| make_error("cannot connect", &e))?;
         let connected = Instant::now();
         let address = format!("ws://{}:{}{}/?EIO=4&transport=websocket", target.url.host, target.url.port, target.path);
         let config = WebSocketConfig::default().read_buffer_size(WEBSOCKET_READ_BYTES);
         let upgraded =
             with_packet_timeout(tokio_tungstenite::client_async_with_config(address, stream, Some(config))).await?;
-        let (stream, _) = upgraded.map_err(|e| wrong("no WebSocket", &e))?;
+        let (stream, _) = upgraded.map_err(|e| make_error("no WebSocket", &e))?;
         let prefix = if target.ns == "/" { String::new() } else { format!("{},", target.ns) };
         let mut client = Self { stream, prefix, target, pid: None, last_ack_id: 0 };
         let opened = Instant::now();
         let recovered = client.connect_namespace(recovery).await?;
         let timing =
-            ConnectTiming { tcp: connected - begun, upgrade: opened - connected, ready: opened.elapsed(), recovered };
+            ConnectTiming { tcp: connected - started, upgrade: opened - connected, ready: opened.elapsed(), recovered };
         Ok((client, timing))
     }
 
@@ -272,8 +276,8 @@ impl BenchClient {
         let body = rest.strip_prefix(self.prefix.as_str()).unwrap_or(rest);
         match kind {
             "42" => {
-                let from = text.len() - body.len();
-                Ok(Some(ReceivedBenchPacket::Event(PacketJsonSlice { frame: text, start: from })))
+                let start = text.len() - body.len();
+                Ok(Some(ReceivedBenchPacket::Event(PacketJsonSlice { frame: text, start })))
             }
             "43" => Ok(parse_ack(body)),
             "40" => {
@@ -337,9 +341,9 @@ pub fn event_recovery_offset(body: &str) -> Option<String> {
 }
 
 async fn with_packet_timeout<T>(work: impl Future<Output = T>) -> Result<T, CliError> {
-    let late =
+    let timed_out =
         || CliError::failed(format!("a server sent nothing for {} s; see its log", PACKET_WAIT_TIMEOUT.as_secs()));
-    timeout(PACKET_WAIT_TIMEOUT, work).await.map_err(|_| late())
+    timeout(PACKET_WAIT_TIMEOUT, work).await.map_err(|_| timed_out())
 }
 
 #[cfg(test)]
@@ -348,9 +352,9 @@ mod tests {
 
     #[test]
     fn url_scheme_and_trailing_slash_are_optional() {
-        let right = ServerUrl { host: "127.0.0.1".into(), port: 3001 };
+        let expected = ServerUrl { host: "127.0.0.1".into(), port: 3001 };
         for text in ["http://127.0.0.1:3001", "127.0.0.1:3001", "ws://127.0.0.1:3001/"] {
-            assert_eq!(parse_url(text).unwrap(), right);
+            assert_eq!(parse_url(text).unwrap(), expected);
         }
         for text in ["https://a:1", "127.0.0.1", "http://:80", "http://a:port", "http://a/b:80"] {
             assert!(parse_url(text).is_err(), "{text}");

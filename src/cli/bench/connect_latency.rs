@@ -37,35 +37,36 @@ impl ConnectBench {
         // The first connection of a process is not measured, because it also sets up what all later ones share.
         drop(BenchClient::connect(self.common.connect_target(self.sockets), None).await?);
         tokio::time::sleep(MEMORY_SETTLE_DELAY).await;
-        let resident = servers.resident_kib();
+        let resident_before = servers.resident_kib();
         let cpu = servers.cpu_seconds();
         let total = LatencyHistogram::new();
         let tcp = LatencyHistogram::new();
         let upgrade = LatencyHistogram::new();
         let ready = LatencyHistogram::new();
-        let mut held = Vec::new();
-        let begun = Instant::now();
-        let mut reported = Instant::now();
+        let mut clients = Vec::new();
+        let started = Instant::now();
+        let mut last_progress = Instant::now();
         let due = stream::iter(0..self.sockets).then(async |number| {
             if let Some(rate) = self.rate {
-                sleep_until((begun + Duration::from_secs(number as u64) / rate).into()).await;
+                sleep_until((started + Duration::from_secs(number as u64) / rate).into()).await;
             }
             number
         });
         let connects = due.map(|number| BenchClient::connect(self.common.connect_target(number), None));
-        let mut connected = pin!(connects.buffer_unordered(self.rate.map_or(1, |_| self.sockets)));
+        let concurrency = if self.rate.is_some() { self.sockets } else { 1 };
+        let mut connected = pin!(connects.buffer_unordered(concurrency));
         while let Some((client, timing)) = connected.try_next().await? {
-            held.push(client);
+            clients.push(client);
             total.record(timing.total());
             tcp.record(timing.tcp);
             upgrade.record(timing.upgrade);
             ready.record(timing.ready);
-            if reported.elapsed() >= BENCH_PROGRESS_INTERVAL {
-                print_progress(&format!("{} of {} connected", held.len(), self.sockets));
-                reported = Instant::now();
+            if last_progress.elapsed() >= BENCH_PROGRESS_INTERVAL {
+                print_progress(&format!("{} of {} connected", clients.len(), self.sockets));
+                last_progress = Instant::now();
             }
         }
-        let took = begun.elapsed();
+        let took = started.elapsed();
         let cpu = servers.cpu_seconds() - cpu;
         tokio::time::sleep(MEMORY_SETTLE_DELAY).await;
         let mut report = BenchFigures::new("connect");
@@ -76,7 +77,7 @@ impl ConnectBench {
         report.add_percentiles("upgrade_", &upgrade);
         report.add_percentiles("ready_", &ready);
         if !servers.is_empty() {
-            let kib = servers.resident_kib().saturating_sub(resident) as f64;
+            let kib = servers.resident_kib().saturating_sub(resident_before) as f64;
             report.add("kib_per_socket", kib / self.sockets as f64);
             report.add("cpu_seconds_per_1000_connects", cpu * 1000.0 / self.sockets as f64);
         }

@@ -40,14 +40,14 @@ impl FanoutBench {
             seconds: self.seconds,
             text_length: self.text,
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         let mut clients = self.common.connect_and_join(self.sockets, |number| load.room_of(number)).await?;
-        let entered = begun.elapsed();
+        let join_time = started.elapsed();
         let servers = self.common.server_processes();
         let outcome = load.run(&mut clients, &servers).await?;
         let mut report = BenchFigures::new("fanout");
         report.add("sockets", self.sockets as f64);
-        report.add("entered_after_s", entered.as_secs_f64());
+        report.add("entered_after_s", join_time.as_secs_f64());
         report.add("messages_per_second", outcome.sent as f64 / self.seconds as f64);
         report.add("deliveries_per_second", outcome.deliveries_per_second);
         report.add_percentiles("", &outcome.latency);

@@ -33,13 +33,13 @@ impl JoinLeaveBench {
         let servers = self.common.server_processes();
         let latency = LatencyHistogram::new();
         let done = AtomicU64::new(0);
-        let begun = Instant::now();
+        let started = Instant::now();
         let cpu = servers.cpu_seconds();
-        let end = begun + Duration::from_secs(self.seconds);
+        let end = started + Duration::from_secs(self.seconds);
         let work = try_join_all(clients.into_iter().map(|client| run_join_leave_loop(client, end, &latency, &done)));
-        let (worked, ()) = join(work, print_request_rate(end, &done)).await;
-        worked?;
-        let took = begun.elapsed().as_secs_f64();
+        let (result, ()) = join(work, print_request_rate(end, &done)).await;
+        result?;
+        let took = started.elapsed().as_secs_f64();
         let cpu = servers.cpu_seconds() - cpu;
         let requests = done.into_inner() as f64;
         let mut report = BenchFigures::new("rooms");
@@ -66,12 +66,12 @@ async fn run_join_leave_loop(
         // get.
         let room = format!("\"{}-{room}\"", client.target.user);
         for event in ["join", "leave"] {
-            let begun = Instant::now();
-            if begun >= end {
+            let started = Instant::now();
+            if started >= end {
                 return Ok(());
             }
             client.emit_and_await_ok(event, &room).await?;
-            latency.record(begun.elapsed());
+            latency.record(started.elapsed());
             done.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -103,9 +103,9 @@ impl MessageLoad {
             tasks.spawn(run.clone().send_and_receive(number, client, stopped));
         }
         run.report_progress().await;
-        let in_time = run.received.load(Ordering::Relaxed) as f64;
+        let received_in_time = run.received.load(Ordering::Relaxed) as f64;
         let cpu = servers.cpu_seconds() - cpu;
-        let deliveries_per_second = in_time / run.start.elapsed().as_secs_f64();
+        let deliveries_per_second = received_in_time / run.start.elapsed().as_secs_f64();
         while !run.is_complete() && Instant::now() < run.end() + DELIVERY_GRACE_PERIOD {
             sleep(COMPLETION_POLL_INTERVAL).await;
         }
@@ -125,7 +125,7 @@ impl MessageLoad {
             acked: run.acked.load(Ordering::Relaxed),
             missing: (sent * self.members as u64).saturating_sub(run.received.load(Ordering::Relaxed)),
             deliveries_per_second,
-            cpu_seconds_per_delivery: cpu / in_time,
+            cpu_seconds_per_delivery: cpu / received_in_time,
         })
     }
 

@@ -116,9 +116,11 @@ mod tests {
     fn ramp_ends_after_two_slow_steps_in_a_row_or_a_missing_delivery() {
         let sustained = |steps: &[(u64, u64)]| {
             let mut search = SaturationSearch::new(Duration::from_millis(100));
-            _ = (1..)
-                .zip(steps)
-                .try_for_each(|(rate, &(p99, missing))| search.record_step(rate, Duration::from_millis(p99), missing));
+            for (rate, &(p99, missing)) in (1..).zip(steps) {
+                if search.record_step(rate, Duration::from_millis(p99), missing).is_break() {
+                    break;
+                }
+            }
             search.sustained_rate
         };
         let fast = (100, 0);

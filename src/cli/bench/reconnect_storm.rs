@@ -44,24 +44,27 @@ impl ReconnectStormBench {
         let servers = self.common.server_processes();
         let cpu = servers.cpu_seconds();
         let latency = LatencyHistogram::new();
-        let last = LatencyHistogram::new();
+        let round_duration = LatencyHistogram::new();
         let mut recovered = 0;
         let mut offsets: Vec<Option<String>> = vec![None; self.sockets];
         for round in 1..=self.rounds {
             if self.message {
                 send_to_each_room(&mut clients, &mut offsets).await?;
             }
-            let away = cut_bench_connections(std::mem::take(&mut clients), &mut offsets).await;
-            let begun = Instant::now();
-            let back = away.into_iter().map(|away| tokio::spawn(reconnect_bench_client(away, begun, latency.clone())));
-            let back = join_all(back).await.into_iter().map(|task| task.map_err(CliError::failed)?);
-            let back = back.collect::<Result<Vec<_>, _>>()?;
-            last.record(begun.elapsed());
-            print_progress(&format!("round {round}: all back after {} ms", begun.elapsed().as_millis()));
-            for (number, (mut client, again)) in back.into_iter().enumerate() {
-                recovered += usize::from(again);
-                // A new session may have no rooms, and would then miss the next round's message.
-                if self.message && !again {
+            let disconnected = cut_bench_connections(std::mem::take(&mut clients), &mut offsets).await;
+            let started = Instant::now();
+            let tasks = disconnected
+                .into_iter()
+                .map(|client| tokio::spawn(reconnect_bench_client(client, started, latency.clone())));
+            let results = join_all(tasks).await.into_iter().map(|task| task.map_err(CliError::failed)?);
+            let reconnected = results.collect::<Result<Vec<_>, _>>()?;
+            round_duration.record(started.elapsed());
+            print_progress(&format!("round {round}: all back after {} ms", started.elapsed().as_millis()));
+            for (number, (mut client, is_recovered)) in reconnected.into_iter().enumerate() {
+                if is_recovered {
+                    recovered += 1;
+                } else if self.message {
+                    // A new session may not be in any room, and would miss the next round's message.
                     client.emit_and_await_ok("join", &json!(storm_room_of(number)).to_string()).await?;
                 }
                 clients.push(client);
@@ -71,7 +74,7 @@ impl ReconnectStormBench {
         let mut report = BenchFigures::new("storm");
         report.add("sockets", self.sockets as f64);
         report.add_percentiles("", &latency);
-        report.add_percentiles("all_", &last);
+        report.add_percentiles("all_", &round_duration);
         report.add("recovered", recovered as f64 / connects);
         if !servers.is_empty() {
             report.add("cpu_seconds_per_1000_connects", (servers.cpu_seconds() - cpu) * 1000.0 / connects);
@@ -89,8 +92,8 @@ async fn send_to_each_room(clients: &mut [BenchClient], offsets: &mut [Option<St
     for (number, client) in clients.iter_mut().enumerate().step_by(STORM_MEMBERS_PER_ROOM) {
         client.emit("message", &json!({ "room": storm_room_of(number), "text": "x" }).to_string()).await?;
     }
-    for (client, seen) in clients.iter_mut().zip(offsets) {
-        *seen = event_recovery_offset(&client.wait_for_event("message").await?);
+    for (client, offset) in clients.iter_mut().zip(offsets) {
+        *offset = event_recovery_offset(&client.wait_for_event("message").await?);
     }
     Ok(())
 }
@@ -100,31 +103,30 @@ async fn cut_bench_connections(
     clients: Vec<BenchClient>,
     offsets: &mut [Option<String>],
 ) -> Vec<DisconnectedBenchClient> {
-    let mut away = Vec::with_capacity(clients.len());
-    for (mut client, seen) in clients.into_iter().zip(offsets) {
-        // `unconstrained` lifts tokio's limit on how much a task reads in one go, so that every packet that has arrived
-        // is read.
+    let mut disconnected = Vec::with_capacity(clients.len());
+    for (mut client, offset) in clients.into_iter().zip(offsets) {
+        // `unconstrained` disables tokio's cooperative budget, which could otherwise hide packets that have arrived.
         while let Some(Ok(packet)) = unconstrained(client.next_packet()).now_or_never() {
             if let ReceivedBenchPacket::Event(body) = packet {
-                *seen = event_recovery_offset(&body).or(seen.take());
+                *offset = event_recovery_offset(&body).or(offset.take());
             }
         }
-        away.push(DisconnectedBenchClient {
+        disconnected.push(DisconnectedBenchClient {
             target: client.target.clone(),
-            recovery: client.recovery_state(seen.clone()),
+            recovery: client.recovery_state(offset.clone()),
         });
         // The client sends no disconnect packet, so the server sees a cut connection.
         drop(client);
     }
-    away
+    disconnected
 }
 
 async fn reconnect_bench_client(
-    away: DisconnectedBenchClient,
-    begun: Instant,
+    disconnected: DisconnectedBenchClient,
+    started: Instant,
     latency: LatencyHistogram,
 ) -> Result<(BenchClient, bool), CliError> {
-    let (client, timing) = BenchClient::connect(away.target, away.recovery).await?;
-    latency.record(begun.elapsed());
+    let (client, timing) = BenchClient::connect(disconnected.target, disconnected.recovery).await?;
+    latency.record(started.elapsed());
     Ok((client, timing.recovered))
 }

@@ -66,13 +66,13 @@ impl BenchFigures {
     /// # Errors
     /// `Usage` for a limit on a figure that this bench does not have. `Failed` with the name of each broken limit.
     pub fn check_limits(&self, max: &[BenchThreshold], min: &[BenchThreshold]) -> Result<(), CliError> {
-        let mut broken = Vec::new();
-        for (limits, word) in [(max, "above"), (min, "below")] {
+        let mut violations = Vec::new();
+        for (limits, direction) in [(max, "above"), (min, "below")] {
             for limit in limits {
                 let value = self.value_of(&limit.figure)?;
-                if (word == "above" && value > limit.value) || (word == "below" && value < limit.value) {
-                    broken.push(format!(
-                        "{} is {}, {word} {}",
+                if (direction == "above" && value > limit.value) || (direction == "below" && value < limit.value) {
+                    violations.push(format!(
+                        "{} is {}, {direction} {}",
                         limit.figure,
                         format_significant_digits(value),
                         format_significant_digits(limit.value)
@@ -80,12 +80,12 @@ impl BenchFigures {
                 }
             }
         }
-        if broken.is_empty() { Ok(()) } else { Err(CliError::failed(broken.join("; "))) }
+        if violations.is_empty() { Ok(()) } else { Err(CliError::failed(violations.join("; "))) }
     }
 
     fn value_of(&self, name: &str) -> Result<f64, CliError> {
-        let found = self.figures.iter().find(|(known, _)| known == name).map(|(_, value)| *value);
-        found.ok_or_else(|| {
+        let value = self.figures.iter().find(|(figure, _)| figure == name).map(|(_, value)| *value);
+        value.ok_or_else(|| {
             let names: Vec<&str> = self.figures.iter().map(|(name, _)| name.as_str()).collect();
             CliError::Usage(format!("there is no figure {name} here; choose from {}", names.join(", ")))
         })
@@ -126,7 +126,7 @@ pub struct LatencyHistogram(Arc<Mutex<Histogram<u64>>>);
 
 impl LatencyHistogram {
     pub fn new() -> Self {
-        let histogram = Histogram::new_with_bounds(1, HISTOGRAM_LATENCY_MAX_US, 3).expect("these bounds are right");
+        let histogram = Histogram::new_with_bounds(1, HISTOGRAM_LATENCY_MAX_US, 3).expect("valid bounds");
         Self(Arc::new(Mutex::new(histogram)))
     }
 
@@ -202,24 +202,20 @@ mod tests {
         near("p50_ms", 500.0);
         near("p99_ms", 990.0);
         near("max_ms", 1000.0);
-        assert!(
-            sample_bench_figures().to_table().starts_with("rate    120034\n"),
-            "{}",
-            sample_bench_figures().to_table()
-        );
+        let table = sample_bench_figures().to_table();
+        assert!(table.starts_with("rate    120034\n"), "{table}");
     }
 
     #[test]
     fn broken_bench_limit_fails_and_unknown_figure_is_a_usage_error() {
         let limit = |text: &str| vec![text.parse::<BenchThreshold>().unwrap()];
-        assert!(sample_bench_figures().check_limits(&limit("p99_ms=2000"), &limit("rate=1")).is_ok());
-        assert!(
-            matches!(sample_bench_figures().check_limits(&limit("p99_ms=10"), &[]), Err(CliError::Failed(why)) if why.contains("p99_ms"))
-        );
-        assert!(matches!(sample_bench_figures().check_limits(&[], &limit("rate=1e9")), Err(CliError::Failed(_))));
-        assert!(
-            matches!(sample_bench_figures().check_limits(&limit("p98_ms=10"), &[]), Err(CliError::Usage(why)) if why.contains("p99_ms"))
-        );
+        let figures = sample_bench_figures();
+        assert!(figures.check_limits(&limit("p99_ms=2000"), &limit("rate=1")).is_ok());
+        let too_slow = figures.check_limits(&limit("p99_ms=10"), &[]);
+        assert!(matches!(too_slow, Err(CliError::Failed(why)) if why.contains("p99_ms")));
+        assert!(matches!(figures.check_limits(&[], &limit("rate=1e9")), Err(CliError::Failed(_))));
+        let unknown_figure = figures.check_limits(&limit("p98_ms=10"), &[]);
+        assert!(matches!(unknown_figure, Err(CliError::Usage(why)) if why.contains("p99_ms")));
         assert!("p99_ms".parse::<BenchThreshold>().is_err() && "p99_ms=fast".parse::<BenchThreshold>().is_err());
     }
 }

@@ -101,7 +101,7 @@ impl RollingRestartBench {
         let run = Arc::new(RestartBenchState::new());
         let members = self.start_clients(&run).await?;
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
-        let began = Instant::now();
+        let started = Instant::now();
         match methods {
             Some(methods) => {
                 let _deploying = deploying.lock().await;
@@ -109,7 +109,7 @@ impl RollingRestartBench {
             }
             None => self.wait_for_manual_restart(&run.gaps).await?,
         }
-        let took = began.elapsed();
+        let took = started.elapsed();
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
         run.stop_sending.cancel();
         sleep(TRAFFIC_TIME_AROUND_RESTART).await;
@@ -172,35 +172,40 @@ impl RollingRestartBench {
         let mut lost = 0_u64;
         let mut doubled = 0_u64;
         for member in members {
-            let mut times: HashMap<u32, u64> = HashMap::new();
-            member.received.iter().for_each(|message| *times.entry(*message).or_default() += 1);
+            let mut copies: HashMap<u32, u64> = HashMap::new();
+            for message in &member.received {
+                *copies.entry(*message).or_default() += 1;
+            }
             for message in acked.get(&member.room_number()).into_iter().flatten() {
                 due += 1;
-                lost += u64::from(!times.contains_key(message));
+                if !copies.contains_key(message) {
+                    lost += 1;
+                }
             }
-            doubled += times.values().map(|times| times - 1).sum::<u64>();
+            doubled += copies.values().map(|count| count - 1).sum::<u64>();
         }
         let emitted = f64::from(run.emitted.load(Ordering::Relaxed));
         let acked = acked.values().map(Vec::len).sum::<usize>() as f64;
-        let back = gaps.count() as f64;
-        let fresh = run.new_sessions.load(Ordering::Relaxed) as f64;
+        let reconnects = gaps.count() as f64;
+        let new_sessions = run.new_sessions.load(Ordering::Relaxed) as f64;
         let mut report = BenchFigures::new("rolling-restart");
-        // The gap of a client that has not returned lasts until now, and so does its silence.
-        let mut away = 0.0;
+        // For a client that is still disconnected, the gap and the silence last until now.
+        let mut still_away = 0.0;
         for gap in members.iter().filter_map(|member| Some(member.disconnected_at?.elapsed())) {
-            away += 1.0;
+            still_away += 1.0;
             gaps.record(gap);
             run.silence_ms.fetch_max(gap.as_millis() as u64, Ordering::Relaxed);
         }
+        let disconnects = reconnects + still_away;
         report.add("sockets", self.sockets as f64);
         report.add("restart_seconds", took.as_secs_f64());
-        report.add("disconnects", back + away);
+        report.add("disconnects", disconnects);
         report.add("silence_max_ms", run.silence_ms.load(Ordering::Relaxed) as f64);
-        report.add("gaps", back);
+        report.add("gaps", reconnects);
         report.add_percentiles("gap_", gaps);
-        report.add("recovered", if back + away > 0.0 { (back - fresh) / (back + away) } else { 1.0 });
+        report.add("recovered", if disconnects > 0.0 { (reconnects - new_sessions) / disconnects } else { 1.0 });
         report.add("refused_connects", run.refused_connects.load(Ordering::Relaxed) as f64);
-        report.add("still_away", away);
+        report.add("still_away", still_away);
         report.add("emitted", emitted);
         report.add("acked", acked);
         report.add("unacked", emitted - acked);
@@ -238,10 +243,20 @@ mod tests {
             });
         let report: serde_json::Value =
             serde_json::from_str(&bench.collect_figures(&run, &members, Duration::ZERO).to_json()).unwrap();
-        let figures = ["acked", "deliveries_due", "lost", "doubled", "gaps", "recovered", "still_away", "disconnects"];
-        // Message 2 did not reach the second member of the first room. Message 4 was never acknowledged, so it is due
-        // to nobody.
-        assert_eq!(figures.map(|name| report[name].as_f64().unwrap()), [3.0, 5.0, 1.0, 1.0, 4.0, 0.6, 1.0, 5.0]);
+        // Message 2 did not reach the first room's second member. Message 4 was never acknowledged, so it is not due.
+        let expected = [
+            ("acked", 3.0),
+            ("deliveries_due", 5.0),
+            ("lost", 1.0),
+            ("doubled", 1.0),
+            ("gaps", 4.0),
+            ("recovered", 0.6),
+            ("still_away", 1.0),
+            ("disconnects", 5.0),
+        ];
+        for (name, value) in expected {
+            assert_eq!(report[name].as_f64().unwrap(), value, "{name}");
+        }
         assert_eq!(report["unacked"], 1.0);
         for name in ["gap_max_ms", "silence_max_ms"] {
             assert!(report[name].as_f64().unwrap() >= 60_000.0, "{name} leaves out the client that is away");

@@ -8,9 +8,9 @@ use crate::cli::processes::{listening_on, usage_of};
 pub struct MeasuredServerPids(BTreeSet<u32>);
 
 impl MeasuredServerPids {
-    /// Finds the processes of this machine that listen on these ports, and adds the named ones.
-    pub fn find_by_ports(ports: impl Iterator<Item = u16>, named: &[u32]) -> Self {
-        Self(listening_on(&ports.collect()).iter().chain(named).copied().collect())
+    /// Finds the local processes that listen on `ports`, and adds `extra_pids`.
+    pub fn find_by_ports(ports: impl Iterator<Item = u16>, extra_pids: &[u32]) -> Self {
+        Self(listening_on(&ports.collect()).iter().chain(extra_pids).copied().collect())
     }
 
     pub fn is_empty(&self) -> bool {

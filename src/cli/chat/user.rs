@@ -146,9 +146,8 @@ impl UserAdminCommand {
                 }
             }
             UserSubcommand::Join(RoomMembershipArgs { name, room, ns, admin }) => {
-                let members = change_room_membership(&admin.open_client_for_change().await?, &name, "join", &room, &ns)
-                    .await?
-                    .count;
+                let admin = admin.open_client_for_change().await?;
+                let members = change_room_membership(&admin, &name, "join", &room, &ns).await?.count;
                 format!("{name} is a member of {room}, which has {}.", pluralize(members, "member"))
             }
             UserSubcommand::Leave(RoomMembershipArgs { name, room, ns, admin }) => {
@@ -181,18 +180,18 @@ async fn erase_user(admin: &AdminClient, name: &str) -> Result<String, CliError>
 async fn change_room_membership(
     admin: &AdminClient,
     name: &str,
-    what: &str,
+    action: &str,
     room: &str,
     ns: &str,
 ) -> Result<UserActionResponse, CliError> {
-    post_user_action(admin, name, &format!("{what}?ns={}", percent_encode(ns)), &json!({ "room": room })).await
+    post_user_action(admin, name, &format!("{action}?ns={}", percent_encode(ns)), &json!({ "room": room })).await
 }
 
 async fn post_user_action(
     admin: &AdminClient,
     name: &str,
-    what: &str,
+    action: &str,
     body: &Value,
 ) -> Result<UserActionResponse, CliError> {
-    admin.send_change_request(Method::POST, &format!("{}/{what}", path_of("user", name)?), Some(body)).await
+    admin.send_change_request(Method::POST, &format!("{}/{action}", path_of("user", name)?), Some(body)).await
 }

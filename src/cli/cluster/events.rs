@@ -53,20 +53,22 @@ impl EventsCommand {
         // The first request has no id, so its response has all retained events.
         let mut last_id = String::new();
         admin.stream_events(0, &path(false), &mut last_id, print).await?;
-        // A node that restarts ends its response. The others have the same events.
-        let all_nodes = if self.follow {
-            admin.with_discovered_nodes(&admin.cluster_status().await?)
-        } else {
+        if !self.follow {
             return Ok(());
-        };
-        let mut is_silent = false;
+        }
+        // A restarting node ends its stream, but the other nodes have the same events.
+        let all_nodes = admin.with_discovered_nodes(&admin.cluster_status().await?);
+        let mut is_outage_reported = false;
         let mut first = 0;
         loop {
             match all_nodes.stream_events(first, &path(true), &mut last_id, print).await {
-                // A node that has ended its response is not ready, so the next one is tried first.
-                Ok(ended) => (is_silent, first) = (false, ended + 1),
-                Err(CliError::Failed(why)) if !is_silent => {
-                    is_silent = true;
+                // A node that ended its stream is not ready, so start with the next one.
+                Ok(node_index) => {
+                    is_outage_reported = false;
+                    first = node_index + 1;
+                }
+                Err(CliError::Failed(why)) if !is_outage_reported => {
+                    is_outage_reported = true;
                     if std::io::stderr().is_terminal() {
                         print_error(&format!("{why}; retrying"));
                     }
@@ -93,7 +95,7 @@ fn parse_event_data(event: &ServerSentEvent) -> Value {
 fn format_event_line(event: &ServerSentEvent) -> String {
     let data = parse_event_data(event);
     let text = |name: &str| data[name].as_str().map(sanitize_for_terminal).unwrap_or_default();
-    let what = match &*event.name {
+    let subject = match &*event.name {
         "message" | "edited" => {
             let user = if data["user"].is_null() { "the server".to_owned() } else { text("user") };
             let origin =
@@ -121,7 +123,7 @@ fn format_event_line(event: &ServerSentEvent) -> String {
         _ => text("node"),
     };
     format!(
-        "{}  {:<9}  {what}\n",
+        "{}  {:<9}  {subject}\n",
         format_utc_time_of_day(data["moim"]["edited"].as_u64().or(data["at"].as_u64())),
         event.name
     )

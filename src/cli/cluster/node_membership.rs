@@ -170,8 +170,8 @@ fn render_node_table(nodes: &NodeList) -> String {
 /// Summarises the number of voters, and how many of them may fail now. A voter that is down or draining counts as
 /// failed already.
 fn voter_summary(nodes: &NodeList) -> String {
-    let missing = |node: &&ListedNode| node.role == VOTER_ROLE && (node.up == Some(false) || node.draining);
-    let missing: Vec<&str> = nodes.nodes.iter().filter(missing).map(|node| node.name.as_str()).collect();
+    let is_missing = |node: &&ListedNode| node.role == VOTER_ROLE && (node.up == Some(false) || node.draining);
+    let missing: Vec<&str> = nodes.nodes.iter().filter(is_missing).map(|node| node.name.as_str()).collect();
     let (reason, whom) = if missing.is_empty() {
         (String::new(), "them")
     } else {
@@ -179,7 +179,7 @@ fn voter_summary(nodes: &NodeList) -> String {
     };
     let may_fail = match nodes.voters.saturating_sub(majority(nodes.voters) + missing.len()) {
         0 => format!("{reason}none of {whom} may fail"),
-        some => format!("{reason}can tolerate losing {some} of {whom}"),
+        count => format!("{reason}can tolerate losing {count} of {whom}"),
     };
     let voters = if nodes.voters == 1 { "1 voter".to_owned() } else { format!("{} voters", nodes.voters) };
     match nodes.expected.filter(|expected| *expected != nodes.voters as u64) {
@@ -188,11 +188,11 @@ fn voter_summary(nodes: &NodeList) -> String {
     }
 }
 
-/// Finds the node of that name, once it has joined. A node that was known before is down, and a new one replaces it.
-/// The known one also counts if it comes up: then it had just joined when the command began, and the leader had no
-/// contact with it yet.
-fn find_added_node<'a>(nodes: &'a NodeList, name: &str, known: &[String]) -> Option<&'a ListedNode> {
-    nodes.nodes.iter().find(|node| node.name == name && (node.up == Some(true) || !known.contains(&node.id)))
+/// Finds the node called `name` once it has joined. An id in `known_ids` normally belongs to a dead node that is being
+/// replaced, so it counts only if it comes up. In that case it had joined just before the command started, and the
+/// leader had not reached it yet.
+fn find_added_node<'a>(nodes: &'a NodeList, name: &str, known_ids: &[String]) -> Option<&'a ListedNode> {
+    nodes.nodes.iter().find(|node| node.name == name && (node.up == Some(true) || !known_ids.contains(&node.id)))
 }
 
 /// Returns the list without a removed node. The responding node may be that one, and would not know of its removal.
@@ -211,7 +211,7 @@ fn mark_node_as_voter(mut nodes: NodeList, id: &str) -> NodeList {
 
 async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) -> Result<(), CliError> {
     let before = fetch_node_list(admin).await?;
-    let known: Vec<String> = before.nodes.iter().map(|node| node.id.clone()).collect();
+    let known_ids: Vec<String> = before.nodes.iter().map(|node| node.id.clone()).collect();
     if before.nodes.iter().any(|node| node.name == name && node.up == Some(true)) {
         return Err(CliError::Usage(format!(
             "a node named {name} is already running; \"moim node promote {name}\" makes a learner a voter"
@@ -225,18 +225,18 @@ async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) 
         wait.as_secs()
     ));
     let deadline = Instant::now() + wait;
-    let mut joined = None;
+    let mut has_joined = false;
     let mut reported = Instant::now();
     let mut why = format!("{name} has not joined; its log says what it is waiting for");
     loop {
-        let now = fetch_node_list(admin).await?;
-        if let Some(node) = find_added_node(&now, name, &known) {
-            if joined.is_none() {
+        let nodes = fetch_node_list(admin).await?;
+        if let Some(node) = find_added_node(&nodes, name, &known_ids) {
+            if !has_joined {
                 print_wrapped(&format!("{name} has joined (id {}).\n", node.id));
             }
-            joined = Some(node.id.clone());
+            has_joined = true;
             if node.role == VOTER_ROLE {
-                print_wrapped(&format!("{name} votes: {}.\n", voter_summary(&now)));
+                print_wrapped(&format!("{name} votes: {}.\n", voter_summary(&nodes)));
                 return Ok(());
             }
             if !voter {
@@ -274,12 +274,12 @@ async fn replace_node(admin: &AdminClient, old: &str, by: &str) -> Result<(), Cl
     let request = request_promotion(admin, json!({ "name": by, "replace": old }));
     let changed = retire_node(admin, find_replaced_voter(&before, old, by), request).await?;
     let is_old = |node: &&ListedNode| node.id != changed.id && is_called(node, old);
-    let gone = before.nodes.iter().find(is_old).map(|node| node.id.clone()).unwrap_or_default();
+    let old_id = before.nodes.iter().find(is_old).map(|node| node.id.clone()).unwrap_or_default();
     print_wrapped(&format!(
         "{} (id {}) is now a voter in place of {old}, which was removed for good: {}.\n",
         changed.name,
         changed.id,
-        voter_summary(&mark_node_as_voter(drop_node_from_list(before, &gone), &changed.id))
+        voter_summary(&mark_node_as_voter(drop_node_from_list(before, &old_id), &changed.id))
     ));
     Ok(())
 }
@@ -292,7 +292,10 @@ fn is_called(node: &ListedNode, name_or_id: &str) -> bool {
 fn find_replaced_voter<'a>(nodes: &'a NodeList, old: &str, by: &str) -> Option<&'a ListedNode> {
     let has_learner =
         nodes.nodes.iter().any(|node| is_called(node, by) && node.role != VOTER_ROLE && node.up != Some(false));
-    nodes.nodes.iter().find(|node| has_learner && is_called(node, old) && node.role == VOTER_ROLE)
+    if !has_learner {
+        return None;
+    }
+    nodes.nodes.iter().find(|node| is_called(node, old) && node.role == VOTER_ROLE)
 }
 
 async fn request_promotion(admin: &AdminClient, wanted: Value) -> Result<NodeChangeResponse, CliError> {
@@ -339,12 +342,12 @@ async fn retire_node(
 /// has no clients. One that cannot be drained is removed anyway, and its clients recover.
 async fn drain_node_and_wait(admin: &AdminClient, poller: &mut ClusterPoller, node: &NodeStatus) -> bool {
     let name = &node.name;
-    let Some(first @ 1..) = node.sockets else { return false };
+    let Some(clients @ 1..) = node.sockets else { return false };
     if let Err(why) = request_drain(admin, name).await {
-        print_wrapped(&format!("The {first} clients of {name} could not be moved first: {why}\n"));
+        print_wrapped(&format!("The {clients} clients of {name} could not be moved first: {why}\n"));
         return false;
     }
-    print_wrapped(&format!("Moving {first} clients of {name} to the others.\n"));
+    print_wrapped(&format!("Moving {clients} clients of {name} to the others.\n"));
     if let Err(why) = wait_until_drained(poller, node, None).await {
         print_wrapped(&format!("Its remaining clients could not be moved first: {why}\n"));
     }
@@ -370,10 +373,11 @@ mod tests {
                 json!({ "id": "44", "name": "node4", "peer": "d:1", "role": "learner", "leader": false, "up": up });
             serde_json::from_value(json!({ "voters": 3, "nodes": [node] })).expect("a response")
         };
-        let known = ["44".to_owned()];
-        let added = |nodes: NodeList, known: &[String]| super::find_added_node(&nodes, "node4", known).is_some();
-        assert!(!added(nodes(json!(false)), &known) && !added(nodes(Value::Null), &known));
-        assert!(added(nodes(json!(true)), &known));
+        let known_ids = ["44".to_owned()];
+        let added =
+            |nodes: NodeList, known_ids: &[String]| super::find_added_node(&nodes, "node4", known_ids).is_some();
+        assert!(!added(nodes(json!(false)), &known_ids) && !added(nodes(Value::Null), &known_ids));
+        assert!(added(nodes(json!(true)), &known_ids));
         assert!(added(nodes(json!(false)), &[]), "a new node has joined, even if it is not up yet");
     }
 
@@ -398,20 +402,20 @@ b (learner): it waits
 3 voters; without b, none of the others may fail
 ";
         assert_eq!(render_node_table(&nodes), expected);
-        let left = drop_node_from_list(NodeList { nodes: nodes.nodes.clone(), ..nodes }, "22");
-        assert_eq!(super::voter_summary(&left), "1 voter, 3 were expected; none of them may fail");
+        let remaining = drop_node_from_list(NodeList { nodes: nodes.nodes.clone(), ..nodes }, "22");
+        assert_eq!(super::voter_summary(&remaining), "1 voter, 3 were expected; none of them may fail");
         assert_eq!(
-            super::voter_summary(&mark_node_as_voter(left, "33")),
+            super::voter_summary(&mark_node_as_voter(remaining, "33")),
             "2 voters, 3 were expected; none of them may fail"
         );
-        let unled = nodes.nodes.iter().map(|node| ListedNode { leader: false, ..node.clone() }).collect();
-        let text = render_node_table(&NodeList { nodes: unled, ..nodes });
+        let leaderless = nodes.nodes.iter().map(|node| ListedNode { leader: false, ..node.clone() }).collect();
+        let text = render_node_table(&NodeList { nodes: leaderless, ..nodes });
         assert!(text.contains("\nthere is no leader with a quorum now: ") && !text.contains("3 voters"), "{text}");
         let text = render_node_table(&NodeList { expected: None, voters: 0, nodes: Vec::new() });
         assert!(text.contains("\nthis node has not joined a cluster yet") && !text.contains("leader"), "{text}");
-        let sum = |voters, expected| super::voter_summary(&NodeList { expected, voters, nodes: Vec::new() });
-        assert_eq!(sum(2, Some(3)), "2 voters, 3 were expected; none of them may fail");
-        assert_eq!(sum(5, None), "5 voters; can tolerate losing 2 of them");
-        assert_eq!(sum(1, Some(1)), "1 voter; none of them may fail");
+        let summary = |voters, expected| super::voter_summary(&NodeList { expected, voters, nodes: Vec::new() });
+        assert_eq!(summary(2, Some(3)), "2 voters, 3 were expected; none of them may fail");
+        assert_eq!(summary(5, None), "5 voters; can tolerate losing 2 of them");
+        assert_eq!(summary(1, Some(1)), "1 voter; none of them may fail");
     }
 }

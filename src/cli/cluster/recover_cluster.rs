@@ -43,10 +43,10 @@ pub struct RecoverClusterCommand {
 impl RecoverClusterCommand {
     pub async fn run(self) -> Result<(), CliError> {
         let data = self.data.clone();
-        let done = self.recover().await;
-        // The owner is set after a refusal too, because a directory is written to when it is opened.
+        let result = self.recover().await;
+        // Fix the ownership even after a refusal, because opening the directory writes to it.
         directory_owner::chown_data_directory(&data)?;
-        done
+        result
     }
 
     async fn recover(self) -> Result<(), CliError> {

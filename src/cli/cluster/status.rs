@@ -93,14 +93,15 @@ impl StatusCommand {
         let forgotten: Vec<ForgottenNode> = Vec::deserialize(&response["forgotten"]).unwrap_or_default();
         let cluster: ClusterStatus = serde_json::from_value(response).map_err(CliError::failed)?;
         let no_quorum = no_quorum_reason(&cluster);
-        match (self.json, self.check, no_quorum) {
-            (true, ..) | (false, true, None) => {}
-            (false, true, Some(why)) => return Err(CliError::failed(why.trim_end())),
-            (false, false, _) => {
-                print_cluster_status(&cluster);
-                if let Some(names) = ForgottenNode::names(&forgotten) {
-                    print_stdout(&format!("forgotten learners, which may return: {names}\n"));
-                }
+        if self.check
+            && let Some(why) = no_quorum
+        {
+            return Err(CliError::failed(why.trim_end()));
+        }
+        if !self.json && !self.check {
+            print_cluster_status(&cluster);
+            if let Some(names) = ForgottenNode::names(&forgotten) {
+                print_stdout(&format!("forgotten learners, which may return: {names}\n"));
             }
         }
         // The table already shows the reason.
@@ -111,11 +112,10 @@ impl StatusCommand {
 /// Writes the table, with colours in a terminal.
 fn print_cluster_status(cluster: &ClusterStatus) {
     if stdout().is_terminal() {
-        print_stdout(&colour_lines(&wrap_lines(&render_status_table(cluster), terminal_line_width()), |line| {
-            status_line_colour(cluster, line)
-        }))
+        let table = wrap_lines(&render_status_table(cluster), terminal_line_width());
+        print_stdout(&colour_lines(&table, |line| status_line_colour(cluster, line)));
     } else {
-        print_stdout(&render_status_table(cluster))
+        print_stdout(&render_status_table(cluster));
     }
 }
 
@@ -125,16 +125,16 @@ async fn watch_cluster_status(admin: AdminClient) -> Result<(), CliError> {
     let screen = AlternateScreen::open();
     let polling = async {
         loop {
-            let found = admin.cluster_status().await;
-            let text = match &found {
+            let status = admin.cluster_status().await;
+            let text = match &status {
                 Ok(cluster) => render_status_table(cluster),
                 Err(failure) => format!("{failure}\n"),
             };
             match &screen {
-                Some(screen) => screen.show(&text, |line| status_line_colour(found.as_ref().ok()?, line)),
+                Some(screen) => screen.show(&text, |line| status_line_colour(status.as_ref().ok()?, line)),
                 None => print_or_exit_if_closed(&format!("{text}\n")),
             }
-            if let Ok(cluster) = found {
+            if let Ok(cluster) = status {
                 admin = admin.with_discovered_nodes(&cluster);
             }
             sleep(STATUS_WATCH_INTERVAL).await;
@@ -177,14 +177,16 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
     }
     text.extend(cluster.nodes.iter().filter_map(describe_recent_outcomes));
     text.extend(proxy_hint(&cluster.nodes));
-    // If there are no voters yet, the nodes' own reasons are more informative.
-    if let Some(why) = no_quorum_reason(cluster).filter(|_| cluster.nodes.iter().any(|node| node.role == "voter")) {
+    // If there are no voters yet, the reasons above are more informative.
+    if let Some(why) = no_quorum_reason(cluster)
+        && cluster.nodes.iter().any(|node| node.role == "voter")
+    {
         text += why;
     }
-    if let Some(found) = &cluster.diverged {
-        let hashes: Vec<String> = found.hashes.iter().map(|(name, hash)| format!("{name} {hash}")).collect();
-        let wrong = if found.wrong.is_empty() { "unknown".to_owned() } else { found.wrong.join(", ") };
-        text += &format!("ALARM: the nodes have different states at index {}, wrong: {wrong}\n", found.index);
+    if let Some(diverged) = &cluster.diverged {
+        let hashes: Vec<String> = diverged.hashes.iter().map(|(name, hash)| format!("{name} {hash}")).collect();
+        let wrong = if diverged.wrong.is_empty() { "unknown".to_owned() } else { diverged.wrong.join(", ") };
+        text += &format!("ALARM: the nodes have different states at index {}, wrong: {wrong}\n", diverged.index);
         text += &format!("  {}\n", hashes.join("\n  "));
     }
     if let Some(warning) = cluster.chat.as_ref().and_then(|chat| chat.pending_fall_warning()) {
@@ -311,17 +313,11 @@ last minute on node1: 1 client admitted, 4 refused (expired 1, issuer 3); 0 even
 term 3, applied 90
 ";
         assert_eq!(text, expected);
-        let unled = ClusterStatus { nodes: cluster.nodes[1..].to_vec(), ..cluster };
-        assert!(
-            render_status_table(&unled).contains("\nthere is no leader with a quorum now: "),
-            "{}",
-            render_status_table(&unled)
-        );
-        let cut_off = ClusterStatus { node: "node2".to_owned(), ..unled };
-        assert!(
-            render_status_table(&cut_off).contains("\nthis node cannot reach any of the others: "),
-            "{}",
-            render_status_table(&cut_off)
-        );
+        let leaderless = ClusterStatus { nodes: cluster.nodes[1..].to_vec(), ..cluster };
+        let text = render_status_table(&leaderless);
+        assert!(text.contains("\nthere is no leader with a quorum now: "), "{text}");
+        let cut_off = ClusterStatus { node: "node2".to_owned(), ..leaderless };
+        let text = render_status_table(&cut_off);
+        assert!(text.contains("\nthis node cannot reach any of the others: "), "{text}");
     }
 }

@@ -123,13 +123,13 @@ pub async fn download_backup(
     let mut progress = DownloadProgressLine::begin();
     // Versions that do not know the parameter refuse it.
     let path = if stale { "/v1/backup?stale=true" } else { "/v1/backup" };
-    let from = admin.download(path, BACKUP_DOWNLOAD_TIMEOUTS, |chunk| {
+    let download = admin.download(path, BACKUP_DOWNLOAD_TIMEOUTS, |chunk| {
         progress.add_bytes(chunk.len());
         out.write_all(chunk).map_err(|error| format!("cannot write {name}: {error}"))
     });
-    let from = from.await;
+    let result = download.await;
     progress.clear();
-    from
+    result
 }
 
 /// Reads the whole download as a restore would.
@@ -160,7 +160,7 @@ impl DownloadProgressLine {
         self.bytes += bytes as u64;
         if self.last_update.elapsed() >= PROGRESS_REDRAW_INTERVAL {
             self.last_update = Instant::now();
-            self.show(&self::format_byte_size(self.bytes));
+            self.show(&format_byte_size(self.bytes));
         }
     }
 
@@ -178,8 +178,8 @@ impl DownloadProgressLine {
 /// Describes the contents of a backup.
 pub fn describe_backup_contents(counts: &BackupCounts) -> String {
     let BackupCounts { rooms, members, messages, bans, .. } = *counts;
-    let all = [(rooms, "room"), (members, "membership"), (messages, "message"), (bans, "ban")];
-    all.map(|(number, noun)| pluralize(number, noun)).join(", ")
+    let parts = [(rooms, "room"), (members, "membership"), (messages, "message"), (bans, "ban")];
+    parts.map(|(number, noun)| pluralize(number, noun)).join(", ")
 }
 
 /// Warning for a backup that lacks the newest data; empty for any other.

@@ -50,7 +50,8 @@ impl CompactionReport {
     }
 
     fn names(&self, has_state: impl Fn(&str) -> bool) -> String {
-        let names: Vec<_> = self.nodes.iter().filter(|it| has_state(&it.state)).map(|it| it.name.as_str()).collect();
+        let names: Vec<_> =
+            self.nodes.iter().filter(|node| has_state(&node.state)).map(|node| node.name.as_str()).collect();
         sanitize_for_terminal(names.join(", "))
     }
 }
@@ -67,7 +68,11 @@ impl CompactCommand {
             return Err(CliError::failed("this cluster has never been compacted; run \"moim compact\""));
         }
         let mut shown = String::new();
-        while let Some(running) = Some(report.names(|state| state == "running")).filter(|names| !names.is_empty()) {
+        loop {
+            let running = report.names(|state| state == "running");
+            if running.is_empty() {
+                break;
+            }
             if running != shown {
                 print_progress(&format!("waiting for {running}; Ctrl-C does not stop the compaction"));
                 shown = running;

@@ -119,7 +119,7 @@ impl ExportCommand {
     }
 
     fn namespace(&self) -> Option<Namespace> {
-        self.ns.clone().or(self.room.as_ref().and(Namespace::new("/")))
+        if self.ns.is_none() && self.room.is_some() { Namespace::new("/") } else { self.ns.clone() }
     }
 
     /// The selection as it was typed, and then with normalized names. Earlier versions have stored names in any form.

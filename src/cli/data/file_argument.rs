@@ -105,11 +105,11 @@ impl Output {
         }
         let path = link_chain(argument).last().unwrap_or_else(|| argument.to_owned());
         match fs::metadata(argument) {
-            Ok(found) if is_stream(&found, &path) => {
+            Ok(metadata) if is_stream(&metadata, &path) => {
                 return Self::for_stream(open_stream(argument, File::options().write(true), PIPE_READER_TIMEOUT)?);
             }
-            Ok(found) if !found.is_file() => return Err(io::Error::other("it is neither a file nor a pipe")),
-            Ok(found) if found.len() > 0 => check_replaceable(&path)?,
+            Ok(metadata) if !metadata.is_file() => return Err(io::Error::other("it is neither a file nor a pipe")),
+            Ok(metadata) if metadata.len() > 0 => check_replaceable(&path)?,
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             Ok(_) | Err(_) => {}
         }
@@ -125,7 +125,7 @@ impl Output {
                 "it is a terminal, so specify a file, or pipe the output into another command",
             ));
         }
-        if stream.metadata().is_ok_and(|found| found.is_file() && found.len() > 0) {
+        if stream.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() > 0) {
             return Err(io::Error::other("it is a file that is not empty, so redirect with > instead of >>"));
         }
         Ok(Self { draft: temporary_file()?, target: Target::Stream(stream) })
@@ -154,7 +154,7 @@ impl Output {
 
     /// True after `2>&1`: a message would mix with the output.
     pub fn is_stderr(&self) -> bool {
-        self.stream_or_draft().metadata().is_ok_and(|found| is_open_as(&found, stderr()))
+        self.stream_or_draft().metadata().is_ok_and(|metadata| is_open_as(&metadata, stderr()))
     }
 
     /// Location of the draft, for messages.
@@ -211,9 +211,9 @@ impl Drop for Output {
 /// Returns the standard stream if the argument is `-` or leads to it. A path such as `/dev/stdout` is not opened again,
 /// because that fails for a socket, and for a pipe of another user.
 fn standard_stream(argument: &Path, stream: impl AsFd) -> io::Result<Option<File>> {
-    let is_meant =
-        argument == STANDARD_STREAM_ARGUMENT || fs::metadata(argument).is_ok_and(|found| is_open_as(&found, &stream));
-    is_meant.then(|| duplicate(stream)).transpose()
+    let is_standard_stream = argument == STANDARD_STREAM_ARGUMENT
+        || fs::metadata(argument).is_ok_and(|metadata| is_open_as(&metadata, &stream));
+    is_standard_stream.then(|| duplicate(stream)).transpose()
 }
 
 fn duplicate(stream: impl AsFd) -> io::Result<File> {
@@ -231,7 +231,7 @@ fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
 /// True if a rename to `path` cannot replace the file. That includes a deleted file behind `/dev/fd/N`.
 fn is_stream(file: &Metadata, path: &Path) -> bool {
     let kind = file.file_type();
-    kind.is_fifo() || kind.is_char_device() || !fs::metadata(path).is_ok_and(|named| is_same_file(file, &named))
+    kind.is_fifo() || kind.is_char_device() || !fs::metadata(path).is_ok_and(|at_path| is_same_file(file, &at_path))
 }
 
 /// Opens a path that may be a named pipe. That blocks until the pipe's other end is open, so a thread does it.
@@ -239,13 +239,13 @@ fn open_stream(path: &Path, options: &OpenOptions, timeout: Duration) -> io::Res
     if !fs::metadata(path)?.file_type().is_fifo() {
         return options.open(path);
     }
-    let (sender, opened) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let pipe = path.to_owned();
     let options = options.clone();
     thread::Builder::new().spawn(move || sender.send(options.open(pipe)))?;
-    let opened = opened.recv_timeout(PIPE_NOTICE_DELAY).or_else(|_| {
+    let opened = receiver.recv_timeout(PIPE_NOTICE_DELAY).or_else(|_| {
         print_error(&format!("waiting for a process to open the other end of the pipe {}", path.display()));
-        opened.recv_timeout(timeout.saturating_sub(PIPE_NOTICE_DELAY))
+        receiver.recv_timeout(timeout.saturating_sub(PIPE_NOTICE_DELAY))
     });
     opened
         .map_err(|_| io::Error::other("no process has opened the other end of the pipe, so start that process first"))?

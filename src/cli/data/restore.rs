@@ -51,7 +51,7 @@ impl RestoreCommand {
         directory_owner::chown_data_directory(&self.data)?;
         let about = &restored.about;
         let data = self.data.display();
-        let argument = output::shell_quote(&data.to_string());
+        let quoted_data = output::shell_quote(&data.to_string());
         let last_change_at = about.clock.min(about.made_at);
         // A node without a quorum may have missed everything since its last change.
         let state_at = if about.is_stale() { last_change_at } else { about.made_at };
@@ -59,7 +59,7 @@ impl RestoreCommand {
         let age = wall_clock().saturating_sub(state_at) / 1000;
         print_stdout(&format!(
             "{data} contains {} from cluster {}, as they were {} ago, at {}.\nIt is the first node of the new \
-             cluster {}. Start it with\n\n  moim serve --data {argument} …\n\nand the others with empty directories, \
+             cluster {}. Start it with\n\n  moim serve --data {quoted_data} …\n\nand the others with empty directories, \
              so that they join it. Clients get new sessions, in the same rooms.\n{}\n{}",
             describe_backup_contents(&about.counts),
             about.cluster,

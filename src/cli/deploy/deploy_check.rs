@@ -60,17 +60,18 @@ pub async fn check_all_nodes(
         return missing_votes(poller.latest()).map_or(Ok(()), |why| Err(CliError::failed(why)));
     };
     let are_ready = poller.latest().nodes.iter().all(|node| node.ready == Some(true) || is_stopped_learner(node));
-    let lacks = if are_ready { "well" } else { "ready" };
-    Err(CliError::failed(format!("not every node is {lacks} ({why})")))
+    let expected_state = if are_ready { "well" } else { "ready" };
+    Err(CliError::failed(format!("not every node is {expected_state} ({why})")))
 }
 
 /// Waits briefly while a link is broken. A node that has just started is ready before every other node has probed it.
 async fn wait_for_links(poller: &mut ClusterPoller) -> Result<(), CliError> {
     let judge = |now: &ClusterStatus, _| {
         let mut problems = now.nodes.iter().flat_map(|node| &node.service).flat_map(|service| &service.problems);
-        problems
-            .find(|it| it.kind == problem_kind::LINK)
-            .map_or(Decision::Continue, |it| Decision::Wait(it.why.clone()))
+        match problems.find(|problem| problem.kind == problem_kind::LINK) {
+            Some(problem) => Decision::Wait(problem.why.clone()),
+            None => Decision::Continue,
+        }
     };
     wait_for_gate(poller, LINK_TIMEOUT, judge).await.map(drop)
 }
@@ -114,11 +115,11 @@ pub async fn wait_for_gate(
     timeout: Duration,
     mut judge: impl FnMut(&ClusterStatus, Duration) -> Decision,
 ) -> Result<Option<String>, CliError> {
-    let began = Instant::now();
+    let started = Instant::now();
     loop {
-        match judge(poller.latest(), began.elapsed()) {
+        match judge(poller.latest(), started.elapsed()) {
             Decision::Continue => return Ok(None),
-            Decision::Wait(_) if began.elapsed() < timeout => sleep(STATUS_POLL_INTERVAL).await,
+            Decision::Wait(_) if started.elapsed() < timeout => sleep(STATUS_POLL_INTERVAL).await,
             Decision::Wait(why) | Decision::Stop { why, .. } => return Ok(Some(why)),
         }
         poller.poll().await?;
@@ -156,10 +157,9 @@ impl UpgradeGate {
             self.gate.record_restart(&node.into());
         }
         let judge = |now: &ClusterStatus, at| {
-            let [former, own] =
-                [&self.before, now].map(|it| it.node_by_id(&self.id).and_then(|node| node.service.as_ref()));
-            let may_refuse =
-                former.zip(own).is_some_and(|(former, own)| !former.can_admit() || former.rules != own.rules);
+            let [old, new] =
+                [&self.before, now].map(|status| status.node_by_id(&self.id).and_then(|node| node.service.as_ref()));
+            let may_refuse = old.zip(new).is_some_and(|(old, new)| !old.can_admit() || old.rules != new.rules);
             let awaits_verdict = may_refuse && at < FIRST_VERDICT_DELAY;
             let awaits_clients = moves_since(&self.before, now).returned < closed && at < RETURN_TIMEOUT;
             match self.gate.judge(&now.into(), Step::of_cluster(Phase::End), at) {

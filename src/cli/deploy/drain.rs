@@ -91,7 +91,9 @@ pub async fn wait_until_drained(
             Ok(cluster) => cluster.node_by_id(&before.id).cloned().unwrap_or_default(),
             Err(_) => NodeStatus { live: Some(true), ..NodeStatus::default() },
         };
-        if node.incarnation > before.incarnation || node.ready.is_none() && node.live != Some(true) {
+        let has_restarted = node.incarnation > before.incarnation;
+        let has_exited = node.ready.is_none() && node.live != Some(true);
+        if has_restarted || has_exited {
             return Ok(());
         }
         if node.draining == Some(false) {

@@ -16,8 +16,8 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub struct DrainProgress {
     timeout: Option<Duration>,
-    began: Instant,
-    /// Smallest number of connections so far, and the time at which it was reached.
+    started: Instant,
+    /// The lowest connection count so far, and when it was reached.
     fewest: usize,
     fewest_at: Instant,
     lines: Progress,
@@ -30,7 +30,7 @@ impl DrainProgress {
     pub fn new(node: &NodeStatus, timeout: Option<Duration>, now: Instant) -> Self {
         Self {
             timeout,
-            began: now,
+            started: now,
             fewest: connections(node).unwrap_or(usize::MAX),
             fewest_at: now,
             lines: Progress::delayed(),
@@ -54,14 +54,17 @@ impl DrainProgress {
         }
         let left = connections(node);
         let describe = || left.map_or("it does not respond".to_owned(), |left| pluralize(left as u64, "socket"));
-        if let Some(left) = left.filter(|left| *left < self.fewest) {
-            (self.fewest, self.fewest_at) = (left, now);
+        if let Some(left) = left
+            && left < self.fewest
+        {
+            self.fewest = left;
+            self.fewest_at = now;
             if self.lines.is_due() {
                 say(&format!("{}: draining ({} left)", node.name, describe()));
             }
         }
         match self.timeout {
-            Some(timeout) if now >= self.began + timeout => {
+            Some(timeout) if now >= self.started + timeout => {
                 Err(CliError::failed(format!("it is not empty after {} s ({})", timeout.as_secs(), describe())))
             }
             None if now >= self.fewest_at + STALL_TIMEOUT => Err(CliError::failed(format!(
@@ -86,11 +89,11 @@ mod tests {
     /// Follows a node that has these numbers of sockets, one minute apart. Returns the last result.
     fn follow(timeout: Option<u64>, sockets: &[usize]) -> Result<bool, String> {
         let status = |sockets| NodeStatus { sockets: Some(sockets), ..NodeStatus::default() };
-        let began = Instant::now();
-        let mut progress = DrainProgress::new(&status(sockets[0]), timeout.map(Duration::from_secs), began);
+        let started = Instant::now();
+        let mut progress = DrainProgress::new(&status(sockets[0]), timeout.map(Duration::from_secs), started);
         let mut is_empty = false;
         for (minute, left) in sockets.iter().enumerate() {
-            let now = began + Duration::from_secs(60 * minute as u64);
+            let now = started + Duration::from_secs(60 * minute as u64);
             is_empty = progress.observe(&status(*left), now, |_| {}).map_err(|error| error.to_string())?;
         }
         Ok(is_empty)

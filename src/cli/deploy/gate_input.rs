@@ -58,13 +58,13 @@ fn condition_of(node: &NodeStatus) -> Condition {
 }
 
 fn problems_of(node: &NodeStatus) -> Vec<ServiceProblem> {
-    let of_warning = |warning: &String| {
-        let (kind, _) = PROBLEM_WARNINGS.iter().find(|(_, beginning)| warning.starts_with(beginning))?;
+    let parse_warning = |warning: &String| {
+        let (kind, _) = PROBLEM_WARNINGS.iter().find(|(_, prefix)| warning.starts_with(prefix))?;
         let admits_nobody = node.withdrawal_reason().is_some();
         Some(ServiceProblem { admits_nobody, ..ServiceProblem::new(kind, warning.clone()) })
     };
     match &node.service {
         Some(service) => service.problems.clone(),
-        None => node.warnings.iter().flatten().filter_map(of_warning).collect(),
+        None => node.warnings.iter().flatten().filter_map(parse_warning).collect(),
     }
 }

@@ -283,7 +283,8 @@ fn next_node_to_restart<'a>(before: &'a ClusterStatus, now: &ClusterStatus, done
     let order = |node: &&NodeStatus| {
         let can_admit = node.service.as_ref().is_none_or(|service| service.can_admit());
         let has_old_rules = oldest_rules.is_none() || node.rules() == oldest_rules;
-        (can_admit, has_old_rules, now.node_by_id(&node.id).is_some_and(|now| now.leader))
+        let is_leader = now.node_by_id(&node.id).is_some_and(|now| now.leader);
+        (can_admit, has_old_rules, is_leader)
     };
     let is_running = |node: &&NodeStatus| {
         !is_stopped_learner(node) && now.node_by_id(&node.id).is_some_and(|now| !is_stopped_learner(now))
@@ -339,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn node_that_a_stopped_deploy_has_left_comes_first() {
+    fn node_misconfigured_by_an_aborted_deploy_comes_first() {
         let mut before = sample_status_with_leader("a");
         before.nodes[2].uptime = Some(1);
         before.nodes[2].service.as_mut().expect("a report").rules = "wrong".to_owned();

@@ -135,14 +135,13 @@ fn choose_node_to_upgrade<'a>(
     name: Option<&str>,
     has_one_address: bool,
 ) -> Result<&'a NodeStatus, CliError> {
-    let named = |name: &str| cluster.nodes.iter().find(|node| node.name == name);
+    let find_by_name = |name: &str| cluster.nodes.iter().find(|node| node.name == name);
     let names = || cluster.nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
     match (name, &cluster.nodes[..]) {
         (None, [node]) => Ok(node),
-        (None, _) => named(&cluster.node)
-            .filter(|_| has_one_address)
-            .ok_or_else(|| CliError::Usage(format!("specify a node: moim upgrade NAME; the nodes are {}", names()))),
-        (Some(name), _) => named(name)
+        (None, _) if has_one_address && let Some(responder) = find_by_name(&cluster.node) => Ok(responder),
+        (None, _) => Err(CliError::Usage(format!("specify a node: moim upgrade NAME; the nodes are {}", names()))),
+        (Some(name), _) => find_by_name(name)
             .ok_or_else(|| CliError::Usage(format!("there is no node \"{name}\"; the nodes are {}", names()))),
     }
 }
@@ -162,7 +161,7 @@ pub async fn upgrade_node(
     if node.ready.is_none() {
         return Err(CliError::failed(format!("{name} does not respond: see its log, and start it if it is down")));
     }
-    let no_response = match poller.client().request_upgrade(name).await {
+    let request_error = match poller.client().request_upgrade(name).await {
         Ok(response) => {
             if let Some(address) = response["admin"].as_str() {
                 poller.expect_address(address);
@@ -182,26 +181,35 @@ pub async fn upgrade_node(
     let mut progress_at = Instant::now();
     let mut ready_since = None;
     loop {
-        // A missing response is normal for a moment, because the polled node may be the one that is replaced.
-        // Its name may have changed with its settings.
-        let seen = poller.poll().await.map(|cluster| cluster.node_by_id(&node.id).cloned().unwrap_or_default());
-        match (seen.as_ref().ok().filter(|now| now.is_operational()).cloned(), &no_response) {
-            (Some(now), _) if now.incarnation > node.incarnation => match now.upgraded {
-                Some(ref upgraded @ UpgradeClientImpact { failed: Some(ref why), .. }) => {
-                    return Err(CliError::Unsafe(format!(
-                        "{name}: the new binary could not start, and the previous one continues with its settings: \
-                         {why} ({})",
-                        describe_upgrade_outcome(upgraded)
-                    )));
+        // Polls may fail briefly, because the polled node may be the one being replaced. Look it up by id, since its
+        // name may have changed with its settings.
+        let polled = poller.poll().await.map(|cluster| cluster.node_by_id(&node.id).cloned().unwrap_or_default());
+        if let Ok(now) = &polled
+            && now.is_operational()
+        {
+            if now.incarnation > node.incarnation {
+                match &now.upgraded {
+                    Some(upgraded @ UpgradeClientImpact { failed: Some(why), .. }) => {
+                        return Err(CliError::Unsafe(format!(
+                            "{name}: the new binary could not start, and the previous one continues with its settings: \
+                             {why} ({})",
+                            describe_upgrade_outcome(upgraded)
+                        )));
+                    }
+                    Some(upgraded) if upgraded.leaving == 0 => {
+                        return Ok((now.version.clone().unwrap_or_default(), upgraded.clone()));
+                    }
+                    // Some clients are still leaving. The node enforces a deadline for them.
+                    Some(_) => {
+                        progress_at = Instant::now();
+                        ready_since = None;
+                    }
+                    None => _ = ready_since.get_or_insert_with(Instant::now),
                 }
-                Some(upgraded) if upgraded.leaving == 0 => return Ok((now.version.unwrap_or_default(), upgraded)),
-                // The node closes these clients within its own deadline.
-                Some(_) => (progress_at, ready_since) = (Instant::now(), None),
-                None => _ = ready_since.get_or_insert_with(Instant::now),
-            },
-            // The old process is still there, so it is not being replaced.
-            (Some(_), Some(why)) => return Err(CliError::failed(why)),
-            _ => {}
+            } else if let Some(why) = &request_error {
+                // The old process is still serving, so the request really failed.
+                return Err(CliError::failed(why));
+            }
         }
         if ready_since.is_some_and(|since: Instant| since.elapsed() > UPGRADE_OUTCOME_TIMEOUT) {
             return Err(CliError::failed(format!(
@@ -211,7 +219,7 @@ pub async fn upgrade_node(
         }
         if progress_at.elapsed() > timeout && ready_since.is_none() {
             let seconds = timeout.as_secs();
-            return Err(CliError::failed(match seen {
+            return Err(CliError::failed(match polled {
                 Ok(now) => format!(
                     "{name} is not ready {seconds} s after its process was replaced ({}): see its log, and start it if it is down",
                     node_readiness(&now).err().unwrap_or_else(|| "its old process is still running".to_owned())
@@ -254,8 +262,11 @@ pub async fn warn_if_removal_irreversible(cluster: &ClusterStatus, id: &str) {
 fn no_rollback_warning(cluster: &ClusterStatus, id: &str, next_level: Option<Level>, change: &str) -> Option<String> {
     let level = cluster.level?;
     let (last, others): (Vec<&NodeStatus>, Vec<&NodeStatus>) = cluster.nodes.iter().partition(|node| node.id == id);
-    // A program that is not known is assumed to be the one that runs this command.
-    let next = others.iter().map(|node| node.max_level).chain([next_level.or(Some(KNOWN.max))]).min()??;
+    // An unknown binary is assumed to be the one running this command.
+    let mut next = next_level.unwrap_or(KNOWN.max);
+    for other in others {
+        next = next.min(other.max_level?);
+    }
     let NodeStatus { name, max_level, .. } = last.first()?;
     ((*max_level)? <= level && level < next).then(|| {
         format!(
@@ -277,8 +288,8 @@ mod tests {
     #[test]
     fn upgrade_defaults_to_the_responding_node() {
         let mut cluster = sample_cluster_status();
-        let chosen = |cluster: &ClusterStatus, name, is_one| {
-            choose_node_to_upgrade(cluster, name, is_one).ok().map(|node| node.name.clone())
+        let chosen = |cluster: &ClusterStatus, name, has_one_address| {
+            choose_node_to_upgrade(cluster, name, has_one_address).ok().map(|node| node.name.clone())
         };
         assert_eq!(chosen(&cluster, None, true).as_deref(), Some("b"));
         assert_eq!(chosen(&cluster, None, false), None, "any of them may have responded");
@@ -305,7 +316,8 @@ mod tests {
     fn lone_node_gets_the_no_rollback_warning_unless_its_level_stays() {
         let mut cluster = sample_cluster_status();
         cluster.nodes.truncate(1);
-        (cluster.level, cluster.nodes[0].max_level) = (Some(6), Some(6));
+        cluster.level = Some(6);
+        cluster.nodes[0].max_level = Some(6);
         let warns = |next_level| no_rollback_warning(&cluster, "a", next_level, "restarts").is_some();
         assert_eq!([warns(None), warns(Some(7)), warns(Some(6))], [true, true, false]);
     }

@@ -205,7 +205,8 @@ impl DevLoadBalancer {
         order.rotate_left(first);
         // The sort is stable, so ties stay round-robin.
         order.sort_by_cached_key(|backend| {
-            (node.is_none() || *backend.node.lock() != node, backend.websockets.load(Ordering::Relaxed))
+            let is_requested = node.is_some() && *backend.node.lock() == node;
+            (!is_requested, backend.websockets.load(Ordering::Relaxed))
         });
         for backend in order {
             if !backend.is_ready.load(Ordering::Relaxed) {
@@ -213,7 +214,7 @@ impl DevLoadBalancer {
             }
             match timeout(BACKEND_CONNECT_TIMEOUT, TcpStream::connect(backend.address)).await {
                 Ok(Ok(stream)) => return Some((backend, stream)),
-                _ => backend.is_ready.store(false, Ordering::Relaxed), // The next check may change it.
+                _ => backend.is_ready.store(false, Ordering::Relaxed), // Until the next check.
             }
         }
         None

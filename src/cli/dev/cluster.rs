@@ -84,14 +84,20 @@ struct RunningGeneration {
 
 impl NodePlan {
     fn nodes(&self, generation: Generation) -> Vec<DevNode> {
-        let known = generation.previous().into_iter().chain([generation]).flat_map(Generation::numbers);
-        let join: Vec<_> = known.map(|number| format!("127.0.0.1:{}", node_ports(self.port, number)[2])).collect();
+        let peers = generation.previous().into_iter().chain([generation]).flat_map(Generation::numbers);
+        let peer_address = |number| {
+            let [_, _, peer_port] = node_ports(self.port, number);
+            format!("127.0.0.1:{peer_port}")
+        };
+        let join: Vec<_> = peers.map(peer_address).collect();
         let mut flags = vec![OsString::from("--join"), join.join(",").into()];
         if generation.previous().is_none() {
             flags.extend(["--expect".into(), generation.size.to_string().into()]);
         } else {
             flags.push("--node-take-votes".into());
-            flags.extend((!self.has_history_grace).then(|| "--history-grace=1s".into()));
+            if !self.has_history_grace {
+                flags.push("--history-grace=1s".into());
+            }
         }
         flags.extend(self.shared_flags.iter().cloned());
         let node = |number| {
@@ -230,7 +236,7 @@ impl DevCluster {
     }
 
     async fn replace(&self, generations: &mut Generations) -> Result<String, CliError> {
-        let began = Instant::now();
+        let started = Instant::now();
         let Generations { current: old, next } = generations;
         if !can_spare_voter(old.nodes.len()) {
             return Err(CliError::failed("Votes move only in a cluster of three or more nodes."));
@@ -259,7 +265,7 @@ impl DevCluster {
             "{} have replaced {} in {:.1} s. Dashboard and admin HTTP: http://{}",
             new.names(),
             old.names(),
-            began.elapsed().as_secs_f64(),
+            started.elapsed().as_secs_f64(),
             admin_addresses(&new.nodes)[0]
         );
         std::mem::swap(old, new);

@@ -26,8 +26,9 @@ pub fn current_generation(data: &Path, requested: Option<u16>) -> Result<Generat
             "{shown} is the data directory of a single node; run it with \"moim serve\", or choose another --data"
         )));
     }
-    let founders = || (1..=NODES_MAX).rfind(|number| has_node(data, (*number).into())).map(Generation::first);
-    match (read_generation(data)?.or_else(founders), requested) {
+    let infer_from_directories =
+        || (1..=NODES_MAX).rfind(|number| has_node(data, (*number).into())).map(Generation::first);
+    match (read_generation(data)?.or_else(infer_from_directories), requested) {
         (Some(existing), Some(requested)) if existing.size != requested => Err(CliError::Usage(format!(
             "{shown} holds a cluster of {}; leave out --nodes, or choose another --data",
             pluralize(existing.size.into(), "node")
@@ -42,7 +43,8 @@ fn read_generation(data: &Path) -> Result<Option<Generation>, CliError> {
         return Ok(None);
     }
     let json = fs::read(&path).map_err(|error| unusable(data, &error))?;
-    let generation = serde_json::from_slice::<Generation>(&json).ok().filter(|it| (1..=NODES_MAX).contains(&it.size));
+    let generation =
+        serde_json::from_slice::<Generation>(&json).ok().filter(|saved| (1..=NODES_MAX).contains(&saved.size));
     generation.map(Some).ok_or_else(|| CliError::failed(format!("{} is damaged", path.display())))
 }
 

@@ -81,7 +81,7 @@ impl DevNode {
                             ended = child.wait() => break ended,
                             () = self.stop.graceful.notified() => drop(stdin.take()),
                             () = self.stop.kill.notified() => {
-                                _ = child.start_kill(); // It fails when the process has ended by itself.
+                                _ = child.start_kill(); // Fails if the process has already exited.
                             }
                             () = shutdown.cancelled() => {
                                 drop(stdin);
@@ -130,7 +130,7 @@ impl DevNode {
             .stdin(Stdio::piped())
             .stdout(log.try_clone()?)
             .stderr(log)
-            .process_group(0) // Only this process gets Ctrl-C, and then stops the nodes.
+            .process_group(0) // Ctrl-C must reach only this process, which then stops the nodes.
             .kill_on_drop(true)
             .spawn()?;
         if let Some(pid) = child.id() {
@@ -185,10 +185,11 @@ pub fn describe_exit_status(ended: &io::Result<ExitStatus>) -> String {
 /// The last line of a file. Only its end is read, because logs can be long.
 fn read_last_log_line(path: &Path) -> Option<String> {
     use std::io::{Read, Seek, SeekFrom};
+    const TAIL_BYTES: u64 = 4096;
     let mut file = File::open(path).ok()?;
     let length = file.metadata().ok()?.len();
-    file.seek(SeekFrom::Start(length.saturating_sub(4096))).ok()?;
-    let mut end = Vec::new();
-    file.take(4096).read_to_end(&mut end).ok()?;
-    String::from_utf8_lossy(&end).lines().rfind(|line| !line.trim().is_empty()).map(str::to_string)
+    file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES))).ok()?;
+    let mut tail = Vec::new();
+    file.take(TAIL_BYTES).read_to_end(&mut tail).ok()?;
+    String::from_utf8_lossy(&tail).lines().rfind(|line| !line.trim().is_empty()).map(str::to_string)
 }

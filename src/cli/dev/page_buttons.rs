@@ -62,17 +62,17 @@ async fn handle_replace_button(State(buttons): State<NodeControlButtons>, header
 /// Handles a button for one node. Returns the text for the page.
 async fn handle_node_control_button(
     State(buttons): State<NodeControlButtons>,
-    Path((name, what)): Path<(String, String)>,
+    Path((name, action)): Path<(String, String)>,
     headers: HeaderMap,
 ) -> ButtonResult {
     let error = |status, why: &str| Err((status, why.to_owned()));
     check_origin(&headers, buttons.port)?;
-    let _only_action = buttons.cluster.lock().await;
+    let _guard = buttons.cluster.lock().await;
     let nodes = buttons.cluster.nodes();
     let Some(node) = nodes.iter().find(|node| node.name == name) else {
         return error(StatusCode::NOT_FOUND, "there is no such node");
     };
-    let end = match what.as_str() {
+    let stop_trigger = match action.as_str() {
         "restart" => Some(&node.stop.graceful),
         "kill" => Some(&node.stop.kill),
         "upgrade" => None,
@@ -86,12 +86,12 @@ async fn handle_node_control_button(
     if timeout(PREVIOUS_NODE_READY_TIMEOUT, all_ready).await.is_err() {
         return error(StatusCode::SERVICE_UNAVAILABLE, "another node is not back yet; its log says why");
     }
-    let Some(end) = end else {
+    let Some(stop_trigger) = stop_trigger else {
         let upgraded = upgrade_at_address(format!("127.0.0.1:{}", node.admin_port)).await;
         return upgraded.map_err(|failure| (StatusCode::CONFLICT, failure.to_string()));
     };
-    end.notify_waiters();
-    // The next button must not find this node still ready.
+    stop_trigger.notify_waiters();
+    // Keep the lock until the node is unready, so that the next button press waits for it to return.
     _ = timeout(STOPPED_NODE_UNREADY_TIMEOUT, wait_for_readiness(node, false)).await;
     Ok(String::new())
 }
@@ -121,9 +121,9 @@ mod tests {
     #[test]
     fn only_requests_from_the_chat_page_are_accepted() {
         let is_accepted = |origin: &'static str, host: &'static str| {
-            let named = [(header::ORIGIN, origin), (header::HOST, host)];
-            let named = named.into_iter().filter(|(_, value)| !value.is_empty());
-            check_origin(&named.map(|(name, value)| (name, value.parse().expect("a value"))).collect(), 3000).is_ok()
+            let headers = [(header::ORIGIN, origin), (header::HOST, host)];
+            let headers = headers.into_iter().filter(|(_, value)| !value.is_empty());
+            check_origin(&headers.map(|(name, value)| (name, value.parse().expect("a value"))).collect(), 3000).is_ok()
         };
         assert!(is_accepted("http://127.0.0.1:3000", "127.0.0.1:3000"));
         assert!(is_accepted("http://localhost:3000", "localhost:3000"));

@@ -262,7 +262,9 @@ impl DevWorker {
         let mut group = ProcessGroup::spawn(command).map_err(|error| describe_exit_status(&Err(error)))?;
         tokio::select! {
             ended = group.wait() => Err(describe_exit_status(&ended)),
-            () = wait_for_phase(&self.cluster, name, Some(WorkerPhase::Ready)) => Ok(WorkerProcess { name: name.to_owned(), address, group }),
+            () = wait_for_phase(&self.cluster, name, Some(WorkerPhase::Ready)) => {
+                Ok(WorkerProcess { name: name.to_owned(), address, group })
+            }
             () = sleep(WORKER_READY_TIMEOUT) => Err(format!(
                 "is not ready after {} s. It must call \"await moim(io)\", and listen on process.env.PORT within that time",
                 WORKER_READY_TIMEOUT.as_secs()

@@ -42,12 +42,12 @@ pub async fn read_event_stream(
 
 /// Removes the complete events from the buffer and passes them to `on_event`. Each ends with an empty line.
 fn dispatch_buffered_sse_events(buffer: &mut Vec<u8>, on_event: &mut impl FnMut(&ServerSentEvent)) {
-    let mut done = 0;
-    while let Some(length) = buffer[done..].windows(2).position(|two| two == b"\n\n") {
-        on_event(&parse_server_sent_event(&String::from_utf8_lossy(&buffer[done..done + length])));
-        done += length + 2;
+    let mut consumed = 0;
+    while let Some(length) = buffer[consumed..].windows(2).position(|pair| pair == b"\n\n") {
+        on_event(&parse_server_sent_event(&String::from_utf8_lossy(&buffer[consumed..consumed + length])));
+        consumed += length + 2;
     }
-    buffer.drain(..done);
+    buffer.drain(..consumed);
 }
 
 fn parse_server_sent_event(text: &str) -> ServerSentEvent {

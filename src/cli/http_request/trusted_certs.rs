@@ -39,11 +39,12 @@ pub fn read_tls_config(file: &str) -> Result<Arc<ClientConfig>, String> {
     let given: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem.as_bytes()).collect();
     let given = given.map_err(|error| error.to_string())?;
     let mut roots = RootCertStore::empty();
-    if roots.add_parsable_certificates(given.iter().cloned()).0 == 0 {
+    let (added, _) = roots.add_parsable_certificates(given.iter().cloned());
+    if added == 0 {
         return Err("it contains no PEM certificate, which begins with -----BEGIN CERTIFICATE-----".to_owned());
     }
-    let signed = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
-    let verifier = Arc::new(PinnedCertVerifier { pinned: given, webpki: signed.map_err(|error| error.to_string())? });
+    let webpki = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();
+    let verifier = Arc::new(PinnedCertVerifier { pinned: given, webpki: webpki.map_err(|error| error.to_string())? });
     let builder = ClientConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().map_err(|error| error.to_string())?;
     Ok(Arc::new(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()))

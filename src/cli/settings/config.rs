@@ -48,7 +48,9 @@ impl ConfigCommand {
                 }
             }
             ConfigSubcommand::Show(settings) => {
-                settings.unread_file_warning().as_deref().into_iter().for_each(print_error);
+                if let Some(warning) = settings.unread_file_warning() {
+                    print_error(&warning);
+                }
                 let sources = settings.merge_sources()?;
                 let defaults = sources.explicit_defaults();
                 let (mut config, origins) = sources.explain_full()?;
@@ -71,9 +73,9 @@ fn default_config_toml() -> String {
         String::from("# moim's settings with their defaults. Flags and MOIM_ variables override this file.\n");
     let mut section = "";
     for key in FULL_KEYS {
-        let of = key.name.split_once('.').map_or("", |(of, _)| of);
-        if of != section {
-            section = of;
+        let key_section = key.name.split_once('.').map_or("", |(section, _)| section);
+        if key_section != section {
+            section = key_section;
             text.push('\n');
         }
         text += &format!("# {}\n# {} = {}\n", key.help, key.name, setting_default_as_toml(key));
@@ -85,7 +87,7 @@ fn setting_default_as_toml(key: &FullKey) -> String {
     if key.many {
         let items = key.default.split(',').filter(|item| !item.is_empty());
         format!("[{}]", items.map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", "))
-    } else if key.is_switch() || key.kind == "N" && !key.default.is_empty() {
+    } else if key.is_switch() || (key.kind == "N" && !key.default.is_empty()) {
         key.default.into()
     } else {
         format!("\"{}\"", key.default)
@@ -103,7 +105,9 @@ mod tests {
             .lines()
             .skip(1)
             .map(|line| line.strip_prefix("# ").unwrap_or(line))
-            .fold(String::new(), |text, line| if line.contains(" = ") { text + line + "\n" } else { text });
+            .filter(|line| line.contains(" = "))
+            .flat_map(|line| [line, "\n"])
+            .collect();
         let (config, _) = Settings::default().file("moim.toml", &file).expect("valid").explain_full().expect("checked");
         let default = FullConfig::default();
         for key in FULL_KEYS.iter().filter(|key| !key.default.is_empty()) {

@@ -85,8 +85,8 @@ impl SettingsArgs {
     /// Format of the log according to flags and environment only, because the configuration may be unreadable.
     pub fn log_format(&self) -> LogFormat {
         let flag = self.flags.iter().find(|(key, _)| key.name == "log.format").map(|(_, text)| text.clone());
-        let named = flag.or_else(|| std::env::var("MOIM_LOG_FORMAT").ok());
-        named.and_then(|text| log_format::parse(&text).ok()).unwrap_or(LogFormat::Text)
+        let text = flag.or_else(|| std::env::var("MOIM_LOG_FORMAT").ok());
+        text.and_then(|text| log_format::parse(&text).ok()).unwrap_or(LogFormat::Text)
     }
 }
 

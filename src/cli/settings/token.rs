@@ -132,8 +132,8 @@ impl CreateTokenCommand {
         if self.readonly || only_reads {
             claims[auth::READ_ONLY_CLAIM] = true.into();
         }
-        // A token without the claim `rooms` would read all rooms of the nodes' setting.
-        let rooms = self.rooms.or(only_reads.then(Vec::new));
+        // Without a `rooms` claim, the token would inherit the nodes' `rights.rooms`.
+        let rooms = if only_reads { Some(Vec::new()) } else { self.rooms };
         for (name, patterns) in [("rooms", rooms), ("read", self.read), ("namespaces", self.namespaces)] {
             if let Some(patterns) = patterns {
                 value::list::refuse_brackets(&patterns.join(","))
@@ -207,8 +207,10 @@ fn read_token_keys(path: &Path) -> Result<Vec<TokenKey>, CliError> {
 /// milliseconds.
 fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = value::duration::parse(text)?;
-    let is_possible = (1..=TOKEN_TTL_SECONDS_MAX).contains(&ttl.as_secs());
-    is_possible.then_some(ttl).ok_or_else(|| "the token lifetime must be between 1s and 36500d".to_owned())
+    if !(1..=TOKEN_TTL_SECONDS_MAX).contains(&ttl.as_secs()) {
+        return Err("the token lifetime must be between 1s and 36500d".to_owned());
+    }
+    Ok(ttl)
 }
 
 fn parse_user(name: &str) -> Result<User, String> {

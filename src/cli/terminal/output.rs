@@ -39,18 +39,23 @@ pub fn try_write_stdout(bytes: &[u8]) -> bool {
 /// # Errors
 /// Fails if a write to standard output has failed.
 pub fn fail_on_stdout_error() -> Result<(), CliError> {
-    let lacks = |error| CliError::failed(format!("standard output cannot be written: {error}"));
-    FIRST_STDOUT_ERROR.get().map_or(Ok(()), |error| Err(lacks(error)))
-}
-
-/// Writes a part of an endless output. Exits the process when nobody reads it any more (`| head`).
-pub fn print_or_exit_if_closed(text: &str) {
-    if !try_write_stdout(text.as_bytes()) {
-        exit(fail_on_stdout_error().map_or_else(|failure| failure.print_and_get_exit_code().into(), |()| 0));
+    match FIRST_STDOUT_ERROR.get() {
+        Some(error) => Err(CliError::failed(format!("standard output cannot be written: {error}"))),
+        None => Ok(()),
     }
 }
 
-/// Number of characters that a line of text may have in this terminal.
+/// Writes part of an endless stream of output, and exits the process once the reader is gone (`| head`).
+pub fn print_or_exit_if_closed(text: &str) {
+    if !try_write_stdout(text.as_bytes()) {
+        match fail_on_stdout_error() {
+            Ok(()) => exit(0),
+            Err(failure) => exit(failure.print_and_get_exit_code().into()),
+        }
+    }
+}
+
+/// The width to wrap text at in this terminal.
 pub fn terminal_line_width() -> usize {
     terminal_size().map_or(TERMINAL_LINE_WIDTH_MAX, |(columns, _)| usize::from(columns.0).min(TERMINAL_LINE_WIDTH_MAX))
 }
@@ -76,29 +81,29 @@ pub fn print_progress(line: &str) {
 /// Breaks long lines between words. A line with columns, which are two spaces apart, stays as it is. So does text in
 /// quotes, because it may be a command that somebody copies.
 pub fn wrap_lines(text: &str, columns: usize) -> String {
-    let mut folded = String::new();
+    let mut wrapped = String::new();
     for line in text.split_inclusive('\n') {
         if line.trim_start().contains("  ") {
-            folded += line;
+            wrapped += line;
             continue;
         }
         let mut width = 0;
         let mut is_quoted = false;
-        let is_end = |c: char| {
+        let is_word_end = |c: char| {
             is_quoted ^= c == '"';
             c == ' ' && !is_quoted
         };
-        for word in line.split_inclusive(is_end) {
+        for word in line.split_inclusive(is_word_end) {
             if width > 0 && width + word.trim_end().chars().count() > columns {
-                folded.truncate(folded.trim_end().len());
-                folded.push('\n');
+                wrapped.truncate(wrapped.trim_end().len());
+                wrapped.push('\n');
                 width = 0;
             }
-            folded += word;
+            wrapped += word;
             width += word.chars().count();
         }
     }
-    folded
+    wrapped
 }
 
 /// Formats a number with its noun, such as `1 room` and `2 rooms`.

@@ -20,8 +20,8 @@ pub struct AlternateScreen(());
 impl AlternateScreen {
     /// Switches to the alternate screen. `None` if standard output is no terminal, or one that does not support it.
     pub fn open() -> Option<Self> {
-        let can = stdout().is_terminal() && env::var_os("TERM").is_some_and(|term| term != "dumb");
-        can.then(|| {
+        let is_supported = stdout().is_terminal() && env::var_os("TERM").is_some_and(|term| term != "dumb");
+        is_supported.then(|| {
             print_stdout("\x1b[?1049h\x1b[?25l");
             Self(())
         })
@@ -30,10 +30,8 @@ impl AlternateScreen {
     /// Shows as much of the text as fits.
     pub fn show(&self, text: &str, colour: impl Fn(usize) -> Option<TerminalColour>) {
         let (columns, rows) = terminal_size::terminal_size().map_or((80, 24), |(columns, rows)| (columns.0, rows.0));
-        print_or_exit_if_closed(&terminal_redraw_sequence(&colour_lines(
-            &crop_to_terminal(&wrap_lines(text, terminal_line_width()), columns.into(), rows.into()),
-            colour,
-        )));
+        let visible = crop_to_terminal(&wrap_lines(text, terminal_line_width()), columns.into(), rows.into());
+        print_or_exit_if_closed(&terminal_redraw_sequence(&colour_lines(&visible, colour)));
     }
 }
 

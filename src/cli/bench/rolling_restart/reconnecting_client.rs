@@ -117,10 +117,11 @@ impl ReconnectingClient {
             self.recovery = client.recovery_state(self.recovery.take().and_then(|last| last.offset));
             // The client closes its end of the connection too, because the server waits for that.
             drop(client);
-            match finished.run_until_cancelled(self.reconnect()).await {
-                Some((back, recovered)) => (client, joined) = (back, recovered),
-                None => return self,
-            }
+            let Some((new_client, is_recovered)) = finished.run_until_cancelled(self.reconnect()).await else {
+                return self;
+            };
+            client = new_client;
+            joined = is_recovered;
         }
     }
 
@@ -171,14 +172,17 @@ impl ReconnectingClient {
     async fn reconnect(&mut self) -> (BenchClient, bool) {
         let mut backoff = RECONNECT_BACKOFF_MIN;
         for attempt in 1.. {
-            sleep(backoff.mul_f64(0.5 + f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX))).await;
+            let jitter = 0.5 + f64::from(getrandom::u32().unwrap_or(0)) / f64::from(u32::MAX);
+            sleep(backoff.mul_f64(jitter)).await;
             let target = self.targets[attempt % self.targets.len()].clone();
             match BenchClient::connect(target, self.recovery.clone()).await {
                 Ok((client, timing)) => {
-                    if let Some(away) = self.disconnected_at.take() {
-                        self.run.gaps.record(away.elapsed());
+                    if let Some(disconnected_at) = self.disconnected_at.take() {
+                        self.run.gaps.record(disconnected_at.elapsed());
                     }
-                    self.run.new_sessions.fetch_add(u64::from(!timing.recovered), Ordering::Relaxed);
+                    if !timing.recovered {
+                        self.run.new_sessions.fetch_add(1, Ordering::Relaxed);
+                    }
                     return (client, timing.recovered);
                 }
                 Err(_) => {

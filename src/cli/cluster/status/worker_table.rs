@@ -95,7 +95,8 @@ mod tests {
 
     #[test]
     fn node_of_an_older_version_reports_neither_stops_nor_handover() {
-        let links = [("a", None), ("b", Some("")), ("c", Some("2"))].map(|(name, it)| link(name, "move_version", it));
+        let links =
+            [("a", None), ("b", Some("")), ("c", Some("2"))].map(|(name, version)| link(name, "move_version", version));
         let expected = "
 WORKER  PHASE  NODES  CLIENTS  HANDOVER         RECOVERY
 a       ready  1/1    0        no               no

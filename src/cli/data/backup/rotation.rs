@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_has_the_number_the_time_in_utc_and_the_cluster() {
+    fn name_contains_number_utc_time_and_cluster() {
         let name = BackupName::new(12, 1_700_000_000_000, "t4bd").unwrap();
         assert_eq!(name.file, "moim-000012-20231114T221320Z-t4bd.backup");
         assert_eq!(BackupName::new(12, 0, "../t4bd"), None);

@@ -30,7 +30,9 @@ impl Backslashes {
         for (length, next) in runs(json) {
             // The escape of a quote comes from the CSV reader, and not from the file.
             let length = if is_csv && next == '"' { length - length % 2 } else { length };
-            if length % 2 == 1 || length % 4 == 2 && !escapes.contains(next) {
+            // Halving the run must leave a whole number of backslashes, and valid escapes.
+            let is_explained_by_doubling = length % 4 == 0 || (length % 4 == 2 && escapes.contains(next));
+            if !is_explained_by_doubling {
                 *self = Self::Intact;
             } else if length > 0 && *self == Self::Absent {
                 *self = Self::Doubled { first_line: line };

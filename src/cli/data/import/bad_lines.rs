@@ -8,24 +8,26 @@ use crate::cli::{CliError, pluralize, print_error, terminal::output::sanitize_fo
 pub const BAD_LINES_MAX: u64 = 20;
 
 #[derive(Default)]
-pub struct BadLines(u64);
+pub struct BadLines {
+    count: u64,
+}
 
 impl BadLines {
     pub fn report(&mut self, location: impl Display, why: String) {
-        self.0 += 1;
+        self.count += 1;
         print_error(&format!("{location}: {}", sanitize_for_terminal(why)));
     }
 
     pub fn are_too_many(&self) -> bool {
-        self.0 >= BAD_LINES_MAX
+        self.count >= BAD_LINES_MAX
     }
 
     /// Fails if any line was reported.
     pub fn into_result(self) -> Result<(), CliError> {
-        if self.0 == 0 {
+        if self.count == 0 {
             return Ok(());
         }
-        let bad = pluralize(self.0, "bad line");
+        let bad = pluralize(self.count, "bad line");
         let more = if self.are_too_many() { " and any more like them" } else { "" };
         Err(CliError::Usage(format!("nothing was imported; fix the {bad}{more}, then try again")))
     }

@@ -41,14 +41,17 @@ impl<I: Iterator<Item = io::Result<Record>>> Batcher<I> {
             let name = record.room.clone();
             let is_same_room = self.last.as_ref().is_some_and(|(last, _)| *last == name);
             let message = self.number_message(record)?;
-            match rooms.last_mut().filter(|_| is_same_room) {
-                Some(room) => room.messages.push(message),
-                None => rooms.push(ImportRoom {
-                    ns: Some(name.0.to_string()),
-                    room: name.1.to_string(),
-                    total: self.totals.seek(&name)?,
+            if is_same_room && let Some(room) = rooms.last_mut() {
+                room.messages.push(message);
+            } else {
+                let total = self.totals.seek(&name)?;
+                let (ns, room) = name;
+                rooms.push(ImportRoom {
+                    ns: Some(ns.to_string()),
+                    room: room.to_string(),
+                    total,
                     messages: vec![message],
-                }),
+                });
             }
         }
         Ok((!rooms.is_empty()).then_some(ImportRequest { rooms, ..ImportRequest::default() }))
@@ -60,7 +63,9 @@ impl<I: Iterator<Item = io::Result<Record>>> Batcher<I> {
         Record { room, micros, line, id, user, text, fields, .. }: Record,
     ) -> io::Result<ImportMessage> {
         let at = micros / 1000;
-        if self.last.replace((room, at)) != self.last {
+        let current = Some((room, at));
+        if self.last != current {
+            self.last = current;
             self.repeats = HashMap::new();
         }
         let digest = content_digest(&user, &text, 0);

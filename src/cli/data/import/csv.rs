@@ -61,11 +61,11 @@ impl Csv {
 
     pub fn next_object(&mut self) -> io::Result<Option<Object>> {
         while let Some(Row { line, cells, has_quotes }) = self.rows.next_row()? {
-            // Files that were concatenated have a header each.
-            let is_filler = cells.as_ref().is_ok_and(|cells| {
+            // Concatenated files repeat the header.
+            let is_blank_or_header = cells.as_ref().is_ok_and(|cells| {
                 cells.iter().all(|cell| cell.trim().is_empty()) || column_names(cells).eq(&self.header.names)
             });
-            if line > self.header.line && !is_filler {
+            if line > self.header.line && !is_blank_or_header {
                 let cells = match cells {
                     Ok(cells) if has_quotes && self.header.may_be_unquoted => self.check_quotes(line, cells),
                     cells => cells,
@@ -123,11 +123,12 @@ impl Header {
             _ => &DELIMITERS,
         };
         let candidates = || delimiters.iter().flat_map(|delimiter| Self::candidates(start, *delimiter));
-        if let Some(header) = candidates().filter(|it| it.missing(map).is_empty()).min_by_key(|it| it.line) {
+        if let Some(header) = candidates().filter(|row| row.missing(map).is_empty()).min_by_key(|row| row.line) {
             return Ok(header);
         }
-        let closest = candidates().min_by_key(|it| (it.missing(map).len(), it.line, Reverse(it.names.len())));
-        // A header in a legacy encoding is no candidate. A character that the end of `start` cuts is no error.
+        let closest = candidates().min_by_key(|row| (row.missing(map).len(), row.line, Reverse(row.names.len())));
+        // A header in a legacy encoding is never a candidate, so report the encoding instead. Ignore a character that
+        // is merely cut off at the end of `start`.
         if let Err(error) = str::from_utf8(start)
             && error.error_len().is_some()
         {
@@ -151,9 +152,9 @@ impl Header {
             let cells = cells.ok()?;
             let is_padded = cells.iter().skip(1).all(|cell| cell.starts_with(' '));
             let names: Vec<_> = column_names(&cells).map(str::to_owned).collect();
-            let named = names.iter().filter(|name| !name.is_empty()).count();
+            let name_count = names.iter().filter(|name| !name.is_empty()).count();
             let may_be_unquoted = !has_quotes && UNQUOTED_DELIMITERS.contains(&delimiter);
-            (named > 1).then_some(Self { line, delimiter, names, is_padded, may_be_unquoted })
+            (name_count > 1).then_some(Self { line, delimiter, names, is_padded, may_be_unquoted })
         })
     }
 
@@ -230,7 +231,9 @@ impl<R: BufRead> Rows<R> {
                 ReadFieldResult::End => return Ok(None),
                 ReadFieldResult::Field { record_end } => {
                     // Except at the end of the input, the last byte is a delimiter or a line end.
-                    raw.truncate(raw.len() - usize::from(read > 0));
+                    if read > 0 {
+                        raw.pop();
+                    }
                     cells.push(checked_cell(&raw, mem::take(&mut cell)));
                     has_quotes |= raw.starts_with(b"\"");
                     raw.clear();
@@ -263,7 +266,9 @@ struct LineCounter {
 impl LineCounter {
     fn count(&mut self, bytes: &[u8]) {
         for &byte in bytes {
-            self.line += u64::from(byte == b'\r' || byte == b'\n' && self.previous != b'\r');
+            if byte == b'\r' || (byte == b'\n' && self.previous != b'\r') {
+                self.line += 1;
+            }
             self.previous = byte;
         }
     }

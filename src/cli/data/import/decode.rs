@@ -24,7 +24,7 @@ pub fn decode(input: Input) -> io::Result<Input> {
     if let Some([b'0'..=b'9', ..]) = magic.strip_prefix(b"moim backup ") {
         return refuse("it is a backup, so use \"moim restore\", or convert it with \"moim export --from\"");
     }
-    let unit = match magic[..] {
+    let unit_from_bytes = match magic[..] {
         [b'P', b'K', 3, 4, ..] => {
             return refuse("it is a workbook or a ZIP archive, so save it as \"CSV UTF-8\", or unpack it with unzip");
         }
@@ -36,7 +36,7 @@ pub fn decode(input: Input) -> io::Result<Input> {
         [0xfe, 0xff, ..] | [0, _, ..] => u16::from_be_bytes,
         _ => return refuse_compressed(&mut &magic[..]).map(|()| input),
     };
-    Ok(Box::new(BufReader::new(Utf16 { input, unit, decoded: Cursor::default() })))
+    Ok(Box::new(BufReader::new(Utf16 { input, unit_from_bytes, decoded: Cursor::default() })))
 }
 
 /// Returns the first bytes of a stream, and the whole stream.
@@ -72,7 +72,7 @@ impl Read for Gzip {
 
 struct Utf16 {
     input: Input,
-    unit: fn([u8; 2]) -> u16,
+    unit_from_bytes: fn([u8; 2]) -> u16,
     decoded: Cursor<Vec<u8>>,
 }
 
@@ -82,17 +82,19 @@ impl Utf16 {
         let mut decoded = Vec::new();
         self.input.by_ref().take(UTF16_CHUNK_BYTES).read_to_end(&mut bytes)?;
         // A chunk must not end between the halves of a surrogate pair.
-        if bytes.last_chunk().is_some_and(|last| (0xd800..0xdc00).contains(&(self.unit)(*last))) {
+        if bytes.last_chunk().is_some_and(|last| (0xd800..0xdc00).contains(&(self.unit_from_bytes)(*last))) {
             self.input.by_ref().take(2).read_to_end(&mut bytes)?;
         }
         let (units, odd_byte) = bytes.as_chunks();
-        for char in char::decode_utf16(units.iter().copied().map(self.unit)) {
+        for char in char::decode_utf16(units.iter().copied().map(self.unit_from_bytes)) {
             match char {
                 Ok(char) => decoded.extend_from_slice(char.encode_utf8(&mut [0; 4]).as_bytes()),
                 Err(_) => decoded.push(INVALID_UTF8),
             }
         }
-        decoded.extend(odd_byte.iter().map(|_| INVALID_UTF8));
+        if !odd_byte.is_empty() {
+            decoded.push(INVALID_UTF8);
+        }
         Ok(decoded)
     }
 }

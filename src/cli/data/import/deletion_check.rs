@@ -19,15 +19,15 @@ pub struct DeletionCheck {
 impl DeletionCheck {
     pub async fn after_batch(&mut self, admin: &AdminClient, batch: &ImportRequest, skipped: u64) {
         for ImportRoom { ns, room, total, messages } in &batch.rooms {
-            let is_resumed = self.sent > 0;
+            let spans_batches = self.sent > 0;
             self.sent += messages.len() as u64;
             self.imported += (messages.len() as u64).saturating_sub(skipped);
-            if Some(self.sent) < *total {
+            if total.is_some_and(|total| self.sent < total) {
                 continue;
             }
             let Self { imported, .. } = std::mem::take(self);
-            // A node that restarts just now must not fail the import.
-            if is_resumed
+            // Ignore errors, so that a restarting node does not fail the import.
+            if spans_batches
                 && let Ok(entries) = room_entries(admin, ns.as_deref().unwrap_or("/"), room).await
                 && entries < imported
             {

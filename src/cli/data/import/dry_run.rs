@@ -51,7 +51,8 @@ struct Retention {
 
 /// Checks messages that are sorted by room and time. Fails with the exit code of the first refusal.
 pub async fn check(admin: &mut AdminClient, sorted: impl Iterator<Item = io::Result<Record>>) -> Result<(), CliError> {
-    let chat = admin.status_and_responder::<Status>().await?.0.chat.unwrap_or_default();
+    let (status, _) = admin.status_and_responder::<Status>().await?;
+    let chat = status.chat.unwrap_or_default();
     if chat.retention.is_none() {
         print_error("warning: the cluster does not report its history limits, so they are not checked");
     }
@@ -91,7 +92,11 @@ impl DryRun<'_> {
     async fn check_on_node(&mut self, record: &Record) -> Result<(), CliError> {
         let Record { room: (ns, room), line, .. } = record;
         let bytes = content_bytes(record);
-        if self.is_full() || self.accepted.as_ref().is_some_and(|(known, most)| known == ns && bytes <= *most) {
+        let is_covered = self
+            .accepted
+            .as_ref()
+            .is_some_and(|(accepted_ns, accepted_bytes)| accepted_ns == ns && bytes <= *accepted_bytes);
+        if self.has_too_many_refusals() || is_covered {
             return Ok(());
         }
         // Only the size matters, and the quotes count.
@@ -108,14 +113,18 @@ impl DryRun<'_> {
     }
 
     async fn check_room(&mut self, room: &RoomSummary) -> Result<(), CliError> {
-        (self.rooms, self.messages) = (self.rooms + 1, self.messages + room.messages);
+        self.rooms += 1;
+        self.messages += room.messages;
         let (ns, name) = &room.name;
         if self.rooms <= LISTED_ROOMS_MAX {
             let [from, to] = [room.oldest, room.newest].map(|message| format_utc(message.at as i64));
             let line = format!("{name} in {ns}: {}, {from} to {to}", pluralize(room.messages, "message"));
             print_wrapped(&(sanitize_for_terminal(line) + "\n"));
         }
-        let Some(retention) = self.chat.retention.filter(|_| !self.is_full()) else { return Ok(()) };
+        if self.has_too_many_refusals() {
+            return Ok(());
+        }
+        let Some(retention) = self.chat.retention else { return Ok(()) };
         #[expect(clippy::disallowed_methods, reason = "a dry run only predicts, and the status has no time")]
         let now = wall_clock();
         self.refusals.extend(room.refusals(retention, now).into_iter().map(CliError::Unsafe));
@@ -134,7 +143,7 @@ impl DryRun<'_> {
         Ok(())
     }
 
-    fn is_full(&self) -> bool {
+    fn has_too_many_refusals(&self) -> bool {
         self.refusals.len() as u64 >= BAD_LINES_MAX
     }
 
@@ -150,7 +159,7 @@ impl DryRun<'_> {
             return Ok(());
         };
         self.refusals.iter().for_each(|refusal| print_error(&refusal.to_string()));
-        let more = if self.is_full() { ", possibly for other reasons too" } else { "" };
+        let more = if self.has_too_many_refusals() { ", possibly for other reasons too" } else { "" };
         print_error(&format!("the import of {what} would fail{more}; nothing was changed"));
         Err(CliError::Reported(first.exit_code()))
     }

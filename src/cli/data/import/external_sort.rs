@@ -61,14 +61,17 @@ impl<T: Ord + Serialize + DeserializeOwned + 'static> ExternalSort<T> {
         runs.push(Box::new(buffer.into_iter().map(Ok)));
         let count = runs.len();
         let mut heads = BinaryHeap::new();
-        let mut head_of =
+        let mut next_from_run =
             move |run: usize| runs[run].next().transpose().map(|head| head.map(|item| Reverse((item, run))));
         for run in 0..count {
-            heads.extend(head_of(run)?);
+            heads.extend(next_from_run(run)?);
         }
         Ok(iter::from_fn(move || {
             let Reverse((item, run)) = heads.pop()?;
-            Some(head_of(run).map(|next| heads.extend(next)).map(|()| item))
+            Some(next_from_run(run).map(|next| {
+                heads.extend(next);
+                item
+            }))
         }))
     }
 }

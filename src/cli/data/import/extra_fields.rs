@@ -24,8 +24,13 @@ impl ExtraFields {
         for (name, json) in RawJsonObject::read(json).iter().flat_map(RawJsonObject::members) {
             let name = format!("{name:.100}");
             let has_capacity = self.paths.len() < FIELDS_MAX || self.paths.contains_key(&name);
-            let is_listed = has_capacity && add_paths(self.paths.entry(name.clone()).or_default(), &name, json);
-            self.is_truncated |= !is_listed;
+            if !has_capacity {
+                self.is_truncated = true;
+                continue;
+            }
+            let paths = self.paths.entry(name.clone()).or_default();
+            let is_complete = add_paths(paths, &name, json);
+            self.is_truncated |= !is_complete;
         }
     }
 
@@ -47,7 +52,10 @@ fn add_paths(paths: &mut BTreeSet<String>, path: &str, json: &str) -> bool {
         && !elements.is_empty()
     {
         elements.iter().all(|element| add_paths(paths, path, element.get()))
+    } else if paths.len() < PATHS_MAX {
+        paths.insert(path.to_owned());
+        true
     } else {
-        paths.contains(path) || paths.len() < PATHS_MAX && paths.insert(path.to_owned())
+        paths.contains(path)
     }
 }

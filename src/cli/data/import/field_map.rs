@@ -110,17 +110,17 @@ fn find_path<'a>(object: &'a RawJsonObject, path: &str) -> Option<Member<'a>> {
 /// The name and the JSON of a member. Of members with the same name the last one counts, as in `JSON.parse`.
 fn find_member<'a, 'json>(object: &'a RawJsonObject<'json>, wanted: &str) -> Option<(&'a str, &'json str, Case)> {
     let members = object.members().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
-    members.fold(None, |found, (name, json)| match found {
+    members.fold(None, |best, (name, json)| match best {
         _ if name == wanted => Some((name, json, Case::Exact)),
         None => Some((name, json, Case::Other)),
-        Some((_, _, Case::Exact)) => found,
+        Some((_, _, Case::Exact)) => best,
         Some(_) => Some((name, json, Case::Ambiguous)),
     })
 }
 
 fn parse_mapping(text: &str) -> Result<(Field, String), &'static str> {
     let (field, name) = text.split_once('=').unwrap_or_default();
-    match Field::ALL.into_iter().find(|known| known.usual_names()[0] == field.trim()) {
+    match Field::ALL.into_iter().find(|candidate| candidate.usual_names()[0] == field.trim()) {
         Some(field) if !name.trim().is_empty() => Ok((field, name.trim().to_owned())),
         _ => Err("expected FIELD=NAME, such as user=author, where FIELD is room, user, text, time, id or ns"),
     }

@@ -57,7 +57,8 @@ impl FileOrder {
             let step = record.micros.cmp(last_micros);
             *last_micros = record.micros;
             steps.add(step);
-            return self.file.add(step);
+            self.file.add(step);
+            return;
         }
         if self.rooms.len() == RECENT_ROOMS_MAX {
             self.rooms.clear();
@@ -68,14 +69,14 @@ impl FileOrder {
 
     /// The steps that decide a room's direction: its own, unless all its times are equal.
     fn steps_of(&self, room: &RoomName) -> Steps {
-        let own = self.rooms.get(room).map(|(_, steps)| *steps);
-        own.filter(|steps| steps.rises + steps.falls > 0).unwrap_or(self.file)
+        let room_steps = self.rooms.get(room).map(|(_, steps)| *steps);
+        room_steps.filter(|steps| steps.rises + steps.falls > 0).unwrap_or(self.file)
     }
 
     /// The steps that decide for each room with ties.
     fn steps_of_ties(&self) -> impl Iterator<Item = Steps> {
-        let known = self.rooms.iter().filter(|(_, (_, steps))| steps.ties > 0).map(|(room, _)| self.steps_of(room));
-        known.chain((self.has_forgotten_rooms && self.file.ties > 0).then_some(self.file))
+        let tracked = self.rooms.iter().filter(|(_, (_, steps))| steps.ties > 0).map(|(room, _)| self.steps_of(room));
+        tracked.chain((self.has_forgotten_rooms && self.file.ties > 0).then_some(self.file))
     }
 
     /// Tells the operator how ties are ordered, unless all rooms are clearly oldest first.
@@ -128,7 +129,7 @@ mod tests {
             records.push(record);
         }
         records.sort();
-        order.order_ties(records.into_iter().map(Ok), bytes_max).unwrap().map(|it| it.unwrap().line).collect()
+        order.order_ties(records.into_iter().map(Ok), bytes_max).unwrap().map(|record| record.unwrap().line).collect()
     }
 
     #[test]

@@ -112,7 +112,8 @@ mod tests {
     /// Each object as `LINE JSON` or `LINE! CAUSE`.
     fn read_from(input: impl BufRead + 'static) -> io::Result<Vec<String>> {
         let mut objects = Objects::open(input, &FieldMap::default())?;
-        let show = |(line, json): Object| json.map_or_else(|why| format!("{line}! {why}"), |it| format!("{line} {it}"));
+        let show =
+            |(line, json): Object| json.map_or_else(|why| format!("{line}! {why}"), |json| format!("{line} {json}"));
         iter::from_fn(|| objects.next_object().transpose()).map(|object| object.map(show)).collect()
     }
 
@@ -180,7 +181,7 @@ mod tests {
             (b"user,time,text\na,1,\"open\nb,2,next\n", "quote"),
         ] {
             let objects = read(bytes).unwrap();
-            assert!(objects.iter().any(|it| it.starts_with("2! ") && it.contains(cause)), "{objects:?}");
+            assert!(objects.iter().any(|object| object.starts_with("2! ") && object.contains(cause)), "{objects:?}");
         }
     }
 

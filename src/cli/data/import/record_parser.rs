@@ -74,14 +74,14 @@ impl<'a> RecordParser<'a> {
         let time = self.find(Field::Time, line, &object)?;
         let id = self.find(Field::Id, line, &object)?;
         let missing = |field| describe_missing(field, &options.map, &object);
-        let name = |field, member, default: Option<&str>| match value(member) {
+        let name = |field, member, default: Option<&str>| match non_null_json(member) {
             Some(json) if is_csv && let Some(id) = cells::object_id(json) => Ok(id.to_owned()),
             Some(json) => parse_name(field, json),
             None => default.map(str::to_owned).ok_or_else(|| missing(field)),
         };
         let ns = ns.filter(|ns| ns.json != "null" || ns.name == Some("ns"));
-        // The id stays among the fields, because replies name a message by it. Slack's `ts` is such an id too.
-        let used = [ns, room, user, text, time.filter(|time| time.name != Some("ts"))].map(|member| member?.name);
+        // Ids, including Slack's `ts`, are also kept as extra fields, because replies refer to them.
+        let used_names = [ns, room, user, text, time.filter(|time| time.name != Some("ts"))].map(|member| member?.name);
         let record = Record {
             room: (
                 checked_name(Field::Ns, name(Field::Ns, ns, Some(&options.ns))?, Namespace::new)?,
@@ -91,20 +91,21 @@ impl<'a> RecordParser<'a> {
                 Some(Member { json: "null", .. }) => User::SERVER,
                 _ => checked_name(Field::User, name(Field::User, user, None)?, User::new)?,
             },
-            text: minify_json(value(text).unwrap_or("\"\"")),
-            micros: self.parse_time(line, value(time).ok_or_else(|| missing(Field::Time))?)?,
+            text: minify_json(non_null_json(text).unwrap_or("\"\"")),
+            micros: self.parse_time(line, non_null_json(time).ok_or_else(|| missing(Field::Time))?)?,
             line,
             index,
-            id: match value(id) {
+            id: match non_null_json(id) {
                 Some(json) if is_csv && let Some(id) = cells::plain_id(json) => Some(id.to_owned()),
                 json => json.and_then(parse_source_id),
             },
-            fields: other_fields(&object, |name, json| used.contains(&Some(name)) || self.is_csv && json == "null"),
+            fields: other_fields(&object, |name, json| used_names.contains(&Some(name)) || (is_csv && json == "null")),
         };
-        if !is_csv && value(text).is_none() {
+        if !is_csv && non_null_json(text).is_none() {
             self.warnings.add(line, "the message has no text, so it is imported with an empty one");
         }
-        check_record(&record).map(|()| record).map_err(str::to_owned)
+        check_record(&record)?;
+        Ok(record)
     }
 
     /// Refuses a file in which no object had the text or a field of `--map`, because the name is probably wrong.
@@ -129,14 +130,14 @@ impl<'a> RecordParser<'a> {
     fn find<'o>(&mut self, field: Field, line: u64, object: &'o RawJsonObject) -> Result<Option<Member<'o>>, String> {
         let Some(member) = self.options.map.find(field, object) else { return Ok(None) };
         self.unmatched.retain(|unmatched| *unmatched != field);
-        let has_default = field == Field::Ns || field == Field::Room && self.options.room.is_some();
+        let has_default = field == Field::Ns || (field == Field::Room && self.options.room.is_some());
         if has_default && !self.options.map.is_mapped(field) {
             // Slack's `room` describes a call.
             if field == Field::Room && unwrap_scalar(member.json).starts_with('{') {
                 return Ok(None);
             }
-            let is_loose = member.case != Case::Exact || field == Field::Room && member.json.starts_with('{');
-            if is_loose && self.is_complete_with_exact_names(object) {
+            let is_inexact_match = member.case != Case::Exact || (field == Field::Room && member.json.starts_with('{'));
+            if is_inexact_match && self.is_complete_with_exact_names(object) {
                 let name = member.name.unwrap_or_default();
                 let advice = format!("to use it in place of --{field}, add --map {field}={name}");
                 self.warnings.add(line, &format!("\"{name}\" is only kept as a field; {advice}"));
@@ -184,7 +185,7 @@ impl<'a> RecordParser<'a> {
     }
 }
 
-fn value(member: Option<Member<'_>>) -> Option<&str> {
+fn non_null_json(member: Option<Member<'_>>) -> Option<&str> {
     member.map(|member| member.json).filter(|json| *json != "null")
 }
 
@@ -228,7 +229,7 @@ fn other_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool)
     let mut written = Vec::new();
     for (name, json) in members.into_iter().rev() {
         let mut key = name.to_owned();
-        while is_reserved_field(&key.to_lowercase()) || keys.contains(&key) || key != name && names.contains(&*key) {
+        while is_reserved_field(&key.to_lowercase()) || keys.contains(&key) || (key != name && names.contains(&*key)) {
             key.insert_str(0, FIELD_ESCAPE);
         }
         written.push(format!("\"{key}\":{}", minify_json(json)));

@@ -39,14 +39,16 @@ impl RoomCounter {
         let mut rooms = 0;
         let mut messages = 0;
         while let Some((room, mut total)) = partial.next().transpose()? {
-            while let Some(Ok((_, count))) = partial.next_if(|next| next.as_ref().is_ok_and(|(it, _)| *it == room)) {
+            let is_same_room = |next: &io::Result<Count>| next.as_ref().is_ok_and(|(next_room, _)| *next_room == room);
+            while let Some(Ok((_, count))) = partial.next_if(is_same_room) {
                 total += count;
             }
-            (rooms, messages) = (rooms + 1, messages + total);
+            rooms += 1;
+            messages += total;
             totals.push(count_bytes(&room), (room, total))?;
         }
-        let mut later = Box::new(totals.into_sorted()?);
-        Ok(RoomTotals { rooms, messages, current: later.next().transpose()?, later })
+        let mut remaining = Box::new(totals.into_sorted()?);
+        Ok(RoomTotals { rooms, messages, current: remaining.next().transpose()?, remaining })
     }
 }
 
@@ -58,14 +60,14 @@ pub struct RoomTotals {
     pub rooms: u64,
     pub messages: u64,
     current: Option<Count>,
-    later: Box<dyn Iterator<Item = io::Result<Count>>>,
+    remaining: Box<dyn Iterator<Item = io::Result<Count>>>,
 }
 
 impl RoomTotals {
     /// Number of a room's messages. The rooms must be requested in ascending order.
     pub fn seek(&mut self, room: &RoomName) -> io::Result<Option<u64>> {
         while self.current.as_ref().is_some_and(|(current, _)| current < room) {
-            self.current = self.later.next().transpose()?;
+            self.current = self.remaining.next().transpose()?;
         }
         Ok(self.current.as_ref().filter(|(current, _)| current == room).map(|(_, total)| *total))
     }
@@ -84,7 +86,7 @@ mod tests {
         (0..40_000).for_each(|n| counter.add(&name(n % 15_000)).unwrap());
         let mut totals = counter.finish().unwrap();
         assert_eq!((totals.rooms, totals.messages), (15_000, 40_000));
-        let found = [0, 0, 9_999, 10_000, 15_000].map(|n| totals.seek(&name(n)).unwrap());
-        assert_eq!(found, [Some(3), Some(3), Some(3), Some(2), None]);
+        let counts = [0, 0, 9_999, 10_000, 15_000].map(|n| totals.seek(&name(n)).unwrap());
+        assert_eq!(counts, [Some(3), Some(3), Some(3), Some(2), None]);
     }
 }

@@ -19,8 +19,8 @@ const EXAMPLES_MAX: usize = 5;
 /// retried until then.
 pub async fn all_nodes_support(admin: &AdminClient, feature: level::Level) -> Result<bool, CliError> {
     let status = admin.cluster_status().await?;
-    let known_to_all = status.nodes.iter().map(|node| node.max_level).min().flatten();
-    Ok(status.level.max(known_to_all) >= Some(feature))
+    let supported_by_all = status.nodes.iter().map(|node| node.max_level).min().flatten();
+    Ok(status.level.max(supported_by_all) >= Some(feature))
 }
 
 pub struct BatchSender<'a> {
@@ -50,9 +50,9 @@ impl<'a> BatchSender<'a> {
     pub async fn send(&mut self, mut batch: ImportRequest) -> Result<ImportCounts, CliError> {
         batch.explicit_ids = self.supports_ids;
         if self.supports_ids {
-            batch.resume = Some(BackfillCursor::default())
+            batch.resume = Some(BackfillCursor::default());
         } else {
-            self.drop_ids(&mut batch)
+            self.drop_ids(&mut batch);
         }
         loop {
             let body = serde_json::to_string(&batch).map_err(CliError::failed)?;
@@ -94,7 +94,8 @@ impl<'a> BatchSender<'a> {
     /// Removes the ids, which older nodes refuse.
     fn drop_ids(&mut self, batch: &mut ImportRequest) {
         for message in batch.rooms.iter_mut().flat_map(|room| &mut room.messages) {
-            if message.id.take().is_some() && !self.has_dropped_ids {
+            let had_id = message.id.take().is_some();
+            if had_id && !self.has_dropped_ids {
                 self.has_dropped_ids = true;
                 print_error(
                     "warning: ids are not compared until all nodes are upgraded, so a message that has changed since an earlier \

@@ -32,15 +32,18 @@ struct IdUse {
 
 impl IdUse {
     fn bytes(&self) -> usize {
-        size_of::<Self>() + self.room.0.as_str().len() + self.room.1.as_str().len()
+        let (ns, room) = &self.room;
+        size_of::<Self>() + ns.as_str().len() + room.as_str().len()
     }
 }
+
+/// The room, timestamp and id hash of a message whose id is shared. It sorts in the same order as the records.
+type SharedId = (RoomName, u64, u64);
 
 pub struct RecordSort {
     records: ExternalSort<Record>,
     uses: ExternalSort<IdUse>,
-    /// Room, time and hash of each use of a shared id, in the order of the records.
-    shared: ExternalSort<(RoomName, u64, u64)>,
+    shared: ExternalSort<SharedId>,
 }
 
 impl RecordSort {
@@ -75,8 +78,8 @@ impl RecordSort {
                 && other.id == current.id
                 && (other.content, other.micros) != (current.content, current.micros)
             {
-                for it in [other, &current] {
-                    shared.push(it.bytes(), (it.room.clone(), it.micros, it.id))?;
+                for id_use in [other, &current] {
+                    shared.push(id_use.bytes(), (id_use.room.clone(), id_use.micros, id_use.id))?;
                 }
                 let lines = (other.location.min(current.location), other.location.max(current.location));
                 first_lines = Some(first_lines.map_or(lines, |first| lines.min(first)));
@@ -96,20 +99,20 @@ impl RecordSort {
 /// Joins two streams that are sorted by room and time.
 fn remove_ids(
     records: impl Iterator<Item = io::Result<Record>>,
-    shared: impl Iterator<Item = io::Result<(RoomName, u64, u64)>>,
+    shared: impl Iterator<Item = io::Result<SharedId>>,
 ) -> impl Iterator<Item = io::Result<Record>> {
     // `ids` has the sorted shared ids of the last time that had any.
     let mut shared = shared.peekable();
     let mut ids = Vec::new();
     records.map(move |record| {
         let mut record = record?;
-        let is_due = |next: &io::Result<(RoomName, u64, u64)>| {
+        let matches_record = |next: &io::Result<SharedId>| {
             next.as_ref().map_or(true, |(room, micros, _)| (room, *micros) == (&record.room, record.micros))
         };
-        if shared.peek().is_some_and(is_due) {
+        if shared.peek().is_some_and(matches_record) {
             ids.clear();
         }
-        while let Some((_, _, id)) = shared.next_if(is_due).transpose()? {
+        while let Some((_, _, id)) = shared.next_if(matches_record).transpose()? {
             ids.push(id);
         }
         if id_hash(&record).is_some_and(|id| ids.binary_search(&id).is_ok()) {
@@ -155,7 +158,8 @@ mod tests {
                 sort.push(record.bytes(), record).unwrap();
             }
             let (records, warning) = sort.into_sorted().unwrap();
-            let with_id: Vec<_> = records.map(Result::unwrap).filter(|it| it.id.is_some()).map(|it| it.line).collect();
+            let with_id: Vec<_> =
+                records.map(Result::unwrap).filter(|record| record.id.is_some()).map(|record| record.line).collect();
             assert_eq!(with_id, [1, 8, 3]);
             assert!(warning.unwrap().contains("line 2 and line 5"));
         }

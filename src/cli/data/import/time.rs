@@ -34,9 +34,12 @@ impl TimeOptions {
         let date = unwrap_date(json);
         let json = date.unwrap_or_else(|| unwrap_scalar(json));
         let text = serde_json::from_str(json).unwrap_or_else(|_| json.to_owned());
-        let time = match date.and_then(|_| text.parse::<i64>().ok()) {
-            Some(millis) => from_micros(millis.saturating_mul(1000)),
-            None => self.parse_text(text.trim()),
+        let time = if date.is_some()
+            && let Ok(millis) = text.parse::<i64>()
+        {
+            from_micros(millis.saturating_mul(1000))
+        } else {
+            self.parse_text(text.trim())
         };
         time.map_err(|why| format!("{json:.60} {why}"))
     }

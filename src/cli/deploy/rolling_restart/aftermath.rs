@@ -14,7 +14,11 @@ impl Deploy {
             return failure;
         }
         let state = self.restore_node(step).await;
-        CliError::failed(format!("stopped at {}: {failure}. {state}. {}", step.node.name, self.describe_way_back(step)))
+        CliError::failed(format!(
+            "stopped at {}: {failure}. {state}. {}",
+            step.node.name,
+            self.describe_next_steps(step)
+        ))
     }
 
     /// Ends the node's drain if its old process still runs. Returns a sentence about its state.
@@ -54,19 +58,23 @@ impl Deploy {
         }
     }
 
-    fn describe_way_back(&self, step: &CurrentStep) -> String {
-        let is_new = |before: &&NodeStatus| {
+    fn describe_next_steps(&self, step: &CurrentStep) -> String {
+        let has_restarted = |before: &&NodeStatus| {
             self.poller.latest().node_by_id(&before.id).is_some_and(|now| now.incarnation > before.incarnation)
         };
         let is_touched =
-            |before: &&NodeStatus| self.done.contains(&before.id) || before.id == step.node.id && step.is_stopped;
+            |before: &&NodeStatus| self.done.contains(&before.id) || (before.id == step.node.id && step.is_stopped);
         let names =
             |nodes: Vec<&NodeStatus>| nodes.iter().map(|node| node.name.as_str()).collect::<Vec<_>>().join(", ");
-        let restarted = names(self.before.nodes.iter().filter(is_touched).filter(is_new).collect());
+        let restarted = names(self.before.nodes.iter().filter(is_touched).filter(has_restarted).collect());
         let untouched = names(self.before.nodes.iter().filter(|node| !is_touched(node)).collect());
         let mut sentences = Vec::new();
-        sentences.extend((!restarted.is_empty()).then(|| format!("Restarted: {restarted}")));
-        sentences.extend((!untouched.is_empty()).then(|| format!("Not restarted by this command: {untouched}")));
+        if !restarted.is_empty() {
+            sentences.push(format!("Restarted: {restarted}"));
+        }
+        if !untouched.is_empty() {
+            sentences.push(format!("Not restarted by this command: {untouched}"));
+        }
         sentences.push(if restarted.is_empty() {
             "Remove the cause, and run this command again".to_owned()
         } else {
@@ -77,13 +85,18 @@ impl Deploy {
         let takes_clients = |before: &&NodeStatus| {
             self.poller.latest().node_by_id(&before.id).is_some_and(|now| now.ready == Some(true))
         };
-        let suspect = self.before.nodes.iter().filter(is_touched).filter(is_new).find(takes_clients);
-        if let Some(NodeStatus { name, .. }) = suspect.filter(|_| self.may_be_intended && !untouched.is_empty()) {
+        let suspect = self.before.nodes.iter().filter(is_touched).filter(has_restarted).find(takes_clients);
+        if self.may_be_intended
+            && !untouched.is_empty()
+            && let Some(NodeStatus { name, .. }) = suspect
+        {
             sentences.push(format!(
                 "\"moim drain {name}\" keeps clients away from {name} meanwhile; undrain it before the next run"
             ));
         }
-        sentences.extend(self.may_be_intended.then(|| "If this is intended, add --allow-refusals".to_owned()));
+        if self.may_be_intended {
+            sentences.push("If this is intended, add --allow-refusals".to_owned());
+        }
         sentences.join(". ")
     }
 }

@@ -46,13 +46,14 @@ impl ClientMoves {
     pub fn between(before: Option<&DeploySummary>, now: &DeploySummary) -> Self {
         let before = before.filter(|before| before.at == now.at);
         let growth = |count: fn(&DeploySummary) -> u64| count(now).saturating_sub(before.map_or(0, count));
-        let earlier = |ms| {
-            before.iter().flat_map(|before| &before.gaps).find(|bucket| bucket[0] == ms).map_or(0, |bucket| bucket[1])
+        let clients_before = |ms| {
+            let mut buckets = before.iter().flat_map(|before| &before.gaps);
+            buckets.find(|[bucket_ms, _]| *bucket_ms == ms).map_or(0, |[_, clients]| *clients)
         };
         let gaps_ms: Vec<u64> = now
             .gaps
             .iter()
-            .flat_map(|&[ms, clients]| iter::repeat_n(ms, clients.saturating_sub(earlier(ms)) as usize))
+            .flat_map(|&[ms, clients]| iter::repeat_n(ms, clients.saturating_sub(clients_before(ms)) as usize))
             .collect();
         let new_longest = now.longest_gap_ms().filter(|ms| Some(*ms) > before.and_then(DeploySummary::longest_gap_ms));
         Self {
@@ -115,12 +116,13 @@ impl MoveCursor {
                 _ => Ok(None),
             },
             Self::Gaps { position } => {
-                let seen: SessionGapsResponse = poller.client().get_json(&format!("/v1/gaps?after={position}")).await?;
-                let gaps_ms: Vec<u64> = seen.gaps.iter().map(|gap| gap.ms).collect();
-                let recovered = seen.resumed + seen.fresh;
+                let response: SessionGapsResponse =
+                    poller.client().get_json(&format!("/v1/gaps?after={position}")).await?;
+                let gaps_ms: Vec<u64> = response.gaps.iter().map(|gap| gap.ms).collect();
+                let recovered = response.resumed + response.fresh;
                 let longest_gap_ms = gaps_ms.iter().copied().max();
                 let moves = ClientMoves { moved: recovered.max(expected), recovered, lost: 0, gaps_ms, longest_gap_ms };
-                Ok(Some((moves, Self::Gaps { position: seen.position.max(*position) })))
+                Ok(Some((moves, Self::Gaps { position: response.position.max(*position) })))
             }
         }
     }
@@ -155,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn record_of_another_deploy_counts_whole() {
+    fn record_of_a_new_deploy_counts_in_full() {
         let old = deploy(1, [9, 9, 0], &[[50, 9]], 50);
         let new = deploy(2, [1, 1, 0], &[[50, 1]], 50);
         assert_eq!(ClientMoves::between(Some(&old), &new), ClientMoves::between(None, &new));

@@ -71,8 +71,9 @@ impl DeployPlan {
             if !allows_refusals {
                 check_certificate(name, &plan)?;
             }
-            if let Some(why) =
-                plan.base.needs_restart.as_ref().filter(|_| methods.in_place && methods.command.is_none())
+            if methods.in_place
+                && methods.command.is_none()
+                && let Some(why) = &plan.base.needs_restart
             {
                 return Err(CliError::NeedsRestart(format!("{name}: {why}")));
             }
@@ -95,7 +96,7 @@ impl DeployPlan {
         let warnings = [
             level_warning(cluster, &nodes),
             mixed_versions_warning(&nodes),
-            blind_gate_warning(cluster),
+            unreported_refusals_warning(cluster),
             admin_tls_warning(&nodes),
         ];
         let limits = nodes.iter().filter_map(|node| Some((node.id.as_str(), node.limits.as_ref()?))).collect();
@@ -104,7 +105,7 @@ impl DeployPlan {
     }
 
     pub fn has_warning(&self, warning: &str) -> bool {
-        self.warnings.iter().any(|known| known == warning)
+        self.warnings.iter().any(|planned| planned == warning)
     }
 
     /// The highest format level of a node's next program, if that is known.
@@ -124,10 +125,9 @@ impl DeployPlan {
     pub fn announce_admin_ports(&self, poller: &mut ClusterPoller) {
         let changes = || self.nodes.iter().flat_map(|node| &node.next.changes);
         let moves = changes().filter(|change| ["admin", "advertise-admin"].contains(&change.setting.as_str()));
-        moves
-            .filter_map(|change| change.to.as_deref())
-            .filter(|to| !to.is_empty())
-            .for_each(|to| poller.expect_address(to));
+        for address in moves.filter_map(|change| change.to.as_deref()).filter(|to| !to.is_empty()) {
+            poller.expect_address(address);
+        }
         if changes().any(|change| change.setting == "admin-tls.cert" && change.to.as_deref() == Some("")) {
             poller.expect_plain_http();
         }
@@ -181,7 +181,7 @@ fn admin_tls_warning(nodes: &[PlannedNode]) -> Option<String> {
     (is_switched_on && cli_tls_config().is_none()).then(|| why.to_owned())
 }
 
-fn blind_gate_warning(cluster: &ClusterStatus) -> Option<String> {
+fn unreported_refusals_warning(cluster: &ClusterStatus) -> Option<String> {
     let why = "nodes running an earlier version do not report refusals, so a wrong setting may go unnoticed: change \
         settings in a later deploy";
     cluster.nodes.iter().all(|node| node.service.is_none()).then(|| why.to_owned())
@@ -203,12 +203,18 @@ impl fmt::Display for DeployPlan {
                 Some(same) if same == version => format!("  {node}: {version}, with changed settings"),
                 other => format!("  {node}: {version} -> {}", other.unwrap_or("?")),
             });
-            let restart =
-                next.needs_restart.as_ref().filter(|_| self.in_place).map(|why| format!("it will be restarted: {why}"));
             let stays_open = self.in_place && next.needs_restart.is_none();
-            let describe = |change| describe_change(change) + if stays_open { effect_note(change) } else { "" };
-            let notes = next.changes.iter().map(describe).chain(restart.or_else(|| next.unknown.clone()));
-            lines.extend(notes.map(|note| format!("    {note}")));
+            for change in &next.changes {
+                let effect = if stays_open { effect_note(change) } else { "" };
+                lines.push(format!("    {}{effect}", describe_change(change)));
+            }
+            if self.in_place
+                && let Some(why) = &next.needs_restart
+            {
+                lines.push(format!("    it will be restarted: {why}"));
+            } else if let Some(why) = &next.unknown {
+                lines.push(format!("    {why}"));
+            }
         }
         lines.extend(self.warnings.iter().map(|warning| format!("  warning: {warning}")));
         f.write_str(&lines.iter().map(sanitize_for_terminal).collect::<Vec<_>>().join("\n"))
@@ -234,11 +240,14 @@ fn describe_change(SettingChange { setting, from, to, .. }: &SettingChange) -> S
         "tls.cert" => from.is_empty() || to.is_empty(),
         _ => false,
     };
-    let note = match () {
-        () if concerns_balancer => " (update the load balancer)",
-        () if from == to && is_cluster_limit(setting) => " (the cluster keeps its value)",
-        () if from == to => " (the hidden part changes)",
-        () => "",
+    let note = if concerns_balancer {
+        " (update the load balancer)"
+    } else if from != to {
+        ""
+    } else if is_cluster_limit(setting) {
+        " (the cluster keeps its value)"
+    } else {
+        " (the hidden part changes)"
     };
     format!("{setting}: \"{from}\" -> \"{to}\"{note}")
 }

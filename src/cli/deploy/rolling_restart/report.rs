@@ -113,9 +113,12 @@ pub struct NodeVersions {
 impl NodeVersions {
     /// `restarted` has the ids of the nodes that the deploy has restarted.
     pub fn new(before: &ClusterStatus, now: &ClusterStatus, restarted: &[String]) -> Self {
-        let has_changed = |node: &NodeStatus| before.node_by_id(&node.id).is_some_and(|it| it.version != node.version);
-        let share = |node: &NodeStatus| now.nodes.iter().filter(|other| other.version == node.version).count();
-        let newest = now.nodes.iter().max_by_key(|node| (has_changed(node), node.max_level, share(node)));
+        let has_changed =
+            |node: &NodeStatus| before.node_by_id(&node.id).is_some_and(|old| old.version != node.version);
+        let nodes_with_same_version =
+            |node: &NodeStatus| now.nodes.iter().filter(|other| other.version == node.version).count();
+        let newest =
+            now.nodes.iter().max_by_key(|node| (has_changed(node), node.max_level, nodes_with_same_version(node)));
         let is_behind = |node: &&NodeStatus| {
             restarted.contains(&node.id) && newest.is_some_and(|newest| newest.version != node.version)
         };
@@ -129,9 +132,9 @@ impl NodeVersions {
 
 impl fmt::Display for NodeVersions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let all: Vec<_> = self.versions.iter().map(|(name, version)| format!("{name} {version}")).collect();
-        if !all.is_empty() {
-            writeln!(f, "versions: {}", all.join(", "))?;
+        let entries: Vec<_> = self.versions.iter().map(|(name, version)| format!("{name} {version}")).collect();
+        if !entries.is_empty() {
+            writeln!(f, "versions: {}", entries.join(", "))?;
         }
         for (name, version) in self.versions.iter().filter(|(name, _)| self.behind.contains(name)) {
             writeln!(f, "{name} was not upgraded: it still runs {version}. Install the new binary there")?;
@@ -165,33 +168,34 @@ impl DeployReport {
     /// The last lines of the command. The plan and each step were printed as progress.
     pub fn to_text(&self, is_complete: bool) -> String {
         let (in_place, restarted): (Vec<_>, Vec<_>) = self.steps.iter().partition(|step| step.in_place.is_some());
-        let sums = match (in_place.is_empty(), restarted.is_empty()) {
-            _ if !is_complete => Vec::new(),
-            (true, true) => Vec::new(),
-            (false, false) => {
-                vec![sum_restart_reports("in place", in_place), sum_restart_reports("restarted", restarted)]
-            }
-            _ => vec![sum_restart_reports("all", &self.steps)],
+        let sums = if !is_complete || self.steps.is_empty() {
+            Vec::new()
+        } else if in_place.is_empty() || restarted.is_empty() {
+            vec![sum_restart_reports("all", &self.steps)]
+        } else {
+            vec![sum_restart_reports("in place", in_place), sum_restart_reports("restarted", restarted)]
         };
-        sums.iter().fold(self.versions.to_string(), |text, sum| format!("{text}{sum}\n"))
+        let mut text = self.versions.to_string();
+        text.extend(sums.iter().map(|sum| format!("{sum}\n")));
+        text
     }
 }
 
 /// Sums the steps into one. Its silence is the longest of all.
 fn sum_restart_reports<'a>(name: &str, steps: impl IntoIterator<Item = &'a NodeRestartReport>) -> NodeRestartReport {
-    let mut all = NodeRestartReport::new(name, ClientMoves::default(), Unrecovered::default(), 0);
+    let mut total = NodeRestartReport::new(name, ClientMoves::default(), Unrecovered::default(), 0);
     for step in steps {
-        all.moves.add(&step.moves);
-        all.unrecovered.add(step.unrecovered);
-        all.took_ms += step.took_ms;
+        total.moves.add(&step.moves);
+        total.unrecovered.add(step.unrecovered);
+        total.took_ms += step.took_ms;
         if let Some(UpgradeClientImpact { kept, closed, silence_ms, .. }) = &step.in_place {
-            let upgraded = all.in_place.get_or_insert_default();
+            let upgraded = total.in_place.get_or_insert_default();
             upgraded.kept += kept;
             upgraded.closed += closed;
             upgraded.silence_ms = upgraded.silence_ms.max(*silence_ms);
         }
     }
-    all
+    total
 }
 
 /// Nearest-rank percentiles. `None` if no client had to wait.
@@ -264,8 +268,10 @@ mod tests {
     #[test]
     fn node_that_keeps_its_version_while_others_change_has_stayed_behind() {
         let cluster = |versions: [&str; 3]| -> ClusterStatus {
-            let nodes =
-                ["a", "b", "c"].iter().zip(versions).map(|(id, it)| json!({ "id": id, "name": id, "version": it }));
+            let nodes = ["a", "b", "c"]
+                .iter()
+                .zip(versions)
+                .map(|(id, version)| json!({ "id": id, "name": id, "version": version }));
             serde_json::from_value(json!({ "nodes": nodes.collect::<Vec<_>>() })).expect("a response")
         };
         let all = ["a", "b", "c"].map(str::to_owned);

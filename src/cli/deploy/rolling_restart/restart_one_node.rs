@@ -47,22 +47,23 @@ pub struct CurrentStep {
     began: Instant,
     /// Number of clients that are expected to move.
     expected: u64,
-    /// The clients that have moved so far, and the cursor behind them.
-    moves: (ClientMoves, MoveCursor),
+    /// The clients that moved between `start` and `end`.
+    moves: ClientMoves,
     start: MoveCursor,
+    end: MoveCursor,
     unrecovered: Unrecovered,
 }
 
 impl CurrentStep {
     pub fn new(node: NodeStatus, start: MoveCursor) -> Self {
-        let moves = (ClientMoves::default(), start.clone());
         Self {
             node,
             is_drained: false,
             is_stopped: false,
             began: Instant::now(),
             expected: 0,
-            moves,
+            moves: ClientMoves::default(),
+            end: start.clone(),
             start,
             unrecovered: Unrecovered::default(),
         }
@@ -70,7 +71,7 @@ impl CurrentStep {
 
     /// The cursor at which the next step begins.
     pub fn end_cursor(&self) -> MoveCursor {
-        self.moves.1.clone()
+        self.end.clone()
     }
 }
 
@@ -94,7 +95,7 @@ impl Deploy {
         }
         let watched = self.watch(step).await;
         let report =
-            NodeRestartReport::new(&node.name, step.moves.0.clone(), step.unrecovered, took_ms).in_place(upgraded);
+            NodeRestartReport::new(&node.name, step.moves.clone(), step.unrecovered, took_ms).in_place(upgraded);
         self.say(&report.to_string());
         self.reports.push(report);
         watched
@@ -104,7 +105,8 @@ impl Deploy {
     async fn try_upgrade(&mut self, step: &mut CurrentStep) -> Result<Option<UpgradeClientImpact>, CliError> {
         self.pass_gate(step, Phase::BeforeUpgrade, |_, _| Ok(true)).await?;
         self.say(&format!("{}: upgrading in place", step.node.name));
-        (step.began, step.is_stopped) = (Instant::now(), true);
+        step.began = Instant::now();
+        step.is_stopped = true;
         let result = upgrade_node(&mut self.poller, &step.node, self.options.timeout).await;
         step.is_stopped = !matches!(result, Err(CliError::NeedsRestart(_) | CliError::Unsafe(_)));
         match result {
@@ -129,7 +131,9 @@ impl Deploy {
         let sockets = node.sockets.unwrap_or(0) as u64;
         let mut progress = DrainProgress::new(node, self.options.drain_timeout, Instant::now());
         self.say(&format!("{name}: draining ({})", pluralize(connections(node).unwrap_or(0) as u64, "socket")));
-        (step.began, step.expected, step.is_drained) = (Instant::now(), sockets, true);
+        step.began = Instant::now();
+        step.expected = sockets;
+        step.is_drained = true;
         let drained = self.poller.send_node_action(&name, "drain").await;
         step.is_drained = !matches!(drained, Err(CliError::Unsafe(_)));
         if let Err(failure) = drained {
@@ -157,9 +161,10 @@ impl Deploy {
         loop {
             let status = self.poller.poll().await;
             // The node releases the drain token a moment after it is ready, and the next drain needs it.
-            let has_token =
-                status.as_ref().is_ok_and(|it| it.drain.as_ref().is_some_and(|held| held.node == before.name));
-            let last = match status.map(|cluster| cluster.node_by_id(&before.id)) {
+            let has_token = status
+                .as_ref()
+                .is_ok_and(|cluster| cluster.drain.as_ref().is_some_and(|held| held.node == before.name));
+            let why = match status.map(|cluster| cluster.node_by_id(&before.id)) {
                 Ok(Some(node)) if is_back(node) && has_token => "it still holds the drain token".to_owned(),
                 Ok(Some(node)) if is_back(node) => return Ok(()),
                 Ok(Some(node)) if node.ready.is_some() && node.incarnation == before.incarnation => {
@@ -171,7 +176,7 @@ impl Deploy {
             };
             if began.elapsed() >= self.options.timeout {
                 let seconds = self.options.timeout.as_secs();
-                return Err(CliError::failed(format!("it did not become ready again within {seconds} s ({last})")));
+                return Err(CliError::failed(format!("it did not become ready again within {seconds} s ({why})")));
             }
             sleep(STATUS_POLL_INTERVAL).await;
         }
@@ -185,7 +190,8 @@ impl Deploy {
         let expected = step.expected;
         let is_done = |_: &NodeStatus, moves: &ClientMoves| {
             let are_back = moves.away() == 0 && moves.moved >= expected;
-            Ok(began.elapsed() >= if are_back { watch } else { watch.max(LATE_RETURN_TIMEOUT) })
+            let duration = if are_back { watch } else { watch.max(LATE_RETURN_TIMEOUT) };
+            Ok(began.elapsed() >= duration)
         };
         let is_last = next_node_to_restart(&self.before, self.poller.latest(), &self.done).is_none();
         self.pass_gate(step, if is_last { Phase::End } else { Phase::Watch }, is_done).await
@@ -200,7 +206,7 @@ impl Deploy {
         mut is_done: impl FnMut(&NodeStatus, &ClientMoves) -> Result<bool, CliError>,
     ) -> Result<(), CliError> {
         let mut responded_at = Instant::now();
-        let mut open_at = Instant::now();
+        let mut gate_last_open_at = Instant::now();
         let mut has_said_why = false;
         loop {
             match self.poll_moves(step).await {
@@ -212,7 +218,7 @@ impl Deploy {
                     let decision = self.judge(step, phase);
                     let node = self.poller.latest().node_by_id(&step.node.id);
                     let is_done = match node {
-                        Some(node) if !matches!(decision, Decision::Stop { .. }) => is_done(node, &step.moves.0)?,
+                        Some(node) if !matches!(decision, Decision::Stop { .. }) => is_done(node, &step.moves)?,
                         _ => false,
                     };
                     match decision {
@@ -221,12 +227,14 @@ impl Deploy {
                             return Err(CliError::Failed(why));
                         }
                         Decision::Continue if is_done => return Ok(()),
-                        Decision::Continue => open_at = Instant::now(),
+                        Decision::Continue => gate_last_open_at = Instant::now(),
                         Decision::Wait(_) if is_done && phase == Phase::Draining => return Ok(()),
-                        Decision::Wait(why) if open_at.elapsed() >= self.options.timeout.max(GATE_TIMEOUT) => {
+                        Decision::Wait(why)
+                            if gate_last_open_at.elapsed() >= self.options.timeout.max(GATE_TIMEOUT) =>
+                        {
                             return Err(CliError::failed(format!("the cluster did not become stable ({why})")));
                         }
-                        Decision::Wait(why) if !has_said_why && open_at.elapsed() >= WAIT_NOTICE_DELAY => {
+                        Decision::Wait(why) if !has_said_why && gate_last_open_at.elapsed() >= WAIT_NOTICE_DELAY => {
                             has_said_why = true;
                             self.say(&format!("waiting: {why}"));
                         }
@@ -261,14 +269,15 @@ impl Deploy {
 
     async fn poll_moves(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
         step.unrecovered.add(self.unrecovered.advance(self.poller.poll().await?));
-        if let Some(moves) = step.start.read(&self.poller, step.expected).await? {
+        if let Some((moves, end)) = step.start.read(&self.poller, step.expected).await? {
+            step.end = end;
             step.moves = moves;
         }
         Ok(())
     }
 
     fn judge(&mut self, step: &CurrentStep, phase: Phase) -> Decision {
-        let ClientMoves { moved, recovered, .. } = step.moves.0;
+        let ClientMoves { moved, recovered, .. } = step.moves;
         let returned_earlier = self.reports.iter().map(NodeRestartReport::recovered).sum();
         let moves = StepMoves { moved, returned: recovered, returned_earlier, elapsed: step.began.elapsed() };
         self.gate.judge(

@@ -58,11 +58,11 @@ impl Drop for RunningShell {
 /// The descendants of a process, each after its parent. Only Linux lists them.
 fn descendants_of(ancestor: u32) -> Vec<u32> {
     let parents = parent_ids();
-    let mut found = vec![ancestor];
+    let mut tree = vec![ancestor];
     let mut next = 0;
-    while let Some(&parent) = found.get(next) {
-        found.extend(parents.iter().filter(|(_, of)| **of == parent).map(|(id, _)| *id));
+    while let Some(&parent) = tree.get(next) {
+        tree.extend(parents.iter().filter(|(_, parent_id)| **parent_id == parent).map(|(id, _)| *id));
         next += 1;
     }
-    found.split_off(1)
+    tree.split_off(1)
 }

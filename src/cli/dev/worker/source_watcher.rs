@@ -4,7 +4,6 @@ use std::{
     collections::BTreeMap,
     fs,
     hash::{DefaultHasher, Hash, Hasher},
-    mem,
     path::{Path, PathBuf},
     time::{Duration, SystemTime},
 };
@@ -40,13 +39,19 @@ impl SourceWatcher {
 
     fn poll(&mut self) -> bool {
         let times = scan_sources(&self.directory);
-        let was_dirty = mem::replace(&mut self.is_dirty, times != self.times);
-        self.times = times;
-        if self.is_dirty || !was_dirty {
+        if times != self.times {
+            self.times = times;
+            self.is_dirty = true;
             return false;
         }
+        if !self.is_dirty {
+            return false;
+        }
+        self.is_dirty = false;
         let digest = digest_contents(&self.times);
-        mem::replace(&mut self.digest, digest) != digest
+        let has_changed = digest != self.digest;
+        self.digest = digest;
+        has_changed
     }
 }
 
@@ -63,7 +68,9 @@ fn scan_sources(directory: &Path) -> ModificationTimes {
             }
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 directories.push(path);
-            } else if path.extension().is_some_and(|found| SOURCE_EXTENSIONS.iter().any(|known| found == *known))
+            } else if path
+                .extension()
+                .is_some_and(|extension| SOURCE_EXTENSIONS.iter().any(|source| extension == *source))
                 && let Ok(time) = path.metadata().and_then(|metadata| metadata.modified())
             {
                 times.insert(path, time);

@@ -24,7 +24,9 @@ pub struct RoomIndex {
 impl RoomIndex {
     /// The digest of the room that begins in this line, by which a cluster recognises a repeated import.
     pub fn digest_at(&self, line: u64) -> Option<u64> {
-        self.digests.binary_search_by_key(&line, |(first, _)| *first).ok().map(|nth| self.digests[nth].1)
+        let index = self.digests.binary_search_by_key(&line, |(first_line, _)| *first_line).ok()?;
+        let (_, digest) = self.digests[index];
+        Some(digest)
     }
 }
 
@@ -48,7 +50,8 @@ impl RoomIndexer {
         match record {
             ExportRecord::Room { ns, room, about } => {
                 self.end_room();
-                (self.current, self.is_in_conversation) = (Some((line, Sha256::new())), about.conversation.is_some());
+                self.current = Some((line, Sha256::new()));
+                self.is_in_conversation = about.conversation.is_some();
                 self.rooms.push(SORTED_ITEM_BYTES, ((ns.clone(), room.clone()), line))?;
             }
             ExportRecord::InRoom { ns, item: RoomItem::Member { user, .. }, .. } if !self.is_in_conversation => {
@@ -66,9 +69,9 @@ impl RoomIndexer {
 
     fn end_room(&mut self) {
         if let Some((line, hash)) = self.current.take() {
-            // Six bytes are exact as a JSON number.
-            self.digests
-                .push((line, hash.finalize()[..6].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte))));
+            // Keep six bytes, which a JSON number represents exactly.
+            let digest = hash.finalize()[..6].iter().fold(0, |digest, byte| digest << 8 | u64::from(*byte));
+            self.digests.push((line, digest));
         }
     }
 
@@ -89,7 +92,8 @@ impl RoomIndexer {
         for member in self.members.into_sorted()? {
             let member = Some(member?);
             rooms = if member == previous { rooms + 1 } else { 1 };
-            (previous, rooms_per_user) = (member, rooms_per_user.max(rooms));
+            rooms_per_user = rooms_per_user.max(rooms);
+            previous = member;
         }
         Ok(RoomIndex { digests: self.digests, rooms_per_user })
     }

@@ -73,16 +73,21 @@ impl Spool {
         let bytes = line.record.get().len();
         let is_full =
             self.open.len() + INSEPARABLE_MEMBERS >= IMPORT_MESSAGES_MAX || self.open_bytes + bytes > REQUEST_BYTES_MAX;
-        if is_full && !(is_member && self.members_in_room < INSEPARABLE_MEMBERS) {
+        let is_inseparable = is_member && self.members_in_room < INSEPARABLE_MEMBERS;
+        if is_full && !is_inseparable {
             if is_item && self.items_in_room == 0 {
                 // A room without any item would be deleted at once, so its line moves to the next batch.
                 self.open.pop();
             }
             self.close_batch(is_item && self.items_in_room > 0)?;
-            self.open.extend(self.room.clone().filter(|_| is_item));
+            if is_item {
+                self.open.extend(self.room.clone());
+            }
         }
         if let ExportRecord::Room { .. } = record {
-            (self.room, self.items_in_room, self.members_in_room) = (Some(line.clone()), 0, 0);
+            self.room = Some(line.clone());
+            self.items_in_room = 0;
+            self.members_in_room = 0;
         }
         self.newest_in_room = match record {
             ExportRecord::InRoom { item: RoomItem::Message(message), .. } => self.newest_in_room.max(message.at),
@@ -90,8 +95,12 @@ impl Spool {
             ExportRecord::InRoom { .. } => self.newest_in_room,
             _ => 0,
         };
-        self.items_in_room += usize::from(is_item);
-        self.members_in_room += usize::from(is_member);
+        if is_item {
+            self.items_in_room += 1;
+        }
+        if is_member {
+            self.members_in_room += 1;
+        }
         self.open.push(line);
         self.open_bytes += bytes;
         self.pushed += 1;

@@ -39,9 +39,8 @@ struct RoomSurvey {
     bytes: u64,
     /// Bytes without the contents of edited messages.
     unedited_bytes: u64,
-    /// Time of the last message so far.
-    last: Option<Stamp>,
-    /// Number of further members with which the room keeps its last message at any age.
+    last_message_at: Option<Stamp>,
+    /// How many more members the room needs for its last message to be kept regardless of age.
     missing_members: u64,
 }
 
@@ -78,7 +77,9 @@ impl Survey {
                     None if self.has_bad_lines => {}
                     None => return Err("this line does not follow its room's \"room\" line"),
                 }
-                self.lone_reactions += u64::from(matches!(item, RoomItem::Reaction { .. }));
+                if matches!(item, RoomItem::Reaction { .. }) {
+                    self.lone_reactions += 1;
+                }
             }
             ExportRecord::OfUser { .. } | ExportRecord::Ban { .. } => {
                 self.end_room();
@@ -89,14 +90,15 @@ impl Survey {
     }
 
     fn end_room(&mut self) {
-        let (Some(room), needs) = (self.room.take(), &mut self.needs) else { return };
+        let Some(room) = self.room.take() else { return };
+        let needs = &mut self.needs;
         needs.room_messages = needs.room_messages.max(room.messages);
         // A room keeps a single message of any size, and edits may grow it to twice the limit.
         if room.messages > 1 {
             needs.room_bytes = needs.room_bytes.max(room.unedited_bytes).max(room.bytes.div_ceil(2));
         }
         if room.missing_members > 0 {
-            needs.oldest = earlier(needs.oldest, room.last);
+            needs.oldest = earlier(needs.oldest, room.last_message_at);
         }
     }
 
@@ -129,7 +131,7 @@ impl RoomSurvey {
             messages: 0,
             bytes: 0,
             unedited_bytes: 0,
-            last: None,
+            last_message_at: None,
             missing_members,
         }
     }
@@ -153,7 +155,9 @@ impl RoomSurvey {
                 self.unedited_bytes +=
                     HISTORY_ENTRY_OVERHEAD_BYTES + if message.edited.is_none() { content as u64 } else { 0 };
                 needs.message_bytes = needs.message_bytes.max(content);
-                needs.oldest = earlier(needs.oldest, self.last.replace(message.at));
+                // The last message may be exempt from expiry, so each one counts only once another follows.
+                needs.oldest = earlier(needs.oldest, self.last_message_at);
+                self.last_message_at = Some(message.at);
             }
             RoomItem::Member { .. } => self.missing_members = self.missing_members.saturating_sub(1),
             RoomItem::Deletion { .. } | RoomItem::Reaction { .. } | RoomItem::ImportKeys(_) => {}
