@@ -1,8 +1,8 @@
-//! Build script: lists the files of the npm package, and finds the commit.
+//! Build script: lists the files of the npm package and determines the Git commit.
 //!
-//! The version of an optimised build has the commit, so that operators see which build each node runs.
-//! `MOIM_COMMIT` names it where git cannot, for example in a container. Other builds leave it out, because they would have to
-//! be compiled again after each commit.
+//! Release builds include the commit in their version, so that operators can see which build each node runs. Set
+//! `MOIM_COMMIT` where git is unavailable, for example in a container. Other builds omit the commit to avoid
+//! recompiling after each one.
 
 use std::{collections::BTreeMap, env, fs, io, path::Path, process::Command};
 
@@ -35,7 +35,7 @@ fn write_npm_file_list() -> io::Result<()> {
     fs::write(Path::new(&directory).join("npm_package_files.rs"), format!("&[{rows}]"))
 }
 
-/// Maps the path of each file in the package to its path in the repository. Hidden files, as of an editor, are left out.
+/// Maps each file's path in the package to its path in the repository. Skips hidden files, such as an editor's.
 fn find_npm_files(prefix: &str, files: &mut BTreeMap<String, String>) -> io::Result<()> {
     for entry in fs::read_dir(format!("{NPM_PACKAGE_DIRECTORY}/{prefix}"))? {
         let entry = entry?;
@@ -53,12 +53,12 @@ fn find_npm_files(prefix: &str, files: &mut BTreeMap<String, String>) -> io::Res
 }
 
 fn current_commit() -> Option<String> {
-    // This file grows with each commit and each checkout.
+    // Git appends to this file on every commit and checkout.
     println!("cargo::rerun-if-changed={}", git_output(&["rev-parse", "--git-path", "logs/HEAD"])?);
     git_output(&["rev-parse", "--short", "HEAD"])
 }
 
-/// Output of a git command. `None` without git, or outside of a repository.
+/// Runs git and returns its output, or `None` if git is missing or this is not a repository.
 fn git_output(arguments: &[&str]) -> Option<String> {
     let output = Command::new("git").args(arguments).output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())

@@ -1,8 +1,8 @@
-//! Command line: parses it, runs the command, and turns the result into an exit code.
+//! The command line: parses the arguments, runs the command, and turns its result into an exit code.
 //!
 //! Exit codes: 0 done, 1 failed, 2 wrong usage or configuration, 3 refused as unsafe. Every error message ends with
-//! what to do next. The commands know nothing of how a node works: they talk to nodes through the admin
-//! port. Only `restore` and `node recover` open a data directory, while no node uses it.
+//! what to do next. The commands know nothing about a node's internals and talk to it through the admin port. Only
+//! `restore` and `node recover` open a data directory, which no node may be using.
 
 mod admin_client;
 mod bench;
@@ -108,16 +108,16 @@ enum MoimCommand {
     Completions { shell: clap_complete::Shell },
 }
 
-/// Reasons why a command failed. Each has an exit code.
+/// Why a command failed. The variant determines the exit code.
 #[derive(Debug)]
 pub enum CliError {
-    /// The command was tried and failed.
+    /// The command ran and failed.
     Failed(String),
-    /// The command cannot work as it was given.
+    /// The arguments or settings are invalid.
     Usage(String),
-    /// Like `Usage`, because a file that the settings name is missing. Its disk may not be mounted yet.
+    /// Like `Usage`, for a missing file that the settings refer to. Its disk may not be mounted yet.
     FileMissing(String),
-    /// The command was possible but unsafe, so it was refused.
+    /// The command was refused because it would be unsafe.
     Unsafe(String),
     /// A node permanently refuses an upgrade in place.
     NeedsRestart(String),
@@ -179,7 +179,7 @@ pub fn run_cli() -> ExitCode {
     let command = std::env::args_os().nth(1).unwrap_or_default();
     let cli = Cli::try_parse()
         .unwrap_or_else(|error| terminal::usage_tips::with_tip(error, &command.to_string_lossy()).exit());
-    // A node, `moim bench` and the balancer of `moim dev` need a file for each connection, and a store has hundreds open.
+    // Nodes, `moim bench` and `moim dev` need a file descriptor per connection, and a store needs hundreds.
     crate::limits::file_descriptors::raise_file_limit_quietly();
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,

@@ -1,10 +1,10 @@
-//! Every setting of a node, as one value.
+//! All of a node's settings, as one value.
 //!
-//! Settings come from four sources, each overriding the one before: defaults, a TOML file, `MOIM_…` variables, flags.
-//! [`keys::FULL_KEYS`] is the one table behind all of them, so a setting cannot exist in one source and be missing in
-//! another.
-//! A [`Config`] from [`Settings::finish`] is checked. No other part of the node checks relations between settings or
-//! reads the environment. There is no global copy; each part gets the settings that it needs.
+//! Settings come from four sources, each overriding the previous one: defaults, a TOML file, `MOIM_…` variables and
+//! flags. One table, [`keys::FULL_KEYS`], drives them all, so every setting is available in every source.
+//!
+//! [`Settings::finish`] returns a validated [`Config`]. No other part of the node checks how settings relate or reads
+//! the environment. There is no global copy; each part is given the settings it needs.
 
 mod backend;
 pub(crate) mod backend_urls;
@@ -39,13 +39,12 @@ pub use full::FullConfig;
 pub use source::{FullOrigins, Origin, Origins, Problem, Settings};
 pub use workers::Workers;
 
-/// Settings of one node. The defaults are in [`keys::KEYS`]; [`Config::default`] is made from them.
+/// A node's settings. [`Config::default`] is built from the defaults in [`keys::KEYS`].
 ///
-/// [`FullConfig`] has the settings `path`, `backend`, `webhook` and `workers` too.
+/// [`FullConfig`] adds the `path`, `backend`, `webhook` and `workers` settings.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Config {
-    /// The node's name, unique in its cluster. The default is the host name, followed by the client port if that is
-    /// not the usual one.
+    /// The node's name, unique in its cluster. Defaults to the host name, plus the client port unless it is 3000.
     pub name: String,
     /// Directory with this node's log, snapshots and state. Nodes never share one.
     pub data: PathBuf,
@@ -53,50 +52,48 @@ pub struct Config {
     pub client: SocketAddr,
     /// Address for operators. Loopback by default.
     pub admin: SocketAddr,
-    /// `host:port` under which operators reach `admin`, where that is not its own address.
+    /// The `host:port` where operators reach `admin`, if it differs from the listen address.
     pub advertise_admin: Option<String>,
-    /// A file with the operators and the hashes of their tokens. Needed when `admin` is not loopback.
+    /// A file listing the operators and their token hashes. Required if `admin` is not loopback.
     pub admin_tokens_file: Option<PathBuf>,
     /// Address for the other nodes.
     pub peer: SocketAddr,
-    /// `host:port` under which other nodes reach `peer`, if it differs from that address.
+    /// The `host:port` where other nodes reach `peer`, if it differs from the listen address.
     pub advertise_peer: Option<String>,
-    /// `host:port` of nodes through which to find the cluster; this node's own may be among them. Empty: the node
-    /// contacts no other.
+    /// The `host:port` of nodes for finding the cluster, possibly including this one. If empty, none is contacted.
     pub join: Vec<String>,
-    /// Number of empty nodes that must have found each other before they form a new cluster. `None`: never form one,
-    /// only join.
+    /// How many empty nodes must find each other before they form a new cluster. With `None`, the node only joins one.
     pub expect: Option<usize>,
-    /// File with the secret that every node of the cluster knows. Needed if `peer` is not loopback. May name several files
-    /// with commas between them: the first secret is proved to other nodes, all are accepted.
+    /// A file with the cluster's shared secret. Required if `peer` is not loopback. Given a comma-separated list of
+    /// files, the node authenticates with the first secret and accepts all of them.
     pub cluster_secret_file: Option<PathBuf>,
     /// Authentication mode. `None` only if the node does not serve (`moim dev` and `serve` set it).
     pub auth: Option<Auth>,
-    /// Namespaces that clients may connect to; `{…}` stands for one segment of a path.
+    /// Namespaces that clients may connect to; `{…}` matches one path segment.
     pub namespaces: Vec<String>,
-    /// Names of events that are relayed to a room unchanged and are not stored.
+    /// Events that are relayed to a room unchanged, without being stored.
     pub relay: Vec<String>,
-    /// Parts of the chat that clients may use besides rooms and messages.
+    /// Chat features that clients may use besides rooms and messages.
     pub can: Vec<Ability>,
-    /// Name of the claim, or of the field in the backend's response, that other members of a room may see. `None`:
-    /// nothing is published about a user, not even when it was last seen.
+    /// The token claim, or field in the backend's response, that other room members may see. With `None`, nothing about
+    /// a user is published, not even when they were last seen.
     pub user_info: Option<String>,
     pub jwt: Jwt,
     pub hook: Hook,
     pub rights: Rights,
     /// Origins whose pages may connect; `*` for all.
     pub origins: Vec<String>,
-    /// Balancers whose reports of a client's address are trusted.
+    /// Load balancers that are trusted to report a client's address.
     pub trusted_proxies: Vec<IpNet>,
-    /// Header in which these balancers report it.
+    /// The header that these balancers report it in.
     pub forwarded_header: String,
     /// True if connections from these balancers begin with a PROXY header.
     pub proxy_protocol: bool,
-    /// Certificate of the client port. The port speaks plain HTTP if there is none.
+    /// The client port's certificate. Without one, the port speaks plain HTTP.
     pub tls: TlsFiles,
-    /// Certificate of the admin port.
+    /// The admin port's certificate.
     pub admin_tls: TlsFiles,
-    /// Certificates that nodes show each other beside the cluster's secret.
+    /// Certificates that nodes present to each other, in addition to the cluster secret.
     pub peer_tls: PeerTlsFiles,
     pub session: Session,
     pub node: Node,
@@ -116,7 +113,7 @@ pub struct Config {
 pub enum Auth {
     /// The client's claim is trusted without proof. Meant for development and tests.
     Open,
-    /// The client has a signed token, whose `sub` is the user.
+    /// The client presents a signed token whose `sub` is the user.
     Jwt,
     /// The application's backend identifies the client.
     Hook,
@@ -125,7 +122,7 @@ pub enum Auth {
 /// Conditions that a token must meet with [`Auth::Jwt`].
 #[derive(Clone, Debug, PartialEq)]
 pub struct Jwt {
-    /// Files with keys.
+    /// Files containing keys.
     pub keys: Vec<String>,
     /// True if keys may come from `http://` addresses.
     pub plain_http: bool,
@@ -133,13 +130,13 @@ pub struct Jwt {
     pub issuer: Vec<String>,
     /// Accepted values of `aud`. Empty: tokens that have an `aud` are refused.
     pub audience: Vec<String>,
-    /// Largest clock skew allowed between nodes and token issuers.
+    /// Maximum clock skew between nodes and token issuers.
     pub leeway: Duration,
     /// True if a client without a token is admitted as a guest.
     pub guests: bool,
-    /// Name of the claim with the user.
+    /// The claim that names the user.
     pub user_claim: String,
-    /// Names of the claims with rights.
+    /// The claims that grant rights.
     pub rooms_claim: String,
     pub read_claim: String,
     pub namespaces_claim: String,
@@ -150,15 +147,15 @@ pub struct Jwt {
 pub struct Hook {
     /// URL of the backend.
     pub url: String,
-    /// Headers of a client's first request that the backend gets.
+    /// Headers of a client's first request that are forwarded to the backend.
     pub headers: Vec<String>,
-    /// Timeout of a request to the backend, also to [`Backend::url`].
+    /// Timeout for backend requests, including those to [`Backend::url`].
     pub timeout: Duration,
-    /// Time for which a cached response admits the same client again without another request.
+    /// How long a cached response admits the same client without another request.
     pub keep: Duration,
 }
 
-/// Rights of a session whose token does not name any. `*` in a pattern stands for any characters.
+/// The rights of a session whose token specifies none. `*` in a pattern matches any characters.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Rights {
     /// Namespaces that the session may connect to. Empty: all.
@@ -171,40 +168,40 @@ pub struct Rights {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Session {
-    /// Time that a session is kept without a transport.
+    /// How long a session is kept without a transport.
     pub ttl: Duration,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Node {
-    /// Time after which a silent node is declared down.
+    /// How long a node may be silent before it is declared down.
     pub timeout: Duration,
-    /// Time after which a node without a leader disconnects its clients.
+    /// How long a node may be without a leader before it disconnects its clients.
     pub isolation: Duration,
-    /// Time after which an empty node of the same name may replace a dead one automatically.
+    /// How long a node must be dead before an empty node of the same name replaces it automatically.
     pub replace_after: Duration,
 }
 
-/// Times of a planned stop: the node waits `delay`, closes all transports over at least `window`, and has ended at `deadline`.
+/// A planned stop waits for `delay`, closes all transports over at least `window`, and exits by `deadline`.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Drain {
-    /// Time from "not ready" to the first close, so that the balancer can notice.
+    /// Time between turning unready and the first close, so that the load balancer can notice.
     pub delay: Duration,
-    /// Shortest time over which the closes are spread. It ends sooner if nobody is left.
+    /// Minimum time to spread the closes over. The drain finishes sooner if no clients are left.
     pub window: Duration,
-    /// Longest time from the request to stop to the end of the process.
+    /// Maximum time from the stop request until the process exits.
     pub deadline: Duration,
 }
 
 impl Drain {
-    /// Timeout for application handlers that still work for a client; the client stays connected until then. The rest
-    /// of the deadline is needed to close its connection and to call its disconnect handlers.
+    /// How long a client stays connected while application handlers are still working for it. The rest of the deadline
+    /// is needed to close its connection and call its disconnect handlers.
     pub(crate) fn handler_timeout(&self) -> Duration {
         self.deadline - self.deadline / 10
     }
 }
 
-/// Limits for the messages that are kept of each room. The oldest are removed first.
+/// Limits on each room's stored messages. The oldest are removed first.
 #[derive(Clone, Debug, PartialEq)]
 pub struct History {
     pub size: usize,
@@ -213,28 +210,27 @@ pub struct History {
     pub bytes: usize,
 }
 
-/// Limits of one replay. A longer one is refused, and the client reads `history`.
+/// Limits on one replay. A larger one is refused, and the client reads `history` instead.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Replay {
-    /// Entries.
+    /// Maximum number of entries.
     pub limit: usize,
-    /// Bytes.
     pub bytes: usize,
 }
 
-/// Limits within which a retry of a message is idempotent. A retry beyond them is a new message.
+/// Limits on deduplicating retried messages by their id (`mid`). A retry beyond them becomes a new message.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Mid {
     pub window: Duration,
-    /// Largest number of `mid`s that are kept for one user.
+    /// Maximum `mid`s remembered per user.
     pub per_user: usize,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Presence {
-    /// Time from the loss of a user's last transport to `offline`.
+    /// How long after losing their last transport a user goes `offline`.
     pub grace: Duration,
-    /// Largest number of members with which a room gets `online`, `offline`, `joined` and `left`.
+    /// Rooms with more members receive no `online`, `offline`, `joined` or `left` events.
     pub limit: usize,
 }
 
@@ -247,65 +243,60 @@ pub struct Ping {
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Limits {
-    /// Largest size of one message in bytes, its text and its other fields as JSON. A larger one gets the error
-    /// `too_large`.
+    /// Maximum message size in bytes, counting its text and other fields as JSON. Larger ones fail with `too_large`.
     pub text: usize,
-    /// Largest size of one packet of a client in bytes, with its attachments. The connection is closed with the reason if
-    /// one is larger. `None`: see [`Limits::packet_bytes`].
+    /// Maximum size of a client's packet in bytes, including attachments. A larger one closes the connection with a
+    /// reason. For `None`, see [`Limits::packet_bytes`].
     pub packet: Option<usize>,
-    /// Largest number of rooms that one user is a member of. One more join gets the error `too_many_rooms`.
+    /// Maximum room memberships per user. Further joins fail with `too_many_rooms`.
     pub rooms_per_user: usize,
-    /// Largest number of recoverable sessions of one user, which have lost their connection. The oldest ends if there
-    /// are more.
+    /// Maximum disconnected but recoverable sessions per user. Beyond that, the oldest is evicted.
     pub sessions_per_user: usize,
-    /// Largest number of connections of one user. A further one is closed with `too_many_sessions`.
+    /// Maximum connections per user. Further ones are closed with `too_many_sessions`.
     pub connections_per_user: usize,
-    /// Largest number of connections to one node. Further ones are rejected.
+    /// Maximum connections per node. Further ones are refused.
     pub connections: usize,
-    /// Connections of one client address to this node; further ones are refused.
+    /// Maximum connections per client address and node. Further ones are refused.
     pub connections_per_address: usize,
-    /// Rate limit for clients that connect to this node, per second; further ones are queued.
+    /// Maximum new connections per second and node. Further ones are queued.
     pub handshakes: usize,
-    /// Rate limit for events of one connection, per second. One that sends more is throttled, and then gets the error
-    /// `rate_limited`.
+    /// Maximum events per second and connection. A faster client is throttled, and eventually gets `rate_limited`.
     pub events: usize,
-    /// Rate limit for bytes of one connection, per second. One that sends more is throttled. So is a user that reads more
-    /// than four times as many bytes of the state, and more than 32 MiB.
+    /// Maximum bytes per second and connection. A faster client is throttled, as is a user who reads stored data faster
+    /// than both four times this rate and 32 MiB per second.
     pub bytes: usize,
-    /// Budget of bytes by which one user may make the state grow in an hour. Further requests that add to it get the
-    /// error `rate_limited`.
+    /// How many bytes a user may add to the state per hour. Further additions fail with `rate_limited`.
     pub history_per_user: usize,
-    /// Idle timeout of a connection without a request.
+    /// How long a connection may stay open without a request.
     pub idle: Duration,
-    /// Largest number of bytes that are queued for one socket. The socket is cut off if there are more, and its client
-    /// recovers.
+    /// Maximum bytes queued for one socket. Beyond that, its transport is cut and the client recovers.
     pub queue_bytes: usize,
 }
 
 impl Limits {
-    /// Largest packet that a client may send. The default is at least that of Socket.IO, so that a text that is too
-    /// large still gets an error response. It grows with the text limit: some libraries escape every character outside
-    /// ASCII, which makes a text up to three times as long.
+    /// The largest packet that a client may send. The default is at least Socket.IO's, so that an oversized text still
+    /// gets an error response. It grows with the text limit, because some libraries escape every non-ASCII character,
+    /// which can triple a text's length.
     pub fn packet_bytes(&self) -> usize {
-        /// Bytes of a packet that are not the message's text: names, a token, other fields.
+        /// Allowance for everything in a packet but the text: names, a token and other fields.
         const PACKET_OVERHEAD_BYTES: usize = 64 << 10;
         self.packet
             .unwrap_or_else(|| (self.text * 3 + PACKET_OVERHEAD_BYTES).max(SocketIoSettings::default().max_payload))
     }
 }
 
-/// Percentages of the data directory's disk that may be in use.
+/// Usage thresholds for the data directory's disk, in percent.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Disk {
-    /// Percentage above which the operator is warned.
+    /// Above this, the operator is warned.
     pub warn: u64,
-    /// Percentage above which the node admits no clients.
+    /// Above this, the node admits no clients.
     pub stop: u64,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Log {
-    /// Filter for the log, in tracing's syntax.
+    /// A filter in tracing's syntax.
     pub filter: String,
     pub format: LogFormat,
 }
@@ -325,7 +316,7 @@ pub enum TextType {
     String,
 }
 
-/// Certificate and key of a port: both, or neither.
+/// A port's certificate and key. Either both are set, or neither.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct TlsFiles {
     pub cert: Option<PathBuf>,
@@ -333,8 +324,7 @@ pub struct TlsFiles {
 }
 
 impl TlsFiles {
-    /// # Errors
-    /// Describes what is wrong with the files of the section `name`.
+    /// Loads the files, if set. Errors are prefixed with the section's `name`.
     pub fn open(&self, name: &str) -> Result<Option<PortTls>, String> {
         match (&self.cert, &self.key) {
             (Some(cert), Some(key)) => PortTls::open(cert, key).map(Some).map_err(|why| format!("{name}: {why}")),
@@ -343,19 +333,18 @@ impl TlsFiles {
     }
 }
 
-/// This node's certificate and key for connections to other nodes, and the authorities that must have signed theirs.
+/// This node's certificate and key for peer connections, and the CAs that must have signed the peers' certificates.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PeerTlsFiles {
     pub cert: Option<PathBuf>,
     pub key: Option<PathBuf>,
     pub ca: Option<PathBuf>,
-    /// Names of which the certificate of each node must have one. Empty: any certificate of `ca` is accepted.
+    /// Each node's certificate must contain one of these names. If empty, any certificate signed by `ca` is accepted.
     pub names: Vec<String>,
 }
 
 impl PeerTlsFiles {
-    /// # Errors
-    /// Describes what is wrong with the files or the names.
+    /// Loads the files, if set. An error describes what is wrong with them or with `names`.
     pub fn open(&self) -> Result<Option<PeerTls>, String> {
         let (Some(cert), Some(key)) = (&self.cert, &self.key) else { return Ok(None) };
         let opened = PeerTls::open(cert, key, self.ca.as_deref(), &self.names);
@@ -364,27 +353,27 @@ impl PeerTlsFiles {
 }
 
 impl Config {
-    /// `host:port` under which the other nodes reach this one.
+    /// The `host:port` where other nodes reach this one.
     pub fn peer_address(&self) -> String {
         self.advertise_peer.clone().unwrap_or_else(|| self.peer.to_string())
     }
 
-    /// Networks of proxies whose report of a client's address is trusted.
+    /// The proxies that are trusted to report a client's address.
     ///
     /// # Errors
-    /// If these settings contradict each other.
+    /// If the proxy settings contradict each other.
     pub fn proxies(&self) -> Result<client::TrustedProxies, Problem> {
         client::TrustedProxies::new(&self.trusted_proxies, &self.forwarded_header, self.proxy_protocol)
             .map_err(Problem::new)
     }
 
-    /// The `host:port` under which operators reach this node.
+    /// The `host:port` where operators reach this node.
     pub fn admin_address(&self) -> String {
         self.advertise_admin.clone().unwrap_or_else(|| self.admin.to_string())
     }
 
-    /// Time for which the log keeps a broadcast. A lost connection may stay unnoticed for the time of a ping, and its session
-    /// lives on after that.
+    /// How long the log keeps a broadcast: a lost connection can go unnoticed for a whole ping cycle, and its session
+    /// stays recoverable after that.
     pub(crate) fn broadcast_retention(&self) -> Duration {
         self.ping.interval + self.ping.timeout + self.session.ttl
     }
@@ -393,7 +382,7 @@ impl Config {
     pub(crate) fn fill_derived_defaults(&mut self) -> Result<(), Problem> {
         if self.name.is_empty() {
             let host = host_name().ok_or_else(|| Problem::new("this host has no name; choose one with --name"))?;
-            // Nodes on one host differ in their ports. They need different names, or they could not form a cluster.
+            // Nodes on one host need distinct names to form a cluster, and their ports tell them apart.
             self.name = match self.client.port() {
                 port if port == Self::default().client.port() => host,
                 port => format!("{host}-{port}"),

@@ -1,6 +1,6 @@
 //! The `moim` binary. Its commands are in the library's `cli` module, where they can use private items.
 
-/// See the reason in `Cargo.toml`.
+/// `Cargo.toml` explains why moim uses mimalloc.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

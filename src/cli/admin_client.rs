@@ -1,5 +1,5 @@
-//! Client of the admin port for all commands. Any member can respond for the cluster, so a request goes to one address
-//! after the other until a node serves it.
+//! The admin API client that all commands share. Any member can respond for the whole cluster, so each request tries
+//! the addresses in turn until a node serves it.
 
 pub(super) mod address;
 mod args;
@@ -36,27 +36,27 @@ use super::{
 };
 use crate::node::upgrade::{FullNodePlan, UPGRADE_START_TIMEOUT};
 
-/// Timeout of a request. A node itself waits up to 500 ms for the other nodes, so this leaves a margin for a busy one.
+/// Default request timeout. A node waits up to 500 ms for its peers, so this leaves a margin if it is busy.
 const ADMIN_REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout of a change of the cluster's nodes, which may need a leadership transfer first.
+/// Timeout for a membership change, which may need a leadership transfer first.
 const MEMBERSHIP_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout of a deletion that scans all rooms.
+/// Timeout for a deletion that scans all rooms.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(3600);
-/// Timeout of the probe before a download. It is generous, because a busy node may be the only one.
+/// Timeout for the probe before a download. It is generous because a busy node may be the only one available.
 const LIVENESS_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout of a request for an upgrade in place. It outlasts that of a node which proxies the request.
+/// Timeout for requesting an upgrade in place. It exceeds the timeout of a node that proxies the request.
 const UPGRADE_REQUEST_TIMEOUT: Duration = UPGRADE_START_TIMEOUT.saturating_add(Duration::from_secs(1));
-/// Time for which an idempotent request is retried, and the delay between two attempts.
+/// How long an idempotent request is retried.
 const IDEMPOTENT_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const IDEMPOTENT_RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// Timeout for the head of an event stream. A node that lags first waits until it has the last event that the reader has.
+/// Timeout for an event stream's response headers. A lagging node first catches up with the reader's last event.
 const EVENT_STREAM_HEAD_TIMEOUT: Duration = Duration::from_secs(10);
 const STATUS_PATH: &str = "/v1/cluster";
-/// Error code of a node that permanently refuses an upgrade in place.
+/// Error code that a node returns if it permanently refuses an upgrade in place.
 const NEEDS_RESTART_ERROR_CODE: &str = "needs_restart";
 
-/// Client of a cluster's admin ports: the addresses of its nodes, and the token.
+/// A client for the admin ports of one cluster.
 #[derive(Clone)]
 pub struct AdminClient {
     addresses: Vec<Endpoint>,
@@ -64,15 +64,14 @@ pub struct AdminClient {
     authorization: Option<HeaderValue>,
 }
 
-/// The response of one node.
 struct AdminResponse {
     status: StatusCode,
     body: Bytes,
-    /// Address of the node that has responded.
+    /// The node that responded.
     address: Endpoint,
 }
 
-/// Formats the addresses as another command takes them after `--admin`.
+/// Formats the addresses as a value for `--admin`.
 impl fmt::Display for AdminClient {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(&self.given_addresses().collect::<Vec<_>>().join(","))
@@ -103,13 +102,13 @@ impl AdminClient {
         self.addresses.iter().map(|endpoint| endpoint.address.as_str())
     }
 
-    /// Scheme for the addresses that nodes report, which are host and port only. If one given address uses TLS, the
-    /// others are assumed to use it too.
+    /// The scheme to prepend to the `host:port` addresses that nodes report. If any given address uses TLS, all nodes
+    /// are assumed to.
     fn url_scheme(&self) -> &'static str {
         if self.given_addresses().any(|address| address.starts_with("https://")) { "https://" } else { "" }
     }
 
-    /// True if a response can come from only one node. That node may have both an IPv4 and an IPv6 address.
+    /// True if every request reaches the same node, which may have both an IPv4 and an IPv6 address.
     pub async fn leads_to_one_node(&self) -> bool {
         let [only] = &self.addresses[..] else { return false };
         let ips = only.resolve().await.into_iter().filter_map(|endpoint| endpoint.ip);
@@ -117,7 +116,7 @@ impl AdminClient {
         v4.len() <= 1 && v6.len() <= 1
     }
 
-    /// True if each address of the client is among these.
+    /// True if `cluster` contains all of this client's addresses.
     pub fn has_only_addresses_of(&self, cluster: &[String]) -> bool {
         self.addresses.iter().all(|endpoint| cluster.contains(&endpoint.address))
     }
@@ -126,7 +125,7 @@ impl AdminClient {
         Ok(self.status_and_responder().await?.0)
     }
 
-    /// Reads the status from the first member of a cluster, or else from the first node that responds.
+    /// Reads the status from the first node that belongs to a cluster, falling back to the first that responds.
     pub async fn status_and_responder<T: DeserializeOwned>(&self) -> Result<(T, Endpoint), CliError> {
         let first = self.request(Method::GET, STATUS_PATH).await?;
         let responder = first.address.clone();
@@ -145,7 +144,6 @@ impl AdminClient {
         Ok((Self::read_json_response(STATUS_PATH, first)?, responder))
     }
 
-    /// Index of the address through which a node has responded.
     fn position_of(&self, responder: &Endpoint) -> usize {
         self.given_addresses().position(|address| address == responder.address).unwrap_or_default()
     }
@@ -163,8 +161,7 @@ impl AdminClient {
         }
     }
 
-    /// Like [`AdminClient::get_json`], but reads `fallback` after status 400, which an earlier version gives for a parameter
-    /// that it does not know.
+    /// Like [`AdminClient::get_json`], but tries `fallback` if an older node rejects a parameter with status 400.
     pub async fn get_json_with_fallback<T: DeserializeOwned>(&self, path: &str, fallback: &str) -> Result<T, CliError> {
         match self.request(Method::GET, path).await? {
             AdminResponse { status: StatusCode::BAD_REQUEST, .. } => self.get_json(fallback).await,
@@ -189,14 +186,13 @@ impl AdminClient {
         })
     }
 
-    /// Sends `POST path`. Status 409 means that the cluster refuses; the error then has its reason.
+    /// Sends `POST path`. If the cluster refuses with status 409, the error contains its reason.
     pub async fn post(&self, path: &str) -> Result<(), CliError> {
         let AdminResponse { status, body, address } = self.request(Method::POST, path).await?;
         check_http_status(status, &body, || format!("{address} responds to POST {path}"))
     }
 
-    /// Sends a change with the longer timeout and an optional body, and returns the response. Status 404 means that
-    /// there is no node of that name.
+    /// Sends a change to the cluster, with the longer timeout. Status 404 means that the named node does not exist.
     pub async fn send_change_request<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -208,8 +204,8 @@ impl AdminClient {
         Self::read_change_response(&method, path, response)
     }
 
-    /// Sends a deletion that a node makes in many steps. It goes to a node that has just responded, because a frozen one
-    /// would cost the long timeout.
+    /// Requests a long-running deletion. It picks a node that has just responded, to avoid waiting out the long timeout
+    /// on a frozen one.
     pub async fn delete_in_steps<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
         let (_, responder) = self.status_and_responder::<ClusterStatus>().await?;
         let node = self.at_address(&responder);
@@ -226,7 +222,7 @@ impl AdminClient {
         }
     }
 
-    /// Runs the preflight of a node. Returns its plan, or `None` if its version has none.
+    /// Runs a node's preflight check and returns its plan, or `None` if the node is too old to have one.
     pub async fn request_plan(
         &self,
         cluster: &ClusterStatus,
@@ -240,7 +236,7 @@ impl AdminClient {
         let path = format!("/v1/nodes/{name}/check");
         let body = serde_json::json!({ "in_place": in_place });
         match self.send_change_request::<PreflightResponse>(Method::POST, &path, Some(&body)).await {
-            // `Usage` is the 404 of an earlier version, which cannot check its settings.
+            // `Usage` stands for the 404 from an older version, which cannot check its settings.
             Err(CliError::Usage(_)) => Ok(None),
             response => {
                 let mut plan = response?.plan;
@@ -254,16 +250,16 @@ impl AdminClient {
         }
     }
 
-    /// Requests an upgrade in place. The response comes when the node has paused its clients.
+    /// Requests an upgrade in place. The node responds once it has paused its clients.
     pub async fn request_upgrade(&self, name: &str) -> Result<Value, CliError> {
         let path = format!("/v1/nodes/{name}/upgrade");
         let response = self.send_with_failover(Method::POST, &path, Bytes::new(), UPGRADE_REQUEST_TIMEOUT).await?;
         Self::read_change_response(&Method::POST, &path, response)
     }
 
-    /// Like [`AdminClient::send_change_request`], for a request that may be repeated. It is retried while no node responds
-    /// or the status is 503, so that a long command outlasts an election or a restart. The node that responds is tried first
-    /// from then on, so a frozen node costs only one timeout.
+    /// Like [`AdminClient::send_change_request`], but retries on status 503 or while no node responds, so that a long
+    /// command survives an election or restart. Later requests start with the node that responded, so a frozen node
+    /// costs only one timeout.
     pub async fn send_idempotent<T: DeserializeOwned>(
         &mut self,
         method: Method,
@@ -306,8 +302,7 @@ impl AdminClient {
         self.send_with_failover(method, path, Bytes::new(), ADMIN_REQUEST_TIMEOUT).await
     }
 
-    /// Returns the first response. The next node is tried if the previous one did not respond or [`may_fail_over`], never
-    /// after a refusal.
+    /// Tries each node in turn and returns the first response for which [`may_fail_over`] is false. A refusal is final.
     async fn send_with_failover(
         &self,
         method: Method,
@@ -335,9 +330,8 @@ impl AdminClient {
         Err(all_nodes_failed_error(&tried, has_response))
     }
 
-    /// Passes the events of one node to `on_event` until its response ends, and returns the index of that node. The
-    /// node at index `first` is tried first, then those after it. Each request continues after `last_id`, the id of the
-    /// last event so far.
+    /// Passes one node's events to `on_event` until the stream ends, and returns that node's index. Nodes are tried in
+    /// order, starting at index `first`. Each request resumes after `last_id`, which tracks the last event received.
     pub async fn stream_events(
         &self,
         first: usize,
@@ -381,7 +375,7 @@ impl AdminClient {
         Err(all_nodes_failed_error(&tried, has_response))
     }
 
-    /// Returns a client that tries the given addresses first, and then those that the cluster's nodes report.
+    /// Returns a client that tries the given addresses first, and then the ones reported in `cluster`.
     pub fn with_discovered_nodes(&self, cluster: &ClusterStatus) -> Self {
         let reported = cluster.nodes.iter().filter_map(|node| node.admin.as_deref());
         let others = reported
@@ -394,7 +388,7 @@ impl AdminClient {
         }
     }
 
-    /// Streams a response of any length to `on_chunk`, from the first node that sends one. Returns that node's address.
+    /// Streams a response of any length to `on_chunk` from the first node that serves it, and returns that node.
     pub async fn download(
         &self,
         path: &str,
@@ -405,7 +399,7 @@ impl AdminClient {
         let mut tried = Vec::new();
         let mut nodes = Failover::new(&self.addresses, LIVENESS_PROBE_TIMEOUT);
         while let Some(address) = nodes.next(&mut tried).await {
-            // A frozen node would otherwise cost the long timeout of the download's head.
+            // Probe first, to avoid waiting out the download's long header timeout on a frozen node.
             if let Err(why) = address.probe(LIVENESS_PROBE_TIMEOUT).await {
                 tried.push(why);
                 continue;
@@ -432,13 +426,13 @@ fn unfinished_deletion(why: impl fmt::Display) -> CliError {
     CliError::failed(format!("{why}. The deletion may be unfinished: run the command again"))
 }
 
-/// True for a 503 after which another node may get the request: it changes nothing, or was not executed.
+/// True for a 503 that is safe to retry on another node, because the request is read-only or was not executed.
 fn may_fail_over(method: &Method, status: StatusCode, body: &[u8]) -> bool {
     let is_unexecuted = || serde_json::from_slice::<Value>(body).is_ok_and(|body| body["error"]["executed"] == false);
     status == StatusCode::SERVICE_UNAVAILABLE && (method.is_safe() || is_unexecuted())
 }
 
-/// The error after each address was tried. `has_response` is true if a node runs, but could not serve the request.
+/// The error when all addresses have failed. `has_response` means that a node was up but could not serve the request.
 fn all_nodes_failed_error(tried: &[String], has_response: bool) -> CliError {
     if has_response {
         return CliError::Failed(tried.join("; "));
@@ -449,7 +443,7 @@ fn all_nodes_failed_error(tried: &[String], has_response: bool) -> CliError {
     ))
 }
 
-/// Turns the status of a response into a result. Status 409 means that the cluster refuses.
+/// Converts an HTTP status into a result. Status 409 means that the cluster refused.
 fn check_http_status(status: StatusCode, body: &[u8], context: impl Fn() -> String) -> Result<(), CliError> {
     let why = || error_response_field(body, "message").unwrap_or("the cluster gives no reason".into());
     match status {
@@ -496,8 +490,8 @@ mod tests {
         assert!(describe_http_error(StatusCode::NOT_FOUND, b"").contains("is that the admin port of a node?"));
     }
 
-    /// Serves one request with `body` and closes the connection. The response is cut off unless it `is_complete`. Returns
-    /// the request's first line.
+    /// Serves one request with `body`, closes the connection, and returns the request line. The response is truncated
+    /// unless `is_complete` is set.
     async fn serve_events(listener: &TcpListener, body: &str, is_complete: bool) -> String {
         let mut stream = BufReader::new(listener.accept().await.unwrap().0);
         let mut head = String::new();

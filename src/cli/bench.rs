@@ -1,9 +1,9 @@
 //! `moim bench`: measures a running cluster, or any Socket.IO server with the same events, over real connections.
 //!
-//! One process runs thousands of cheap clients ([`client`]). It reports what they measured as histograms, and the CPU
-//! and memory that the servers used ([`server_usage`]). It uses only events of the chat (`join`, `leave`, `message`,
-//! `ready`), so that other servers can be measured in the same run. Each figure has a name, and a limit can be set on
-//! it. A broken limit makes the command exit with 1.
+//! One process runs thousands of lightweight clients ([`client`]). It reports their measurements as histograms, along
+//! with the servers' CPU and memory usage ([`server_usage`]). It uses only the chat's `join`, `leave`, `message` and
+//! `ready` events, so that other servers can be compared. Each reported figure has a name and can be given a limit; the
+//! command exits with 1 if a limit is violated.
 
 mod client;
 mod connect_latency;
@@ -28,23 +28,22 @@ use server_usage::MeasuredServerPids;
 use super::{CliError, print_progress, print_stdout};
 use crate::{config::value::url_path, packet::SOCKET_IO_PATH};
 
-/// Largest number of connections that are opened at the same time during setup.
+/// Maximum number of concurrent connection attempts during setup.
 const CONCURRENT_CONNECTS_MAX: usize = 64;
-/// Interval between two lines of progress.
 const BENCH_PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Parses a number of sockets, seconds or the like. Zero is refused, because there would be nothing to measure.
+/// Parses a count of sockets, seconds or similar. Rejects zero, which would leave nothing to measure.
 fn parse_positive<T: FromStr<Err = ParseIntError> + PartialOrd + From<u8>>(text: &str) -> Result<T, String> {
     let number: T = text.parse().map_err(|error: ParseIntError| error.to_string())?;
     if number >= T::from(1) { Ok(number) } else { Err("it must be at least 1".to_owned()) }
 }
 
-/// Parses the duration of a run. It is capped at 136 years, so that the end of the run does not overflow an `Instant`.
+/// Parses a run's duration, capped at 136 years so that its deadline cannot overflow an `Instant`.
 fn parse_run_seconds(text: &str) -> Result<u64, String> {
     parse_positive(text).map(|seconds: u64| seconds.min(u32::MAX.into()))
 }
 
-/// Parser for the length of a message's text. The limit is far above what a server accepts, and fits into memory.
+/// Parses a message length. The limit is far above what any server accepts, but still fits in memory.
 fn text_length_parser() -> RangedU64ValueParser<usize> {
     RangedU64ValueParser::new().range(..=1 << 27)
 }
@@ -132,7 +131,7 @@ impl CommonBenchArgs {
         )
     }
 
-    /// Returns the target of the socket with this number. Each socket has a user of its own.
+    /// Returns the connection parameters for socket `number`. Each socket connects as a different user.
     fn connect_target(&self, number: usize) -> BenchConnectTarget {
         let user = format!("bench-{}-{number}", std::process::id());
         let token = self.token_key.as_ref();
@@ -151,8 +150,8 @@ impl CommonBenchArgs {
         connects.buffered(CONCURRENT_CONNECTS_MAX).try_collect().await
     }
 
-    /// Opens `count` sockets and makes each a member of the room that `room` returns for its number. They join
-    /// concurrently, as people do, and because a client that waits for the others does not respond to pings.
+    /// Opens `count` sockets and joins each to `room(number)`. They join concurrently, as real users do, and because a
+    /// client waiting for its turn would not respond to pings.
     async fn connect_and_join(
         &self,
         count: usize,

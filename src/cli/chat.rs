@@ -1,4 +1,4 @@
-//! Commands for rooms, users and the webhook.
+//! Commands for rooms, sockets, users and the webhook.
 
 pub mod listing;
 pub mod room;

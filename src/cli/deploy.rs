@@ -1,4 +1,5 @@
-//! Commands that drain, restart or upgrade nodes. They ask the [gate](crate::deploy::gate) before each step.
+//! Commands that drain, restart or upgrade nodes. Before each step they ask the [gate](crate::deploy::gate), which
+//! decides whether it is safe to continue.
 
 pub mod deploy_check;
 pub mod drain;

@@ -1,7 +1,7 @@
-//! `moim dev`: starts a whole cluster on this machine, to try things out.
+//! `moim dev`: runs a whole cluster on this machine for experimenting.
 //!
-//! The nodes are real processes of this same binary, so that one can be killed. The small [`balancer`] is in front of
-//! them. Everything ends with this process, however it ends. Only `--data` keeps the data.
+//! The nodes are real processes running this binary, so they can be killed. A small [`balancer`] sits in front of them.
+//! Everything stops when this process exits, for whatever reason, and the data is kept only with `--data`.
 
 mod balancer;
 mod cluster;
@@ -155,7 +155,7 @@ impl DevClusterCommand {
         if self.worker.is_some() { DevMode::Workers } else { DevMode::Chat }
     }
 
-    /// Reads the settings as a node will, so that a mistake is reported before anything starts.
+    /// Loads the settings as a node would, to report mistakes before anything starts.
     fn check_settings(&self) -> Result<FullConfig, CliError> {
         let settings = SettingsArgs::for_dev(self.config.clone(), self.mode());
         let unread = if Path::new("moim.toml").is_file() { settings.unread_file_warning() } else { None };
@@ -189,7 +189,7 @@ impl DevClusterCommand {
     }
 }
 
-/// Ctrl-C, SIGTERM and a closed terminal. Signals are caught from the moment this is created.
+/// Listens for Ctrl-C, SIGTERM and SIGHUP from the moment it is created.
 struct StopSignals {
     interrupt: Signal,
     term: Signal,
@@ -216,7 +216,7 @@ impl StopSignals {
     }
 }
 
-/// Binds `port` on loopback. All ports are tried before anything is started, so a failure leaves nothing behind.
+/// Binds `port` on loopback. All ports are checked before anything starts, so a failure leaves nothing behind.
 async fn bind_loopback_port(port: u16) -> Result<TcpListener, CliError> {
     TcpListener::bind(("127.0.0.1", port)).await.map_err(|error| match error.kind() {
         io::ErrorKind::AddrInUse => CliError::failed(format!(
@@ -226,7 +226,7 @@ async fn bind_loopback_port(port: u16) -> Result<TcpListener, CliError> {
     })
 }
 
-/// Starts the nodes, and prints instructions once they are ready. Then handles keys until the user ends the cluster.
+/// Starts the nodes, prints instructions once they are ready, and then handles key presses until it is dropped.
 async fn run_dev_until_stopped(
     cluster: &Arc<DevCluster>,
     worker: Option<&mut DevWorker>,
@@ -239,7 +239,7 @@ async fn run_dev_until_stopped(
     let replacements = async {
         let Some(mut replace) = replace else { return };
         while replace.recv().await.is_some() {
-            // The outcome is printed.
+            // It prints its outcome.
             _ = cluster.replace_all_nodes().await;
         }
     };
@@ -248,7 +248,7 @@ async fn run_dev_until_stopped(
         join(worker.supervise(enter), replacements).await;
         return Ok(());
     }
-    // The balancer refuses clients until its own check has found a ready node.
+    // The balancer refuses clients until its health check has found a ready node.
     while !is_node_ready(port).await {
         sleep(READY_POLL_INTERVAL).await;
     }
@@ -269,7 +269,7 @@ async fn upgrade_at_each_enter(cluster: &DevCluster, mut enter: mpsc::Receiver<(
     }
 }
 
-/// Upgrades node after node in place. Stops at the first that refuses, because the others would too.
+/// Upgrades the nodes in place, one by one. Stops at the first refusal, because the others would refuse too.
 async fn upgrade_all_dev_nodes(nodes: &[DevNode]) {
     for node in nodes {
         match upgrade_at_address(format!("127.0.0.1:{}", node.admin_port)).await {
@@ -279,7 +279,7 @@ async fn upgrade_all_dev_nodes(nodes: &[DevNode]) {
     }
 }
 
-/// Restarts node after node, on a system that has no upgrade in place.
+/// Restarts the nodes one by one, on systems that cannot upgrade in place.
 async fn restart_all_dev_nodes(nodes: &[DevNode]) {
     let print_line = |text: &str| print_stdout(&format!("{text}\n"));
     let admin = AdminClient::for_addresses(admin_addresses(nodes));
@@ -289,19 +289,19 @@ async fn restart_all_dev_nodes(nodes: &[DevNode]) {
     }
 }
 
-/// The path of this program. A Linux system without `/proc` does not know it, so the command line is the fallback.
+/// Returns this binary's path, falling back to the command line on Linux without `/proc`.
 fn program_path() -> io::Result<PathBuf> {
     std::env::current_exe().or_else(|_| UpgradableProgram::of_this_process().map(UpgradableProgram::into_path))
 }
 
-/// The name by which another terminal runs this program: the word that the user typed, if the shell found it in `PATH`.
+/// Returns how to run this binary from another terminal: the name as typed if it came from `PATH`, or else its path.
 fn program_name() -> String {
     let typed = std::env::args().next().filter(|name| !name.contains('/'));
     let path = || Some(shell_quote(&program_path().ok()?.to_string_lossy()));
     typed.or_else(path).unwrap_or_else(|| "moim".to_owned())
 }
 
-/// The line about the key that replaces all nodes, if it works.
+/// Returns instructions for the key that replaces all nodes, if it is available.
 fn replace_key_instructions(nodes: &[DevNode], has_keys: bool) -> &'static str {
     if has_keys && can_spare_voter(nodes.len()) {
         "Type r and press Enter to replace all nodes with new, empty ones, as in a blue-green deploy.\n"
@@ -375,7 +375,7 @@ async fn dev_cluster_instructions(
         Some(kept) => format!("Data: kept in {}", kept.display()),
         None => "Data: deleted on exit; --data DIR keeps it".to_owned(),
     };
-    // Scripts wait for "nodes are ready", so these words are the same for one node.
+    // Scripts wait for "nodes are ready", so keep the plural even for one node.
     format!(
         "\
 {} nodes are ready after {:.1} s. Open http://127.0.0.1:{port} in two tabs and chat.
@@ -394,7 +394,7 @@ Logs: {directory}/*.log (deleted on exit). Ctrl-C stops everything.
     )
 }
 
-/// Deletes the temporary directory, unless the cluster never became ready: then the user needs its logs.
+/// Deletes the temporary directory. `keep` is set if the cluster never became ready, so that its logs survive.
 fn remove_dev_data_directory(directory: TempDir, keep: bool) {
     if keep {
         let _ = directory.keep();

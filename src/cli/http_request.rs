@@ -1,4 +1,4 @@
-//! Single HTTP requests to a node. Each has its own connection, a timeout, and a limit on the size of the response.
+//! One-off HTTP requests to a node. Each uses a new connection, with a timeout and a limit on the response size.
 
 pub mod endpoint;
 pub mod server_sent_events;
@@ -16,11 +16,11 @@ use tokio::time::timeout;
 use self::endpoint::Endpoint;
 use crate::http_client::{HttpClient, read_whole_response, status_and_body};
 
-/// Size limit of a response. A longer one is an error: nothing that the commands request comes near this size.
+/// Size limit for a response. Nothing that the commands request comes near it.
 const HTTP_RESPONSE_BYTES_MAX: usize = 16 << 20;
 const DOWNLOAD_TIMED_OUT: &str = "timed out waiting for data";
 
-/// Sends a request to `address` (`host:port`). Returns status and body, or a one-line reason why there is no response.
+/// Sends a request to `address` (`host:port`). Returns the status and body, or a one-line reason for the failure.
 pub async fn fetch_http_response(
     method: Method,
     address: &str,
@@ -30,12 +30,11 @@ pub async fn fetch_http_response(
     fetch_http_with_options(method, &address.into(), path, HttpRequestOptions::default(), duration).await
 }
 
-/// Optional parts of a request.
 #[derive(Clone, Default)]
 pub struct HttpRequestOptions {
     /// JSON body, or empty.
     pub body: Bytes,
-    /// Value of the header `Authorization`.
+    /// The `Authorization` header.
     pub authorization: Option<HeaderValue>,
 }
 
@@ -59,15 +58,14 @@ pub async fn fetch_http_with_options(
     timeout(duration, exchange).await.unwrap_or_else(on_timeout).map_err(|why| format!("{node}: {why}"))
 }
 
-/// Timeouts of a download: for the head of the response, and for each further chunk.
+/// Timeouts for a download's response headers, and for each chunk of its body.
 #[derive(Clone, Copy)]
 pub struct DownloadTimeouts {
     pub head: Duration,
     pub chunk: Duration,
 }
 
-/// Streams a response of any length to `on_chunk`. If the status is not 200, `on_chunk` is not called, and the whole
-/// body is returned.
+/// Streams a response of any length to `on_chunk`. If the status is not 200, the whole body is returned instead.
 pub async fn download_body(
     node: &Endpoint,
     path: &str,
@@ -91,8 +89,8 @@ pub async fn download_body(
     exchange.await.map_err(|why: String| format!("{node}: {why}"))
 }
 
-/// Sends a `GET` whose response may have any length. Returns that response once its head has arrived, if the status is
-/// 200. For any other status, the inner error has the status and the whole body.
+/// Sends a `GET` and returns the streaming response as soon as its headers arrive. If the status is not 200, the inner
+/// error contains the status and the whole body.
 pub async fn start_download(
     node: &Endpoint,
     path: &str,
@@ -111,7 +109,7 @@ pub async fn start_download(
     timeout(head_timeout, exchange).await.map_err(|_| DOWNLOAD_TIMED_OUT)?
 }
 
-/// Resolves the name of an address before the timeout of a request begins, which is shorter than a slow lookup.
+/// Resolves the host name before the request's timeout starts, because a slow lookup can exceed it.
 async fn wait_for_first_lookup(address: &str) {
     resolver::wait_for_first_lookup(without_scheme(address)).await;
 }
@@ -124,7 +122,7 @@ async fn read_status_and_body(response: Response<Incoming>) -> Result<(StatusCod
     read_whole_response(response, HTTP_RESPONSE_BYTES_MAX).await.map(status_and_body)
 }
 
-/// Sends a request on a connection of its own, and returns the response as soon as its head has arrived.
+/// Sends a request on a new connection, and returns the response as soon as its headers arrive.
 async fn start_http_request(
     method: Method,
     Endpoint { address, ip }: &Endpoint,

@@ -1,8 +1,7 @@
-//! Log of the node, written to standard error.
+//! Sets up a node's logging to standard error.
 //!
-//! A line that cannot be written is lost, but nothing else happens. The disk under the log may be full, `| tee` may
-//! have ended, or a reader may have stopped reading. So the node's own threads never write to the log directly: a
-//! separate thread does, and ignores errors.
+//! Logging must never block or fail the node, even if the disk is full, `| tee` has exited or a reader has stalled. A
+//! dedicated thread therefore does the writing, and drops any line that it cannot write.
 
 use std::{
     io::{self, Write},
@@ -18,30 +17,29 @@ use crate::{
     observe::log::build_log_subscriber,
 };
 
-/// Largest number of buffered lines. Further ones are dropped.
+/// Lines beyond this are dropped.
 const BUFFERED_LOG_LINES_MAX: usize = 16_384;
 
-/// Starts the log. When the guard is dropped, buffered lines are flushed, for at most a second.
+/// Starts logging. Dropping the guard flushes buffered lines, for at most a second.
 pub fn start_logging(config: &Log) -> Result<WorkerGuard, CliError> {
     let (writer, guard) = NonBlockingBuilder::default()
         .buffered_lines_limit(BUFFERED_LOG_LINES_MAX)
         .thread_name("log writer")
         .finish(InfallibleWriter(io::stderr()));
     let started = build_log_subscriber(config, writer).map_err(CliError::Usage)?.try_init();
-    // An error means that the log was started before.
+    // An error means that logging was already started.
     if started.is_ok() && config.format == LogFormat::Json {
         install_panic_logger();
     }
     Ok(guard)
 }
 
-/// Logs a panic as one line. Otherwise it would be several lines of plain text.
+/// Logs panics as one structured line, instead of several lines of plain text.
 fn install_panic_logger() {
     panic::set_hook(Box::new(|panic| tracing::error!("{panic}")));
 }
 
-/// Writes the reason why a node ended as the last line of its log, if the format is JSON. The log may not have been
-/// started yet.
+/// If the format is JSON, logs why the node exited as its last line. This works even if logging has not started yet.
 pub fn log_final_error(failure: CliError, format: LogFormat) -> CliError {
     if format == LogFormat::Text {
         return failure;

@@ -1,4 +1,4 @@
-//! The npm package `moim` for workers. It is embedded, so that it always has the protocol of this program.
+//! The `moim` npm package for workers. It is embedded, so that its protocol always matches this binary.
 
 use std::{fs, io, path::Path};
 
@@ -7,10 +7,10 @@ use flate2::{Compression, write::GzEncoder};
 pub const NPM_TARBALL_NAME: &str = concat!("moim-", env!("CARGO_PKG_VERSION"), ".tgz");
 /// Path and content of each file, sorted by path. `src/build.rs` writes the list.
 const NPM_PACKAGE_FILES: &[(&str, &[u8])] = include!(concat!(env!("OUT_DIR"), "/npm_package_files.rs"));
-/// The time that `npm pack` gives every file.
+/// The modification time that `npm pack` gives every file.
 const NPM_FILE_MTIME: u64 = 499_162_500;
 
-/// Builds the tarball. Its bytes are reproducible, because lock files hold their hash.
+/// Builds the tarball. It must be reproducible, because lock files record its hash.
 pub fn build_npm_tarball() -> io::Result<Vec<u8>> {
     let mut archive = tar::Builder::new(GzEncoder::new(Vec::new(), Compression::default()));
     for (path, content) in NPM_PACKAGE_FILES {

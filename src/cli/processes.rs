@@ -1,4 +1,4 @@
-//! The processes of this machine. Only Linux reports them; elsewhere each function finds nothing.
+//! Inspects local processes through `/proc`. On systems other than Linux, every function returns an empty result.
 
 pub use system::{is_signal_ignored, listening_on, parent_ids, usage_of};
 
@@ -23,7 +23,7 @@ mod system {
         all_processes().into_iter().flatten().flatten()
     }
 
-    /// The ids of the processes that listen on one of these TCP ports.
+    /// Returns the ids of the processes listening on any of these TCP ports.
     pub fn listening_on(ports: &HashSet<u16>) -> Vec<u32> {
         let sockets = [tcp(), tcp6()].into_iter().flatten().flatten();
         let inodes: HashSet<u64> = sockets
@@ -40,7 +40,7 @@ mod system {
         processes().filter(is_listening).map(|process| process.pid.cast_unsigned()).collect()
     }
 
-    /// Maps the id of each process to that of its parent.
+    /// Maps each process id to its parent's id.
     pub fn parent_ids() -> BTreeMap<u32, u32> {
         let stats = processes().filter_map(|process| process.stat().ok());
         stats.map(|stat| (stat.pid.cast_unsigned(), stat.ppid.cast_unsigned())).collect()

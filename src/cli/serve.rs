@@ -1,4 +1,5 @@
-//! `moim serve`: runs one node until it is stopped.
+//! `moim serve`: runs one node until it is stopped. An upgrade in place also starts the new binary through this
+//! command, with the hidden `--take-over` flags.
 
 use std::{io, os::fd::RawFd};
 
@@ -71,7 +72,7 @@ impl ServeCommand {
         let Some(inherited) = inherited.filter(InheritedState::can_roll_back) else {
             return Err(log_setup::log_final_error(failure, format));
         };
-        // Flushes the buffered log lines before the former program replaces this one.
+        // Flush the log before the previous binary replaces this process.
         drop(log);
         let error = inherited.roll_back(&failure.to_string());
         Err(CliError::failed(format!("{failure}; the previous binary could not resume: {error}")))
@@ -105,7 +106,7 @@ impl ServeCommand {
                 .await;
         let exit = match ended {
             Ok(Ended::Upgrade(leaving)) => {
-                // Flushes the buffered log lines before the new program replaces this one.
+                // Flush the log before the new binary replaces this process.
                 drop(log.take());
                 return Err(CliError::failed(format!(
                     "the new binary could not be started: {}",
@@ -119,7 +120,7 @@ impl ServeCommand {
     }
 }
 
-/// Gives a transient failure the exit code 1, after which a supervisor restarts the node.
+/// Maps a missing file to exit code 1, so that a supervisor restarts the node. Its disk may not be mounted yet.
 fn missing_file_as_transient(failure: CliError) -> CliError {
     match failure {
         CliError::FileMissing(why) => CliError::Failed(why),
@@ -138,7 +139,7 @@ fn exit_reason_to_result(exit: moim_raft::Result<ExitReason>) -> Result<(), CliE
     }
 }
 
-/// Catches the signals that end a node. The end of standard input ends it too if `parent_stdin` is true.
+/// Catches the signals that stop a node. With `parent_stdin`, the end of standard input stops it too.
 fn catch_stop_signals(parent_stdin: bool) -> io::Result<Signals> {
     let Signals { stop, hurry } = Signals::catch()?;
     let stop = async move {
@@ -150,9 +151,8 @@ fn catch_stop_signals(parent_stdin: bool) -> io::Result<Signals> {
     Ok(Signals { stop: Box::pin(stop), hurry })
 }
 
-/// Waits until standard input ends or fails. The parent never writes to it, so this means that the parent is gone. The
-/// read has a thread of its own, which ends with the process: the runtime would wait for its own read to return before
-/// the process could end.
+/// Waits for EOF or an error on standard input, which means that the parent is gone. This reads on a detached thread,
+/// because a pending read on tokio's stdin would block the runtime's shutdown.
 async fn wait_for_stdin_eof() {
     let (sender, ended) = oneshot::channel();
     std::thread::spawn(move || {

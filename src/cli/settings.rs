@@ -1,4 +1,4 @@
-//! Settings as flags, and the commands that prepare settings and secrets.
+//! The command-line flags for settings, and the commands that prepare settings and secrets.
 
 pub mod config;
 pub mod dev_settings;

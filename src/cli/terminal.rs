@@ -1,4 +1,4 @@
-//! Output, signals and help in the operator's terminal.
+//! Terminal support for the commands: output, progress, signals, completions and usage tips.
 
 pub mod completions;
 pub mod output;

@@ -1,4 +1,4 @@
-//! `moim worker`: writes the npm package with which a Socket.IO program becomes a worker.
+//! `moim worker`: writes the npm package that turns a Socket.IO app into a worker.
 
 use std::{
     fs,
@@ -43,7 +43,7 @@ impl WorkerCommand {
                 directory.display()
             )));
         }
-        // A relative path gets "./", because npm may otherwise take it for a repository on GitHub.
+        // Prefix a relative path with "./", because npm may otherwise mistake it for a GitHub repository.
         let file: PathBuf = Path::new(".").join(&directory).join(NPM_TARBALL_NAME).components().collect();
         let shown = file.display().to_string();
         fs::create_dir_all(&directory)

@@ -1,4 +1,4 @@
-//! The settings `backend` and `webhook`, and their validation.
+//! The `backend` and `webhook` settings, and their validation.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -7,37 +7,37 @@ use moim_raft::command::cluster_event_types;
 use super::{FullConfig, backend_urls::parse_url_setting, value};
 use crate::protocol::reserved_names::is_reserved_event_name;
 
-/// Events of the chat that the backend can check.
+/// The chat events that the backend can check.
 const CHECKABLE_EVENTS: [&str; 4] = ["message", "edit", "react", "join"];
 
-/// The application's [backend](crate::backend), which checks or handles events of clients.
+/// The application's [backend](crate::backend), which checks or handles client events.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Backend {
-    /// Empty: there is none.
+    /// Empty if there is no backend.
     pub url: String,
-    /// Events of the chat that the backend allows, refuses or changes.
+    /// Chat events that the backend allows, refuses or changes.
     pub check: Vec<String>,
     /// Events that the backend handles.
     pub forward: Vec<String>,
-    /// Files with the secrets that sign the requests to the backend and to the webhook.
+    /// Files containing the secrets that sign requests to the backend and the webhook.
     pub secret_file: Vec<String>,
-    /// File with further headers for the requests to the backend, to `hook.url` and to the webhook.
+    /// A file with extra headers for requests to the backend, `hook.url` and the webhook.
     pub headers_file: Option<PathBuf>,
 }
 
-/// The address to which the cluster posts its events.
+/// The endpoint that the cluster posts its events to.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Webhook {
-    /// Empty: there is none.
+    /// Empty if there is no webhook.
     pub url: String,
-    /// Types of events. Empty: all that concern rooms and users.
+    /// The event types to deliver. If empty, all that concern rooms and users.
     pub events: Vec<String>,
     pub timeout: Duration,
-    /// Bytes of undelivered events above which the oldest are dropped.
+    /// Maximum bytes of undelivered events. Beyond that, the oldest are dropped.
     pub backlog: usize,
-    /// File with the headers that the webhook gets instead of those of the backend.
+    /// A file with headers to send to the webhook instead of the backend's.
     pub headers_file: Option<PathBuf>,
 }
 
@@ -94,7 +94,7 @@ impl FullConfig {
         if url.is_empty() {
             return if events.is_empty() { Ok(()) } else { Err("--webhook-events needs --webhook-url".to_owned()) };
         }
-        // A change of the leader is no command, so the outbox cannot store it.
+        // A leader change is not a command in the log, so the outbox cannot store it.
         let types: Vec<_> = cluster_event_types().into_iter().filter(|name| *name != "leader").collect();
         if let Some(name) = events.iter().find(|name| !types.contains(&name.as_str())) {
             return Err(format!(

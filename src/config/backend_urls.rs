@@ -1,4 +1,4 @@
-//! Endpoints of the application's services: parsing their URLs, and checking the settings `hook`.
+//! Parses the URLs of the application's services, and validates the `hook` settings.
 
 use std::net::IpAddr;
 
@@ -7,10 +7,7 @@ use http::{HeaderName, Uri, header, uri::Scheme};
 use super::Config;
 use crate::client::AllowedOrigins;
 
-/// Parses a URL from a setting.
-///
-/// # Errors
-/// Describes what is wrong with the URL, as the end of a sentence that begins with the setting.
+/// Parses a URL setting. The error completes a sentence that starts with the setting's name.
 pub fn parse_url_setting(text: &str) -> Result<Uri, String> {
     let uri: Uri = text.parse().map_err(|_| "is not a valid URL; use https://HOST/PATH".to_owned())?;
     let is_http = uri.scheme() == Some(&Scheme::HTTP) || uri.scheme() == Some(&Scheme::HTTPS);
@@ -27,10 +24,7 @@ pub fn parse_url_setting(text: &str) -> Result<Uri, String> {
     }
 }
 
-/// Checks the settings, and returns the backend's URL and the names of the headers that it gets.
-///
-/// # Errors
-/// Describes what is wrong with the settings, and what to do.
+/// Validates the `hook` settings, and returns the URL and the headers to forward. The error says how to fix them.
 pub fn parse_hook_settings(config: &Config) -> Result<(Uri, Vec<HeaderName>), String> {
     if config.hook.url.is_empty() {
         return Err("--auth hook needs the backend URL that authenticates clients: --hook-url https://HOST/PATH".into());
@@ -49,17 +43,17 @@ pub fn parse_hook_settings(config: &Config) -> Result<(Uri, Vec<HeaderName>), St
     }
 }
 
-/// True if nobody can read a request to this URL in transit: it is encrypted, or stays on this machine.
+/// True if requests to this URL cannot be read in transit, because they are encrypted or stay on this machine.
 pub fn is_https_or_loopback(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     let is_loopback = host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     uri.scheme() == Some(&Scheme::HTTPS) || is_loopback
 }
 
-/// Headers that browsers send by themselves, for pages of every origin.
+/// Headers that browsers send automatically, from pages of any origin.
 const BROWSER_CREDENTIAL_HEADERS: [HeaderName; 2] = [header::COOKIE, header::AUTHORIZATION];
 
-/// True if the backend gets a header that browsers send by themselves.
+/// True if the hook receives a header that browsers send automatically.
 pub fn forwards_browser_credentials(config: &Config) -> bool {
     config
         .hook

@@ -1,5 +1,5 @@
-//! Settings that limit the replicated state. The cluster has one value of each, so it matters which of them a node was
-//! given: a setting that is not given keeps the cluster's value.
+//! Settings that limit the replicated state. The whole cluster shares one value for each, so it matters whether a node
+//! set it explicitly: an unset setting keeps the cluster's value.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use super::{
 
 const GRACE_SETTING: &str = "history.grace";
 
-/// Each limit with the name of its setting, in the order of the limits.
+/// Yields each limit with its setting's name, sorted by limit.
 fn cluster_limits() -> impl Iterator<Item = (&'static str, Limit)> {
     let limit_of = |key: &FullKey| {
         key.roles()
@@ -28,14 +28,14 @@ fn cluster_limits() -> impl Iterator<Item = (&'static str, Limit)> {
     limits.into_iter()
 }
 
-/// Each value on which the voters agree, with the name of its setting.
+/// Yields every value that the voters agree on, with its setting's name.
 pub(crate) fn limit_keys() -> impl Iterator<Item = (&'static str, LimitKey)> {
     let limits = cluster_limits().map(|(name, limit)| (name, LimitKey::Limit(limit)));
     limits.chain([(GRACE_SETTING, LimitKey::Grace)])
 }
 
-/// The cluster's limits and the `origins` that a node was given with their default value. A [`Config`] cannot tell them from
-/// those that are not set.
+/// Records which cluster limits, and whether `origins`, were explicitly set to their default value. A [`Config`] alone
+/// cannot distinguish that from unset.
 #[derive(Clone, Debug, Default)]
 pub struct ExplicitDefaults {
     limits: Vec<Limit>,
@@ -44,7 +44,7 @@ pub struct ExplicitDefaults {
 }
 
 impl ExplicitDefaults {
-    /// The settings that have their default value in `config`, and whose name `is_given` accepts.
+    /// Collects the settings that `is_given` accepts and that have their default value in `config`.
     pub(crate) fn of(config: &Config, is_given: impl Fn(&str) -> bool) -> Self {
         let given = cluster_limits().filter(|(name, limit)| is_given(name) && config.has_default(*limit));
         Self {
@@ -56,8 +56,7 @@ impl ExplicitDefaults {
 }
 
 impl Config {
-    /// Bytes of messages that each room of a new cluster keeps: `history.bytes` if it is set, or else 4 MiB for each 1000
-    /// of `history.size`.
+    /// Message bytes kept per room in a new cluster: `history.bytes` if set, or else 4 MiB per 1000 of `history.size`.
     pub fn history_bytes(&self, defaults: &ExplicitDefaults) -> usize {
         if self.explicit_limits(defaults).contains_key(&Limit::HistoryBytes) {
             self.history.bytes
@@ -66,12 +65,12 @@ impl Config {
         }
     }
 
-    /// Limits with which this node begins a new cluster.
+    /// The limits for a new cluster that this node forms.
     pub(crate) fn initial_limits(&self, defaults: &ExplicitDefaults) -> Limits {
         Limits { history_bytes: self.history_bytes(defaults) as u64, ..Limits::from_fn(|limit| self.limit(limit)) }
     }
 
-    /// Limits that this node was given.
+    /// The limits that are explicitly set on this node.
     pub(crate) fn explicit_limits(&self, defaults: &ExplicitDefaults) -> ExplicitLimits {
         let is_given = |(_, limit): &(&str, Limit)| !self.has_default(*limit) || defaults.limits.contains(limit);
         cluster_limits().filter(is_given).map(|(_, limit)| (limit, self.limit(limit))).collect()
@@ -96,7 +95,7 @@ impl Config {
 }
 
 impl FullConfig {
-    /// The limits and the grace period that this node was given.
+    /// The limits and grace period that are explicitly set on this node.
     pub(crate) fn limit_settings(&self, defaults: &ExplicitDefaults) -> LimitSettings {
         let has_grace = defaults.has_grace || !self.history_grace.is_zero();
         LimitSettings {
@@ -105,7 +104,7 @@ impl FullConfig {
         }
     }
 
-    /// Describes each setting that differs from the cluster's, unless the cluster's value is about to fall.
+    /// Describes each setting that differs from the cluster's value, unless that value is about to be lowered.
     pub(crate) fn limit_differences(&self, defaults: &ExplicitDefaults, cluster: &LimitSchedule) -> Vec<String> {
         let explicit = self.limit_settings(defaults);
         let unset = unset_values(cluster);
@@ -122,7 +121,7 @@ impl FullConfig {
     }
 }
 
-/// The values that an operator expects of settings that are not set: the defaults, and the derived `history.bytes`.
+/// The values that an operator would expect for unset settings: the defaults, with `history.bytes` derived.
 pub(super) fn unset_values(cluster: &LimitSchedule) -> LimitSchedule {
     let history_bytes = Limits::history_bytes_for(cluster.limits.history_size);
     LimitSchedule { limits: Limits { history_bytes, ..Limits::default() }, ..LimitSchedule::default() }
@@ -132,7 +131,7 @@ fn millis(time: Duration) -> u64 {
     time.as_millis().try_into().unwrap_or(u64::MAX)
 }
 
-/// The same as [`show_limit`], also for the grace period.
+/// Like [`show_limit`], but also handles the grace period.
 pub(super) fn show_value(key: LimitKey, number: u64) -> String {
     match key {
         LimitKey::Limit(limit) => show_limit(limit, number),
@@ -140,7 +139,7 @@ pub(super) fn show_value(key: LimitKey, number: u64) -> String {
     }
 }
 
-/// Writes the value of a limit as its setting reads it.
+/// Formats a limit in its setting's syntax.
 pub(crate) fn show_limit(limit: Limit, number: u64) -> String {
     match limit {
         Limit::HistoryTtl | Limit::MidWindow => value::duration::show(&Duration::from_millis(number)),

@@ -1,4 +1,4 @@
-//! Compares the settings of two processes, and shows them without secrets.
+//! Compares the settings of two processes, such as before and after an upgrade, and formats them without secrets.
 
 use std::collections::BTreeMap;
 
@@ -13,22 +13,23 @@ use super::{
     open_connections::{OpenConnections, effects_of_changes},
 };
 
-/// Number of bytes of the hash that a fingerprint has.
+/// How many bytes of the hash a fingerprint keeps.
 const FINGERPRINT_BYTES: usize = 8;
 
 /// A setting whose value changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SettingChange {
     pub setting: String,
-    /// The present value, without secrets. `null` if the running version does not know the setting.
+    /// The current value, without secrets. `null` if the running version does not know the setting.
     pub from: Option<String>,
-    /// The next value, without secrets. It equals `from` if only a hidden part changes.
+    /// The new value, without secrets. It equals `from` if only a hidden part changes.
     pub to: Option<String>,
-    /// Effect of the change in an upgrade in place. `null` if the running version does not know it.
+    /// The effect on open connections in an upgrade in place. `null` if the running version does not know the setting.
     pub open_connections: Option<OpenConnections>,
 }
 
-/// Fingerprint that is equal on nodes with the same rules. Files count only as set or not, because their names may differ.
+/// Hashes the *rules*, the settings that decide whether a node accepts a client or event. For files, it counts only
+/// whether they are set, because paths may differ between nodes.
 pub(crate) fn rules_fingerprint(config: &FullConfig) -> String {
     let line = |key: &FullKey| {
         let value = (key.show)(config);
@@ -45,8 +46,8 @@ fn names_files(key: &FullKey) -> bool {
     key.kind.starts_with("FILE")
 }
 
-/// The settings that differ between `now` and `next`, which [`FullConfig::written`] has returned in another program. `next_given`
-/// names those of its settings that do not have their default. `connections` is the number that the node's clients need.
+/// Lists the settings that differ between `now` and `next`, which is another binary's [`FullConfig::written`] output.
+/// `next_given` names its non-default settings, and `connections` is how many the node's clients need.
 pub(crate) fn setting_changes(
     now: &FullConfig,
     next: &BTreeMap<String, String>,
@@ -70,14 +71,14 @@ pub(crate) fn setting_changes(
     next.iter().filter_map(change).collect()
 }
 
-/// Hides a secret that was given instead of its file's name.
+/// Hides a secret that was pasted in place of a file name.
 pub fn without_pasted_secret(key: &FullKey, value: &str) -> String {
     let is_file = |name: &str| names_files(key) && !name.is_empty() && !name.contains("://");
     let shown = |name: &str| if is_file(name) { user_file::redacted_path(name.as_ref()) } else { name.to_owned() };
     value.split(',').map(shown).collect::<Vec<_>>().join(",")
 }
 
-/// Also hides the path and the query of a URL, because services put secrets into both.
+/// Like [`without_pasted_secret`], but also hides a URL's path and query, since services put secrets in both.
 fn without_secrets(key: &FullKey, value: &str) -> String {
     match key.kind {
         "URL" => url_origin(value),
@@ -88,7 +89,7 @@ fn without_secrets(key: &FullKey, value: &str) -> String {
     }
 }
 
-/// A URL without its path and query. Any other text is returned as it is.
+/// Strips a URL's path and query. Any other text is returned unchanged.
 pub(crate) fn url_origin(text: &str) -> String {
     let Some((scheme, rest)) = text.split_once("://") else { return text.to_owned() };
     match rest.split_once(['/', '?', '#']) {

@@ -1,4 +1,4 @@
-//! [`FullConfig`]: all settings of a node.
+//! [`FullConfig`]: all of a node's settings, including those that [`Config`] has no field for.
 
 use std::{
     collections::BTreeMap,
@@ -12,8 +12,8 @@ use super::{
     keys::{self, FULL_KEYS, KEYS},
 };
 
-/// A [`Config`] with the settings that it has no field for. New settings go here, because a new field of `Config` would break
-/// the programs that name all of its fields.
+/// A [`Config`] plus newer settings. New settings go here, because adding a field to `Config` would break code that
+/// lists all of its fields.
 ///
 /// ```no_run
 /// let config = moim::FullConfig::from_env()?;
@@ -24,12 +24,12 @@ use super::{
 #[non_exhaustive]
 pub struct FullConfig {
     pub base: Config,
-    /// Path at which clients connect, without a trailing slash. So it is empty for `/`, like `io.path()` of Socket.IO.
+    /// The path that clients connect to, without a trailing slash. It is empty for `/`, like Socket.IO's `io.path()`.
     pub path: String,
     pub text_type: TextType,
-    /// The `history.grace` setting: the time for which the cluster delays a lower limit of the history.
+    /// `history.grace`: how long the cluster waits before applying a lower history limit.
     pub history_grace: Duration,
-    /// The `node.take-votes` setting: whether this node takes the vote of a voter that stops or fails.
+    /// `node.take-votes`: whether this node takes over the vote of a voter that stops or fails.
     pub take_votes: bool,
     pub backend: Backend,
     pub webhook: Webhook,
@@ -63,8 +63,7 @@ impl DerefMut for FullConfig {
 }
 
 impl FullConfig {
-    /// # Errors
-    /// If a setting would be lost. A node must not run without the checks that its operator has asked for.
+    /// Fails if a setting would be lost, because a node must not run without checks that its operator asked for.
     pub(crate) fn into_base(self) -> Result<Config, Problem> {
         let without = Self::from(self.base.clone());
         match FULL_KEYS.iter().find(|key| (key.show)(&self) != (key.show)(&without)) {
@@ -76,29 +75,29 @@ impl FullConfig {
         }
     }
 
-    /// Checks the relations between settings.
+    /// Checks that the settings are consistent with each other.
     pub(crate) fn check(&self) -> Result<(), Problem> {
         self.check_take_votes()?;
         self.base.check(self.take_votes)?;
         self.check_backend_settings().and_then(|()| self.check_worker_settings()).map_err(Problem::new)
     }
 
-    /// True if a file that these settings name is not there. Its disk may not be mounted yet.
+    /// True if the settings refer to a missing file. Its disk may not be mounted yet.
     pub fn names_missing_file(&self) -> bool {
         let is_missing = |name: &str| !name.is_empty() && !name.contains("://") && !Path::new(name).exists();
         let files = FULL_KEYS.iter().filter(|key| key.kind.starts_with("FILE")).map(|key| (key.show)(self));
         files.into_iter().any(|names| names.split(',').any(is_missing))
     }
 
-    /// All settings by name, for another process of this node.
+    /// Returns all settings as text, by name, to pass to another process of this node.
     pub fn written(&self) -> BTreeMap<String, String> {
         FULL_KEYS.iter().map(|key| (key.name.to_owned(), (key.show)(self))).collect()
     }
 
-    /// Reads the settings that [`FullConfig::written`] has returned in another process.
+    /// Parses the output of [`FullConfig::written`] from another process.
     ///
     /// # Errors
-    /// If there is one that this version does not know.
+    /// If it contains a setting that this version does not know.
     pub fn read_back(written: &BTreeMap<String, String>) -> Result<Self, Problem> {
         let mut config = Self::default();
         for (name, text) in written {
@@ -110,7 +109,7 @@ impl FullConfig {
         Ok(config)
     }
 
-    /// The same as [`FullConfig::read_back`], for the settings of another version. Those that this one cannot read are skipped.
+    /// Like [`FullConfig::read_back`], but skips settings that this version cannot read.
     pub(crate) fn read_known(written: &BTreeMap<String, String>) -> Self {
         let mut config = Self::default();
         for key in FULL_KEYS {

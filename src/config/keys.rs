@@ -1,5 +1,4 @@
-//! The table of settings: name, default, format, effect of a change on open connections, roles, and purpose. Flags, variables,
-//! files and help are made from it.
+//! The table of all settings, from which flags, environment variables, file keys and help texts are derived.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -13,42 +12,42 @@ use super::{
 
 /// One setting: `name` under its section in a file, `--section-name` as a flag, `MOIM_SECTION_NAME` as a variable.
 pub struct Key<C = Config> {
-    /// `section.name`, or the name alone for the main settings.
+    /// `section.name`, or just the name for a main setting.
     pub name: &'static str,
-    /// The default, as it would be written. Empty: not set.
+    /// The default, as a user would write it. Empty if there is none.
     pub default: &'static str,
     /// The placeholder in help texts.
     pub kind: &'static str,
     pub help: &'static str,
-    /// True if a file holds it as an array.
+    /// True if it is a list, which a file writes as an array.
     pub many: bool,
     /// Parses `text` and stores the value.
     pub set: fn(&mut C, &str) -> Result<(), String>,
-    /// Writes the value as `set` reads it.
+    /// Formats the value so that `set` can parse it.
     pub show: fn(&C) -> String,
 }
 
 /// One setting of a [`FullConfig`].
 pub type FullKey = Key<FullConfig>;
 
-/// A way in which other code treats a setting. Each setting is first either a `Rule` or `NoRule`.
+/// How other code treats a setting. A setting's first role is always `Rule` or `NoRule`.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
-    /// The setting can decide whether a client or an event is accepted. A node with another value counts as changed.
+    /// The setting can decide whether a client or event is accepted. A node with a different value counts as changed.
     Rule,
-    /// The setting differs from node to node, or never decides whether a client or an event is accepted.
+    /// The setting varies between nodes, or never decides whether a client or event is accepted.
     NoRule,
-    /// Nodes broadcast the value, and warn if theirs differs. The value must not hold a secret, as a URL may.
+    /// Nodes broadcast the value and warn if theirs differs. It must not contain a secret, which rules out URLs.
     Broadcast,
-    /// An empty value is refused, because the default allows more than a value does.
+    /// An empty value is refused, because the default is more permissive than any value.
     PermissiveDefault,
-    /// `moim dev` chooses the value for each node, or could not reach the nodes if the setting were given.
+    /// `moim dev` sets it for each node, or could not reach the nodes if it were set.
     SetByDev,
-    /// The whole cluster shares one value of the setting.
+    /// The whole cluster shares one value.
     ClusterLimit(Limit),
 }
 
-/// The columns of the table that are no fields of [`Key`], because a new field would break the programs that name all of them.
+/// Table columns that are not fields of [`Key`], because adding a field would break code that lists all of them.
 struct PrivateColumns {
     name: &'static str,
     open_connections: OpenConnections,
@@ -56,22 +55,21 @@ struct PrivateColumns {
 }
 
 impl<C> Key<C> {
-    /// The flag, without its two hyphens.
+    /// The flag, without the leading `--`.
     pub fn flag(&self) -> String {
         self.name.replace('.', "-")
     }
 
-    /// True if a file holds it as `true` or `false`.
+    /// True if the value is `true` or `false`.
     pub fn is_switch(&self) -> bool {
         self.kind == "true|false"
     }
 
-    /// The environment variable.
     pub fn variable(&self) -> String {
         env_var_name(self.name)
     }
 
-    /// Effect of a change of this setting on the connections that stay open in an upgrade in place.
+    /// How changing this setting affects connections that stay open during an upgrade in place.
     #[doc(hidden)]
     pub fn open_connections(&self) -> OpenConnections {
         self.private_columns().map_or(OpenConnections::Reconnect, |columns| columns.open_connections)
@@ -90,7 +88,7 @@ impl<C> Key<C> {
     }
 }
 
-/// Names that other programs have for settings, and the names here. They are too different to count as typos.
+/// Maps setting names from other servers to moim's. They are too different to be suggested as typos.
 const SETTING_NAME_SYNONYMS: [(&str, &str); 11] = [
     ("id", "name"),
     ("node-id", "name"),
@@ -105,17 +103,17 @@ const SETTING_NAME_SYNONYMS: [(&str, &str); 11] = [
     ("cors", "origins"),
 ];
 
-/// The key of this name, or else the name that is probably meant.
+/// Looks up a setting by name. The error is the name that was probably meant.
 pub fn find(name: &str) -> Result<&'static Key, String> {
     find_setting_or_suggest(KEYS, name, str::to_owned)
 }
 
-/// The same as [`find`], among all settings.
+/// Like [`find`], but searches all settings.
 pub fn find_full(name: &str) -> Result<&'static FullKey, String> {
     find_setting_or_suggest(FULL_KEYS, name, str::to_owned)
 }
 
-/// The key of this environment variable, or else the variable that is probably meant.
+/// Looks up a setting by its environment variable. The error is the variable that was probably meant.
 pub fn find_variable(name: &str) -> Result<&'static Key, String> {
     find_setting_or_suggest(KEYS, name, env_var_name)
 }
@@ -124,13 +122,13 @@ pub(super) fn find_full_variable(name: &str) -> Result<&'static FullKey, String>
     find_setting_or_suggest(FULL_KEYS, name, env_var_name)
 }
 
-/// The flag that is meant by one of another program: `--client` for `--port`.
+/// Translates another server's flag into moim's, such as `--port` into `--client`.
 pub fn flag_for_synonym(flag: &str) -> Option<String> {
     let write = |name: &str| format!("--{}", name.replace('.', "-"));
     SETTING_NAME_SYNONYMS.iter().find(|(other, _)| write(other) == flag).map(|(_, meant)| write(meant))
 }
 
-/// The key whose name is written as `text`, or else the text that is probably meant.
+/// Finds the key whose name, formatted by `write`, equals `text`. The error is the closest match.
 fn find_setting_or_suggest<C>(
     keys: &'static [Key<C>],
     text: &str,
@@ -150,8 +148,8 @@ fn env_var_name(name: &str) -> String {
     format!("MOIM_{}", name.replace(['.', '-'], "_").to_uppercase())
 }
 
-/// The candidate with the smallest edit distance, ignoring case. The last part of a name is also compared alone, so
-/// that a right name in the wrong section is found.
+/// Returns the candidate with the smallest edit distance, ignoring case. The last segments are also compared, to catch
+/// a correct name in the wrong section.
 fn most_similar_name<'a>(name: &str, candidates: impl Iterator<Item = &'a str>) -> &'a str {
     let last = |text: &str| text.rsplit('.').next().unwrap_or_default().to_string();
     let distance = |one: &str, other: &str| levenshtein(&one.to_lowercase(), &other.to_lowercase());
@@ -164,7 +162,7 @@ macro_rules! keys {
     ($(in_config { $($base:tt)* } only_in_full_config { $($further:tt)* })+) => {
         /// The settings of a [`Config`].
         pub static KEYS: &[Key] = keys!($($($base)*)+);
-        /// Every setting there is. Those of one section are adjacent, and the main settings come first, as in a TOML file.
+        /// All settings. As in a TOML file, the main settings come first and each section's are adjacent.
         pub static FULL_KEYS: &[FullKey] = keys!($($($base)* $($further)*)+);
         static PRIVATE_COLUMNS: &[PrivateColumns] = keys!(private $($($base)* $($further)*)+);
     };
@@ -193,6 +191,8 @@ macro_rules! keys {
     };
 }
 
+// Each row reads: name = default, field as format placeholder, effect on open connections, roles: help;
+// The format is a module in `value`. Rows in `only_in_full_config` have no field in `Config`.
 keys! { in_config {
     "name" = "", name as name "NAME", Stay, NoRule + SetByDev: "Unique node name [default: the host name, plus the client port unless it is 3000]";
     "data" = "data", data as path "DIR", Stay, NoRule + SetByDev: "Directory for the log, snapshots and state";
@@ -303,7 +303,7 @@ keys! { in_config {
     "workers.backlog" = "256MiB", workers.backlog as bytes "SIZE", Stay, NoRule: "Event bytes queued for workers per node; clients that send more must reconnect";
 }}
 
-/// The configuration with all defaults.
+/// Builds the default configuration by applying the table's defaults to placeholder values.
 pub(super) fn default_config() -> FullConfig {
     let placeholder: SocketAddr = ([127, 0, 0, 1], 0).into();
     let zero = Duration::ZERO;
@@ -387,7 +387,7 @@ pub(super) fn default_config() -> FullConfig {
     config
 }
 
-/// Sets `key`. An error names `origin`, where the value was written.
+/// Sets `key` from `text`. Errors are prefixed with `origin`, which says where the value came from.
 pub(super) fn apply_setting<C>(config: &mut C, key: &Key<C>, text: &str, origin: &str) -> Result<(), Problem> {
     (key.set)(config, text).map_err(|why| Problem::new(format!("{origin}: {why}")))
 }

@@ -1,4 +1,5 @@
-//! Describes a fall of the history's limits, in the same words for plans, the status and the log.
+//! Describes a *fall*, a lowering of the cluster's history limits, which takes effect only after `history.grace`.
+//! Deploy plans, the status and the log all share this wording.
 
 use moim_raft::internal::{LimitKey, LimitSchedule};
 use schemars::JsonSchema;
@@ -6,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::cluster_limits::{limit_keys, show_value};
 
-/// A `history` setting whose value in the cluster falls.
+/// A `history` setting whose cluster-wide value is being lowered.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LimitFall {
     setting: String,
@@ -21,7 +22,7 @@ pub struct LimitFall {
 pub struct LimitFalls(Vec<LimitFall>);
 
 impl LimitFalls {
-    /// The values in force that are lower in `after`. `None` if there are none.
+    /// Returns the limits that are lower in `after`, or `None` if there are none.
     pub fn between(before: &LimitSchedule, after: &LimitSchedule) -> Option<Self> {
         let lower =
             limit_keys().filter(|(_, key)| LimitKey::DELAYED.contains(key) && after.get(*key) < before.get(*key));
@@ -39,14 +40,14 @@ impl LimitFalls {
         Self::between(schedule, &schedule.after_fall())
     }
 
-    /// The pending falls of `before` that `after` has neither applied nor scheduled.
+    /// Returns the falls pending in `before` that `after` has neither applied nor scheduled.
     pub fn cancelled(before: &LimitSchedule, after: &LimitSchedule) -> Option<Self> {
         let mut cancelled = before.clone();
         cancelled.pending.as_mut()?.values.retain(|key, _| after.after_fall().get(*key) >= before.get(*key));
         Self::pending(&cancelled)
     }
 
-    /// Lists the falls with a verb, as in "history.ttl falls from 7d to 1d".
+    /// Lists the falls using `verb`, as in "history.ttl falls from 7d to 1d".
     pub fn list(&self, verb: &str) -> String {
         let describe =
             |LimitFall { setting, from, to, .. }: &LimitFall| format!("{setting} {verb} from {from} to {to}");
@@ -57,7 +58,7 @@ impl LimitFalls {
         clauses.join(", ")
     }
 
-    /// Says what falls at the time `when`, and whether that deletes messages.
+    /// Says which limits fall at `when`, and whether that deletes messages.
     pub fn warning(&self, when: &str) -> String {
         let effect = match self.0.iter().filter(|fall| fall.deletes_messages).count() {
             0 => "",
@@ -67,7 +68,7 @@ impl LimitFalls {
         format!("{when}, {}{effect}", self.list("falls"))
     }
 
-    /// The warning during the grace period, with the operator's choices.
+    /// The warning shown during the grace period, including the operator's options.
     pub fn pending_warning(&self, remaining_ms: u64) -> String {
         format!(
             "{}. To cancel this, set the previous value again. To skip the wait, run \"moim retention apply\"",
@@ -76,7 +77,7 @@ impl LimitFalls {
     }
 }
 
-/// Writes a time in at most two units, rounded down.
+/// Formats a duration in at most two units, rounded down.
 fn show_remaining(ms: u64) -> String {
     match ms / 1000 {
         seconds @ 0..120 => format!("{seconds}s"),

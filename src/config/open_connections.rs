@@ -1,4 +1,4 @@
-//! Effect of a changed setting on the connections that stay open in an upgrade in place.
+//! Decides how a changed setting affects the connections that stay open during an upgrade in place.
 //!
 //! The rule: after an upgrade in place, every client can do exactly what it could do after a restart. When in doubt, a
 //! setting declares [`OpenConnections::Reconnect`].
@@ -14,25 +14,25 @@ use super::{
 };
 use crate::packet::SOCKET_IO_PATH;
 
-/// Effect of a changed setting on open connections. The table of settings declares it for each setting.
+/// How changing a setting affects open connections. Each setting declares one of these effects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum OpenConnections {
-    /// They stay. The new value applies to them too, or does not concern them.
+    /// Connections stay open. The new value either applies to them too, or does not concern them.
     Stay,
-    /// They are checked again. Those that the new value does not admit reconnect.
+    /// Connections are checked again, and clients that the new value does not admit reconnect.
     Recheck,
-    /// They reconnect and recover.
+    /// Clients reconnect and recover.
     Reconnect,
 }
 
-/// Number of connections that these clients may need at once. A polling client needs a second one while it sends.
+/// How many connections these clients may need at once. A polling client needs a second one while it sends.
 pub(crate) fn needed_connections(websockets: usize, polling_sessions: usize) -> usize {
     websockets + 2 * polling_sessions
 }
 
-/// The settings that differ between two processes of a node, each with its effect. `connections` is the number that the
-/// node's clients [need](needed_connections).
+/// Returns each setting that differs between a node's old and new process, with its effect. `connections` is how many
+/// the node's clients [need](needed_connections).
 pub(crate) fn effects_of_changes(
     before: &FullConfig,
     now: &FullConfig,
@@ -47,7 +47,7 @@ pub(crate) fn effects_of_changes(
         ("relay", abilities(before) != abilities(now)),
         // Only the default path is still served after a change.
         ("path", before.path != SOCKET_IO_PATH),
-        // A polling client has no connection yet, so nobody can tell which clients a lower limit will leave out.
+        // Polling clients have no connection yet, so it is unknown which clients a lower limit would exclude.
         ("limits.connections", now.limits.connections < before.limits.connections.min(connections)),
     ];
     for (setting, _) in forces_reconnect.into_iter().filter(|(_, affects_all)| *affects_all) {
@@ -56,7 +56,7 @@ pub(crate) fn effects_of_changes(
     effects
 }
 
-/// The value of a setting. The order of a list means nothing to clients.
+/// Returns a setting's value as a set, because the order of a list does not matter to clients.
 fn items(key: &FullKey, config: &FullConfig) -> BTreeSet<String> {
     let value = (key.show)(config);
     if key.many { value.split(',').map(str::to_owned).collect() } else { BTreeSet::from([value]) }

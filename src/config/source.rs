@@ -1,4 +1,5 @@
-//! Sources of settings: reads each, lets later ones override earlier ones, and reports errors.
+//! Reads settings from a file, the environment and flags, with later sources overriding earlier ones. Errors say where
+//! the bad value came from.
 
 use std::{collections::BTreeMap, ffi::OsString, fmt, path::Path};
 
@@ -14,7 +15,7 @@ use super::{
     value,
 };
 
-/// Reason why a configuration cannot be used, and what to do about it. Exit code 2.
+/// Why a configuration is unusable, and what to do about it. It maps to exit code 2.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Problem(String);
 
@@ -32,7 +33,7 @@ impl fmt::Display for Problem {
 
 impl std::error::Error for Problem {}
 
-/// Source that a value came from.
+/// Where a value came from.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
     Default,
@@ -44,9 +45,9 @@ pub enum Origin {
     Flag(String),
 }
 
-/// Each setting and its origin, in the table's order.
+/// Each setting and its origin, in table order.
 pub type Origins = Vec<(&'static Key, Origin)>;
-/// The same as [`Origins`], for all settings.
+/// Like [`Origins`], but for all settings.
 pub type FullOrigins = Vec<(&'static FullKey, Origin)>;
 
 impl fmt::Display for Origin {
@@ -60,7 +61,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// Builder of a configuration. Call the sources in order of rising precedence: file, environment, flags.
+/// Builds a configuration. Add the sources in order of increasing precedence: file, environment, flags.
 #[derive(Default)]
 pub struct Settings {
     config: FullConfig,
@@ -71,12 +72,12 @@ impl Settings {
     /// Reads a TOML file.
     ///
     /// # Errors
-    /// If it cannot be read, or has something in it that cannot be used.
+    /// If the file cannot be read or is invalid.
     pub fn open(self, path: &Path) -> Result<Self, Problem> {
         self.file(&path.display().to_string(), &read_settings_file(path)?)
     }
 
-    /// Reads only the settings with these names from a TOML file. All others keep their defaults, and are not checked.
+    /// Reads only the named settings from a TOML file. All others keep their defaults and are not checked.
     #[doc(hidden)]
     pub fn read_some(path: &Path, names: &[&str]) -> Result<Config, Problem> {
         let is_wanted = |name: &str| keys::find_full(name).is_ok_and(|key| names.contains(&key.name));
@@ -114,8 +115,8 @@ impl Settings {
         Ok(self)
     }
 
-    /// Reads the `MOIM_…` variables. An empty one counts as not set, because tools that compose environments often
-    /// cannot leave a variable out. An empty one is refused if its default is more permissive than a value.
+    /// Reads the `MOIM_…` variables. An empty one counts as unset, because tools that compose environments often cannot
+    /// omit a variable. It is refused, however, if the setting's default is more permissive than any value.
     pub fn environment(mut self, variables: impl IntoIterator<Item = (String, String)>) -> Result<Self, Problem> {
         let is_ours = |(name, text): &(String, String)| {
             is_setting_env_var(name) && !(name == "MOIM_ADMIN" && is_admin_value_for_cli(text))
@@ -126,7 +127,7 @@ impl Settings {
                     "unknown variable {name} in the environment; did you mean {near}? Otherwise unset it"
                 ))
             })?;
-            // `docker --env-file` keeps quotes, and a file with Windows line ends adds a carriage return.
+            // `docker --env-file` keeps quotes, and Windows line endings add a carriage return.
             let text = user_file::unquoted(&text);
             if text.is_empty() && key.has_role(keys::Role::PermissiveDefault) {
                 return Err(Problem::new(format!(
@@ -147,13 +148,13 @@ impl Settings {
         Ok(self)
     }
 
-    /// The same as [`Settings::flags`], for any setting.
+    /// Like [`Settings::flags`], but for all settings.
     pub fn full_flags(mut self, given: impl IntoIterator<Item = (&'static FullKey, String)>) -> Result<Self, Problem> {
         self.origins.extend(apply_flags(&mut self.config, given)?);
         Ok(self)
     }
 
-    /// Reads the environment of a process. Variables that are not UTF-8 are skipped, because none of moim's can be.
+    /// Reads a process's environment. Variables that are not UTF-8 are skipped, since they cannot be moim's.
     ///
     /// # Errors
     /// The same as for [`Settings::environment`].
@@ -161,17 +162,17 @@ impl Settings {
         self.environment(variables.filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?))))
     }
 
-    /// The source that has given a setting so far, if any.
+    /// The source that last set this setting, if any.
     pub(crate) fn origin(&self, name: &str) -> Option<&Origin> {
         self.origins.get(name)
     }
 
-    /// The cluster's limits to which a source gives their default value.
+    /// Returns the cluster limits that a source explicitly set to their default value.
     pub fn explicit_defaults(&self) -> ExplicitDefaults {
         ExplicitDefaults::of(&self.config, |name| self.origins.contains_key(name))
     }
 
-    /// Returns the whole configuration, checked.
+    /// Validates and returns the configuration.
     pub fn finish(self) -> Result<Config, Problem> {
         self.explain().map(|(config, _)| config)
     }
@@ -183,7 +184,7 @@ impl Settings {
         Ok((config.into_base()?, origins.collect()))
     }
 
-    /// The same as [`Settings::explain`], which refuses settings that a [`Config`] cannot hold, with all settings.
+    /// Like [`Settings::explain`], but accepts settings that a [`Config`] cannot hold.
     pub fn explain_full(self) -> Result<(FullConfig, FullOrigins), Problem> {
         let origins = FULL_KEYS.iter().map(|key| (key, self.origins.get(key.name).cloned().unwrap_or(Origin::Default)));
         let origins = origins.collect();
@@ -193,19 +194,18 @@ impl Settings {
         Ok((config, origins))
     }
 
-    /// Returns the settings from the sources, neither completed nor checked as a whole.
+    /// Returns the settings without filling in derived defaults or checking their consistency.
     pub(crate) fn into_unchecked(mut self) -> Result<FullConfig, Problem> {
         self.refuse_empty_join()?;
         if self.config.auth == Some(Auth::Hook) && !self.origins.contains_key("origins") {
-            // The backend identifies clients by cookies, which browsers send for pages of every origin. So only the server's
-            // own pages may connect by default.
+            // The backend identifies clients by cookies, which browsers send from pages of any origin, so by default
+            // only the server's own pages may connect.
             self.config.origins.clear();
         }
         Ok(self.config)
     }
 
-    /// Refuses an empty `--join`. `--join "$PEERS"` with an unset variable would otherwise start a cluster of one
-    /// instead of joining.
+    /// Refuses an empty `--join`, since `--join "$PEERS"` with an unset variable would start a separate cluster.
     fn refuse_empty_join(&self) -> Result<(), Problem> {
         match self.origins.get("join") {
             Some(origin @ (Origin::Flag(_) | Origin::Variable(_))) if self.config.join.is_empty() => {
@@ -224,7 +224,7 @@ fn read_settings_file(path: &Path) -> Result<String, Problem> {
     text.map_err(|why| Problem::new(format!("cannot read the configuration {}: {why}", path.display())))
 }
 
-/// Sets the values of flags, and returns their origins.
+/// Applies flag values and returns their origins.
 fn apply_flags<C: 'static>(
     config: &mut C,
     given: impl IntoIterator<Item = (&'static Key<C>, String)>,
@@ -236,8 +236,8 @@ fn apply_flags<C: 'static>(
     origins.collect()
 }
 
-/// Sets `key` to a value that was written as one text, in which a list may have brackets by mistake. `[]` is an empty list,
-/// except where that could allow more than was meant.
+/// Sets `key` from a single string, rejecting a list that was mistakenly put in brackets. `[]` means an empty list,
+/// except where that could allow more than intended.
 fn apply_typed_text<C>(config: &mut C, key: &Key<C>, text: &str, origin: &str) -> Result<(), Problem> {
     let text = match text {
         _ if !key.many => Ok(text),
@@ -252,7 +252,7 @@ fn apply_typed_text<C>(config: &mut C, key: &Key<C>, text: &str, origin: &str) -
 
 type TomlValue<'i> = Spanned<DeValue<'i>>;
 
-/// Collects all values of a file, each with its full name and the position of that name.
+/// Collects every value in a table, along with its dotted name and that name's byte offset.
 fn collect_toml_values<'a, 'i>(
     section: &str,
     table: &'a DeTable<'i>,
@@ -268,7 +268,7 @@ fn collect_toml_values<'a, 'i>(
     }
 }
 
-/// Converts a value from a file to the text that its flag would have.
+/// Converts a TOML value to the text that the equivalent flag would take.
 fn toml_value_to_flag_text(key: &FullKey, value: &TomlValue<'_>) -> Result<String, String> {
     match value.get_ref() {
         DeValue::Array(items) if key.many => {
@@ -282,7 +282,7 @@ fn toml_value_to_flag_text(key: &FullKey, value: &TomlValue<'_>) -> Result<Strin
     }
 }
 
-/// Hint for a name that is no setting. `near` is the most similar one.
+/// Returns a hint for an unknown setting. `near` is the most similar name.
 fn unknown_name_hint(name: &str, near: &str) -> String {
     match name.split_once('.').filter(|(_, rest)| keys::find_full(rest).is_ok()) {
         Some((_, meant)) => format!("did you mean \"{meant}\"? Its line must be above the first [section] header"),
@@ -290,7 +290,7 @@ fn unknown_name_hint(name: &str, near: &str) -> String {
     }
 }
 
-/// Hint for a line with typographic characters, which word processors substitute for plain ones.
+/// Returns a hint if the line contains typographic characters, as inserted by word processors.
 fn smart_punctuation_hint(text: &str, offset: usize) -> &'static str {
     let line = text.lines().nth(text.get(..offset).unwrap_or(text).matches('\n').count()).unwrap_or_default();
     if line.contains(['\u{201c}', '\u{201d}', '\u{201e}', '\u{2018}', '\u{2019}']) {
@@ -310,8 +310,8 @@ fn line_column(text: &str, offset: usize) -> String {
     format!("{line}:{column}")
 }
 
-/// Variables that are not settings. The first names the configuration file, scripts and container files use the next
-/// three, and CLI commands and workers read the others.
+/// Variables that are not settings. The first names the settings file, the next three are for scripts and container
+/// files, and the rest are for commands and workers.
 const NON_SETTING_ENV_VARS: [&str; 11] = [
     "MOIM_CONFIG",
     "MOIM_BIN",
@@ -326,8 +326,8 @@ const NON_SETTING_ENV_VARS: [&str; 11] = [
     "MOIM_WORKER_NAME",
 ];
 
-/// True if a variable is meant as a setting. Kubernetes gives each pod variables such as `MOIM_SERVICE_HOST` and
-/// `MOIM_PORT_3000_TCP` if a service is called moim: these are not errors.
+/// True if a variable is meant as a setting. If a Kubernetes service is called moim, each pod gets variables such as
+/// `MOIM_SERVICE_HOST` and `MOIM_PORT_3000_TCP`, which must not cause errors.
 fn is_setting_env_var(name: &str) -> bool {
     let is_from_kubernetes = || {
         ["_SERVICE_HOST", "_SERVICE_PORT", "_PORT_"].iter().any(|part| name.contains(part)) || name.ends_with("_PORT")
@@ -338,8 +338,8 @@ fn is_setting_env_var(name: &str) -> bool {
         && !is_from_kubernetes()
 }
 
-/// True for a value of `MOIM_ADMIN` that only a CLI command can use, as the target of its requests: a URL, a host name,
-/// or several addresses. A node needs the IP address at which it listens.
+/// True if a `MOIM_ADMIN` value can only be a command's target: a URL, a host name or several addresses. A node needs
+/// an IP address to listen on.
 fn is_admin_value_for_cli(text: &str) -> bool {
     let is_name = |address: &str| {
         let host_port = address.rsplit_once(':').filter(|(_, port)| port.parse::<u16>().is_ok());

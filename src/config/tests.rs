@@ -5,7 +5,7 @@ use super::{
     *,
 };
 
-/// A valid value for each key that differs from its default.
+/// Returns a valid value for `key` that differs from its default.
 fn non_default_value(key: &FullKey) -> &'static str {
     match key.name {
         "client" | "admin" | "peer" => "127.0.0.1:4",
@@ -38,7 +38,7 @@ fn non_default_value(key: &FullKey) -> &'static str {
     }
 }
 
-/// Base settings with which any other key may be set alone.
+/// Settings that satisfy every dependency, so that any other key can be set on its own.
 fn base_settings() -> Settings {
     let tls = ["tls", "admin-tls", "peer-tls"].map(|name| format!("[{name}]\ncert = \"a\"\nkey = \"a\"\n")).concat();
     let text = format!("cluster-secret-file = \"a\"\ntrusted-proxies = [\"192.0.2.1\"]\n{tls}ca = \"a\"\n");
@@ -46,7 +46,6 @@ fn base_settings() -> Settings {
     Settings::default().file("beside.toml", &(text + backend)).expect("valid")
 }
 
-/// The TOML text that sets `key` to `text`.
 fn toml_for_setting(key: &FullKey, text: &str) -> String {
     let value = if key.many {
         format!("[{}]", text.split(',').map(|item| format!("\"{item}\"")).collect::<Vec<_>>().join(", "))
@@ -254,7 +253,7 @@ fn out_of_range_settings_are_refused() {
     assert!(config_error_for_flags([("disk.stop", "100")]).contains("10% to 99%"));
 }
 
-/// Word processors replace plain characters by typographic ones.
+/// Word processors replace plain characters with typographic ones.
 #[test]
 fn typographic_quotes_and_spaces_get_a_hint() {
     let file = |text| Settings::default().file("moim.toml", text).map(|_| ()).expect_err("wrong").to_string();
@@ -265,7 +264,7 @@ fn typographic_quotes_and_spaces_get_a_hint() {
 
 #[test]
 fn events_that_moim_or_socket_io_sends_are_not_relayed() {
-    // Names that begin with `moim:` were reserved later. A cluster that relays one must still start.
+    // Names starting with `moim:` were reserved later, and a cluster that relays one must still start.
     assert!(config_from_flags([("relay", "cursor,reaction,enter,deleted,moim:error,moim:members,moim:token")]).is_ok());
     for taken in ["ready", "joined", "moim:drain", "disconnect", "message", "history", "typing"] {
         assert!(
@@ -289,7 +288,7 @@ fn empty_join_flag_is_refused() {
     assert_eq!(unset.join, ["a:1"]);
     let error = file().environment(variable(",")).expect("a list").finish().expect_err("must be refused").to_string();
     assert!(error.starts_with("environment MOIM_JOIN lists no nodes"), "{error}");
-    // A file that was written for all machines may have an empty list.
+    // A file shared by all machines may contain an empty list.
     assert_eq!(
         Settings::default().file("moim.toml", "join = []").expect("valid").finish().expect("valid").expect,
         Some(1)
@@ -372,7 +371,7 @@ fn empty_variable_of_an_access_setting_is_refused() {
     assert_eq!(empty("MOIM_HISTORY_TTL"), None);
 }
 
-/// CLI commands read the same variable, and send their requests to the nodes that it names.
+/// Commands read the same variable to find the nodes.
 #[test]
 fn admin_variable_meant_for_the_cli_is_ignored() {
     let admin = |text: &str| {

@@ -1,20 +1,21 @@
-//! Validation of the relations between settings.
+//! Checks that settings are consistent with each other, and warns about combinations that are probably mistakes.
 
 use moim_raft::propose::TEXT_BYTES_MAX;
 
 use super::{Auth, Config, ExplicitDefaults, FullConfig, Problem, backend_urls, keys::KEYS, value};
 use crate::{client, protocol::reserved_names, socketio::namespaces::ServedNamespaces};
 
-/// Size of a message with a few sentences and fields. A history with fewer bytes for each message may not reach its size.
+/// The size of a message with a few sentences and fields. If `history.bytes` allows less per message, a room may never
+/// reach `history.size`.
 const ORDINARY_MESSAGE_BYTES: usize = 1 << 10;
 
 impl Config {
-    /// Warnings about settings that are allowed, but rarely intended.
+    /// Returns warnings about settings that are allowed but rarely intended.
     pub fn warnings(&self) -> Vec<String> {
         self.warnings_with(&ExplicitDefaults::default())
     }
 
-    /// The same as [`Config::warnings`], for a node that was given these defaults.
+    /// Like [`Config::warnings`], taking into account settings that were explicitly set to their default.
     pub fn warnings_with(&self, defaults: &ExplicitDefaults) -> Vec<String> {
         let mut warnings = self.contradicting_limits(self.history_bytes(defaults));
         if let Some(all) = self.trusted_proxies.iter().find(|network| network.prefix_len() == 0) {
@@ -44,7 +45,7 @@ impl Config {
         warnings
     }
 
-    /// Warnings about limits that cannot be reached, because another one applies first.
+    /// Warns about limits that cannot be reached because another applies first.
     fn contradicting_limits(&self, history_bytes: usize) -> Vec<String> {
         let bytes = value::bytes::show;
         let time = value::duration::show;
@@ -85,8 +86,8 @@ impl Config {
         warnings
     }
 
-    /// Checks the relations between settings, which would otherwise cause an error much later.
-    /// `derives_peer_address` is true if the node finds its own address.
+    /// Checks for inconsistent settings, which would otherwise cause errors much later. `derives_peer_address` is true
+    /// if the node discovers its own address.
     pub(crate) fn check(&self, derives_peer_address: bool) -> Result<(), Problem> {
         self.check_addresses(derives_peer_address)?;
         self.check_expected_nodes()?;
@@ -335,7 +336,7 @@ impl Config {
 }
 
 impl FullConfig {
-    /// A group of replaceable machines must never form a cluster: after losing all of them, it would serve an empty chat.
+    /// Replaceable machines must never form a cluster: if all were lost, their successors would serve an empty chat.
     pub(super) fn check_take_votes(&self) -> Result<(), Problem> {
         if !self.take_votes {
             return Ok(());

@@ -1,10 +1,10 @@
-//! Formats of values: one small module each, with `parse` and its inverse `show`.
+//! The text formats of setting values. Each is a small module with `parse` and its inverse, `show`.
 
 /// Numbers with units: `500ms`, `120s`, `7d`, `1h30m`, `2 weeks`.
 pub mod duration {
     use std::time::Duration;
 
-    /// Largest unit first, so that `show` finds the shortest text. Each has the words that people write for it.
+    /// Each unit's symbol, long names and length. Largest first, so that `show` finds the shortest text.
     const DURATION_UNITS_MS: [(&str, &[&str], u64); 5] = [
         ("d", &["day", "days"], 86_400_000),
         ("h", &["hour", "hours"], 3_600_000),
@@ -12,7 +12,7 @@ pub mod duration {
         ("s", &["sec", "second", "seconds"], 1_000),
         ("ms", &["millisecond", "milliseconds"], 1),
     ];
-    /// Weeks are read but not shown: `7d` says the same.
+    /// Weeks are parsed, but shown as days.
     const WEEK_UNIT: (&str, &[&str], u64) = ("w", &["week", "weeks"], 7 * 86_400_000);
 
     pub fn parse(text: &str) -> Result<Duration, String> {
@@ -21,7 +21,7 @@ pub mod duration {
         })
     }
 
-    /// The sum of all parts in milliseconds. `None` if a part is wrong, or there is none.
+    /// Sums all parts, in milliseconds. `None` if a part is invalid or there are none.
     fn parse_duration_millis(text: &str) -> Option<u64> {
         let mut rest = text.trim();
         let mut sum = None;
@@ -37,7 +37,7 @@ pub mod duration {
         sum
     }
 
-    /// Writes the value in the largest unit that gives a whole number: `120s` is shown as `2m`.
+    /// Uses the largest unit that gives a whole number: `120s` is shown as `2m`.
     pub fn show(value: &Duration) -> String {
         let ms = value.as_millis() as u64;
         match DURATION_UNITS_MS.iter().find(|(_, _, unit)| ms != 0 && ms.is_multiple_of(*unit)) {
@@ -50,7 +50,7 @@ pub mod duration {
 /// A number of bytes: `4MiB`, `64KiB`, `4MB` (a million each), `100B` or `100`.
 pub mod bytes {
     const BINARY_SIZE_UNITS: [(&str, usize); 4] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10), ("B", 1)];
-    /// Decimal units, which are read but not shown.
+    /// These are parsed but never shown.
     const DECIMAL_SIZE_UNITS: [(&str, usize); 3] = [("GB", 1_000_000_000), ("MB", 1_000_000), ("KB", 1_000)];
 
     pub fn parse(text: &str) -> Result<usize, String> {
@@ -115,7 +115,7 @@ pub mod percent {
     }
 }
 
-/// The path of a URL: `/ws`, `/ws/` or `ws`. The value has no trailing slash, so that of `/` is empty.
+/// A URL path: `/ws`, `/ws/` or `ws`. It is stored without a trailing slash, so `/` becomes empty.
 pub mod url_path {
     use crate::client::accept::health_and_admission::HEALTH_PROBE_PATHS;
 
@@ -123,7 +123,7 @@ pub mod url_path {
         let text = text.trim();
         let path = format!("/{}", text.strip_prefix('/').unwrap_or(text));
         let path = path.strip_suffix('/').unwrap_or(&path);
-        // These are the characters that RFC 3986 allows in a path. Clients do not agree on how to send others.
+        // The characters that RFC 3986 allows in a path. Clients disagree on how to send others.
         let is_allowed = |c: char| c.is_ascii_alphanumeric() || "/-._~!$&'()*+,;=:@%".contains(c);
         let why = match path.chars().find(|c| !is_allowed(*c)) {
             _ if text.is_empty() => "is empty",
@@ -145,7 +145,7 @@ pub mod url_path {
     }
 }
 
-/// A number, or nothing when left out.
+/// An optional number.
 pub mod count_or_none {
     pub fn parse(text: &str) -> Result<Option<usize>, String> {
         if text.is_empty() { Ok(None) } else { super::count::parse(text).map(Some) }
@@ -156,7 +156,7 @@ pub mod count_or_none {
     }
 }
 
-/// An address to listen on: `IP:PORT`, `localhost:PORT`, or a port alone for loopback.
+/// A listen address: `IP:PORT`, `localhost:PORT`, or a bare port for loopback.
 pub mod address {
     use std::net::{Ipv4Addr, SocketAddr};
 
@@ -182,7 +182,7 @@ pub mod address {
     }
 }
 
-/// Like [`address`], but a port alone is on all interfaces.
+/// Like [`address`], but a bare port listens on all interfaces.
 pub mod public_address {
     use std::net::{Ipv4Addr, SocketAddr};
 
@@ -193,8 +193,8 @@ pub mod public_address {
     }
 }
 
-/// `host:port` of another machine. The host may be a name. A scheme in front and a slash behind are removed, because
-/// addresses of etcd or nats have them.
+/// Another machine's `host:port`, where the host may be a name. A scheme and trailing slash, as in etcd or NATS
+/// addresses, are removed.
 pub mod host_port {
     pub fn parse(text: &str) -> Result<Option<String>, String> {
         if text.is_empty() { Ok(None) } else { check_host_port(text).map(Some) }
@@ -226,7 +226,7 @@ pub mod host_ports {
     }
 }
 
-/// Words with commas between them.
+/// A comma-separated list.
 pub mod list {
     pub fn parse(text: &str) -> Result<Vec<String>, String> {
         Ok(text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_string).collect())
@@ -236,8 +236,8 @@ pub mod list {
         value.join(",")
     }
 
-    /// Refuses a list in brackets, as JSON and Helm write one. The brackets would become part of the names. One word
-    /// in brackets, such as `[ops]`, may be a name, and gets only a [warning](crate::Config::warnings).
+    /// Refuses a list in brackets, as JSON and Helm write it, because the brackets would become part of the names. A
+    /// single word in brackets, such as `[ops]`, may be a name and only causes a [warning](crate::Config::warnings).
     pub fn refuse_brackets(text: &str) -> Result<(), String> {
         let inner = text.trim().strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         // `[a],[b]` is two names.
@@ -271,7 +271,7 @@ pub mod networks {
             .map_err(|_| format!("\"{text}\" is not a network; write one like 10.0.0.0/8, 2001:db8::/32 or 192.0.2.1"))
     }
 
-    /// A single address is shown without its length.
+    /// A single address is shown without its prefix length.
     pub fn show(value: &[IpNet]) -> String {
         let show_network = |network: &IpNet| {
             if network.prefix_len() == network.max_prefix_len() {
@@ -294,7 +294,7 @@ pub mod text {
     }
 }
 
-/// Name of a claim in a token.
+/// The name of a token claim.
 pub mod claim {
     pub fn parse(text: &str) -> Result<String, String> {
         match text.trim() {
@@ -308,7 +308,7 @@ pub mod claim {
     }
 }
 
-/// Name of a claim, or nothing.
+/// An optional claim name.
 pub mod claim_or_none {
     pub fn parse(text: &str) -> Result<Option<String>, String> {
         Ok(super::claim::parse(text).ok())
@@ -319,7 +319,7 @@ pub mod claim_or_none {
     }
 }
 
-/// Abilities of clients: `edit,delete`, `all` or `none`.
+/// Client abilities: `edit,delete`, `all` or `none`.
 pub mod abilities {
     use crate::config::Ability;
 
@@ -339,9 +339,9 @@ pub mod abilities {
     }
 }
 
-/// Filter for log lines in tracing's syntax: `info`, or `warn,moim=debug`.
+/// A log filter in tracing's syntax: `info`, or `warn,moim=debug`.
 pub mod log_filter {
-    /// Levels of other programs. tracing would read such a word as the name of a module, and log nothing else.
+    /// Level names from other software. tracing would take such a word for a module name, and log nothing else.
     const LOG_LEVEL_SYNONYMS: [(&str, &str); 8] = [
         ("warning", "warn"),
         ("err", "error"),
@@ -358,14 +358,14 @@ pub mod log_filter {
         if let Some((word, level)) = filter.split(',').find_map(find_mistyped_log_level) {
             return Err(format!("\"{word}\" is not a log level; did you mean {level}?"));
         }
-        // An application sets up its own logging, so its filter is not checked here.
+        // An embedding application sets up logging itself, so its filter is not checked here.
         #[cfg(feature = "cli")]
         tracing_subscriber::EnvFilter::try_new(&filter)
             .map_err(|why| format!("\"{text}\" is not a filter ({why}); write a level, such as info, or moim=debug"))?;
         Ok(filter)
     }
 
-    /// Returns a word that is nearly a level, and that level. tracing would read it as a module as well.
+    /// Returns `word` and the level that it nearly matches, since tracing would take a typo for a module name too.
     fn find_mistyped_log_level(word: &str) -> Option<(&str, &'static str)> {
         let distance = |level: &str| strsim::osa_distance(&word.to_ascii_lowercase(), level);
         let near = ["error", "warn", "info", "debug", "trace"].into_iter().find(|level| distance(level) <= 2)?;
@@ -433,7 +433,7 @@ pub mod path_or_none {
     }
 }
 
-/// Paths with commas between them, kept as one text.
+/// Comma-separated paths, stored as one string.
 pub mod paths_or_none {
     pub use super::path_or_none::{parse, show};
 }

@@ -1,26 +1,26 @@
-//! The settings `workers`.
+//! The `workers` settings, which assign namespaces to the application's Socket.IO processes instead of the chat.
 
 use std::time::Duration;
 
 use super::{ExplicitDefaults, FullConfig};
 
-/// The names and the pattern that `*` stands for.
+/// What `*` expands to.
 const ALL_NAMESPACES: [&str; 2] = ["/", "/{*name}"];
 
-/// The application's own Socket.IO processes: see [`workers`](crate::workers).
+/// Settings for the application's Socket.IO processes: see [`workers`](crate::workers).
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Workers {
     /// Names and patterns of the namespaces that workers serve. `*` stands for all.
     pub namespaces: Vec<String>,
-    /// Time for which a client waits for a worker.
+    /// How long a client waits for a worker.
     pub timeout: Duration,
-    /// Bytes of clients' events that may wait for workers on one node.
+    /// Maximum bytes of client events queued for workers, per node.
     pub backlog: usize,
 }
 
 impl FullConfig {
-    /// Names and patterns of the namespaces that workers serve.
+    /// The workers' namespaces and patterns, with `*` expanded.
     pub(crate) fn worker_namespaces(&self) -> Vec<String> {
         let mut all = self.workers.namespaces.clone();
         if all.iter().any(|ns| ns == "*") {
@@ -32,7 +32,7 @@ impl FullConfig {
         all
     }
 
-    /// Names and patterns of the chat's namespaces.
+    /// The chat's namespaces and patterns.
     pub(crate) fn chat_namespaces(&self) -> Vec<String> {
         if !self.has_chat() {
             return Vec::new();
@@ -41,12 +41,12 @@ impl FullConfig {
         self.namespaces.iter().filter(|ns| !worker_namespaces.contains(ns)).cloned().collect()
     }
 
-    /// False for a node that only serves workers. It needs no `auth`, because they authenticate their own clients.
+    /// False if the node only serves workers. It then needs no `auth`, because workers authenticate their clients.
     pub fn has_chat(&self) -> bool {
         self.auth.is_some() || self.workers.namespaces.is_empty()
     }
 
-    /// True if the operator has not set `origins`, so that the option `cors` of the workers' program decides.
+    /// True if `origins` is unset, so that the workers' `cors` option applies.
     pub(crate) fn program_decides_origins(&self, defaults: &ExplicitDefaults) -> bool {
         !defaults.has_origins && self.origins == Self::default().origins
     }

@@ -1,15 +1,15 @@
-//! Admin addresses, as operators write them.
+//! Parses and normalizes the admin addresses that operators pass to commands.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use crate::{cli::CliError, config::Config};
 
-/// The default of the setting `admin`.
+/// The default value of the `admin` setting.
 pub fn default_admin_address() -> SocketAddr {
     Config::default().admin
 }
 
-/// Reads a list of addresses. A comma at its end names no further node.
+/// Parses a comma-separated list of addresses. A trailing comma is allowed.
 ///
 /// # Errors
 /// `Usage` if the list is empty, or an address has no port or an empty host.
@@ -19,7 +19,7 @@ pub fn parse_admin_addresses(list: &str) -> Result<Vec<String>, CliError> {
     if addresses.is_empty() { Err(invalid_address_error("")) } else { Ok(addresses) }
 }
 
-/// The address at which a listener is reached from its own machine: loopback, if it listens on every address.
+/// Converts a listen address into one that local clients can connect to: an unspecified IP becomes loopback.
 pub fn reachable_address(listening: SocketAddr) -> SocketAddr {
     match listening.ip() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED) => (Ipv4Addr::LOCALHOST, listening.port()).into(),
@@ -28,7 +28,7 @@ pub fn reachable_address(listening: SocketAddr) -> SocketAddr {
     }
 }
 
-/// Returns an address to connect to, without the trailing slash that a browser adds. A port alone is on loopback.
+/// Returns an address to connect to. Strips the trailing slash that browsers add, and treats a bare port as loopback.
 fn normalize_admin_address(address: &str) -> Result<String, CliError> {
     let address = address.trim_end_matches('/');
     if let Ok(port) = address.parse() {

@@ -1,4 +1,4 @@
-//! Options of all commands that send requests to nodes: addresses, token and trusted certificates.
+//! The options shared by all commands that call the admin API: addresses, token and trusted certificates.
 
 use std::{
     path::{Path, PathBuf},
@@ -37,8 +37,8 @@ pub struct AdminConnectionArgs {
     admin_ca: Option<Arc<ClientConfig>>,
 }
 
-/// The purpose for which a command opens a client. It decides how much the command says on standard error about the cluster that
-/// it uses: each variant says more than the one before it.
+/// Why a command opens a client. This acts as a verbosity level: each later variant prints more on standard error about
+/// which cluster was chosen.
 #[derive(Clone, Copy, PartialEq, PartialOrd)]
 enum Purpose {
     Read,
@@ -47,26 +47,26 @@ enum Purpose {
 }
 
 impl AdminConnectionArgs {
-    /// Opens a client for a command whose output a script may read. Only the choice of `moim dev` is reported.
+    /// Opens a client for a command whose output a script may parse. Prints a note only if `moim dev` is chosen.
     ///
     /// # Errors
-    /// `Usage` if an address is wrong, or a file cannot be read.
+    /// `Usage` if an address is invalid or a file cannot be read.
     pub async fn open_client(self) -> Result<AdminClient, CliError> {
         self.open(Purpose::Read).await
     }
 
-    /// Like [`AdminConnectionArgs::open_client`], for output that a person reads. Each cluster that was found is reported.
+    /// Like [`AdminConnectionArgs::open_client`], for output that a person reads. Mentions every cluster it finds.
     pub async fn open_client_for_display(self) -> Result<AdminClient, CliError> {
         self.open(Purpose::Display).await
     }
 
-    /// Like [`AdminConnectionArgs::open_client`], for a command that changes the cluster. Addresses from the environment are
-    /// reported too, because another cluster may be meant.
+    /// Like [`AdminConnectionArgs::open_client`], for a command that changes the cluster. Also prints addresses taken
+    /// from the environment, in case the operator meant another cluster.
     pub async fn open_client_for_change(self) -> Result<AdminClient, CliError> {
         self.open(Purpose::Change).await
     }
 
-    /// True if a command with these options uses a cluster of `moim dev`.
+    /// True if these options select a `moim dev` cluster.
     pub async fn finds_dev_cluster(&self) -> bool {
         let caller = Caller { has_token: !matches!(self.explicit_token(), Ok(None)), changes_cluster: true };
         matches!(self.choose_target(caller).await, Ok(Target::Dev(_)))
@@ -112,7 +112,7 @@ impl AdminConnectionArgs {
         Ok(AdminClient::new(&addresses, authorization))
     }
 
-    /// A flag wins over a variable, and addresses win over a settings file.
+    /// Flags take precedence over environment variables, and addresses over a settings file.
     async fn choose_target(&self, caller: Caller) -> Result<Target, CliError> {
         if !self.admin.is_empty() {
             Ok(Target::Flag(parse_admin_addresses(&self.admin.join(","))?))
@@ -164,8 +164,7 @@ fn env_var(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|text| !text.is_empty())
 }
 
-/// Reads the token from the first line of a file. The second line may be the one for `admin-tokens-file`, as
-/// `moim token admin` writes them.
+/// Reads the token from a file's first line. `moim token admin` adds a second one, meant for `admin-tokens-file`.
 fn read_admin_token_file(file: &Path) -> Result<String, String> {
     let text = user_file::read(file).and_then(|content| user_file::text(&content))?;
     let token = text.lines().map(user_file::extract_bare_secret).find(|line| !line.is_empty());

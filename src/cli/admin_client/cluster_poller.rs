@@ -1,4 +1,4 @@
-//! Polls the status of one cluster while its nodes restart, and follows nodes whose admin address or TLS changes.
+//! Polls a cluster's status while its nodes restart, following nodes whose admin address or TLS setting changes.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -13,13 +13,13 @@ use crate::cli::{CliError, http_request::endpoint::Endpoint};
 pub const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct ClusterPoller {
-    /// Client with the addresses that the operator has given.
+    /// A client for the addresses that the operator gave.
     given: AdminClient,
-    /// Every address at which a node may respond.
+    /// Every address where a node might respond.
     candidates: Vec<String>,
-    /// The address that has responded last.
+    /// The node that responded last.
     responder: Endpoint,
-    /// The last address whose node has passed on whole reports. It is tried first.
+    /// The last node that returned complete reports (see [`is_complete`]). It is tried first.
     complete_responder: Option<Endpoint>,
     latest: ClusterStatus,
 }
@@ -33,17 +33,16 @@ impl ClusterPoller {
         Ok(poller)
     }
 
-    /// The last status that was read.
     pub fn latest(&self) -> &ClusterStatus {
         &self.latest
     }
 
-    /// A client for the node that has responded last. It has no failover, which could send a change twice.
+    /// Returns a client for the node that responded last. It does not fail over, since that could send a change twice.
     pub fn client(&self) -> AdminClient {
         self.given.at_address(&self.responder)
     }
 
-    /// Sends an action that may be repeated, `drain` or `undrain`, for the node with this name. It is retried for a while, also at the
+    /// Sends an idempotent action, `drain` or `undrain`, for the named node. Retries for a while, including at the
     /// other given addresses, because a busy node may respond too late.
     pub async fn send_node_action(&self, name: &str, action: &str) -> Result<(), CliError> {
         let mut admin = self.client();
@@ -54,7 +53,7 @@ impl ClusterPoller {
             .map(drop)
     }
 
-    /// Reads the status, from a node with a leader if there is one.
+    /// Reads the status, preferring a node that has a leader.
     ///
     /// # Errors
     /// If no node of this cluster responds.
@@ -77,7 +76,7 @@ impl ClusterPoller {
         Ok(&self.latest)
     }
 
-    /// Changes to a node that passes on whole reports, if the responding one has an earlier version.
+    /// Switches to a node that returns complete reports, if the current responder runs an older version.
     pub async fn prefer_newer_version(&mut self) {
         if !is_complete(&self.latest)
             && let Some(newer) =
@@ -87,8 +86,8 @@ impl ClusterPoller {
         }
     }
 
-    /// Also tries the address to which a node's admin port moves. The hosts that the operator has given are tried with its port,
-    /// because a node that listens on every address cannot name its host.
+    /// Adds the address that a node's admin port is moving to. Its port is also combined with each host that the
+    /// operator gave, because a node that listens on all interfaces cannot report its host.
     pub fn expect_address(&mut self, address: &str) {
         let scheme = self.given.url_scheme();
         let port = address.rsplit_once(':').map_or("", |(_, port)| port);
@@ -100,7 +99,8 @@ impl ClusterPoller {
         expected.into_iter().for_each(|address| self.add_with_tls_too(address));
     }
 
-    /// Also tries all addresses without TLS. This needs a node's own word, because the token is then sent in the clear.
+    /// Adds the plain HTTP form of every address. Call this only if a node has announced it, because the token is then
+    /// sent unencrypted.
     pub fn expect_plain_http(&mut self) {
         let plain: Vec<_> = self.candidates.iter().map(|address| without_scheme(address).to_owned()).collect();
         plain.into_iter().for_each(|address| self.add_with_tls_too(address));
@@ -129,7 +129,7 @@ impl ClusterPoller {
         }
     }
 
-    /// Requests the status at all addresses but one at once, and returns the first that is wanted.
+    /// Queries all candidates but `except` concurrently, and returns the first status that satisfies `is_wanted`.
     async fn find(
         &self,
         except: &Endpoint,
@@ -158,7 +158,7 @@ impl ClusterPoller {
     }
 }
 
-/// False for the response of an earlier version, which leaves out parts of the other nodes' reports.
+/// False if the status comes from an older version, which omits parts of the other nodes' reports.
 fn is_complete(cluster: &ClusterStatus) -> bool {
     cluster.nodes.iter().any(|node| node.live.is_some())
 }

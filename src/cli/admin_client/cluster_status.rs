@@ -8,17 +8,17 @@ pub use crate::{
     node::upgrade::UpgradeClientImpact,
 };
 
-/// A node counts as caught up if it is fewer log entries behind than this.
+/// A node counts as caught up if it lags by fewer log entries than this.
 pub const CAUGHT_UP_LAG_ENTRIES_MAX: u64 = 100;
-/// Text below a table of nodes if none of them is the leader.
+/// Printed below the node table if there is no leader.
 pub const NO_LEADER_TABLE_NOTE: &str = "there is no leader with a quorum now: writes and membership changes are \
     blocked until more voters are back. If their disks are permanently lost: \"moim node recover --help\"\n";
-/// Text below a table of nodes if the responding node has no contact with any other.
+/// Printed below the node table if the responding node cannot reach any other.
 pub const ISOLATED_NODE_TABLE_NOTE: &str = "this node cannot reach any of the others: they are down, or it is cut off \
     and they continue without it. Try another one (--admin HOST:PORT). If their disks are permanently lost: \"moim \
     node recover --help\"\n";
 
-/// Reason why nothing can be written, as far as the responding node knows; `None` if there is a leader with a quorum.
+/// Explains why writes are blocked, as far as the responding node knows. `None` if there is a leader with a quorum.
 pub fn no_quorum_reason(cluster: &ClusterStatus) -> Option<&'static str> {
     let others = || cluster.nodes.iter().filter(|node| node.name != cluster.node);
     if cluster.has_leader() {
@@ -30,16 +30,14 @@ pub fn no_quorum_reason(cluster: &ClusterStatus) -> Option<&'static str> {
     }
 }
 
-/// True for the JSON of a node's status, if that node is no member of a cluster. An earlier version only lacks the
-/// cluster's id then.
+/// True if the responding node is not a cluster member. Older versions show that only by omitting the cluster id.
 pub fn is_status_of_non_member(json: &[u8]) -> bool {
     serde_json::from_slice::<ClusterStatus>(json)
         .is_ok_and(|status| status.not_member.is_some() || status.cluster.is_none())
 }
 
-/// True if this address leads to exactly one node. A node that listens on every address reports no usable one. If
-/// several nodes report the same loopback address, each means its own machine, so the address leads to the caller's
-/// machine.
+/// True if this address identifies exactly one node. That rules out an unspecified address, and a loopback address that
+/// several nodes report: each means its own machine, but the caller would reach only the local one.
 pub fn is_unique_admin_address(cluster: &ClusterStatus, address: &str) -> bool {
     let unspecified = address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified());
     !unspecified && cluster.nodes.iter().filter(|node| node.admin.as_deref() == Some(address)).count() == 1
@@ -55,7 +53,7 @@ pub fn node_readiness(node: &NodeStatus) -> Result<(), String> {
     }
 }
 
-/// True for a learner that does not respond. The cluster needs nothing of it, so a deploy continues without it.
+/// True for a learner that does not respond. The cluster does not depend on it, so a deploy skips it.
 pub fn is_stopped_learner(node: &NodeStatus) -> bool {
     !node.is_voter() && node.ready.is_none()
 }

@@ -1,4 +1,4 @@
-//! The node of this machine: its admin address according to its settings file, and the credentials beside that file.
+//! Finds the local node's admin address in its settings file, and the credentials stored next to that file.
 
 use std::{
     io,
@@ -19,17 +19,17 @@ use crate::{
     config::{Config, Settings},
 };
 
-/// Settings that say which node it is, and how its admin port is reached. No others are read, so that a mistake in them does not
-/// lock the operator out.
+/// The settings that identify the node and its admin port. The rest are ignored, so that a mistake in them cannot lock
+/// the operator out.
 const READ_SETTINGS: [&str; 6] = ["name", "client", "admin", "advertise-admin", "admin-tokens-file", "admin-tls.cert"];
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The address at which a process listens that may be the node.
+/// Where a process that may be the local node is listening.
 #[derive(Clone, Copy)]
 pub enum Listener {
-    /// The address in the node's settings.
+    /// At the address in the node's settings.
     Configured,
-    /// The default address, while nothing listens at the configured one.
+    /// At the default address, but not at the configured one.
     Default,
     Absent,
 }
@@ -41,7 +41,7 @@ pub struct LocalNode {
 
 impl LocalNode {
     /// # Errors
-    /// `Usage` if the file cannot be read, or describes a node of another machine.
+    /// `Usage` if the file cannot be read, or describes a node on another machine.
     pub fn read(settings_file: &Path) -> Result<Self, CliError> {
         let unusable =
             |why: String| CliError::Usage(format!("{why}. To bypass that file, specify a node with --admin HOST:PORT"));
@@ -56,12 +56,12 @@ impl LocalNode {
         Ok(Self { config, settings_file: settings_file.to_owned() })
     }
 
-    /// The file with the token for commands on this machine, if the node needs a token.
+    /// The token file for local commands, if the node requires a token.
     pub fn token_file(&self) -> Option<PathBuf> {
         if self.config.admin_tokens_file.is_some() { self.file_beside_settings("admin.token") } else { None }
     }
 
-    /// The file with the certificates that commands on this machine trust, if there is one.
+    /// The certificates that local commands trust, if that file exists.
     pub fn certificates_file(&self) -> Option<PathBuf> {
         self.file_beside_settings("admin-ca.pem")
     }
@@ -70,7 +70,7 @@ impl LocalNode {
         Some(self.settings_file.with_file_name(name)).filter(|file| file.exists())
     }
 
-    /// The address that the settings give the admin port.
+    /// The configured admin address.
     pub fn address(&self) -> SocketAddr {
         reachable_address(self.config.admin)
     }
@@ -116,8 +116,8 @@ impl LocalNode {
         urls.swap_remove(0)
     }
 
-    /// The possible URLs, the most likely first. A certificate usually has the advertised name. Plain HTTP goes only to the
-    /// node's own address, so that a token does not leave the machine in the clear.
+    /// Returns the candidate URLs, most likely first. A certificate is usually issued for the advertised name. Plain
+    /// HTTP is used only for the node's local address, so that a token never leaves the machine unencrypted.
     fn urls(&self) -> Vec<String> {
         let plain = self.address().to_string();
         let secure = format!("https://{}", self.address());

@@ -1,7 +1,7 @@
-//! Chooses the cluster of a command whose options and variables name none.
+//! Chooses which cluster a command talks to when no flag or environment variable specifies one.
 //!
-//! A node that is down must never lead a command to another cluster: a backup would then hold the wrong chat. So the choice depends
-//! on what is installed on this machine, and `moim dev` is used only where no other node can be meant.
+//! If the local node is down, a command must never fall back to another cluster, or a backup would save the wrong chat.
+//! The choice therefore depends on what is installed, and `moim dev` is used only if no other node could be meant.
 
 use std::{net::SocketAddr, path::Path};
 
@@ -18,29 +18,29 @@ use crate::cli::{
     settings::setting_flags::INSTALLED_SETTINGS_FILE,
 };
 
-/// Directory that systemd makes at the first start of the installed node.
+/// systemd creates this directory when the installed node first starts.
 const INSTALLED_STATE_DIRECTORY: &str = "/var/lib/moim";
 
 /// The cluster that a command uses, and how it was chosen.
 pub enum Target {
     Flag(Vec<String>),
     Variable(Vec<String>),
-    /// The node that a settings file describes, and the result of the probes for it.
+    /// The node that a settings file describes, and where it appears to be listening.
     LocalNode(Box<LocalNode>, Listener),
-    /// The node at the default address, about which nothing else is known.
+    /// An unknown node at the default address.
     DefaultAddress,
     Dev(RunningDevCluster),
 }
 
-/// Facts about a command that bear on the choice of its cluster.
+/// The properties of a command that affect which cluster it uses.
 #[derive(Clone, Copy)]
 pub struct Caller {
-    /// True if the operator has named a token. `moim dev` has no tokens, so such a command is not for it.
+    /// True if the operator passed a token. That rules out `moim dev`, which has no tokens.
     pub has_token: bool,
     pub changes_cluster: bool,
 }
 
-/// The results of the probes of this machine.
+/// What probing this machine revealed.
 struct Machine {
     settings: InstalledSettings,
     is_default_in_use: bool,
@@ -58,7 +58,7 @@ enum InstalledSettings {
 
 #[derive(Debug, PartialEq)]
 enum Choice {
-    /// The node of the installed settings.
+    /// The node described by the installed settings file.
     InstalledNode,
     DefaultAddress {
         warning: Option<String>,
@@ -67,7 +67,7 @@ enum Choice {
     Dev,
 }
 
-/// Returns the node of a settings file that the operator has named.
+/// Returns the node described by a settings file that the operator specified.
 ///
 /// # Errors
 /// The same as for [`LocalNode::read`].
@@ -77,10 +77,10 @@ pub async fn read_target(settings_file: &Path) -> Result<Target, CliError> {
     Ok(Target::LocalNode(node.into(), listener))
 }
 
-/// Finds the node of this machine, or else a running `moim dev`.
+/// Finds the local node, falling back to a running `moim dev`.
 ///
 /// # Errors
-/// `Usage` if several clusters may be meant, or if the installed settings cannot be used.
+/// `Usage` if the choice is ambiguous, or the installed settings are unusable.
 pub async fn find_target(caller: Caller) -> Result<Target, CliError> {
     let is_default_in_use = is_listening(default_admin_address()).await;
     let (settings, node) = probe_installed_node(is_default_in_use).await;
@@ -125,18 +125,18 @@ async fn probe_installed_node(is_default_in_use: bool) -> (InstalledSettings, Op
 }
 
 impl Machine {
-    /// Chooses the cluster, or returns the reason why the operator must name one.
+    /// Chooses the cluster, or explains why the operator must specify one.
     fn choose(&self, caller: Caller) -> Result<Choice, String> {
         let default = default_admin_address();
         let (node, is_node_expected) = match &self.settings {
             InstalledSettings::Missing => (Choice::DefaultAddress { warning: None }, false),
             InstalledSettings::Unusable { why, .. } if !self.is_default_in_use => return Err(why.clone()),
-            // A node at the default address needs no file, and not every user may read the file.
+            // Not every user may read the file, and a node at the default address can be reached without it.
             InstalledSettings::Unusable { is_readable: false, .. } => (Choice::DefaultAddress { warning: None }, true),
             InstalledSettings::Unusable { why, .. } if caller.changes_cluster => return Err(why.clone()),
             // A health check must not fail because somebody is editing the file.
             InstalledSettings::Unusable { why, .. } => (Choice::DefaultAddress { warning: Some(why.clone()) }, true),
-            // A node that listens on every address responds at both, so only another port proves that there are two nodes.
+            // A node listening on all interfaces responds at both addresses, so only the port can tell two apart.
             InstalledSettings::Usable { address, is_listening: true }
                 if self.is_default_in_use && address.port() != default.port() =>
             {
@@ -161,7 +161,7 @@ impl Machine {
         }
     }
 
-    /// The listener that may be the installed node.
+    /// Returns where the installed node appears to be listening.
     fn listener(&self) -> Listener {
         match self.settings {
             InstalledSettings::Usable { is_listening: true, .. } => Listener::Configured,
@@ -179,7 +179,7 @@ mod tests {
     const CHANGE: Caller = Caller { changes_cluster: true, ..READ };
     const DEFAULT_ADDRESS: Result<Choice, String> = Ok(Choice::DefaultAddress { warning: None });
 
-    /// A machine on which one `moim dev` runs, and no node has ever run.
+    /// A machine that runs one `moim dev` and has never run a node.
     fn with_dev(settings: InstalledSettings) -> Machine {
         let dev_addresses = vec!["127.0.0.1:3101".to_owned()];
         Machine { settings, is_default_in_use: false, has_state_directory: false, dev_addresses }

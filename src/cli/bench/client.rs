@@ -1,8 +1,9 @@
-//! Cheap client: Socket.IO over one WebSocket. It reads packets as text, and keeps only the data that a bench needs.
+//! A lightweight Socket.IO client for benchmarks. It uses one WebSocket, reads packets as text and parses only what a
+//! benchmark needs.
 //!
-//! Protocol: Engine.IO 4 and Socket.IO 5. A text frame begins with a digit of Engine.IO (`0` open, `2` ping, `3` pong,
-//! `4` message). A message continues with a digit of Socket.IO (`0` connect, `1` disconnect, `2` event, `3` ack, `4`
-//! refused), then `/namespace,` unless it is `/`, the number of the ack, and JSON.
+//! It speaks Engine.IO 4 and Socket.IO 5. A text frame starts with the Engine.IO packet type (`0` open, `2` ping, `3`
+//! pong, `4` message). A message continues with the Socket.IO type (`0` connect, `1` disconnect, `2` event, `3` ack,
+//! `4` refused), then `/namespace,` unless it is `/`, the ack id, and JSON.
 
 use std::{
     io,
@@ -25,13 +26,12 @@ use tokio_tungstenite::{
 
 use crate::cli::CliError;
 
-/// Timeout for an expected packet. The server counts as broken if the packet takes longer.
+/// How long to wait for an expected packet before treating the server as broken.
 pub const PACKET_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes that are read at once. tungstenite fills its buffer with zeros before each read, and its default of 128 KiB took
-/// a third of the clients' time.
+/// Read buffer size. tungstenite zeroes the buffer before each read, which took a third of the clients' time at the
+/// default of 128 KiB.
 const WEBSOCKET_READ_BYTES: usize = 16 << 10;
 
-/// Address of a server.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServerUrl {
     pub host: String,
@@ -43,8 +43,8 @@ impl ServerUrl {
         self.host == "localhost" || self.host.parse::<std::net::IpAddr>().is_ok_and(|ip| ip.is_loopback())
     }
 
-    /// Opens a TCP connection. On loopback, it comes from one of many addresses: once 14,000 connections have the same source and
-    /// destination, Linux takes milliseconds to find a port for the next one, and the bench would measure that.
+    /// Opens a TCP connection, rotating the source address on loopback. Once 14,000 connections share a source and
+    /// destination, Linux takes milliseconds to find a free port, which would distort the results.
     async fn connect(&self) -> io::Result<TcpStream> {
         static CONNECTIONS: AtomicU8 = AtomicU8::new(0);
         match self.host.parse::<Ipv4Addr>() {
@@ -59,10 +59,7 @@ impl ServerUrl {
     }
 }
 
-/// Parses `http://host:port`. The scheme can be left out.
-///
-/// # Errors
-/// Returns a message for the user that explains what is wrong.
+/// Parses `http://host:port`; the scheme is optional. The error is a message for the user.
 pub fn parse_url(text: &str) -> Result<ServerUrl, String> {
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("ws://")).unwrap_or(text);
     let make_error = || format!("{text:?} is not a URL like http://127.0.0.1:3000 (TLS is not supported)");
@@ -83,18 +80,18 @@ pub struct BenchConnectTarget {
     pub path: String,
     pub ns: String,
     pub user: String,
-    /// Token, for a server that requires one.
+    /// Set if the server requires a token.
     pub token: Option<String>,
 }
 
-/// Data that a client needs to resume its session.
+/// What a client needs to resume its session.
 #[derive(Clone)]
 pub struct ClientResumeState {
     pub pid: String,
     pub offset: Option<String>,
 }
 
-/// Duration of each step of connecting.
+/// How long each step of connecting took.
 pub struct ConnectTiming {
     pub tcp: Duration,
     pub upgrade: Duration,
@@ -109,10 +106,9 @@ impl ConnectTiming {
     }
 }
 
-/// A connected socket.
 pub struct BenchClient {
     stream: WebSocketStream<TcpStream>,
-    /// Namespace in front of each packet's content: `/ns,`, or empty for `/`.
+    /// The namespace prefix of each packet: `/ns,`, or empty for `/`.
     prefix: String,
     pub target: BenchConnectTarget,
     pid: Option<String>,
@@ -130,8 +126,7 @@ pub enum ReceivedBenchPacket {
     },
 }
 
-/// JSON of a packet, as a part of the received frame. It is not copied, because hundreds of thousands arrive each
-/// second.
+/// A packet's JSON, as a slice of its frame. It is not copied, because hundreds of thousands arrive per second.
 pub struct PacketJsonSlice {
     frame: Utf8Bytes,
     start: usize,
@@ -155,7 +150,7 @@ impl BenchClient {
     /// Connects and waits for `ready`.
     ///
     /// # Errors
-    /// `Failed` if the server cannot be reached, refuses, or does not know the events. The text says what to check.
+    /// `Failed` if the server is unreachable, refuses the client, or does not know the chat's events.
     pub async fn connect(
         target: BenchConnectTarget,
         recovery: Option<ClientResumeState>,
@@ -192,7 +187,7 @@ impl BenchClient {
         }
         if let Some(ClientResumeState { pid, offset }) = recovery {
             auth["pid"] = pid.into();
-            // A client that has received no event yet leaves the offset out, as the stock client does.
+            // Like the stock client, omit the offset if no event has been received yet.
             if let Some(offset) = offset {
                 auth["offset"] = offset.into();
             }
@@ -251,7 +246,7 @@ impl BenchClient {
         Err(CliError::failed(format!("the server refused {event} {payload}: {body}")))
     }
 
-    /// Returns the next packet. Responds to pings itself. Safe to cancel.
+    /// Returns the next packet, responding to pings along the way. Cancel safe.
     ///
     /// # Errors
     /// Fails if the connection is gone, or if the server ends the session.
@@ -290,8 +285,7 @@ impl BenchClient {
         }
     }
 
-    /// Returns the data to resume the session, if the server supports that. `offset` is that of the last event that had
-    /// one.
+    /// Returns the state for resuming the session, if the server supports that. `offset` is the last one received.
     pub fn recovery_state(&self, offset: Option<String>) -> Option<ClientResumeState> {
         Some(ClientResumeState { pid: self.pid.clone()?, offset })
     }
@@ -331,7 +325,7 @@ pub fn first_event_argument(body: &str, name: &str) -> Option<Value> {
     args.into_iter().nth(1)
 }
 
-/// Returns the offset of an event: its last argument, if that is a string and there is another argument before it.
+/// Returns an event's offset, which is a trailing string argument after the payload.
 pub fn event_recovery_offset(body: &str) -> Option<String> {
     let mut args: Vec<Value> = serde_json::from_str(body).ok()?;
     if args.len() < 3 {

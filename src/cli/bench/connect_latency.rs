@@ -1,5 +1,5 @@
-//! Connects sockets one after another, or at a steady rate. Measures how long a client waits, the processor time of a
-//! connect, and how much memory an idle connection takes.
+//! `moim bench connect`: connects sockets sequentially or at a steady rate. Measures connect latency, CPU time per
+//! connect, and memory per idle connection.
 
 use std::{
     pin::pin,
@@ -16,7 +16,7 @@ use super::{
 };
 use crate::cli::CliError;
 
-/// Time for a server's memory to settle, while it frees and refills its own buffers.
+/// How long to let a server's memory usage settle, as it frees and refills its buffers.
 const MEMORY_SETTLE_DELAY: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
@@ -34,7 +34,7 @@ pub struct ConnectBench {
 impl ConnectBench {
     pub async fn run(&self) -> Result<BenchFigures, CliError> {
         let servers = self.common.server_processes();
-        // The first connection of a process is not measured, because it also sets up what all later ones share.
+        // Warm up with an unmeasured connection, because the first one also initializes shared state.
         drop(BenchClient::connect(self.common.connect_target(self.sockets), None).await?);
         tokio::time::sleep(MEMORY_SETTLE_DELAY).await;
         let resident_before = servers.resident_kib();

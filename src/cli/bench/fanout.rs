@@ -1,4 +1,4 @@
-//! Sends messages to one room at a steady rate. Each message goes to all members.
+//! `moim bench fanout`: sends messages at a steady rate to all members of one room.
 
 use std::time::Instant;
 

@@ -1,4 +1,4 @@
-//! Join and leave requests. Each socket sends one, waits for the ack, and sends the next.
+//! `moim bench rooms`: measures join and leave requests. Each socket waits for an ack before sending the next one.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::cli::CliError;
 
-/// Number of rooms that each socket joins and leaves, one after another.
+/// Number of rooms that each socket cycles through.
 const ROOMS_PER_SOCKET: usize = 16;
 
 #[derive(Args)]
@@ -53,7 +53,6 @@ impl JoinLeaveBench {
     }
 }
 
-/// Joins and leaves rooms until the end.
 async fn run_join_leave_loop(
     mut client: BenchClient,
     end: Instant,
@@ -62,8 +61,7 @@ async fn run_join_leave_loop(
 ) -> Result<(), CliError> {
     let mut latency = latency.recorder();
     for room in (0..ROOMS_PER_SOCKET).cycle() {
-        // Each user has rooms of its own, so that the bench measures the requests and not the events that other members
-        // get.
+        // Each user has private rooms, so that events to other members do not affect the measurement.
         let room = format!("\"{}-{room}\"", client.target.user);
         for event in ["join", "leave"] {
             let started = Instant::now();

@@ -1,7 +1,7 @@
 //! Sends messages to rooms at a steady rate, and measures their delivery to all members.
 //!
-//! The rate does not depend on the server (an open loop). A latency is measured from the time at which the message was
-//! due, so a slow server cannot hide its delay.
+//! This is an open-loop load: the rate does not depend on the server. Latency is measured from when a message was due,
+//! so a slow server cannot hide its delay.
 
 use std::{
     pin::pin,
@@ -26,14 +26,14 @@ use super::{
 };
 use crate::cli::{CliError, pad_right};
 
-/// Time after the end of the run in which the last messages can still arrive.
+/// How long to wait for outstanding deliveries after the run ends.
 const DELIVERY_GRACE_PERIOD: Duration = Duration::from_secs(2);
-/// Interval between two checks whether the last messages have arrived.
+/// How often to check whether all deliveries have arrived.
 const COMPLETION_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// Character before and after the time in a message's text.
+/// Surrounds the timestamp in a message's text.
 const TIMESTAMP_DELIMITER: char = '~';
 
-/// Parameters of a run. Sockets with consecutive numbers share a room, so that its members are on different servers.
+/// The parameters of a run. Consecutively numbered sockets share a room, so that its members are on different servers.
 #[derive(Clone, Copy)]
 pub struct MessageLoad {
     pub rooms: usize,
@@ -41,24 +41,23 @@ pub struct MessageLoad {
     pub members: usize,
     /// Members of each room that send. The others only receive.
     pub senders: usize,
-    /// Messages a second, in all rooms together.
+    /// Messages per second, across all rooms.
     pub rate: u64,
     pub seconds: u64,
     pub text_length: usize,
 }
 
-/// Measurements of a run.
 pub struct LoadOutcome {
     pub latency: LatencyHistogram,
     pub sent: u64,
     pub acked: u64,
-    /// Deliveries that had not arrived at the end of the grace period.
+    /// Deliveries still outstanding when the grace period ended.
     pub missing: u64,
     pub deliveries_per_second: f64,
     pub cpu_seconds_per_delivery: f64,
 }
 
-/// Data that all sockets of a run share.
+/// The state shared by all sockets of a run.
 struct LoadRun {
     load: MessageLoad,
     start: Instant,
@@ -66,17 +65,16 @@ struct LoadRun {
     sent: AtomicU64,
     acked: AtomicU64,
     received: AtomicU64,
-    /// The first ack that was an error.
+    /// The first error ack.
     refusal: OnceLock<String>,
 }
 
 impl MessageLoad {
-    /// Returns the room of the socket with this number.
     pub fn room_of(&self, number: usize) -> String {
         format!("bench-{}-{}", std::process::id(), number / self.members)
     }
 
-    /// Runs the load on clients that have joined their rooms. They stay connected, and keep their order.
+    /// Runs the load on clients that have joined their rooms. They stay connected and in the same order.
     ///
     /// # Errors
     /// Fails if a connection ends.
@@ -133,8 +131,8 @@ impl MessageLoad {
         self.rate.saturating_mul(self.seconds)
     }
 
-    /// Returns the times, from the start, at which a socket sends. The messages of all sockets are evenly spread over
-    /// time, and go to the rooms round-robin.
+    /// Returns when socket `number` sends, relative to the start. Messages are spread evenly over time and go to the
+    /// rooms round-robin.
     fn schedule(self, number: usize) -> impl Iterator<Item = Duration> {
         let room = number / self.members;
         let member = number % self.members;
@@ -184,7 +182,7 @@ impl LoadRun {
         }
     }
 
-    /// Returns `due` when that time has come. Never returns if it is `None`.
+    /// Sleeps until `due` and returns it. Never completes if it is `None`.
     async fn wait_until_due(&self, due: Option<Duration>) -> Duration {
         let Some(due) = due else { return std::future::pending().await };
         sleep_until(self.start + due).await;
@@ -203,7 +201,7 @@ impl LoadRun {
         }
     }
 
-    /// Prints progress until the end.
+    /// Prints progress until the run ends.
     async fn report_progress(&self) {
         let mut before = 0;
         while Instant::now() < self.end() {
@@ -215,8 +213,7 @@ impl LoadRun {
     }
 }
 
-/// Returns the time at which a message was due, measured from the start of the run. `None` if the event is not a
-/// message of this bench.
+/// Returns when a message was due, relative to the start of the run. `None` for any other event.
 fn parse_message_send_time(body: &str) -> Option<Duration> {
     let (_, rest) = body.split_once(TIMESTAMP_DELIMITER)?;
     Some(Duration::from_micros(rest.split_once(TIMESTAMP_DELIMITER)?.0.parse().ok()?))

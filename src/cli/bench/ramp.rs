@@ -1,4 +1,4 @@
-//! Sends messages to many small rooms, and raises the rate step by step until the servers are saturated.
+//! `moim bench ramp`: sends messages to many small rooms, raising the rate in steps until the servers are saturated.
 
 use std::{ops::ControlFlow, time::Duration};
 
@@ -10,7 +10,6 @@ use super::{
 };
 use crate::cli::CliError;
 
-/// Number of steps in which the rate doubles.
 const STEPS_PER_DOUBLING: f64 = 3.0;
 
 #[derive(Args)]
@@ -69,13 +68,13 @@ impl RampBench {
     }
 }
 
-/// Returns the rate of a step. It rises by at least one, because the names of the figures contain it.
+/// Returns a step's rate. Each step adds at least 1, because the rate is part of each figure's name.
 fn rate_of_step(first: u64, step: u32) -> u64 {
     let rate = first as f64 * (f64::from(step) / STEPS_PER_DOUBLING).exp2();
     (rate.round() as u64).max(first.saturating_add(step.into()))
 }
 
-/// Finds the highest rate at which all messages arrive within the limit on the p99.
+/// Finds the highest rate that delivers every message and keeps the p99 within its limit.
 struct SaturationSearch {
     p99_max: Duration,
     sustained_rate: u64,
@@ -87,8 +86,8 @@ impl SaturationSearch {
         Self { p99_max, sustained_rate: 0, was_slow: false }
     }
 
-    /// Decides whether another step follows. One slow step does not end the run, because a single stall causes it.
-    /// Missing deliveries do, because they would arrive in the next step.
+    /// Records a step and decides whether to continue. One slow step is tolerated, because a single stall can cause it.
+    /// Missing deliveries end the run, because they would spill into the next step.
     fn record_step(&mut self, rate: u64, p99: Duration, missing: u64) -> ControlFlow<()> {
         let is_slow = p99 > self.p99_max;
         if missing > 0 || (is_slow && self.was_slow) {
@@ -123,6 +122,7 @@ mod tests {
             }
             search.sustained_rate
         };
+        // Each step is (p99 in ms, missing deliveries).
         let fast = (100, 0);
         let slow = (101, 0);
         let incomplete = (1, 1);

@@ -1,4 +1,4 @@
-//! Cuts all connections at once and reconnects them at once, as happens when a balancer or a node fails.
+//! `moim bench storm`: cuts all connections and reconnects them at once, as when a load balancer or node fails.
 
 use std::time::Instant;
 
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::cli::CliError;
 
-/// Number of members of a room. Each join is announced to all of them.
+/// Room size. Each join is announced to all members.
 const STORM_MEMBERS_PER_ROOM: usize = 20;
 
 #[derive(Args)]
@@ -32,7 +32,6 @@ pub struct ReconnectStormBench {
     message: bool,
 }
 
-/// A client without a connection.
 struct DisconnectedBenchClient {
     target: BenchConnectTarget,
     recovery: Option<ClientResumeState>,
@@ -98,7 +97,7 @@ async fn send_to_each_room(clients: &mut [BenchClient], offsets: &mut [Option<St
     Ok(())
 }
 
-/// Cuts all connections. Reads the packets that have arrived first, to find the last offset of each client.
+/// Cuts all connections, first reading any pending packets to find each client's last offset.
 async fn cut_bench_connections(
     clients: Vec<BenchClient>,
     offsets: &mut [Option<String>],
@@ -115,12 +114,13 @@ async fn cut_bench_connections(
             target: client.target.clone(),
             recovery: client.recovery_state(offset.clone()),
         });
-        // The client sends no disconnect packet, so the server sees a cut connection.
+        // No disconnect packet is sent, so the server sees a lost connection.
         drop(client);
     }
     disconnected
 }
 
+/// Returns the new connection, and whether its session was recovered.
 async fn reconnect_bench_client(
     disconnected: DisconnectedBenchClient,
     started: Instant,

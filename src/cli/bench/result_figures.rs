@@ -1,4 +1,4 @@
-//! Results of a run: named figures, shown as a table or as JSON, and checked against limits.
+//! A benchmark's results: named figures that are printed as a table or JSON, and checked against limits.
 
 use std::{str::FromStr, sync::Arc, time::Duration};
 
@@ -8,12 +8,12 @@ use serde_json::{Map, Value};
 
 use crate::cli::CliError;
 
-/// Largest latency in the histogram, in microseconds. A longer one is counted as this.
+/// Longer latencies are clamped to this.
 const HISTOGRAM_LATENCY_MAX_US: u64 = 120_000_000;
 /// Number of latencies that a task collects before it locks the shared histogram.
 const LATENCY_BATCH_SIZE: usize = 512;
 
-/// Figures, in the order in which they are shown. Each name contains its unit, if there is one.
+/// Named figures, in display order. Each name includes its unit, if it has one.
 pub struct BenchFigures {
     bench: &'static str,
     figures: Vec<(String, f64)>,
@@ -28,7 +28,7 @@ impl BenchFigures {
         self.figures.push((name.into(), value));
     }
 
-    /// Adds the figures of another report, with `prefix` before their names.
+    /// Appends another report's figures, prefixing their names.
     pub fn append_with_prefix(&mut self, prefix: &str, other: Self) {
         self.figures.extend(other.figures.into_iter().map(|(name, value)| (format!("{prefix}{name}"), value)));
     }
@@ -61,10 +61,10 @@ impl BenchFigures {
             .collect()
     }
 
-    /// Checks that every limit is kept.
+    /// Checks the figures against the `--max` and `--min` limits.
     ///
     /// # Errors
-    /// `Usage` for a limit on a figure that this bench does not have. `Failed` with the name of each broken limit.
+    /// `Usage` if a limit names an unknown figure. `Failed` lists the violated limits.
     pub fn check_limits(&self, max: &[BenchThreshold], min: &[BenchThreshold]) -> Result<(), CliError> {
         let mut violations = Vec::new();
         for (limits, direction) in [(max, "above"), (min, "below")] {
@@ -120,7 +120,7 @@ impl FromStr for BenchThreshold {
     }
 }
 
-/// Histogram of latencies that many tasks share.
+/// A latency histogram shared by many tasks.
 #[derive(Clone)]
 pub struct LatencyHistogram(Arc<Mutex<Histogram<u64>>>);
 
@@ -130,7 +130,6 @@ impl LatencyHistogram {
         Self(Arc::new(Mutex::new(histogram)))
     }
 
-    /// Number of recorded latencies.
     pub fn count(&self) -> u64 {
         self.0.lock().len()
     }
@@ -143,14 +142,12 @@ impl LatencyHistogram {
         self.0.lock().saturating_record(to_micros(latency));
     }
 
-    /// Makes a recorder for one task.
     pub fn recorder(&self) -> LatencyRecorder {
         LatencyRecorder { shared: self.clone(), batch: Vec::with_capacity(LATENCY_BATCH_SIZE) }
     }
 }
 
-/// Recorder of one task. It adds latencies to the shared histogram in batches, so that tasks rarely wait for the lock.
-/// The last batch is added when the recorder is dropped.
+/// Adds one task's latencies to the shared histogram in batches, to reduce lock contention. It flushes on drop.
 pub struct LatencyRecorder {
     shared: LatencyHistogram,
     batch: Vec<u64>,

@@ -1,11 +1,12 @@
-//! Restarts node after node while clients are connected. Measures how long each client was disconnected, and which
-//! messages it missed.
+//! `moim bench rolling-restart`: keeps clients chatting while the nodes restart one by one. Measures how long each
+//! client was disconnected, and which messages it missed.
 //!
-//! The bench restarts the nodes itself, as `moim rolling-restart` does: with the command of `--restart`, in place, or
-//! once with each method and new clients, so that the two can be compared. Otherwise somebody else restarts them while
-//! the clients run for `--seconds`. Each client reconnects as a stock client with `reconnectionDelay: 50` would. If
-//! there are several URLs, it tries them round-robin. A message is lost for a member if the server acknowledged it and
-//! the member never got it. A client does not retry, so an emit stays unacknowledged if its connection ends first.
+//! The bench can restart the nodes as `moim rolling-restart` does: with the `--restart` command, in place, or both in
+//! turn with fresh clients, for comparison. Otherwise the operator restarts them while the clients run for `--seconds`.
+//!
+//! Clients reconnect like a stock client with `reconnectionDelay: 50`, trying the URLs round-robin. A message counts as
+//! lost if the server acknowledged it but a member never received it. Clients do not retry, so an emit stays
+//! unacknowledged if its connection closes first.
 
 mod reconnecting_client;
 
@@ -32,7 +33,7 @@ use super::{
 };
 use crate::cli::{AdminClient, AdminConnectionArgs, CliError, RestartMethods, catch_stop_signal, restart_all_nodes};
 
-/// Time with traffic before the restart and after it. The last messages then get the same time to arrive.
+/// How long traffic runs before and after the restart, and how long the last messages may then take to arrive.
 const TRAFFIC_TIME_AROUND_RESTART: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
@@ -59,7 +60,7 @@ pub struct RollingRestartBench {
 
 impl RollingRestartBench {
     pub async fn run(&self) -> Result<BenchFigures, CliError> {
-        // A deploy that is under way gets the signal too, and must first put its node back into service.
+        // A running deploy also receives the signal, and must first put its node back into service.
         let signal = catch_stop_signal()?;
         let deploying = Mutex::new(());
         tokio::select! {
@@ -80,7 +81,7 @@ impl RollingRestartBench {
         Ok(report)
     }
 
-    /// Opens the admin client. `--url` and `--admin` have separate defaults, so they may lead to different clusters.
+    /// Opens the admin client. `--url` and `--admin` have separate defaults, so this checks that they match.
     async fn open_cluster_of_clients(&self) -> Result<AdminClient, CliError> {
         let admin = self.admin.clone().open_client_for_change().await?;
         let path = format!("/v1/users/{}", self.common.connect_target(0).user);
@@ -92,7 +93,7 @@ impl RollingRestartBench {
         }
     }
 
-    /// Runs new clients while every node is restarted with one of these methods, or by somebody else.
+    /// Runs fresh clients while every node is restarted, by `methods` or else by the operator.
     async fn measure_restart_round(
         &self,
         methods: Option<RestartMethods>,
@@ -117,8 +118,8 @@ impl RollingRestartBench {
         Ok(self.collect_figures(&run, &members.join_all().await, took))
     }
 
-    /// Connects all clients. Each runs from its join on, so that it responds to pings. None sends before all have joined, because
-    /// each message must reach all members.
+    /// Connects all clients. Each starts running as soon as it has joined, so that it responds to pings, but none sends
+    /// until all have joined, because every message must reach every member.
     async fn start_clients(&self, run: &Arc<RestartBenchState>) -> Result<JoinSet<ReconnectingClient>, CliError> {
         let join = async |number| {
             let member = self.new_client(run.clone(), number);
@@ -140,7 +141,7 @@ impl RollingRestartBench {
             let url = self.common.url[(number + shift) % self.common.url.len()].clone();
             BenchConnectTarget { url, ..self.common.connect_target(number) }
         });
-        // The clients take turns. So the rate is steady, and a silence of any node delays some message by its whole length.
+        // Clients send in turn, so the rate is steady and any node's stall delays some message by its full duration.
         let time_of = |messages: usize| Duration::from_secs_f64(messages as f64 / self.rate.max(1) as f64);
         ReconnectingClient {
             run,
@@ -154,7 +155,7 @@ impl RollingRestartBench {
         }
     }
 
-    /// Prints progress while somebody else restarts the nodes.
+    /// Prints progress while the operator restarts the nodes.
     async fn wait_for_manual_restart(&self, gaps: &LatencyHistogram) -> Result<(), CliError> {
         for second in 1..=self.seconds {
             sleep(Duration::from_secs(1)).await;

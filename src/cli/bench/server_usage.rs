@@ -1,10 +1,10 @@
-//! Resource use of the measured servers: CPU time and resident memory of their processes, from Linux' `/proc`.
+//! Reads the CPU time and resident memory of the servers under test from Linux's `/proc`.
 
 use std::collections::BTreeSet;
 
 use crate::cli::processes::{listening_on, usage_of};
 
-/// Ids of the measured processes. Empty if they run on another machine.
+/// The servers' process ids. Empty if they run on another machine.
 pub struct MeasuredServerPids(BTreeSet<u32>);
 
 impl MeasuredServerPids {
@@ -17,12 +17,11 @@ impl MeasuredServerPids {
         self.0.is_empty()
     }
 
-    /// CPU time that the processes have used since they started, in seconds.
+    /// Total CPU time since the processes started.
     pub fn cpu_seconds(&self) -> f64 {
         self.0.iter().copied().filter_map(usage_of).map(|usage| usage.cpu_seconds).sum()
     }
 
-    /// Resident memory of all processes together, in KiB.
     pub fn resident_kib(&self) -> u64 {
         self.0.iter().copied().filter_map(usage_of).map(|usage| usage.resident_kib).sum()
     }

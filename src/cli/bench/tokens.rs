@@ -1,4 +1,4 @@
-//! Tokens for the users of a bench, for servers that require them.
+//! Signs tokens for benchmark users, for servers that require authentication.
 
 use std::{sync::Arc, time::Duration};
 
@@ -7,12 +7,12 @@ use serde_json::json;
 
 use crate::auth::{self, TokenKey, key_file, token};
 
-/// Validity of a token. Longer than any run.
+/// Longer than any run.
 const BENCH_TOKEN_TTL: Duration = Duration::from_secs(24 * 3600);
-/// The rooms of all benches. The tokens name them, so that a bench also works where rooms are private.
+/// Matches every benchmark room. Tokens grant these, so that benchmarks also work where rooms are private.
 const BENCH_ROOMS: &str = "bench-*";
 
-/// A signing key. It has already signed a first token, so it is known to work.
+/// A signing key that has been checked by signing a test token.
 #[derive(Clone)]
 pub struct TokenSigner(Arc<TokenKey>);
 

@@ -1,4 +1,4 @@
-//! Options and requests that the commands `moim room`, `moim socket` and `moim user` share.
+//! Options and helpers shared by `moim room`, `moim socket` and `moim user`.
 
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -66,7 +66,7 @@ pub fn print_next_page_hint(next: Option<String>) {
     }
 }
 
-/// Names the nodes whose sockets a response lacks.
+/// Warns that the sockets on these nodes are missing from a response.
 pub fn warn_of_unreachable(nodes: &[String]) {
     if !nodes.is_empty() {
         let nodes = sanitize_for_terminal(nodes.join(", "));
@@ -74,7 +74,7 @@ pub fn warn_of_unreachable(nodes: &[String]) {
     }
 }
 
-/// The path of a room, a user or a sid. `kind` is one of these words.
+/// Returns the admin API path of a resource. `kind` is `room`, `user` or `sid`.
 pub fn path_of(kind: &str, name: &str) -> Result<String, CliError> {
     if name.is_empty() {
         Err(CliError::Usage(format!("the {kind}'s name is empty")))
@@ -83,7 +83,7 @@ pub fn path_of(kind: &str, name: &str) -> Result<String, CliError> {
     }
 }
 
-/// Percent-encodes a name for a URL, because it may hold any character.
+/// Percent-encodes a name, which may contain any character.
 pub fn percent_encode(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }

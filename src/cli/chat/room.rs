@@ -13,7 +13,7 @@ use super::{
 };
 use crate::cli::{CliError, format_table, pluralize, print_stdout, terminal::output::sanitize_for_terminal};
 
-/// Number of characters that are shown of a text.
+/// Longer texts are truncated for display.
 const TEXT_CHARS_MAX: usize = 200;
 
 #[derive(Args)]
@@ -71,7 +71,7 @@ struct RoomDetails {
     users: Vec<Member>,
     sids: Vec<ListedSocket>,
     next: Option<String>,
-    /// Only in a namespace of workers.
+    /// Set only in a namespace that workers serve.
     sockets: Option<u64>,
     #[serde(default)]
     unreachable: Vec<String>,
@@ -116,7 +116,7 @@ fn print_rooms(RoomList { rooms, next, unreachable }: RoomList) {
     warn_of_unreachable(&unreachable);
 }
 
-/// A room's name, with the users if it is a direct conversation.
+/// Formats a room's name, adding the participants if it is a direct conversation.
 pub(super) fn room_label(room: String, direct: Option<Vec<String>>) -> String {
     match direct {
         Some(users) => format!("{room} (direct: {})", users.join(", ")),
@@ -138,7 +138,7 @@ async fn show_room(name: &str, messages: u8, page: PageArgs) -> Result<(), CliEr
         let count = pluralize(sockets, "socket");
         print_stdout(&format!("{} has {count}.\n\n{}", sanitize_for_terminal(&room), format_sockets(sids)));
         warn_of_unreachable(&unreachable);
-        // The chat may have served the namespace earlier.
+        // The room can still have members and entries if the chat served this namespace before the workers did.
         if members + entries == 0 {
             print_next_page_hint(next);
             return Ok(());
@@ -161,7 +161,7 @@ async fn show_room(name: &str, messages: u8, page: PageArgs) -> Result<(), CliEr
     print_next_page_hint(next);
     if messages > 0 {
         let path = format!("{room_path}/messages?ns={}&limit={messages}", percent_encode(&page.ns));
-        // A node before 0.3.0 refuses `what`. Its page also has joins and leaves.
+        // Nodes before 0.3.0 reject `what`, so their page also contains joins and leaves.
         let history: History = admin.get_json_with_fallback(&format!("{path}&what=message"), &path).await?;
         let row = |Entry { id, at, user, what, text }| {
             let text = match what.as_str() {
@@ -176,7 +176,7 @@ async fn show_room(name: &str, messages: u8, page: PageArgs) -> Result<(), CliEr
     Ok(())
 }
 
-/// The beginning of a JSON value. A string is shown without its quotes.
+/// Truncates a JSON value for display. Strings are shown without quotes.
 fn excerpt(json: &RawValue) -> String {
     let text = serde_json::from_str::<String>(json.get()).unwrap_or_else(|_| json.get().to_owned());
     match text.char_indices().nth(TEXT_CHARS_MAX) {

@@ -1,4 +1,4 @@
-//! `moim socket`: lists sockets, shows one with its rooms, and disconnects one of a worker.
+//! `moim socket`: lists sockets, shows one with its rooms, or disconnects a worker's socket.
 
 use clap::{Args, Subcommand};
 use http::Method;
@@ -123,7 +123,7 @@ impl SocketCommand {
     }
 }
 
-/// A table of sockets. Those of workers have no user: the API repeats their sid instead.
+/// Formats sockets as a table. A worker's socket has no user, so the API puts its sid in that field.
 pub(super) fn format_sockets(sockets: Vec<ListedSocket>) -> String {
     let has_users = sockets.iter().any(|socket| socket.user != socket.sid);
     let row = |ListedSocket { sid, user, node, worker, attached }| {

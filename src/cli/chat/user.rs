@@ -1,4 +1,4 @@
-//! `moim user`: shows, disconnects, bans and erases users, and puts them into rooms.
+//! `moim user`: shows, disconnects, bans and erases users, and adds them to rooms or removes them.
 
 mod inspect;
 
@@ -98,7 +98,7 @@ struct RoomMembershipArgs {
     admin: AdminConnectionArgs,
 }
 
-/// Response to a change of a user: only the fields that are printed.
+/// The fields that this command prints from the admin API's response.
 #[derive(Deserialize)]
 struct UserActionResponse {
     #[serde(default)]

@@ -1,4 +1,4 @@
-//! `moim webhook`: shows the webhook's backlog, and skips an event that the backend cannot take.
+//! `moim webhook`: shows the webhook's backlog, or skips an event that the backend keeps rejecting.
 
 use clap::{Args, Subcommand};
 use http::Method;

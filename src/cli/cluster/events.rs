@@ -1,4 +1,4 @@
-//! `moim events`: shows what happens in a cluster, one line for each event.
+//! `moim events`: prints a cluster's events, one per line.
 
 use std::{io::IsTerminal, time::Duration};
 
@@ -17,7 +17,7 @@ use crate::{
     json,
 };
 
-/// Delay before the next node is tried when a node is gone.
+/// Delay before trying the next node after a stream ends.
 const EVENT_STREAM_RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Args)]
@@ -50,7 +50,7 @@ impl EventsCommand {
             }
         };
         let path = |follow: bool| format!("/v1/events?type={}&follow={follow}", self.types.join(","));
-        // The first request has no id, so its response has all retained events.
+        // With an empty id, the first request returns all retained events.
         let mut last_id = String::new();
         admin.stream_events(0, &path(false), &mut last_id, print).await?;
         if !self.follow {
@@ -134,7 +134,7 @@ fn message_display_text(text: &Value) -> String {
     text.as_str().map_or_else(|| text.to_string(), str::to_owned)
 }
 
-/// Time of the day in UTC.
+/// Formats a Unix time in milliseconds as `HH:MM:SSZ`, or as blanks if it is missing.
 fn format_utc_time_of_day(at: Option<u64>) -> String {
     let Some(seconds) = at.map(|ms| ms / 1000 % 86_400) else { return " ".repeat(9) };
     format!("{:02}:{:02}:{:02}Z", seconds / 3600, seconds / 60 % 60, seconds % 60)

@@ -1,8 +1,8 @@
-//! `moim node`: lists the nodes of the cluster, and changes them.
+//! `moim node`: lists the cluster's nodes and changes its membership.
 //!
-//! A node that is started with `--join` joins by itself. It also gets a vote by itself, up to the number of voters that
-//! the cluster expects. So `add` starts nothing: it prints the command to run, and waits for the node. Each other
-//! subcommand is one request to the leader.
+//! A node started with `--join` joins automatically, and becomes a voter if the cluster has fewer than expected. `add`
+//! therefore starts nothing: it prints the command to run and waits for the node. Every other change is one request to
+//! the leader.
 
 use std::time::Duration;
 
@@ -29,7 +29,7 @@ use crate::{
 };
 
 const NODE_LIST_POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval between two lines that report the reason for the wait.
+/// How often `add` prints why it is still waiting.
 const WAIT_REASON_PRINT_INTERVAL: Duration = Duration::from_secs(10);
 const VOTER_ROLE: &str = "voter";
 
@@ -101,7 +101,7 @@ enum NodeSubcommand {
     Recover(RecoverClusterCommand),
 }
 
-/// Node that was changed.
+/// Identifies the node that a request changed.
 #[derive(Deserialize)]
 struct NodeChangeResponse {
     id: String,
@@ -161,14 +161,13 @@ fn render_node_table(nodes: &NodeList) -> String {
     }
     text + &match nodes.voters {
         0 => "this node has not joined a cluster yet; \"moim status\" shows what it is waiting for\n".to_owned(),
-        // There is no quorum now, so the number of voters that may fail is not shown.
+        // Without a quorum, it would be misleading to say how many voters may fail.
         _ if !nodes.nodes.iter().any(|node| node.leader) => NO_LEADER_TABLE_NOTE.to_owned(),
         _ => format!("{}\n", voter_summary(nodes)),
     }
 }
 
-/// Summarises the number of voters, and how many of them may fail now. A voter that is down or draining counts as
-/// failed already.
+/// Summarizes how many voters there are and how many may fail now. A voter that is down or draining counts as failed.
 fn voter_summary(nodes: &NodeList) -> String {
     let is_missing = |node: &&ListedNode| node.role == VOTER_ROLE && (node.up == Some(false) || node.draining);
     let missing: Vec<&str> = nodes.nodes.iter().filter(is_missing).map(|node| node.name.as_str()).collect();
@@ -195,7 +194,7 @@ fn find_added_node<'a>(nodes: &'a NodeList, name: &str, known_ids: &[String]) ->
     nodes.nodes.iter().find(|node| node.name == name && (node.up == Some(true) || !known_ids.contains(&node.id)))
 }
 
-/// Returns the list without a removed node. The responding node may be that one, and would not know of its removal.
+/// Drops a removed node from the list locally, because the responding node may be that one and not know of its removal.
 fn drop_node_from_list(mut nodes: NodeList, id: &str) -> NodeList {
     nodes.nodes.retain(|node| node.id != id);
     nodes.voters = nodes.nodes.iter().filter(|node| node.role == VOTER_ROLE).count();
@@ -246,7 +245,7 @@ async fn add_node(admin: &AdminClient, name: &str, voter: bool, wait: Duration) 
             }
             match request_promotion(admin, json!({ "id": node.id })).await {
                 Ok(_) => continue,
-                // The node is usually still catching up. The last refusal is the one to report.
+                // Usually the node is still catching up. Report the latest refusal.
                 Err(CliError::Unsafe(refused)) => why = refused,
                 Err(e) => return Err(e),
             }
@@ -288,7 +287,7 @@ fn is_called(node: &ListedNode, name_or_id: &str) -> bool {
     node.id == name_or_id || node.name == name_or_id
 }
 
-/// Finds the voter `old`, unless the leader is bound to refuse its replacement because `by` is no running learner.
+/// Finds the voter `old`. Returns `None` if `by` is not a running learner, since the leader will then refuse anyway.
 fn find_replaced_voter<'a>(nodes: &'a NodeList, old: &str, by: &str) -> Option<&'a ListedNode> {
     let has_learner =
         nodes.nodes.iter().any(|node| is_called(node, by) && node.role != VOTER_ROLE && node.up != Some(false));
@@ -317,7 +316,7 @@ async fn remove_node(admin: &AdminClient, name: &str) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Sends a `request` that removes `node`. Before that, warns if the format level rises, and drains the node.
+/// Drains `node` and then sends `request`, which removes it. Warns first if the removal would raise the format level.
 async fn retire_node(
     admin: &AdminClient,
     node: Option<&ListedNode>,
@@ -325,21 +324,21 @@ async fn retire_node(
 ) -> Result<NodeChangeResponse, CliError> {
     let Some(ListedNode { id, .. }) = node else { return request.await };
     let mut poller = ClusterPoller::open(admin.clone()).await?;
-    // A node of an earlier version may not know the levels of the others.
+    // An older node may not know which levels the others support.
     poller.prefer_newer_version().await;
     let Some(node) = poller.latest().node_by_id(id).cloned() else { return request.await };
     warn_if_removal_irreversible(poller.latest(), id).await;
     let is_drained = drain_node_and_wait(admin, &mut poller, &node).await;
     let response = request.await;
     if response.is_err() && is_drained {
-        // The node stays, so it takes clients again. If that fails too, `moim status` shows that it is drained.
+        // The node stays, so let it accept clients again. If this fails too, `moim status` shows it as drained.
         _ = admin.post(&format!("/v1/nodes/{}/undrain", node.name)).await;
     }
     response
 }
 
-/// Moves the clients of a node to the others, as before a restart. Returns true if the drain began. A node that is down
-/// has no clients. One that cannot be drained is removed anyway, and its clients recover.
+/// Moves a node's clients to the other nodes, and returns whether a drain was started. A failure is only reported,
+/// because the node is removed anyway and its clients recover.
 async fn drain_node_and_wait(admin: &AdminClient, poller: &mut ClusterPoller, node: &NodeStatus) -> bool {
     let name = &node.name;
     let Some(clients @ 1..) = node.sockets else { return false };
@@ -354,7 +353,7 @@ async fn drain_node_and_wait(admin: &AdminClient, poller: &mut ClusterPoller, no
     true
 }
 
-/// Parses a node's name on the command line. An empty one is refused, although it means the default in the settings.
+/// Parses a node name argument. An empty name is rejected, although in the settings it selects the default.
 pub fn parse_node_name(text: &str) -> Result<String, String> {
     match text {
         "" => Err("a node name cannot be empty".to_owned()),

@@ -1,4 +1,4 @@
-//! `moim probe`: the health check of a container, whose image has no HTTP client. It finds the node by the node's own settings.
+//! `moim probe`: the health check for container images without an HTTP client. It finds the node through its settings.
 
 use std::{net::SocketAddr, path::Path, time::Duration};
 
@@ -33,7 +33,7 @@ pub struct ProbeCommand {
 }
 
 impl ProbeCommand {
-    /// Tries both ports, because one of them may have TLS, or an address from a flag that only the node has got.
+    /// Tries both ports, because either may use TLS or have been moved by a flag that only the node saw.
     pub async fn run(self) -> Result<(), CliError> {
         let config = self.config.filter(|file| !file.is_empty()).and_then(read_addresses).unwrap_or_default();
         let path = if self.ready { "/readyz" } else { "/livez" };
@@ -59,7 +59,7 @@ fn read_addresses(file: String) -> Option<Config> {
     read.inspect_err(|problem| print_error(&format!("the settings file is ignored: {problem}"))).ok()
 }
 
-/// The address at which this machine reaches a port. An empty variable counts as not set.
+/// Returns the local address of a port, preferring `given` over `configured` unless it is empty.
 fn address_of(given: Option<String>, configured: SocketAddr) -> Result<String, CliError> {
     let listener = given.filter(|text| !text.is_empty()).map_or(Ok(configured), |text| public_address::parse(&text));
     Ok(reachable_address(listener.map_err(CliError::Usage)?).to_string())

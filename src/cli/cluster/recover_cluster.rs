@@ -1,4 +1,4 @@
-//! `moim node recover`: begins a new cluster with the last surviving node of an old one.
+//! `moim node recover`: starts a new cluster from the last surviving node of an old one.
 
 use std::path::PathBuf;
 
@@ -94,7 +94,7 @@ impl RecoverClusterCommand {
     }
 }
 
-/// Describes the node that was found, and the messages that may be lost.
+/// Describes the surviving node, its peers, and what may be lost.
 fn describe_surviving_node(node: &SurvivingNode, up: &[OldClusterPeer]) -> String {
     let (index, at) = node.last;
     #[expect(clippy::disallowed_methods, reason = "the age is only shown")]

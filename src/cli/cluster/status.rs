@@ -34,9 +34,9 @@ use crate::{
     limits::outcomes::{NodeOutcomes, Outcomes},
 };
 
-/// Interval between two updates of `--watch`.
+/// How often `--watch` refreshes.
 const STATUS_WATCH_INTERVAL: Duration = Duration::from_secs(1);
-/// Number of proxied WebSockets, and their percentage of all sockets, from which the table has a hint.
+/// A hint is printed once proxied WebSockets reach both this count and this percentage of all sockets.
 const PROXY_HINT_WEBSOCKETS_MIN: usize = 10;
 const PROXY_HINT_PERCENT_MIN: usize = 20;
 
@@ -109,7 +109,7 @@ impl StatusCommand {
     }
 }
 
-/// Writes the table, with colours in a terminal.
+/// Prints the table, in colour if the output is a terminal.
 fn print_cluster_status(cluster: &ClusterStatus) {
     if stdout().is_terminal() {
         let table = wrap_lines(&render_status_table(cluster), terminal_line_width());
@@ -146,7 +146,7 @@ async fn watch_cluster_status(admin: AdminClient) -> Result<(), CliError> {
     }
 }
 
-/// Colour of a line of [`render_status_table`]'s text. Only the rows of nodes that get no clients have one.
+/// Returns the colour for a line of [`render_status_table`]. Only nodes that accept no clients are coloured.
 fn status_line_colour(cluster: &ClusterStatus, line: usize) -> Option<TerminalColour> {
     let node = cluster.nodes.get(line.checked_sub(1)?)?;
     match (node.ready, node.draining) {
@@ -156,14 +156,14 @@ fn status_line_colour(cluster: &ClusterStatus, line: usize) -> Option<TerminalCo
     }
 }
 
-/// Headings of the table. It fits into 80 columns if names have up to 6 characters, and the version names its commit.
+/// The table fits 80 columns with names of up to 6 characters, even if the version includes a commit.
 const STATUS_TABLE_HEADINGS: [&str; 9] =
     ["NAME", "ROLE", "LEADER", "READY", "LAG", "SOCKETS", "RELAYED", "VERSION", "UPTIME"];
 
 fn render_status_table(cluster: &ClusterStatus) -> String {
     let rows: Vec<_> = cluster.nodes.iter().map(node_status_row).collect();
     let mut text = format_table(STATUS_TABLE_HEADINGS, &rows);
-    // Reasons are whole sentences, so they get lines of their own.
+    // Reasons are whole sentences, so they go below the table.
     for node in &cluster.nodes {
         if let Err(why) = node_readiness(node) {
             text += &format!("{} is not ready: {why}\n", node.name);
@@ -200,7 +200,7 @@ fn render_status_table(cluster: &ClusterStatus) -> String {
         + &worker_table::render_worker_table(cluster)
 }
 
-/// A line that says how to avoid proxied WebSockets, if there are many.
+/// Explains how to avoid proxied WebSockets, if there are many.
 fn proxy_hint(nodes: &[NodeStatus]) -> Option<String> {
     let proxied: usize = nodes.iter().filter_map(|node| node.relayed).sum();
     let sockets: usize = nodes.iter().filter_map(|node| node.sockets).sum();
@@ -212,7 +212,7 @@ fn proxy_hint(nodes: &[NodeStatus]) -> Option<String> {
     })
 }
 
-/// A line about the clients and events of a node in the last minute, if it had any.
+/// Summarizes the clients and events that a node accepted or refused in the last minute, if any.
 fn describe_recent_outcomes(node: &NodeStatus) -> Option<String> {
     let describe = |outcomes: &Outcomes, noun: &str, verb: &str| {
         let causes: Vec<_> = outcomes.refused.iter().map(|(cause, count)| format!("{cause} {count}")).collect();
@@ -248,7 +248,7 @@ fn node_status_row(node: &NodeStatus) -> [String; 9] {
     ]
 }
 
-/// Formats a time in at most two units, such as `3d 4h` or `12m 5s`.
+/// Formats a number of seconds in at most two units, such as `3d 4h` or `12m 5s`.
 pub fn format_duration(s: u64) -> String {
     match s {
         0..60 => format!("{s}s"),

@@ -1,4 +1,4 @@
-//! `moim backup`: downloads a backup through any node, verifies it, and only then writes it to its file or stream.
+//! `moim backup`: downloads a backup from any node, verifies it, and only then writes it to the target file or stream.
 
 mod rotation;
 
@@ -24,10 +24,9 @@ use crate::cli::{
     pluralize, print_error,
 };
 
-/// Timeouts of the download. The first one is long, because a node writes a snapshot before it responds.
+/// The header timeout is long because a node writes a snapshot before it responds.
 const BACKUP_DOWNLOAD_TIMEOUTS: DownloadTimeouts =
     DownloadTimeouts { head: Duration::from_secs(600), chunk: Duration::from_secs(60) };
-/// Interval between two updates of the progress line.
 const PROGRESS_REDRAW_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Args)]
@@ -88,7 +87,7 @@ impl BackupCommand {
             directory.delete_oldest(&about.cluster)?;
         }
         if output.is_file() && !about.is_stale() {
-            // The addresses before this node have just failed, and may hang.
+            // Skip the addresses before this node: they have just failed, and may hang.
             report_stored_backup(&mut admin.at_address(&from)).await;
         }
         Ok(())
@@ -102,18 +101,18 @@ fn parse_keep_count(text: &str) -> Result<NonZeroUsize, &'static str> {
 /// Tells the cluster that it has a new backup. A failure is only a warning, because the backup itself is complete.
 async fn report_stored_backup(admin: &mut AdminClient) {
     match admin.send_idempotent::<IgnoredAny>(Method::POST, "/v1/backup/done", Default::default()).await {
-        // `Usage` is the 404 of an earlier version, which keeps no record.
+        // `Usage` stands for the 404 from an older version, which does not record backups.
         Ok(_) | Err(CliError::Usage(_)) => {}
         Err(why) => print_error(&format!("the backup is complete, but the cluster has not recorded it: {why}")),
     }
 }
 
-/// Refuses to replace a file that is no backup.
+/// Refuses to overwrite a file that is not a backup.
 fn refuse_non_backup(file: &Path) -> io::Result<()> {
     Backup::open(file).map(drop).map_err(|_| io::Error::other("it exists and is not a backup, so choose another file"))
 }
 
-/// Writes a backup into a file that messages call `name`. Returns the address of the node.
+/// Downloads a backup into `out` and returns the node that sent it. `name` identifies `out` in error messages.
 pub async fn download_backup(
     admin: &AdminClient,
     stale: bool,
@@ -121,7 +120,7 @@ pub async fn download_backup(
     name: &str,
 ) -> Result<Endpoint, CliError> {
     let mut progress = DownloadProgressLine::begin();
-    // Versions that do not know the parameter refuse it.
+    // Send the parameter only if needed, because older versions reject it.
     let path = if stale { "/v1/backup?stale=true" } else { "/v1/backup" };
     let download = admin.download(path, BACKUP_DOWNLOAD_TIMEOUTS, |chunk| {
         progress.add_bytes(chunk.len());
@@ -132,7 +131,7 @@ pub async fn download_backup(
     result
 }
 
-/// Reads the whole download as a restore would.
+/// Verifies the download by reading all of it, as a restore would.
 fn verify_download(output: &Output) -> Result<BackupHeader, CliError> {
     let name = output.draft_name();
     let draft = output.read_draft().map_err(|error| CliError::failed(format!("cannot read {name}: {error}")))?;
@@ -142,7 +141,7 @@ fn verify_download(output: &Output) -> Result<BackupHeader, CliError> {
     })
 }
 
-/// A line on standard error with the number of bytes received so far, if that is a terminal.
+/// Shows the bytes received so far on standard error, if that is a terminal.
 struct DownloadProgressLine {
     is_visible: bool,
     bytes: u64,
@@ -175,14 +174,13 @@ impl DownloadProgressLine {
     }
 }
 
-/// Describes the contents of a backup.
 pub fn describe_backup_contents(counts: &BackupCounts) -> String {
     let BackupCounts { rooms, members, messages, bans, .. } = *counts;
     let parts = [(rooms, "room"), (members, "membership"), (messages, "message"), (bans, "ban")];
     parts.map(|(number, noun)| pluralize(number, noun)).join(", ")
 }
 
-/// Warning for a backup that lacks the newest data; empty for any other.
+/// Returns a warning if the backup may lack the newest data, or else an empty string.
 pub fn stale_backup_warning(about: &BackupHeader) -> &'static str {
     if about.is_stale() {
         "It was taken without a quorum: messages that only the other nodes have are missing.\n"

@@ -1,4 +1,4 @@
-//! `moim compact`: removes deleted data from the files of all nodes, and waits for them.
+//! `moim compact`: makes all nodes remove deleted data from their files, and waits until they finish.
 
 use std::time::Duration;
 

@@ -4,8 +4,8 @@
 //! GET /v1/backup ─▶ temporary file ─▶ verified ─▶ records ─▶ lines
 //! ```
 //!
-//! The command does the conversion, not a node. So an export costs a cluster no more than a backup, and also works with
-//! an earlier version, or with only a backup file.
+//! The conversion runs in this command rather than on a node, so an export costs the cluster no more than a backup. It
+//! also works against older versions, or from a backup file alone.
 
 use std::{
     fs::File,
@@ -32,7 +32,7 @@ use crate::{
 };
 
 const WRITE_BUFFER_BYTES: usize = 256 << 10;
-/// Longest header of an export.
+/// Maximum length of an export's header line.
 const HEADER_BYTES_MAX: u64 = 4096;
 
 #[derive(Args)]
@@ -122,7 +122,7 @@ impl ExportCommand {
         if self.ns.is_none() && self.room.is_some() { Namespace::new("/") } else { self.ns.clone() }
     }
 
-    /// The selection as it was typed, and then with normalized names. Earlier versions have stored names in any form.
+    /// Returns the selections to try: as typed, then normalized. Older versions stored names without normalizing them.
     fn selections(&self) -> Vec<ExportSelection> {
         let typed = ExportSelection { ns: self.namespace(), room: self.room.clone(), user: self.user.clone() };
         let normalized = ExportSelection {
@@ -133,7 +133,7 @@ impl ExportCommand {
         if typed == normalized { vec![typed] } else { vec![typed, normalized] }
     }
 
-    /// The selection in words.
+    /// Describes the selection for an error message.
     fn subject(&self) -> String {
         let parts = [
             self.user.as_ref().map(|user| format!("the user {:?}", user.as_str())),
@@ -147,11 +147,11 @@ impl ExportCommand {
 struct ExportWriter<'a> {
     output: &'a Output,
     out: BufWriter<&'a File>,
-    /// The header, until it is written. A selection without records writes nothing.
+    /// `None` once written. It is written lazily, so that a selection without records produces no output.
     header: Option<ExportHeader>,
     records: u64,
     counts: ExportCounts,
-    /// Number of all messages, if all are selected.
+    /// The total message count, known only if everything is selected.
     total: Option<u64>,
     progress: Option<Progress>,
 }
@@ -200,7 +200,7 @@ fn progress_line(done: u64, total: Option<u64>) -> String {
     }
 }
 
-/// Refuses to replace a file that is no export.
+/// Refuses to overwrite a file that is not an export.
 fn refuse_non_export(file: &Path) -> io::Result<()> {
     let mut first_line = Vec::new();
     open_input(file)?.take(HEADER_BYTES_MAX).read_until(b'\n', &mut first_line)?;

@@ -1,8 +1,8 @@
-//! Files that `backup`, `restore`, `export` and `import` take as arguments: a path, a symbolic link, a pipe, or `-` for standard
-//! input or output.
+//! Opens the file arguments of `backup`, `restore`, `export` and `import`: a path, a symbolic link, a pipe, or `-` for
+//! standard input or output.
 //!
-//! Output goes to a draft first, and reaches its target only when the command has checked it. So a file is replaced
-//! atomically, and a stream gets nothing from a command that fails before that.
+//! Output is first written to a *draft*, and reaches its target only after the command has checked it. A file is
+//! therefore replaced atomically, and a stream receives nothing if the command fails before then.
 
 use std::{
     fs::{self, File, Metadata, OpenOptions},
@@ -22,13 +22,13 @@ use moim_raft::user_file::link_chain;
 use crate::cli::{print_error, print_progress, print_stdout};
 
 pub const STANDARD_STREAM_ARGUMENT: &str = "-";
-/// Suffix of a file until its commit.
+/// Appended to an output file's name until it is committed.
 pub const DRAFT_SUFFIX: &str = ".unfinished";
-/// Time after which a command says that it waits for the other end of a named pipe.
+/// How long to wait for the other end of a named pipe before printing a notice.
 const PIPE_NOTICE_DELAY: Duration = Duration::from_secs(1);
-/// Timeout for a named pipe to get a reader, so that a nightly job fails instead of hanging.
+/// How long to wait for a named pipe's reader, so that a nightly job fails instead of hanging.
 const PIPE_READER_TIMEOUT: Duration = Duration::from_secs(5);
-/// First bytes of compressed files, and the commands that unpack them to standard output.
+/// The magic bytes of each compression format, and the command that unpacks it to standard output.
 const COMPRESSION_FORMATS: [(&[u8], &str); 5] = [
     (b"\x1f\x8b", "gzip -dc"),
     (b"\x28\xb5\x2f\xfd", "zstd -dc"),
@@ -37,17 +37,17 @@ const COMPRESSION_FORMATS: [(&[u8], &str); 5] = [
     (b"PK", "unzip -p"),
 ];
 
-/// Name of an input in messages.
+/// What to call an input in messages.
 pub fn input_name(argument: &Path) -> &Path {
     if argument == STANDARD_STREAM_ARGUMENT { Path::new("standard input") } else { argument }
 }
 
-/// Name of an output in messages.
+/// What to call an output in messages.
 pub fn output_name(argument: &Path) -> &Path {
     if argument == STANDARD_STREAM_ARGUMENT { Path::new("standard output") } else { argument }
 }
 
-/// Opens a file or a stream for reading. A named pipe may get its writer at any later time.
+/// Opens a file or stream for reading. Waits indefinitely for a named pipe's writer.
 pub fn open_input(argument: &Path) -> io::Result<BufReader<File>> {
     let file = match standard_stream(argument, stdin())? {
         Some(stream) => stream,
@@ -60,7 +60,7 @@ pub fn open_input(argument: &Path) -> io::Result<BufReader<File>> {
     }
 }
 
-/// Refuses compressed input, and names the command that unpacks it. Consumes nothing.
+/// Rejects compressed input with an error that says how to unpack it. Consumes no input.
 pub fn refuse_compressed(input: &mut impl BufRead) -> io::Result<()> {
     let start = input.fill_buf()?;
     let Some((_, unpack)) = COMPRESSION_FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) else {
@@ -71,34 +71,34 @@ pub fn refuse_compressed(input: &mut impl BufRead) -> io::Result<()> {
     )))
 }
 
-/// Creates a file without a name, which disappears with the process.
+/// Creates an anonymous file, which disappears when the process exits.
 pub fn temporary_file() -> io::Result<File> {
     tempfile::tempfile().map_err(|error| {
         io::Error::other(format!("a stream needs a temporary file: {error}; set TMPDIR to a writable directory"))
     })
 }
 
-/// Location of a [`temporary_file`], for messages.
+/// What to call a [`temporary_file`] in messages.
 pub fn temporary_file_name() -> String {
     format!("a temporary file in {} (TMPDIR)", std::env::temp_dir().display())
 }
 
 /// A file or a stream that a command writes.
 pub struct Output {
-    /// The output so far, which only this user can read.
+    /// The output so far, readable only by the current user.
     draft: File,
     target: Target,
 }
 
 enum Target {
-    /// A regular file that the draft replaces. Its path is no link.
+    /// A regular file that the draft will replace. `path` has its symbolic links resolved.
     File { path: PathBuf, draft_path: PathBuf },
     /// A pipe, a device or standard output, to which the draft is copied.
     Stream(File),
 }
 
 impl Output {
-    /// Opens the target. `check_replaceable` refuses an existing file whose contents must not be lost.
+    /// Opens the target. `check_replaceable` should fail for an existing file that must not be overwritten.
     pub fn open(argument: &Path, check_replaceable: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<Self> {
         if let Some(stream) = standard_stream(argument, stdout())? {
             return Self::for_stream(stream);
@@ -131,12 +131,12 @@ impl Output {
         Ok(Self { draft: temporary_file()?, target: Target::Stream(stream) })
     }
 
-    /// True if the target is a named file. The reader of a stream may still lose what it has read.
+    /// True if the target is a named file rather than a stream, whose reader may still lose the data.
     pub fn is_file(&self) -> bool {
         matches!(self.target, Target::File { .. })
     }
 
-    /// Changes the path that a file gets at the commit, within its directory.
+    /// Changes the path that the file is committed to. It must be in the same directory.
     pub fn set_path(&mut self, new_path: &Path) {
         if let Target::File { path, .. } = &mut self.target {
             new_path.clone_into(path);
@@ -147,17 +147,17 @@ impl Output {
         &self.draft
     }
 
-    /// The file for output that needs no check afterwards. A stream gets such output directly, and its draft stays empty.
+    /// Returns where to write output that needs no verification: directly to a stream, or else to the draft.
     pub fn stream_or_draft(&self) -> &File {
         if let Target::Stream(stream) = &self.target { stream } else { &self.draft }
     }
 
-    /// True after `2>&1`: a message would mix with the output.
+    /// True if standard error goes to the same place, as with `2>&1`, so messages would corrupt the output.
     pub fn is_stderr(&self) -> bool {
         self.stream_or_draft().metadata().is_ok_and(|metadata| is_open_as(&metadata, stderr()))
     }
 
-    /// Location of the draft, for messages.
+    /// What to call the draft in messages.
     pub fn draft_name(&self) -> String {
         match &self.target {
             Target::File { draft_path, .. } => draft_path.display().to_string(),
@@ -172,7 +172,7 @@ impl Output {
         Ok(BufReader::new(draft))
     }
 
-    /// Puts the whole draft into the target. A closed pipe is an error here, because Rust programs ignore SIGPIPE.
+    /// Moves or copies the draft to the target. A closed pipe is an error here, because Rust ignores SIGPIPE.
     pub fn commit(&self) -> io::Result<()> {
         match &self.target {
             Target::File { path, draft_path } => {
@@ -183,13 +183,13 @@ impl Output {
             }
             Target::Stream(stream) => {
                 io::copy(&mut self.read_draft()?, &mut &*stream)?;
-                // Some file systems report a full disk only at the sync.
+                // Some file systems report a full disk only on sync.
                 if stream.metadata()?.is_file() { stream.sync_all() } else { Ok(()) }
             }
         }
     }
 
-    /// Writes the command's summary where it cannot mix with the output. After `2>&1` there is no such stream.
+    /// Prints the command's summary where it cannot mix with the output. With `2>&1`, nothing is printed.
     pub fn print_summary(&self, text: &str) {
         match &self.target {
             Target::File { .. } => print_stdout(text),
@@ -202,14 +202,14 @@ impl Output {
 impl Drop for Output {
     fn drop(&mut self) {
         if let Target::File { draft_path, .. } = &self.target {
-            // The draft is gone already after a commit.
+            // After a commit, the draft is already gone.
             _ = fs::remove_file(draft_path);
         }
     }
 }
 
-/// Returns the standard stream if the argument is `-` or leads to it. A path such as `/dev/stdout` is not opened again,
-/// because that fails for a socket, and for a pipe of another user.
+/// Returns the standard stream if the argument is `-` or refers to it. A path such as `/dev/stdout` is not reopened,
+/// because that fails for sockets and for another user's pipe.
 fn standard_stream(argument: &Path, stream: impl AsFd) -> io::Result<Option<File>> {
     let is_standard_stream = argument == STANDARD_STREAM_ARGUMENT
         || fs::metadata(argument).is_ok_and(|metadata| is_open_as(&metadata, &stream));
@@ -228,13 +228,13 @@ fn is_same_file(one: &Metadata, other: &Metadata) -> bool {
     (one.dev(), one.ino()) == (other.dev(), other.ino())
 }
 
-/// True if a rename to `path` cannot replace the file. That includes a deleted file behind `/dev/fd/N`.
+/// True if the file cannot be replaced by a rename to `path`. That includes a deleted file behind `/dev/fd/N`.
 fn is_stream(file: &Metadata, path: &Path) -> bool {
     let kind = file.file_type();
     kind.is_fifo() || kind.is_char_device() || !fs::metadata(path).is_ok_and(|at_path| is_same_file(file, &at_path))
 }
 
-/// Opens a path that may be a named pipe. That blocks until the pipe's other end is open, so a thread does it.
+/// Opens a path that may be a named pipe. Opening a pipe blocks until its other end is open, so that runs on a thread.
 fn open_stream(path: &Path, options: &OpenOptions, timeout: Duration) -> io::Result<File> {
     if !fs::metadata(path)?.file_type().is_fifo() {
         return options.open(path);

@@ -1,4 +1,4 @@
-//! `moim restore`: makes the data directory of a new cluster's first node from a backup.
+//! `moim restore`: creates the data directory for a new cluster's first node from a backup.
 
 use std::{
     io,
@@ -77,7 +77,7 @@ impl RestoreCommand {
     }
 }
 
-/// Describes what a cluster loses by returning to its state at this time, and how to make up for it.
+/// Describes what a cluster loses by reverting to its state at `since`, and how to make up for it.
 pub fn undone_changes_warning(since: Stamp) -> String {
     format!(
         "Every later change is undone: later bans and blocks are lifted, removed members are back in their rooms, and \
@@ -88,7 +88,7 @@ pub fn undone_changes_warning(since: Stamp) -> String {
     )
 }
 
-/// Opens a backup that is a file or a stream.
+/// Opens a backup from a file or stream.
 pub fn open_backup(file: &Path) -> Result<Backup, CliError> {
     let name = input_name(file);
     let unreadable = |error: io::Error| CliError::Unsafe(format!("cannot read {}: {error}", name.display()));
@@ -102,7 +102,7 @@ pub fn open_backup(file: &Path) -> Result<Backup, CliError> {
     Ok(backup)
 }
 
-/// Warns if the name of an old node does not exist. The node counts as down then, but the name may be mistyped.
+/// Warns if an old node's host name does not resolve. The node then counts as down, but the name may just be mistyped.
 pub fn warn_of_unknown_name(address: &str) {
     if resolver::host_and_port(address).is_ok_and(|(host, _)| host.is_unknown_name()) {
         print_error(&format!(

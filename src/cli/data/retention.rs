@@ -1,4 +1,4 @@
-//! `moim retention apply`: ends the grace period of lower history limits.
+//! `moim retention apply`: applies lowered history limits now, instead of waiting for `history.grace`.
 
 use clap::{Args, Subcommand};
 use http::Method;

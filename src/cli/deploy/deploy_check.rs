@@ -1,4 +1,5 @@
-//! Asks the gate outside of the steps of a deploy: at its beginning, in `moim status --check-all`, and around one upgrade.
+//! Health checks that use the deploy [gate](crate::deploy::gate) outside of a rolling restart's steps: before a deploy
+//! begins, in `moim status --check-all`, and around a single `moim upgrade`.
 
 use std::{
     path::Path,
@@ -20,14 +21,14 @@ use crate::{
     observe::service::problem_kind,
 };
 
-/// Time in which all nodes have probed one that has started.
+/// How long it takes for all nodes to probe one that has just started.
 const LINK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the clients that an upgrade has closed to return.
+/// How long to wait for clients that an upgrade disconnected.
 const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time in which a node with changed settings has heard from the others, and judged its first clients.
+/// How long a node with changed settings needs to hear from the others and judge its first clients.
 const FIRST_VERDICT_DELAY: Duration = Duration::from_secs(1);
 
-/// Reads a status that `moim status --json` has written.
+/// Reads a file written by `moim status --json`.
 pub fn read_saved_status(file: &Path) -> Result<ClusterStatus, CliError> {
     let parse = |text: String| {
         let status = serde_json::from_str::<ClusterStatus>(&text).ok().filter(|status| !status.nodes.is_empty());
@@ -37,7 +38,7 @@ pub fn read_saved_status(file: &Path) -> Result<ClusterStatus, CliError> {
     status.map_err(|why| CliError::Usage(format!("--since {}: {why}", file.display())))
 }
 
-/// Fails unless the next node may be restarted. `before` is the cluster at the beginning of the deploy, if that is known.
+/// Fails unless it is safe to restart the next node. `before` is the status at the start of the deploy, if known.
 pub async fn check_all_nodes(
     mut poller: ClusterPoller,
     before: Option<ClusterStatus>,
@@ -64,7 +65,7 @@ pub async fn check_all_nodes(
     Err(CliError::failed(format!("not every node is {expected_state} ({why})")))
 }
 
-/// Waits briefly while a link is broken. A node that has just started is ready before every other node has probed it.
+/// Waits briefly for broken links between nodes to recover, since a new node is ready before all others have probed it.
 async fn wait_for_links(poller: &mut ClusterPoller) -> Result<(), CliError> {
     let judge = |now: &ClusterStatus, _| {
         let mut problems = now.nodes.iter().flat_map(|node| &node.service).flat_map(|service| &service.problems);
@@ -76,7 +77,7 @@ async fn wait_for_links(poller: &mut ClusterPoller) -> Result<(), CliError> {
     wait_for_gate(poller, LINK_TIMEOUT, judge).await.map(drop)
 }
 
-/// One sentence for each learner that a deploy leaves out.
+/// Returns a warning for each stopped learner, which a deploy skips.
 pub fn stopped_learner_warnings(cluster: &ClusterStatus) -> impl Iterator<Item = String> {
     cluster.nodes.iter().filter(|node| is_stopped_learner(node)).map(|node| {
         format!("the learner {0} is not running. If it is gone for good, run \"moim node remove {0}\"", node.name)
@@ -89,7 +90,7 @@ pub fn warn_of_stopped_learners(cluster: &ClusterStatus) {
     }
 }
 
-/// Describes a cluster that has enough nodes to spare one, but too few voters.
+/// Explains which learners to promote if the cluster has enough nodes to spare one, but too few voters.
 pub fn missing_votes(cluster: &ClusterStatus) -> Option<String> {
     let nodes = cluster.nodes.iter().filter(|node| !is_stopped_learner(node));
     let (voters, learners): (Vec<_>, Vec<_>) = nodes.partition(|node| node.is_voter());
@@ -106,7 +107,7 @@ pub fn missing_votes(cluster: &ClusterStatus) -> Option<String> {
     ))
 }
 
-/// Polls the cluster until the gate decides, or until the timeout. Returns its objections, or `None` if it has none.
+/// Polls until the gate decides or `timeout` passes. Returns the gate's objections, or `None` if it has none.
 ///
 /// # Errors
 /// If a poll fails.
@@ -126,14 +127,14 @@ pub async fn wait_for_gate(
     }
 }
 
-/// All moves since `before` count as one step, which lasts as long as the youngest process.
+/// Treats all client moves since `before` as one step, whose duration is the youngest process's uptime.
 fn moves_since(before: &ClusterStatus, now: &ClusterStatus) -> StepMoves {
     let moves = now.deploy.as_ref().map(|now| ClientMoves::between(before.deploy.as_ref(), now)).unwrap_or_default();
     let elapsed = Duration::from_secs(now.nodes.iter().filter_map(|node| node.uptime).min().unwrap_or_default());
     StepMoves { moved: moves.moved, returned: moves.recovered, returned_earlier: 0, elapsed }
 }
 
-/// The gate of `moim upgrade`, which replaces one node.
+/// The gate for `moim upgrade`, which replaces a single node.
 pub struct UpgradeGate {
     gate: Gate,
     before: ClusterStatus,
@@ -145,13 +146,13 @@ impl UpgradeGate {
         Self { gate: Gate::for_one_node(before.into(), id, allows_refusals), before: before.clone(), id: id.to_owned() }
     }
 
-    /// Returns the objections to replacing the node now.
+    /// Returns any objections to upgrading the node now.
     pub async fn check_before(&mut self, poller: &mut ClusterPoller) -> Result<Option<String>, CliError> {
         let step = Step { node: Some(&self.id), ..Step::of_cluster(Phase::BeforeUpgrade) };
         wait_for_gate(poller, GATE_TIMEOUT, |now, at| self.gate.judge(&now.into(), step, at)).await
     }
 
-    /// Returns the objections to the upgraded node, once the `closed` clients have returned.
+    /// Waits for the `closed` clients to return, and then returns any objections to the upgraded node.
     pub async fn check_after(mut self, poller: &mut ClusterPoller, closed: u64) -> Result<Option<String>, CliError> {
         if let Some(node) = poller.latest().node_by_id(&self.id) {
             self.gate.record_restart(&node.into());

@@ -77,7 +77,7 @@ pub async fn request_drain(admin: &AdminClient, node: &str) -> Result<(), CliErr
     admin.post(&format!("/v1/nodes/{node}/drain")).await
 }
 
-/// Waits until the node has no sockets, or its process has ended.
+/// Waits until the node has no sockets or its process has exited.
 pub async fn wait_until_drained(
     poller: &mut ClusterPoller,
     before: &NodeStatus,
@@ -86,7 +86,7 @@ pub async fn wait_until_drained(
     let name = &before.name;
     let mut progress = DrainProgress::new(before, timeout, Instant::now());
     loop {
-        // A node may be silent for a moment, as during a leadership transfer.
+        // A node may briefly stop responding, for example during a leadership transfer.
         let node = match poller.poll().await {
             Ok(cluster) => cluster.node_by_id(&before.id).cloned().unwrap_or_default(),
             Err(_) => NodeStatus { live: Some(true), ..NodeStatus::default() },
@@ -114,7 +114,7 @@ impl UndrainCommand {
         let name = &self.node;
         let admin = self.admin.open_client_for_change().await?;
         let before = find_node(&admin.cluster_status().await?, name)?.clone();
-        // Only the node itself can accept clients again. Any other node forwards the request to it.
+        // Only the drained node can undrain itself, so any other node forwards the request to it.
         admin.post(&format!("/v1/nodes/{name}/undrain")).await?;
         let status = admin.cluster_status().await?;
         let now = find_node(&status, name)?;

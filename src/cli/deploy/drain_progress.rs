@@ -1,4 +1,4 @@
-//! Follows a drain through the statuses of its node, for `moim drain` and `moim rolling-restart`.
+//! Tracks a drain's progress from successive node statuses, for `moim drain` and `moim rolling-restart`.
 
 use std::time::{Duration, Instant};
 
@@ -11,7 +11,7 @@ use crate::cli::{
     },
 };
 
-/// Timeout for the next client to leave, if the drain as a whole has no timeout.
+/// How long to wait for the next client to leave, if the drain has no overall timeout.
 const STALL_TIMEOUT: Duration = Duration::from_secs(90);
 
 pub struct DrainProgress {
@@ -21,7 +21,7 @@ pub struct DrainProgress {
     fewest: usize,
     fewest_at: Instant,
     lines: Progress,
-    /// The node's warnings that need not be shown again.
+    /// Warnings that predate the drain or have already been shown.
     known_warnings: Vec<String>,
 }
 
@@ -38,7 +38,7 @@ impl DrainProgress {
         }
     }
 
-    /// Passes the progress and each new warning of the node to `say`. Returns true once the node has no sockets.
+    /// Reports progress and any new warnings through `say`. Returns true once the node has no sockets.
     ///
     /// # Errors
     /// If the drain takes too long.
@@ -77,7 +77,7 @@ impl DrainProgress {
     }
 }
 
-/// Number of the node's own sockets, and of the WebSockets that it proxies. `None` if it does not respond.
+/// Counts a node's sockets plus the WebSockets it proxies. `None` if it does not respond.
 pub fn connections(node: &NodeStatus) -> Option<usize> {
     Some(node.sockets? + node.relayed.unwrap_or(0))
 }
@@ -86,7 +86,7 @@ pub fn connections(node: &NodeStatus) -> Option<usize> {
 mod tests {
     use super::*;
 
-    /// Follows a node that has these numbers of sockets, one minute apart. Returns the last result.
+    /// Observes a node with these socket counts, one minute apart, and returns the last result.
     fn follow(timeout: Option<u64>, sockets: &[usize]) -> Result<bool, String> {
         let status = |sockets| NodeStatus { sockets: Some(sockets), ..NodeStatus::default() };
         let started = Instant::now();

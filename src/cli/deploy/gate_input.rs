@@ -1,4 +1,4 @@
-//! Converts the status of a cluster, in any version, to the input of the [gate](crate::deploy::gate).
+//! Converts a cluster status, from nodes of any version, into the input for the deploy [gate](crate::deploy::gate).
 
 use crate::{
     cli::admin_client::{CAUGHT_UP_LAG_ENTRIES_MAX, ClusterStatus, NodeStatus, node_readiness},
@@ -7,7 +7,7 @@ use crate::{
     workers::status::WorkersStatus,
 };
 
-/// Beginnings of the warnings by which a node without a report of its service names a problem.
+/// Maps problem kinds to warning prefixes, for nodes that send no service report and mention problems only in warnings.
 const PROBLEM_WARNINGS: [(&str, &str); 7] = [
     (problem_kind::KEYS, "jwt.keys:"),
     (problem_kind::CLIENT_CERTIFICATE, "client port: the certificate expired"),

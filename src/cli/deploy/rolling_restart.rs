@@ -1,12 +1,12 @@
-//! `moim rolling-restart`: restarts node after node, the leader last, and reports what the clients noticed.
+//! `moim rolling-restart`: restarts the nodes one by one, the leader last, and reports the impact on clients.
 //!
 //! ```text
 //! gate ─▶ plan ─▶ for each node: gate ─▶ drain (gate) ─▶ gate ─▶ restart ─▶ watch (gate) ─▶ report
 //!                                gate ─▶ upgrade in place ──────────────────▶
 //! ```
 //!
-//! The command stops when the [gate](crate::deploy::gate) says so, and at any failure or signal. It then puts a drained node back into
-//! service, and says what state it has left.
+//! The [gate](crate::deploy::gate) decides whether each step is safe. The command stops if the gate objects, or on any
+//! failure or signal. It then puts a drained node back into service and describes the state it left behind.
 
 mod aftermath;
 mod client_moves;
@@ -45,10 +45,10 @@ use crate::{
     deploy::gate::{Gate, Phase, Step},
 };
 
-/// Default timeout for the restart command of a node, and again for its return.
+/// Default timeout for a node's restart command, and separately for the node to come back.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(90);
 const DEFAULT_WATCH_SECONDS: u64 = 1;
-/// Timeout for the nodes to be ready at the beginning. Nothing is lost if the deploy is refused.
+/// How long to wait for all nodes to be ready at the start. Nothing is lost if the deploy is refused at this point.
 const BEGIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Args)]
@@ -103,7 +103,7 @@ impl RollingRestartCommand {
     }
 }
 
-/// Methods to restart a node, in the order in which they are tried.
+/// Ways to restart a node, in the order they are tried.
 pub struct RestartMethods {
     /// Upgrade it in place.
     pub in_place: bool,
@@ -114,7 +114,7 @@ pub struct RestartMethods {
 struct DeployOptions {
     methods: RestartMethods,
     timeout: Duration,
-    /// `None` waits for as long as clients keep moving.
+    /// `None` waits as long as clients keep moving.
     drain_timeout: Option<Duration>,
     watch: Duration,
     allows_refusals: bool,
@@ -123,10 +123,10 @@ struct DeployOptions {
     progress: fn(&str),
 }
 
-/// Restarts node after node, as `moim rolling-restart` does, and passes its progress to `progress`.
+/// Runs a rolling restart with default options, reporting to `progress`.
 ///
 /// # Errors
-/// `Unsafe` if the deploy is refused, and no node has changed. `Failed` if it has stopped later.
+/// `Unsafe` if the deploy was refused before any node changed, or `Failed` if it stopped later.
 pub async fn restart_all_nodes(
     admin: AdminClient,
     methods: RestartMethods,
@@ -152,8 +152,7 @@ give the command that restarts a node; {name} stands for its name
 or --in-place, where the new binary has replaced the old one on disk already.
 A running \"moim dev\" needs neither";
 
-/// Checks that the deploy has a way to restart a node. Only the nodes of `moim dev` are restarted without a command from the
-/// operator.
+/// Checks that there is a way to restart nodes. For a `moim dev` cluster, it fills in the restart command.
 fn complete_methods(admin: &AdminClient, options: &mut DeployOptions) -> Result<(), CliError> {
     let RestartMethods { command, in_place } = &mut options.methods;
     if command.is_none() && !*in_place {
@@ -171,7 +170,7 @@ fn complete_methods(admin: &AdminClient, options: &mut DeployOptions) -> Result<
     Ok(())
 }
 
-/// Runs a deploy, and fills `report` as far as it gets.
+/// Runs a deploy, filling in `report` as far as it gets.
 async fn run_deploy(admin: AdminClient, mut options: DeployOptions, report: &mut DeployReport) -> Result<(), CliError> {
     complete_methods(&admin, &mut options)?;
     let mut interrupt = pin!(catch_stop_signal()?);
@@ -193,24 +192,24 @@ async fn run_deploy(admin: AdminClient, mut options: DeployOptions, report: &mut
     result
 }
 
-/// A deploy that is under way.
+/// A deploy in progress.
 struct Deploy {
     options: DeployOptions,
     poller: ClusterPoller,
     gate: Gate,
-    /// The cluster at the beginning.
+    /// The status at the start of the deploy.
     before: ClusterStatus,
     began: Instant,
     /// Ids of the nodes that were restarted and have come back.
     done: Vec<String>,
     reports: Vec<NodeRestartReport>,
     unrecovered: UnrecoveredCursor,
-    /// True if the gate has stopped the deploy only because of refusals.
+    /// True if the gate stopped the deploy only because clients were refused, which the operator may have intended.
     may_be_intended: bool,
 }
 
 impl Deploy {
-    /// Checks that a deploy may begin, and makes its plan.
+    /// Checks that a deploy may begin, and plans it.
     async fn prepare(admin: AdminClient, options: DeployOptions) -> Result<(Self, DeployPlan), CliError> {
         let mut poller = ClusterPoller::open(admin).await?;
         let began = Instant::now();
@@ -265,7 +264,7 @@ impl Deploy {
     }
 }
 
-/// Waits briefly for the gate. The latest status is the beginning, so only the readiness of the nodes counts.
+/// Waits briefly for the gate. The current status is also the baseline, so only readiness is checked.
 async fn wait_until_deploy_may_begin(poller: &mut ClusterPoller) -> Result<(), CliError> {
     let mut gate = Gate::new(Some(poller.latest().into()), false);
     let judge = |now: &ClusterStatus, at| gate.judge(&now.into(), Step::of_cluster(Phase::Begin), at);
@@ -273,11 +272,11 @@ async fn wait_until_deploy_may_begin(poller: &mut ClusterPoller) -> Result<(), C
     Err(CliError::Unsafe(format!("not every node is ready ({why}); fix that first, then run the command again")))
 }
 
-/// Chooses the next node, and returns it as it was at the beginning.
+/// Chooses the next node, and returns its status from the start of the deploy.
 ///
-/// Nodes that admit nobody come first, and then those that a stopped deploy has left with other rules than the oldest node. So no
-/// clients are moved to a node that is still wrong. The leader is the last of the others: each transfer of leadership makes
-/// writers wait, and this order needs only one. Stopped learners are left out.
+/// Nodes that admit nobody go first, followed by those whose rules differ from the oldest node's after an aborted
+/// deploy. That way, no clients are moved to a node that is still misconfigured. Of the rest, the leader goes last,
+/// because each leadership transfer stalls writes and this order needs only one. Stopped learners are skipped.
 fn next_node_to_restart<'a>(before: &'a ClusterStatus, now: &ClusterStatus, done: &[String]) -> Option<&'a NodeStatus> {
     let oldest_rules = before.nodes.iter().max_by_key(|node| node.uptime).and_then(NodeStatus::rules);
     let order = |node: &&NodeStatus| {
@@ -297,8 +296,7 @@ pub fn can_spare_voter(voters: usize) -> bool {
     voters >= 3
 }
 
-/// Refuses if the others have no majority while one node restarts. An upgrade in place takes only a moment, in which they
-/// can wait.
+/// Fails if restarting a voter would lose the quorum. An upgrade in place is brief enough not to need this check.
 fn check_spare_voter(cluster: &ClusterStatus) -> Result<(), CliError> {
     let voters = cluster.nodes.iter().filter(|node| node.is_voter()).count();
     if can_spare_voter(voters) {

@@ -1,4 +1,4 @@
-//! `moim upgrade`: replaces a node's process by the program that is on its disk now. Its clients stay connected.
+//! `moim upgrade`: replaces a node's process with the binary currently on its disk, while its clients stay connected.
 
 use std::time::{Duration, Instant};
 
@@ -24,9 +24,9 @@ use crate::{
 
 /// Timeout for the new process to become ready.
 const UPGRADE_READY_TIMEOUT: Duration = Duration::from_secs(60);
-/// Timeout for a ready node to report the effect on its clients. It resumes its tunnels first, with a handshake for each.
+/// Timeout for a ready node to report the impact on its clients. It first resumes its tunnels, each with a handshake.
 const UPGRADE_OUTCOME_TIMEOUT: Duration = Duration::from_secs(60);
-/// Delay after the warning that the upgrade is irreversible, so that the operator can stop the command.
+/// How long to pause after warning that a step is irreversible, so that the operator can cancel.
 const IRREVERSIBLE_WARNING_DELAY: Duration = Duration::from_secs(3);
 
 #[derive(Args)]
@@ -53,7 +53,7 @@ impl UpgradeCommand {
         let has_one_address = admin.leads_to_one_node().await;
         let mut poller = ClusterPoller::open(admin).await?;
         let node = choose_node_to_upgrade(poller.latest(), self.node.as_deref(), has_one_address)?.clone();
-        // A node of an earlier version may not know the levels of the others.
+        // An older node may not know which levels the others support.
         poller.prefer_newer_version().await;
         warn_of_stopped_learners(poller.latest());
         let mut gate = UpgradeGate::new(poller.latest(), &node.id, self.allow_refusals);
@@ -64,7 +64,7 @@ impl UpgradeCommand {
                 node.name
             )));
         }
-        // The upgrade itself reports a failed preflight.
+        // Ignore a failed preflight here, because the upgrade itself reports it.
         let plan =
             poller.client().request_plan(poller.latest(), &node.name, true).await.ok().flatten().unwrap_or_default();
         if !self.allow_refusals {
@@ -83,7 +83,7 @@ impl UpgradeCommand {
     }
 }
 
-/// Upgrades the node whose admin port is at this address, as `moim upgrade` does. Returns the same line.
+/// Upgrades the node at this admin address as `moim upgrade` does, and returns the summary line.
 pub async fn upgrade_at_address(address: String) -> Result<String, CliError> {
     let poller = ClusterPoller::open(AdminClient::for_address(address)).await?;
     let node = choose_node_to_upgrade(poller.latest(), None, true)?.clone();
@@ -107,7 +107,7 @@ async fn upgrade_and_describe(
     }
 }
 
-/// Refuses a plan that would replace a certificate that clients accept with one that they reject.
+/// Refuses a plan that would replace a working certificate with one that clients reject.
 pub fn check_certificate(name: &str, plan: &FullNodePlan) -> Result<(), CliError> {
     let Some(flaw) = &plan.certificate_flaw else { return Ok(()) };
     Err(CliError::Unsafe(format!(
@@ -116,7 +116,7 @@ pub fn check_certificate(name: &str, plan: &FullNodePlan) -> Result<(), CliError
     )))
 }
 
-/// Says which of these changes make clients reconnect, if any does.
+/// Says which of these changes make clients reconnect, if any.
 fn reconnect_notice(changes: &[SettingChange]) -> Option<String> {
     let notice = |effect, who: &str| {
         let causes = changes.iter().filter(|change| change.open_connections == effect);
@@ -129,7 +129,7 @@ fn reconnect_notice(changes: &[SettingChange]) -> Option<String> {
         .or_else(|| notice(None, "clients may reconnect"))
 }
 
-/// Finds the node with this name. Without a name, returns the node that responded, if no other node could have.
+/// Finds the named node. Without a name, it picks the node that responded, provided that no other could have.
 fn choose_node_to_upgrade<'a>(
     cluster: &'a ClusterStatus,
     name: Option<&str>,
@@ -146,12 +146,12 @@ fn choose_node_to_upgrade<'a>(
     }
 }
 
-/// Upgrades a node in place, and waits until it is ready again and the clients that have to reconnect have left. Returns its
-/// version, and the effect on its clients.
+/// Upgrades a node in place, and waits until it is ready again and any clients that must reconnect have left. Returns
+/// its new version and the impact on its clients.
 ///
 /// # Errors
-/// `NeedsRestart` if this can never be done with this node. `Unsafe` if something has to be fixed first; the node then
-/// continues as before.
+/// `NeedsRestart` if this node can never be upgraded in place. `Unsafe` if something must be fixed first, in which case
+/// the node keeps running as before.
 pub async fn upgrade_node(
     poller: &mut ClusterPoller,
     node: &NodeStatus,
@@ -168,9 +168,9 @@ pub async fn upgrade_node(
             }
             None
         }
-        // The response may be lost with the process.
+        // The response may have been lost when the process was replaced.
         Err(CliError::Failed(why)) => Some(why),
-        // The node's name is known, so the 404 means that its version does not know the route.
+        // The node exists, so the 404 means that its version lacks this route.
         Err(CliError::Usage(_)) => {
             return Err(CliError::NeedsRestart(format!("{name}: its version cannot be upgraded in place")));
         }
@@ -233,8 +233,8 @@ pub async fn upgrade_node(
     }
 }
 
-/// Warns if no rollback is possible once the node with this id runs the new version, and leaves a moment to stop. `next_level` is
-/// the highest level of that version, if it is known.
+/// Warns and pauses if upgrading this node rules out a rollback. `next_level` is the highest level that the new version
+/// supports, if known.
 pub async fn warn_if_upgrade_irreversible(
     cluster: &ClusterStatus,
     id: &str,
@@ -247,7 +247,7 @@ pub async fn warn_if_upgrade_irreversible(
     }
 }
 
-/// Warns if no rollback is possible once the node with this id is removed, and leaves a moment to stop.
+/// Warns and pauses if removing this node rules out a rollback.
 pub async fn warn_if_removal_irreversible(cluster: &ClusterStatus, id: &str) {
     let others = cluster.nodes.iter().filter(|node| node.id != id);
     let next_level = others.filter_map(|node| node.max_level).min();
@@ -257,8 +257,8 @@ pub async fn warn_if_removal_irreversible(cluster: &ClusterStatus, id: &str) {
     }
 }
 
-/// Warning before the last node of an upgrade. The others can roll back to the older version as long as one node runs
-/// it. When all run the newer one, the cluster's level rises, and the older version no longer understands the data.
+/// Returns a warning if `id` is the last node on the older version. A rollback is possible only while such a node
+/// exists: without it the cluster's level rises, and the older version can no longer read the data.
 fn no_rollback_warning(cluster: &ClusterStatus, id: &str, next_level: Option<Level>, change: &str) -> Option<String> {
     let level = cluster.level?;
     let (last, others): (Vec<&NodeStatus>, Vec<&NodeStatus>) = cluster.nodes.iter().partition(|node| node.id == id);

@@ -1,11 +1,11 @@
-//! A small HTTP balancer, so that `moim dev` behaves like three nodes behind a real one.
+//! A small HTTP load balancer in front of the `moim dev` nodes, so that they behave like a production cluster.
 //!
-//! A request goes to the node that its sid names, if that node is ready. Like the shipped HAProxy files, this balancer
-//! learns the ids of the nodes from their handshakes. Any other request goes to the ready node with the fewest
-//! WebSockets; ties are broken round-robin. A node is ready if the last `GET /readyz` returned 200. A WebSocket stays on
-//! its node until one end closes it, as drains expect.
+//! A request goes to the node whose id is in its sid, if that node is ready. Like the shipped HAProxy configurations,
+//! the balancer learns node ids from handshakes. Any other request goes to the ready node with the fewest WebSockets,
+//! with ties broken round-robin. A node is ready if its last `GET /readyz` returned 200. A WebSocket stays on its node
+//! until either end closes it, as drains expect.
 //!
-//! The program of `--worker` gets every request except those of Socket.IO, which go to the nodes.
+//! With `--worker`, only Socket.IO requests go to the nodes, and all others go to the user's app (the *program*).
 
 use std::{
     net::SocketAddr,
@@ -45,18 +45,18 @@ use crate::{
 };
 
 const READY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// Timeout of a readiness check. A backend that takes longer is not ready.
+/// A backend that responds more slowly counts as unready.
 const READY_CHECK_TIMEOUT: Duration = Duration::from_millis(500);
 const BACKEND_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Largest response to a handshake that is read.
+/// Size limit for a handshake response.
 const HANDSHAKE_BYTES_MAX: usize = 1 << 20;
-/// Value of the `Via` header. It shows the chat page that `moim dev` is in front, which restarts nodes for it, and whether this
-/// system can upgrade them in place.
+/// The `Via` header tells the chat page that it runs behind `moim dev`, which can restart nodes for it, and whether
+/// upgrades in place are available.
 static VIA_HEADER_VALUE: LazyLock<HeaderValue> = LazyLock::new(|| {
     HeaderValue::from_static(if check_system_support().is_ok() { "1.1 moim-dev" } else { "1.1 moim-dev (no upgrade)" })
 });
 
-/// The route to the program of `--worker`.
+/// Routes requests to the `--worker` app.
 #[derive(Clone)]
 pub struct ProgramRoute {
     pub state: watch::Receiver<ProgramState>,
@@ -66,15 +66,15 @@ pub struct ProgramRoute {
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum ProgramState {
-    /// No process serves, but a deploy is about to start one. Requests wait for its outcome.
+    /// A deploy is about to start the app. Requests wait for the outcome.
     Starting,
     Running(SocketAddr),
-    /// No process serves until the next deploy. Requests fail.
+    /// The app is down until the next deploy. Requests fail.
     Down,
 }
 
 impl ProgramRoute {
-    /// The program's address, once a start is over.
+    /// Waits while the app is starting, and returns its address if it is running.
     async fn address(&self) -> Option<SocketAddr> {
         let mut state = self.state.clone();
         match *state.wait_for(|state| *state != ProgramState::Starting).await.ok()? {
@@ -86,11 +86,11 @@ impl ProgramRoute {
 
 struct BalancerBackend {
     address: SocketAddr,
-    /// Id of the node, from its latest handshake.
+    /// The node's id, learned from its latest handshake.
     node: Mutex<Option<u64>>,
     is_ready: AtomicBool,
     websockets: AtomicUsize,
-    /// Ends the readiness checks.
+    /// Stops the readiness checks.
     removed: CancellationToken,
 }
 
@@ -105,12 +105,12 @@ struct DevLoadBalancer {
     backends: Arc<Mutex<Vec<Arc<BalancerBackend>>>>,
     program: Option<ProgramRoute>,
     round_robin: Arc<AtomicUsize>,
-    /// Connections to the nodes, and WebSockets.
+    /// Tracks backend connections and WebSocket tunnels.
     tasks: TaskTracker,
     shutdown: CancellationToken,
 }
 
-/// Serves `listener` until `shutdown`; then every connection is cut. Requests to `local_routes` are not proxied.
+/// Serves `listener` until `shutdown`, then cuts every connection. Requests to `local_routes` are not proxied.
 pub async fn run_balancer(
     listener: TcpListener,
     backends: watch::Receiver<Vec<SocketAddr>>,
@@ -157,12 +157,12 @@ async fn forward_to_backend(State(balancer): State<DevLoadBalancer>, request: Re
     response
 }
 
-/// The node that the sid of a request names.
+/// Extracts the node id from a request's sid.
 fn requested_node(uri: &Uri) -> Option<u64> {
     Some(parse_polling_id(query_param(uri, "sid")?)?.0)
 }
 
-/// The node that the sid in the response to a handshake names.
+/// Extracts the node id from the sid in a handshake response.
 fn responding_node(handshake: &[u8]) -> Option<u64> {
     let open: serde_json::Value = serde_json::from_slice(handshake.strip_prefix(b"0")?).ok()?;
     Some(parse_polling_id(open.get("sid")?.as_str()?)?.0)
@@ -182,7 +182,7 @@ impl DevLoadBalancer {
         }
     }
 
-    /// Adds and removes backends. Those that stay keep their state.
+    /// Adds and removes backends to match `addresses`. Existing ones keep their state.
     fn set_backends(&self, addresses: &[SocketAddr]) {
         let mut backends = self.backends.lock();
         for gone in backends.extract_if(.., |backend| !addresses.contains(&backend.address)) {
@@ -198,7 +198,7 @@ impl DevLoadBalancer {
         }
     }
 
-    /// Connects to a ready backend that accepts: that of `node`, or else the one with the fewest WebSockets.
+    /// Connects to a ready backend, preferring `node` and then the one with the fewest WebSockets.
     async fn connect_to_backend(&self, node: Option<u64>) -> Option<(Arc<BalancerBackend>, TcpStream)> {
         let mut order = self.backends.lock().clone();
         let first = self.round_robin.fetch_add(1, Ordering::Relaxed).checked_rem(order.len())?;
@@ -220,7 +220,7 @@ impl DevLoadBalancer {
         None
     }
 
-    /// Proxies a request to a backend, and learns the id of its node if the request is a handshake.
+    /// Proxies a request to a backend, learning its node id if the request is a handshake.
     async fn forward_to_node(
         &self,
         backend: Arc<BalancerBackend>,
@@ -246,7 +246,7 @@ impl DevLoadBalancer {
         self.proxy_request(None, program, request).await.ok()
     }
 
-    /// A WebSocket is counted for `backend`. The program has none.
+    /// Proxies a request, and tunnels it if it becomes a WebSocket. `backend` counts tunnels; the app has none.
     async fn proxy_request(
         &self,
         backend: Option<Arc<BalancerBackend>>,
@@ -265,7 +265,7 @@ impl DevLoadBalancer {
             }
             let tunnel = async move {
                 if let (Ok(client), Ok(node)) = tokio::join!(client, node) {
-                    // An error ends the connection, and both ends notice that themselves.
+                    // An error closes the connection, which both ends will notice.
                     _ = copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(node)).await;
                 }
             };
@@ -290,7 +290,7 @@ mod tests {
 
     use super::*;
 
-    /// Starts a backend that responds to readiness checks according to `ready`, and to every other request with `word`.
+    /// Starts a backend that reports its readiness according to `ready`, and returns `word` for every other request.
     async fn spawn_mock_backend(
         word: &'static str,
         ready: Arc<AtomicBool>,
@@ -346,7 +346,7 @@ mod tests {
             (status.as_u16(), String::from_utf8_lossy(&body).into_owned())
         }
 
-        /// Repeats the request until `holds`, because the balancer checks its backends only at intervals.
+        /// Repeats the request until `holds` is true, because the balancer checks its backends only periodically.
         async fn poll_until(&self, holds: impl Fn(&(u16, String)) -> bool) {
             let requested = async { while !holds(&self.get().await) {} };
             timeout(Duration::from_secs(5), requested).await.expect("within 25 checks");

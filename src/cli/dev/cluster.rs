@@ -1,11 +1,11 @@
-//! The nodes of `moim dev`, and their replacement by new ones, as in a blue-green deploy.
+//! Manages the nodes of `moim dev`, and replaces them all with a new [`Generation`], as in a blue-green deploy.
 //!
 //! ```text
 //! start the next generation ─▶ it is ready ─▶ stop the old one ─▶ all votes have moved ─▶ remove the old one
 //! ```
 //!
-//! The old nodes count as the current ones until all votes have moved. If a replacement fails or is interrupted before that,
-//! both generations run, and the next attempt continues it.
+//! The old generation stays current until all votes have moved. If a replacement fails or is interrupted before then,
+//! both generations keep running and the next attempt resumes it.
 
 use std::{
     ffi::OsString,
@@ -37,14 +37,14 @@ use crate::{
     cli::{AdminClient, CliError, admin_client::STATUS_POLL_INTERVAL, can_spare_voter, print_stdout},
 };
 
-/// Delay before the old nodes stop, in which the balancer, the worker and the dashboard notice that the new ones are ready.
+/// How long to wait before stopping the old nodes, so that the balancer, worker and dashboard notice the new ones.
 const DISCOVERY_DELAY: Duration = Duration::from_secs(1);
 /// Timeout for the new nodes to list each other as voters, once the old ones have exited.
 const VOTES_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Everything from which the nodes of any generation follow.
+/// Everything needed to configure the nodes of any generation.
 pub struct NodePlan {
-    /// Port of the balancer.
+    /// The balancer's port.
     pub port: u16,
     pub program: PathBuf,
     /// The temporary directory for logs and pid files.
@@ -53,17 +53,17 @@ pub struct NodePlan {
     pub data: PathBuf,
     /// The flags that all nodes get.
     pub shared_flags: Vec<OsString>,
-    /// True if the settings have the `history.grace` that a node needs to take a vote.
+    /// True if `history.grace` is nonzero, which a node requires in order to take over a vote.
     pub has_history_grace: bool,
 }
 
 pub struct DevCluster {
     plan: NodePlan,
     registration: Registration,
-    /// The nodes that run, oldest first.
+    /// The running nodes, oldest first.
     nodes: parking_lot::Mutex<Vec<DevNode>>,
     client_addresses: watch::Sender<Vec<SocketAddr>>,
-    /// Locked for each action on the nodes.
+    /// Held during each action on the nodes.
     generations: Mutex<Generations>,
     tasks: TaskTracker,
     shutdown: CancellationToken,
@@ -71,7 +71,7 @@ pub struct DevCluster {
 
 pub struct Generations {
     current: RunningGeneration,
-    /// The new nodes of a replacement that is not finished.
+    /// The new nodes of an unfinished replacement.
     next: Option<RunningGeneration>,
 }
 
@@ -143,7 +143,7 @@ impl RunningGeneration {
         AdminClient::for_addresses(admin_addresses(&self.nodes))
     }
 
-    /// Stops all nodes at once, as SIGTERM does, and waits for their exits.
+    /// Stops all nodes at once, as SIGTERM would, and waits for them to exit.
     async fn stop(&mut self) {
         self.stop.cancel();
         join_all(self.supervisors.drain(..)).await;
@@ -163,7 +163,7 @@ impl RunningGeneration {
 }
 
 impl DevCluster {
-    /// Prepares the nodes of a generation, and starts none.
+    /// Prepares a generation's nodes without starting them.
     pub fn new(plan: NodePlan, generation: Generation) -> Result<Arc<Self>, CliError> {
         let current = RunningGeneration::new(&plan, generation);
         let registration = Registration::new(&plan.directory, &admin_addresses(&current.nodes))
@@ -187,22 +187,22 @@ impl DevCluster {
         self.client_addresses.subscribe()
     }
 
-    /// A client for the nodes that run now.
+    /// Returns an admin client for the running nodes.
     pub fn admin(&self) -> AdminClient {
         AdminClient::for_addresses(admin_addresses(&self.nodes.lock()))
     }
 
-    /// The directory of `--data`, if it was given.
+    /// The `--data` directory, if one was given.
     pub fn kept_data(&self) -> Option<&Path> {
         (self.plan.data != self.plan.directory).then_some(&self.plan.data)
     }
 
-    /// Waits for other actions on the nodes, and excludes them. If two of three nodes were down, nobody could write.
+    /// Serializes actions on the nodes, because taking down two of three at once would block all writes.
     pub async fn lock(&self) -> MutexGuard<'_, Generations> {
         self.generations.lock().await
     }
 
-    /// Starts the nodes, finishes a replacement that the last run has begun, and waits until they are ready.
+    /// Starts the nodes, finishes any replacement left over from the last run, and waits until they are ready.
     pub async fn start(&self) -> Result<(), CliError> {
         let mut generations = self.lock().await;
         self.supervise(&mut generations.current);
@@ -215,14 +215,14 @@ impl DevCluster {
         self.remove_predecessors(&generations.current).await
     }
 
-    /// Stops all nodes, and waits for their exits.
+    /// Stops all nodes and waits for them to exit.
     pub async fn stop(&self) {
         self.shutdown.cancel();
         self.tasks.close();
         self.tasks.wait().await;
     }
 
-    /// Replaces all nodes, and prints and returns the outcome. The replacement continues if the caller goes away.
+    /// Replaces all nodes, then prints and returns the outcome. The replacement continues if this future is dropped.
     pub async fn replace_all_nodes(self: &Arc<Self>) -> Result<String, String> {
         let cluster = self.clone();
         let replacement = async move {
@@ -277,7 +277,8 @@ impl DevCluster {
 
     async fn start_generation_after(&self, current: Generation) -> Result<RunningGeneration, CliError> {
         check_ports(self.plan.port, current.next()).await?;
-        // Without this record, the next run would take the new directories for a larger cluster.
+        // Save the current generation before the new nodes create their directories. Without that file, the next run
+        // infers the cluster's size from the node directories, and would count both generations as one cluster.
         data_directory::save_generation(&self.plan.data, current)?;
         let mut next = RunningGeneration::new(&self.plan, current.next());
         self.supervise(&mut next);
@@ -291,7 +292,7 @@ impl DevCluster {
         }
     }
 
-    /// Announces the running nodes to the balancer, the worker and other commands.
+    /// Announces the running nodes to the balancer, the worker and other `moim` commands.
     fn publish(&self, nodes: Vec<DevNode>) -> Result<(), CliError> {
         let registered = self.registration.update(&admin_addresses(&nodes));
         self.client_addresses.send_replace(client_addresses(&nodes));
@@ -300,18 +301,18 @@ impl DevCluster {
             .map_err(|error| CliError::failed(format!("cannot write to {}: {error}", self.plan.directory.display())))
     }
 
-    /// Removes the nodes that `current` has replaced from the cluster, and deletes their data. Idempotent.
+    /// Removes the previous generation's nodes from the cluster and deletes their data. Idempotent.
     async fn remove_predecessors(&self, current: &RunningGeneration) -> Result<(), CliError> {
         let mut admin = current.admin();
         let nodes = current.generation.previous().map(|previous| self.plan.nodes(previous)).unwrap_or_default();
         for node in nodes.iter().filter(|node| node.data.exists()) {
             let path = format!("/v1/nodes/{}", node.name);
             match admin.send_idempotent::<IgnoredAny>(Method::DELETE, &path, Default::default()).await {
-                // `Usage` is the 404 for a node that was removed already.
+                // `Usage` stands for the 404 for a node that was already removed.
                 Ok(_) | Err(CliError::Usage(_)) => data_directory::delete_node(&node.data)?,
                 Err(failure) => return Err(CliError::failed(format!("cannot remove {}: {failure}", node.name))),
             }
-            // The id may be given to another process.
+            // The pid may be reused by another process.
             _ = fs::remove_file(node.pid_path());
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! The directory in which `moim dev` keeps a cluster, with one subdirectory for each node.
+//! The directory where `moim dev` keeps a cluster's data, with one subdirectory per node.
 
 use std::{
     fs::{self, File, TryLockError},
@@ -15,10 +15,10 @@ use super::{
 };
 use crate::cli::{CliError, pluralize};
 
-/// File that names the current generation. It exists from the first replacement of the nodes on.
+/// Records the current generation. It is first written when the nodes are replaced.
 const GENERATION_FILE: &str = "generation.json";
 
-/// The nodes to run. An existing cluster keeps its size.
+/// Returns the generation of nodes to run. An existing cluster keeps its size.
 pub fn current_generation(data: &Path, requested: Option<u16>) -> Result<Generation, CliError> {
     let shown = data.display();
     if data.join(IDENTITY_FILE).is_file() {
@@ -68,7 +68,7 @@ pub fn has_any_node(data: &Path, generation: Generation) -> bool {
     generation.numbers().any(|number| has_node(data, number))
 }
 
-/// Deletes the marker and the directory of a node that was removed.
+/// Deletes a removed node's directory and its marker file.
 pub fn delete_node(node: &Path) -> Result<(), CliError> {
     let deleted = match fs::remove_file(folder_marker::path(node)) {
         Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
@@ -77,7 +77,7 @@ pub fn delete_node(node: &Path) -> Result<(), CliError> {
     deleted.map_err(|error| CliError::failed(format!("cannot delete {}: {error}", node.display())))
 }
 
-/// Creates the directories that are missing, and locks the cluster for as long as the returned file is open.
+/// Creates any missing directories, and locks the cluster until the returned file is closed.
 pub fn lock(data: &Path, generation: Generation) -> Result<File, CliError> {
     let failed = |error: io::Error| unusable(data, &error);
     generation.numbers().try_for_each(|number| fs::create_dir_all(data.join(node_name(number)))).map_err(failed)?;

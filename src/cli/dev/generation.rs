@@ -1,15 +1,15 @@
-//! A generation of `moim dev`'s nodes: those that are started together. A replacement of all nodes starts the next one.
+//! A generation is a set of `moim dev` nodes that start together. Replacing all nodes starts the next generation.
 
 use std::ops::RangeInclusive;
 
 use serde::{Deserialize, Serialize};
 
-/// Number of ports in each of the three ranges. Later nodes use them again.
+/// Size of each port range (client, admin and peer). Later nodes wrap around and reuse ports.
 const PORTS_PER_RANGE: u32 = 99;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
-    /// Number of replacements before these nodes.
+    /// How many replacements preceded this generation.
     replacements: u16,
     pub size: u16,
 }
@@ -27,7 +27,7 @@ impl Generation {
         Self { replacements: self.replacements.saturating_add(1), ..self }
     }
 
-    /// The numbers in the nodes' names, counted from 1 through all generations.
+    /// The numbers in the nodes' names, which count up from 1 across generations.
     pub fn numbers(self) -> RangeInclusive<u32> {
         let before = u32::from(self.replacements) * u32::from(self.size);
         before + 1..=before + u32::from(self.size)
@@ -38,7 +38,7 @@ pub fn node_name(number: u32) -> String {
     format!("node{number}")
 }
 
-/// The client, admin and peer ports of a node, if the balancer has the port `base`.
+/// Returns a node's client, admin and peer ports. `base` is the balancer's port.
 pub fn node_ports(base: u16, number: u32) -> [u16; 3] {
     let offset = ((number - 1) % PORTS_PER_RANGE + 1) as u16;
     [0, 100, 200].map(|range| base + range + offset)

@@ -1,4 +1,4 @@
-//! Keyboard input of `moim dev`: the lines that are typed in its terminal.
+//! Reads the lines typed into the terminal of `moim dev`.
 
 use std::{io::stdin, thread};
 
@@ -6,17 +6,16 @@ use rustix::{process::getpgrp, termios::tcgetpgrp};
 use tokio::sync::mpsc;
 
 pub struct Keys {
-    /// Receives each line `r`.
+    /// Signalled when the line is `r`.
     pub replace: mpsc::Receiver<()>,
-    /// Receives each other line.
+    /// Signalled for any other line.
     pub enter: mpsc::Receiver<()>,
 }
 
-/// Returns the receivers of the keys. `None` if nobody can press them: standard input is no terminal, or this is a job in the
-/// background, which the system would stop as soon as it reads from its terminal.
+/// Starts watching standard input. Returns `None` if it is not a terminal, or if this is a background job, which the
+/// system would suspend on its first read.
 ///
-/// The thread that reads ends with the process: the runtime would wait for its own read to return before the process could
-/// end.
+/// This reads on a detached thread, because a pending read on tokio's stdin would block the runtime's shutdown.
 pub fn watch_keys() -> Option<Keys> {
     if !is_foreground_process() {
         return None;
@@ -26,14 +25,14 @@ pub fn watch_keys() -> Option<Keys> {
     thread::spawn(move || {
         for line in stdin().lines().map_while(Result::ok) {
             let pressed = if line.trim().eq_ignore_ascii_case("r") { &on_replace } else { &on_enter };
-            // Further presses are dropped while one is still waiting to be handled.
+            // Drop further presses while one is pending.
             _ = pressed.try_send(());
         }
     });
     Some(Keys { replace, enter })
 }
 
-/// True if standard input is a terminal, and this process belongs to the group that may read from it.
+/// True if standard input is a terminal and this process is in its foreground process group.
 fn is_foreground_process() -> bool {
     tcgetpgrp(stdin()) == Ok(getpgrp())
 }

@@ -1,7 +1,7 @@
-//! One node of the development cluster: a child process that is started again whenever it ends.
+//! One node of `moim dev`: a child process that is restarted whenever it exits.
 //!
-//! The child's standard input is a pipe that this process holds and never writes to. Closing it stops the child, and
-//! the system closes it when this process dies in whatever way: no node is ever left behind.
+//! The child's standard input is a pipe that this process holds but never writes to. Closing it stops the child. The
+//! system closes it however this process dies, so no node is ever left behind.
 
 use std::{
     ffi::OsString,
@@ -25,31 +25,30 @@ use crate::cli::{CliError, http_request::fetch_http_response, print_stdout};
 
 pub const READY_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const DEV_NODES_READY_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for a node to stop: the default drain deadline of `moim dev` and a little more.
+/// How long a node may take to stop: slightly more than the default drain deadline of `moim dev`.
 const DEV_NODE_STOP_TIMEOUT: Duration = Duration::from_secs(8);
-/// Delay after a crash, so that a node that always crashes does not become a busy loop. A clean exit has none.
+/// Delay before restarting a crashed node, to avoid a busy loop. A clean exit is restarted immediately.
 const CRASH_RESTART_DELAY: Duration = Duration::from_secs(2);
-/// Shortest uptime after which an exit counts as a requested restart. A node that exits sooner has ended by itself.
+/// An exit within this time after the start counts as a crash, rather than a requested restart.
 const CRASH_UPTIME_THRESHOLD: Duration = Duration::from_millis(500);
 
-/// Name, ports and files of one node.
 #[derive(Clone)]
 pub struct DevNode {
     pub name: String,
     pub client_port: u16,
     pub admin_port: u16,
     pub peer_port: u16,
-    /// Path of this program. It leads to a new one after a build.
+    /// This binary's path. After a rebuild, it points to the new binary.
     pub program: PathBuf,
     /// The temporary directory for logs and pid files.
     pub directory: PathBuf,
     pub data: PathBuf,
-    /// The flags besides the name, the directory and the ports.
+    /// All flags other than the name, data directory and ports.
     pub flags: Vec<OsString>,
     pub stop: DevNodeStopTriggers,
 }
 
-/// Triggers that end the running process of a node. The node is then restarted.
+/// Triggers that stop a node's current process, after which it is restarted.
 #[derive(Clone, Default)]
 pub struct DevNodeStopTriggers {
     /// Stops the node gracefully, as an operator would: it drains first.
@@ -73,8 +72,7 @@ impl DevNode {
             let started = Instant::now();
             let ended = match self.spawn() {
                 Ok(mut child) => {
-                    // The pipe is taken out of the child, because `wait` would close it, and closing it stops the
-                    // node.
+                    // Take the pipe out of the child, because `wait` would close it and thereby stop the node.
                     let mut stdin = child.stdin.take();
                     loop {
                         tokio::select! {
@@ -168,7 +166,6 @@ pub async fn wait_until_ready(nodes: &[DevNode]) -> Result<(), CliError> {
     })
 }
 
-/// Waits for the node to stop, and kills it if that takes too long.
 async fn wait_for_exit_or_kill(mut child: Child) {
     if timeout(DEV_NODE_STOP_TIMEOUT, child.wait()).await.is_err() {
         let _ = child.kill().await;
@@ -182,7 +179,7 @@ pub fn describe_exit_status(ended: &io::Result<ExitStatus>) -> String {
     }
 }
 
-/// The last line of a file. Only its end is read, because logs can be long.
+/// Returns a file's last non-blank line. Only the tail is read, because logs can be long.
 fn read_last_log_line(path: &Path) -> Option<String> {
     use std::io::{Read, Seek, SeekFrom};
     const TAIL_BYTES: u64 = 4096;

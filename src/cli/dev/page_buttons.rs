@@ -1,5 +1,5 @@
-//! Buttons that the chat page shows under `moim dev`. They restart, kill or upgrade the node of a tab, replace all nodes, and lead
-//! to the dashboard.
+//! HTTP handlers for the buttons that the chat page shows under `moim dev`. They restart, kill or upgrade a tab's node,
+//! replace all nodes, or open the dashboard.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::cli::upgrade_at_address;
 
-/// Timeout of a button's wait for the previously stopped node to become ready.
+/// How long a button waits for a previously stopped node to become ready.
 const PREVIOUS_NODE_READY_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for a stopped node to become unready.
 const STOPPED_NODE_UNREADY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,14 +26,13 @@ const STOPPED_NODE_UNREADY_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 struct NodeControlButtons {
     cluster: Arc<DevCluster>,
-    /// Port of the chat page.
+    /// The chat page's port.
     port: u16,
 }
 
 type ButtonResult = Result<String, (StatusCode, String)>;
 
-/// `POST /dev/nodes/{name}/restart`, `/kill` and `/upgrade`, and `POST /dev/replace`, for pages that came from this `port`, and
-/// `GET /dev/dashboard`.
+/// Returns the routes for the buttons. The POST routes accept requests only from pages served on `port`.
 pub fn dev_node_control_routes(cluster: Arc<DevCluster>, port: u16) -> Router {
     Router::new()
         .route("/dev/nodes/{name}/{what}", post(handle_node_control_button))
@@ -59,7 +58,7 @@ async fn handle_replace_button(State(buttons): State<NodeControlButtons>, header
     buttons.cluster.replace_all_nodes().await.map_err(|why| (StatusCode::CONFLICT, why))
 }
 
-/// Handles a button for one node. Returns the text for the page.
+/// Restarts, kills or upgrades one node. Returns the text to show on the page.
 async fn handle_node_control_button(
     State(buttons): State<NodeControlButtons>,
     Path((name, action)): Path<(String, String)>,
@@ -102,8 +101,8 @@ async fn wait_for_readiness(node: &DevNode, ready: bool) {
     }
 }
 
-/// Checks that the request comes from the chat page. A browser names the page's origin in every POST. Other sites are
-/// refused, and also other host names that point at this machine.
+/// Checks that the request comes from the chat page, using the `Origin` header that browsers send with every POST.
+/// Other sites are refused, as are other host names that resolve to this machine.
 fn check_origin(headers: &HeaderMap, port: u16) -> Result<(), (StatusCode, String)> {
     let text = |name| headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let host = text(header::HOST);

@@ -1,7 +1,7 @@
-//! Lets other commands find the clusters of `moim dev` that run on this machine.
+//! Lets other commands find the `moim dev` clusters running on this machine.
 //!
-//! `moim dev` writes its admin addresses into its temporary directory, and holds a lock on that file. The system releases the lock
-//! however the process ends, so a directory that was left behind is never taken for a cluster.
+//! `moim dev` writes its admin addresses to a file in its temporary directory and keeps that file locked. The system
+//! releases the lock however the process exits, so a leftover directory is never mistaken for a running cluster.
 
 use std::{
     env,
@@ -16,25 +16,24 @@ use crate::cli::shell_quote;
 pub const DEV_DIRECTORY_PREFIX: &str = "moim-dev-";
 const ADDRESSES_FILE: &str = "admin-addresses";
 
-/// A cluster of `moim dev` that runs now.
 pub struct RunningDevCluster {
     pub admin_addresses: Vec<String>,
     directory: PathBuf,
 }
 
 impl RunningDevCluster {
-    /// The address by which a message names the cluster. It is enough for `--admin`.
+    /// The address that identifies the cluster in messages. It is sufficient for `--admin`.
     pub fn first_address(&self) -> &str {
         self.admin_addresses.first().map_or("", String::as_str)
     }
 
-    /// The shell command that restarts the node `{name}`. `moim dev` starts each node again that has ended.
+    /// Returns a shell command that stops the node `{name}`, which `moim dev` then starts again.
     pub fn restart_command(&self) -> String {
         format!("kill -TERM $(cat {}/{{name}}.pid)", shell_quote(&self.directory.to_string_lossy()))
     }
 }
 
-/// Registers a cluster for as long as it exists.
+/// Keeps a cluster registered until dropped.
 pub struct Registration(File);
 
 impl Registration {
@@ -45,7 +44,7 @@ impl Registration {
         Ok(registration)
     }
 
-    /// Overwrites the addresses in place, because the lock belongs to the file. A reader never finds it empty.
+    /// Overwrites the addresses in place, because replacing the file would lose the lock. Readers never see it empty.
     pub fn update(&self, admin_addresses: &[String]) -> io::Result<()> {
         let text = admin_addresses.join("\n");
         self.0.write_all_at(text.as_bytes(), 0)?;
@@ -53,7 +52,7 @@ impl Registration {
     }
 }
 
-/// The clusters of this user, in the order of their ports.
+/// Returns the current user's clusters, ordered by port.
 pub fn running_dev_clusters() -> Vec<RunningDevCluster> {
     let entries = fs::read_dir(env::temp_dir()).into_iter().flatten().flatten();
     let mut clusters: Vec<_> = entries.filter(is_own_dev_directory).filter_map(|entry| read(entry.path())).collect();
@@ -61,7 +60,8 @@ pub fn running_dev_clusters() -> Vec<RunningDevCluster> {
     clusters
 }
 
-/// Checks the name and the owner. Every user can make a directory here, and its files name the processes that get a signal.
+/// Checks the owner as well as the name, because any user can create a directory here and its pid files decide which
+/// processes are signalled.
 fn is_own_dev_directory(entry: &DirEntry) -> bool {
     let is_own = |metadata: fs::Metadata| metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw();
     entry.file_name().to_string_lossy().starts_with(DEV_DIRECTORY_PREFIX) && entry.metadata().is_ok_and(is_own)

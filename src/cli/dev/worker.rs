@@ -1,11 +1,10 @@
-//! `moim dev --worker`: runs the user's Socket.IO program, deploys it again and again, and reports what each deploy has
-//! done to its clients.
+//! `moim dev --worker`: runs and redeploys the user's Socket.IO app, and reports how each deploy affected its clients.
 //!
 //! ```text
 //! start a new process ─▶ all nodes list it as ready ─▶ the balancer sends it the pages ─▶ SIGTERM to the old one
 //! ```
 //!
-//! The flag `--stop-first` moves the last step to the start.
+//! `--stop-first` moves the last step to the start.
 
 mod dependencies;
 mod deploy_trigger;
@@ -39,9 +38,9 @@ use crate::{
 const WORKER_READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a replaced process to exit. It has 8 s to move its clients.
 const WORKER_STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for the last process to exit. No other one could take its clients.
+/// Timeout for the last process to exit. It is short because no other process could take over its clients.
 const LAST_WORKER_STOP_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the new process to take the clients that the old one has released.
+/// Timeout for the new process to take over the clients that the old one released.
 const MOVES_TIMEOUT: Duration = Duration::from_secs(10);
 const WORKER_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -67,11 +66,11 @@ pub struct DevWorker {
     options: DeployOptions,
     cluster: Arc<DevCluster>,
     current: Option<WorkerProcess>,
-    /// The process that has had its SIGTERM. It is kept here, so that Ctrl-C in a deploy does not kill it at once.
+    /// The process that was sent SIGTERM. It is kept here so that Ctrl-C during a deploy does not kill it at once.
     stopping: Option<WorkerProcess>,
-    /// Name of the process that has ended, until a deploy has reported what has happened to its clients.
+    /// The name of the process that last exited, until a deploy has reported what happened to its clients.
     predecessor: Option<String>,
-    /// State of the program, for the balancer.
+    /// Publishes the app's state to the balancer.
     state: watch::Sender<ProgramState>,
     start_count: u64,
     totals: DeployTotals,
@@ -79,7 +78,7 @@ pub struct DevWorker {
 
 #[derive(Default)]
 struct DeployTotals {
-    /// Deploys that had a predecessor, which the first start has not.
+    /// Successful deploys, excluding the initial start.
     done: u64,
     failed: u64,
     clients: ClientCounts,
@@ -92,7 +91,7 @@ struct WorkerProcess {
 }
 
 impl DevWorker {
-    /// Finds the program at `path`, and installs the packages that it lacks.
+    /// Finds the app at `path` and installs any missing packages.
     pub async fn prepare(path: &Path, options: DeployOptions, cluster: Arc<DevCluster>) -> Result<Self, CliError> {
         let program = WorkerProgram::find(path).map_err(|why| CliError::Usage(format!("--worker: {why}")))?;
         dependencies::install_missing_packages(&program).await?;
@@ -121,7 +120,7 @@ impl DevWorker {
         &self.program.directory
     }
 
-    /// Deploys the program now, and again at each [`DeployTrigger`] or Enter. Never returns.
+    /// Deploys the app now, and again on each [`DeployTrigger`] or Enter. Never returns.
     pub async fn supervise(&mut self, mut enter: Option<mpsc::Receiver<()>>) {
         let mut trigger = DeployTrigger::new(self.deploy_interval(), self.directory());
         loop {
@@ -137,7 +136,7 @@ impl DevWorker {
         }
     }
 
-    /// Prints one line about all deploys of `--deploy-every`.
+    /// With `--deploy-every`, prints a summary of all deploys.
     pub fn print_totals(&self) {
         if self.deploy_interval().is_some() {
             let DeployTotals { done, failed, clients } = &self.totals;
@@ -157,7 +156,7 @@ impl DevWorker {
         _ = timeout(LAST_WORKER_STOP_TIMEOUT, exits).await;
     }
 
-    /// Waits until the current process ends by itself.
+    /// Waits for the current process to exit unexpectedly, and reports it.
     async fn report_exit(&mut self) {
         let Some(process) = &mut self.current else { return pending().await };
         let ended = describe_exit_status(&process.group.wait().await);
@@ -214,7 +213,7 @@ impl DevWorker {
         print_stdout(&format!("The deploy has failed: {name} {why}.\n{meanwhile} {next}\n"));
     }
 
-    /// Adds the clients of a process that has ended to the totals, and describes them in whole lines.
+    /// Adds an exited process's clients to the totals, and returns lines that describe them.
     async fn count_clients_of(&mut self, name: &str) -> String {
         let Some(stops) = self.wait_for_moves(name).await else {
             return "The nodes did not report what happened to its clients.\n".to_owned();
@@ -222,14 +221,14 @@ impl DevWorker {
         let mut clients = ClientCounts::default();
         for stop in stops {
             clients.add(&stop);
-            // The totals leave out clients whose outcome is never read.
+            // Leave out clients that are still moving, because their outcome is never read.
             self.totals.clients.add(&WorkerStop { moving: 0, ..stop });
         }
         format!("{}.\n{}", clients.summary(), clients.reason_lines())
     }
 
-    /// Waits until all nodes know the outcome for each client of a process, and returns their reports. After
-    /// [`MOVES_TIMEOUT`], returns the last ones that it has read.
+    /// Waits until all nodes know the outcome for each of a process's clients, and returns their reports. After
+    /// [`MOVES_TIMEOUT`], returns the latest reports instead.
     async fn wait_for_moves(&self, name: &str) -> Option<Vec<WorkerStop>> {
         let mut last = None;
         let polling = async {
@@ -237,7 +236,7 @@ impl DevWorker {
                 if let Ok(cluster) = self.cluster.admin().cluster_status().await {
                     let reports: Vec<_> = cluster.nodes.iter().flat_map(|node| &node.workers).collect();
                     let is_linked = reports.iter().flat_map(|report| &report.connected).any(|link| link.name == name);
-                    // The name selects all workers of a program that forks.
+                    // An app that forks has several workers with this name.
                     let stops = reports.iter().flat_map(|report| &report.stops).filter(|stop| stop.name == name);
                     let stops: &Vec<_> = last.insert(stops.cloned().collect());
                     if reports.len() == cluster.nodes.len() && !is_linked && stops.iter().all(|stop| stop.moving == 0) {
@@ -251,13 +250,13 @@ impl DevWorker {
         last
     }
 
-    /// Starts a process, and waits until it is ready. An error continues a sentence that begins with `name`.
+    /// Starts a process and waits until it is ready. The error completes a sentence that starts with `name`.
     async fn start_process(&self, name: &str) -> Result<WorkerProcess, String> {
         let address = bind_loopback_port(0).await.ok().and_then(|listener| listener.local_addr().ok());
         let address = address.ok_or("found no free port")?;
         let mut command = self.program.command();
         command.env("MOIM_NODES", self.cluster.admin().to_string()).env("MOIM_WORKER_NAME", name);
-        // A token in this environment belongs to another cluster, and the switch to the program's unit tests.
+        // An inherited `MOIM_TOKEN` is meant for another cluster, and `MOIM_ENABLED` for the app's unit tests.
         command.env("PORT", address.port().to_string()).env_remove("MOIM_TOKEN").env_remove("MOIM_ENABLED");
         let mut group = ProcessGroup::spawn(command).map_err(|error| describe_exit_status(&Err(error)))?;
         tokio::select! {
@@ -277,7 +276,7 @@ impl DevWorker {
         let Some(old) = &mut self.stopping else { return };
         let exit = async {
             old.group.terminate().await;
-            // A wrapper such as npx may exit while the program still moves its clients.
+            // A wrapper such as npx may exit while the app is still moving its clients.
             wait_for_phase(&self.cluster, &old.name, None).await;
         };
         if timeout(WORKER_STOP_TIMEOUT, exit).await.is_err() {
@@ -287,7 +286,7 @@ impl DevWorker {
     }
 }
 
-/// Waits until the worker has this phase on every ready node. `None` stands for no link.
+/// Waits until every ready node reports this phase for the worker. `None` means that it has disconnected.
 async fn wait_for_phase(cluster: &DevCluster, name: &str, phase: Option<WorkerPhase>) {
     loop {
         let nodes = cluster.admin().cluster_status().await.unwrap_or_default().nodes;

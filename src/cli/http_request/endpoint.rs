@@ -1,5 +1,5 @@
-//! The nodes behind a list of addresses. A name with several IP addresses stands for several nodes, of which some may be dead,
-//! frozen or not in the cluster yet.
+//! Resolves a list of addresses to nodes, and fails over between them. A host name with several IP addresses stands for
+//! several nodes, some of which may be dead, frozen or not yet in the cluster.
 
 use std::{fmt, net::IpAddr, time::Duration};
 
@@ -14,7 +14,7 @@ use super::{HttpRequestOptions, fetch_http_with_options, without_scheme};
 pub struct Endpoint {
     /// `HOST:PORT`, with or without a scheme. TLS verifies this host.
     pub address: String,
-    /// The IP address to dial. `None` dials the first one of the host that accepts.
+    /// The IP address to dial. `None` uses the first of the host's addresses that accepts.
     pub ip: Option<IpAddr>,
 }
 
@@ -34,7 +34,7 @@ impl fmt::Display for Endpoint {
 }
 
 impl Endpoint {
-    /// Looks the name up, and returns one endpoint for each of its IP addresses if it has several.
+    /// Resolves the host name. If it has several IP addresses, returns one endpoint for each.
     pub async fn resolve(&self) -> Vec<Self> {
         if self.ip.is_none() {
             let ips = resolve_all(without_scheme(&self.address)).await;
@@ -45,16 +45,16 @@ impl Endpoint {
         vec![self.clone()]
     }
 
-    /// Checks that the node responds at all. The request has no token.
+    /// Checks that the node responds at all, without sending a token.
     pub async fn probe(&self, timeout: Duration) -> Result<(), String> {
         fetch_http_with_options(Method::GET, self, "/livez", HttpRequestOptions::default(), timeout).await.map(drop)
     }
 }
 
-/// The order in which a request tries the nodes: address by address, and those of one name as quickly as they respond.
+/// Yields nodes to try, in the order of `addresses`. Nodes behind the same host name come fastest first.
 pub struct Failover<'a> {
     addresses: std::slice::Iter<'a, Endpoint>,
-    /// The nodes of the current name that were not tried yet.
+    /// The current host name's remaining nodes.
     untried: Vec<Endpoint>,
     probe_timeout: Duration,
 }

@@ -7,12 +7,12 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use tokio::time::timeout;
 
-/// Idle timeout of the stream. A node writes something every 10 seconds, so a longer silence means that it is gone.
+/// A node sends something every 10 seconds, so a silence this long means that it is gone.
 const EVENT_STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Size limit of an event. A message and its names are much shorter.
+/// Size limit for an event. Real events, even messages, are much smaller.
 const SSE_EVENT_BYTES_MAX: usize = 4 << 20;
 
-/// One event. Its `data` is empty if only the id has changed.
+/// One event. `data` is empty if it only updates the id.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ServerSentEvent {
     pub id: String,
@@ -40,7 +40,7 @@ pub async fn read_event_stream(
     }
 }
 
-/// Removes the complete events from the buffer and passes them to `on_event`. Each ends with an empty line.
+/// Removes each complete event, which ends with an empty line, from the buffer and passes it to `on_event`.
 fn dispatch_buffered_sse_events(buffer: &mut Vec<u8>, on_event: &mut impl FnMut(&ServerSentEvent)) {
     let mut consumed = 0;
     while let Some(length) = buffer[consumed..].windows(2).position(|pair| pair == b"\n\n") {

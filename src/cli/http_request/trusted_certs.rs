@@ -1,5 +1,4 @@
-//! Certificates that a command trusts when it connects to a node by `https://`: those of the machine, or those in a
-//! given file.
+//! The certificates that commands trust for `https://` addresses: the system's, or those in a given file.
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,21 +14,21 @@ use rustls::{
 
 use crate::tls::crypto_provider;
 
-/// TLS configuration from the command line. It is set before the first request.
+/// Set from the command line before the first request.
 static CLI_TLS_CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
 
-/// Uses this TLS configuration for all later connections of the command.
+/// Sets the TLS configuration for all later connections.
 pub fn set_cli_tls_config(given: Arc<ClientConfig>) {
-    // A second call is ignored, because its value comes from the same command line.
+    // A second call can be ignored, because its value comes from the same command line.
     _ = CLI_TLS_CONFIG.set(given);
 }
 
-/// The TLS configuration from the command line. `None` if the machine's certificates apply.
+/// Returns the configuration set from the command line, or `None` to use the system's certificates.
 pub fn cli_tls_config() -> Option<ClientConfig> {
     CLI_TLS_CONFIG.get().map(|given| ClientConfig::clone(given))
 }
 
-/// Makes a TLS configuration that trusts the certificates in a file, and no others.
+/// Builds a TLS configuration that trusts only the certificates in `file`.
 ///
 /// # Errors
 /// Fails if the file cannot be read, or contains no certificate.
@@ -50,8 +49,8 @@ pub fn read_tls_config(file: &str) -> Result<Arc<ClientConfig>, String> {
     Ok(Arc::new(builder.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth()))
 }
 
-/// Verifier that accepts the given certificates themselves, and certificates signed by them. A node's self-signed
-/// certificate is often also marked as a CA, which the usual check refuses.
+/// Accepts the pinned certificates themselves, as well as any that they signed. The standard verifier would reject a
+/// node's self-signed certificate if it is marked as a CA, which is common.
 #[derive(Debug)]
 struct PinnedCertVerifier {
     pinned: Vec<CertificateDer<'static>>,

@@ -1,5 +1,4 @@
-//! `moim config`: checks the configuration, shows the settings in force and their sources, and writes a file to start
-//! from.
+//! `moim config`: checks the configuration, shows the effective settings and their sources, or prints a starter file.
 
 use clap::{Args, Subcommand};
 
@@ -66,8 +65,8 @@ impl ConfigCommand {
     }
 }
 
-/// Writes every default, commented out. The keys are dotted as in the manual, because a table header would claim each
-/// line that is pasted below it.
+/// Returns every default as a commented-out line. Keys are dotted, as in the manual, because a table header would
+/// capture any line pasted below it.
 fn default_config_toml() -> String {
     let mut text =
         String::from("# moim's settings with their defaults. Flags and MOIM_ variables override this file.\n");

@@ -1,6 +1,6 @@
-//! The settings of a node of `moim dev`: defaults that a project can override, and settings that it cannot give.
+//! Settings for the nodes of `moim dev`: defaults that a project can override, and reserved settings that it cannot.
 //!
-//! Each node applies these rules itself, so they also hold for a file that was edited since the cluster's start.
+//! Each node applies these rules itself, so they also cover a file that was edited after the cluster started.
 
 use std::cmp::Reverse;
 
@@ -11,7 +11,7 @@ use crate::config::{
     keys::{self, FULL_KEYS, Role},
 };
 
-/// Settings for a short drain: the balancer checks five times a second, and nobody wants to wait after Ctrl-C.
+/// Drains can be short, because the balancer checks five times a second and nobody wants to wait after Ctrl-C.
 const QUICK_DRAIN: [(&str, &str); 3] = [("drain.delay", "200ms"), ("drain.window", "2s"), ("drain.deadline", "6s")];
 
 /// The service that a development cluster provides unless its settings say otherwise.
@@ -29,7 +29,7 @@ impl DevMode {
         }
     }
 
-    /// Adds the defaults to the settings from a file and the environment.
+    /// Adds the development defaults to the settings from the file and environment.
     pub(super) fn complete(self, settings: Settings) -> Result<Settings, Problem> {
         refuse_reserved(&settings)?;
         refuse_unused_credentials(&settings)?;
@@ -37,7 +37,7 @@ impl DevMode {
             Self::Chat => ("auth", "open"),
             Self::Workers => ("workers.namespaces", "*"),
         };
-        // The drain settings must fit each other, so they apply together or not at all.
+        // The drain settings depend on each other, so their defaults apply together or not at all.
         let groups: [&[_]; 3] = [&[service], &[("can", "all")], &QUICK_DRAIN];
         let unset = groups.into_iter().filter(|group| group.iter().all(|(name, _)| settings.origin(name).is_none()));
         let defaults: Vec<_> = unset
@@ -48,7 +48,7 @@ impl DevMode {
     }
 }
 
-/// Tip for a flag of `moim serve` that was given to `moim dev`.
+/// Returns a tip for a `moim serve` flag that was passed to `moim dev`.
 pub fn dev_tip_for_flag(flag: &str) -> Option<String> {
     let key = FULL_KEYS.iter().find(|key| flag.strip_prefix("--") == Some(&key.flag()))?;
     Some(if key.has_role(Role::SetByDev) {
@@ -58,10 +58,10 @@ pub fn dev_tip_for_flag(flag: &str) -> Option<String> {
     })
 }
 
-/// Rewrites the flags in a message as the variables that `moim dev` takes instead: `MOIM_JWT_KEYS` for `--jwt-keys`.
+/// Replaces the flags in a message with the variables that `moim dev` takes, such as `MOIM_JWT_KEYS` for `--jwt-keys`.
 pub(super) fn rewrite_flags_as_variables(text: &str) -> String {
     let mut keys: Vec<_> = FULL_KEYS.iter().filter(|key| !key.has_role(Role::SetByDev)).collect();
-    // The longest come first, because one flag may begin another.
+    // Longest first, because one flag may be a prefix of another.
     keys.sort_by_key(|key| Reverse(key.name.len()));
     keys.iter().fold(text.to_owned(), |text, key| text.replace(&format!("--{}", key.flag()), &key.variable()))
 }
@@ -84,7 +84,7 @@ fn refuse_reserved(settings: &Settings) -> Result<(), Problem> {
     )))
 }
 
-/// Refuses keys or a hook without `auth`, whose default would turn clients with valid credentials into guests.
+/// Refuses keys or a hook if `auth` is unset, because its default would treat clients with valid credentials as guests.
 fn refuse_unused_credentials(settings: &Settings) -> Result<(), Problem> {
     for (name, auth) in [("jwt.keys", "jwt"), ("hook.url", "hook")] {
         if let Some(origin) = settings.origin(name)

@@ -14,9 +14,9 @@ use crate::{
     },
 };
 
-/// The settings file of the Debian package and of the systemd unit.
+/// The settings file used by the Debian package and the systemd unit.
 pub const INSTALLED_SETTINGS_FILE: &str = "/etc/moim/moim.toml";
-/// Settings that `-h` shows: those of a first cluster. `--help` shows all.
+/// The settings needed for a first cluster, which `-h` shows. `--help` shows all.
 const SHORT_HELP_SETTINGS: [&str; 11] =
     ["name", "data", "client", "admin", "peer", "join", "expect", "cluster-secret-file", "auth", "can", "jwt.keys"];
 
@@ -31,12 +31,11 @@ pub struct SettingsArgs {
 impl SettingsArgs {
     /// The settings that all nodes of `moim dev` share.
     pub fn for_dev(file: Option<PathBuf>, mode: DevMode) -> Self {
-        // Like each node's own flag, this overrides a `MOIM_ADMIN` that is meant for commands.
+        // Override `MOIM_ADMIN`, which is meant for commands, just as each node's `--admin` flag will.
         let admin = keys::find_full("admin").into_iter().map(|key| (key, key.default.to_owned()));
         Self { file: file.or_else(file_from_environment), flags: admin.collect(), dev: Some(mode) }
     }
 
-    /// The settings file, if there is one.
     pub fn file(&self) -> Option<&Path> {
         self.file.as_deref()
     }
@@ -51,14 +50,14 @@ impl SettingsArgs {
         settings.full_flags(self.flags)
     }
 
-    /// Warning about a settings file in the working directory or of the package, if no file is named. Its user probably expects
-    /// it to be read.
+    /// Warns if no settings file was given but one exists in the working directory or was installed, since the user
+    /// probably expects it to be read.
     pub fn unread_file_warning(&self) -> Option<String> {
         let unread = ["moim.toml", INSTALLED_SETTINGS_FILE].into_iter().find(|file| Path::new(file).is_file())?;
         self.file.is_none().then(|| format!("no file was read, but there is a {unread} here: add --config {unread}"))
     }
 
-    /// Returns settings with which a node can start. `moim serve` and `moim config check` both use this.
+    /// Loads the settings and checks that a node could start with them. Used by `moim serve` and `moim config check`.
     pub fn node_config(self) -> Result<(FullConfig, ExplicitDefaults), CliError> {
         let is_missing = self.file.as_ref().is_some_and(|file| !file.exists());
         let is_dev = self.dev.is_some();
@@ -82,7 +81,7 @@ impl SettingsArgs {
         Ok((config, defaults))
     }
 
-    /// Format of the log according to flags and environment only, because the configuration may be unreadable.
+    /// Returns the log format from the flags and environment only, because the file may be unreadable.
     pub fn log_format(&self) -> LogFormat {
         let flag = self.flags.iter().find(|(key, _)| key.name == "log.format").map(|(_, text)| text.clone());
         let text = flag.or_else(|| std::env::var("MOIM_LOG_FORMAT").ok());
@@ -90,7 +89,7 @@ impl SettingsArgs {
     }
 }
 
-/// An empty variable counts as not set, like those of all settings.
+/// As with all settings, an empty variable counts as unset.
 fn file_from_environment() -> Option<PathBuf> {
     std::env::var_os("MOIM_CONFIG").filter(|name| !name.is_empty()).map(PathBuf::from)
 }
@@ -112,7 +111,7 @@ impl Args for SettingsArgs {
     }
 }
 
-/// Makes the flag of a setting. Its value is parsed later, by the code that parses values from all sources.
+/// Builds a setting's flag. Its value is parsed later, in the same way as values from other sources.
 fn clap_arg_for_setting(key: &'static FullKey) -> Arg {
     let default = if key.default.is_empty() { String::new() } else { format!(" [default: {}]", key.default) };
     let heading = match key.name.split_once('.') {

@@ -1,5 +1,5 @@
-//! `moim token`: makes tokens for operators, and for clients if there is no login service. It also shows why a token is
-//! refused.
+//! `moim token`: creates secrets, admin tokens, and client tokens for setups without a login service. It also explains
+//! why a client token is refused.
 
 use std::{
     path::{Path, PathBuf},
@@ -17,7 +17,6 @@ use crate::{
     config::value,
 };
 
-/// Longest time for which a token is made: 36,500 days.
 const TOKEN_TTL_SECONDS_MAX: u64 = 36_500 * 24 * 60 * 60;
 
 #[derive(Args)]
@@ -138,7 +137,7 @@ impl CreateTokenCommand {
             if let Some(patterns) = patterns {
                 value::list::refuse_brackets(&patterns.join(","))
                     .map_err(|why| CliError::Usage(format!("--{name}: {why}")))?;
-                // The command line turns an empty flag into one empty pattern, but the user means none.
+                // clap parses an empty flag as one empty pattern, but the user means none.
                 claims[name] = patterns.into_iter().filter(|pattern| !pattern.is_empty()).collect();
             }
         }
@@ -187,7 +186,7 @@ impl AdminTokenCommand {
     }
 }
 
-/// Makes 32 random bytes, as hexadecimal text.
+/// Returns 32 random bytes in hexadecimal.
 fn random_secret() -> Result<String, CliError> {
     let mut bytes = [0; 32];
     getrandom::fill(&mut bytes)
@@ -203,7 +202,7 @@ fn read_token_keys(path: &Path) -> Result<Vec<TokenKey>, CliError> {
     Ok(set.keys)
 }
 
-/// Parses a token's lifetime. The expiry is in whole seconds, and must be small enough that nodes do not take it for
+/// Parses a token's lifetime. The expiry is in whole seconds, and must be small enough that nodes do not mistake it for
 /// milliseconds.
 fn parse_ttl(text: &str) -> Result<Duration, String> {
     let ttl = value::duration::parse(text)?;

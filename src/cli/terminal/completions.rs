@@ -1,4 +1,4 @@
-//! `moim completions`: a script with which a shell completes commands, flags and their values.
+//! `moim completions`: generates a shell script that completes commands, flags and their values.
 
 use clap::{Arg, Command, ValueHint, builder::PossibleValuesParser};
 use clap_complete::Shell;
@@ -6,7 +6,7 @@ use moim_raft::command::cluster_event_types;
 
 use crate::Ability;
 
-/// Makes the script in memory, because the library panics if it cannot write.
+/// Generates the script in memory, because `clap_complete` panics on write errors.
 pub fn completion_script(shell: Shell, command: Command) -> Vec<u8> {
     let mut script = Vec::new();
     clap_complete::generate(shell, &mut with_value_hints(command), "moim", &mut script);
@@ -17,8 +17,8 @@ fn with_value_hints(command: Command) -> Command {
     command.mut_args(with_value_hint).mut_subcommands(with_value_hints)
 }
 
-/// Derives the completion of a flag's value from its placeholder in the help. Only this copy of the command gets lists of
-/// possible values: the real parsers accept more, and have better errors.
+/// Derives a flag's completions from its placeholder in the help. Only this copy of the command gets lists of possible
+/// values, because the real parsers accept more and have better errors.
 fn with_value_hint(arg: Arg) -> Arg {
     if arg.is_positional() || !arg.get_action().takes_values() {
         return arg;

@@ -1,8 +1,8 @@
-//! Text that commands write: results to standard output, errors and remarks to standard error.
+//! Prints and formats the commands' output: results go to standard output, errors and notices to standard error.
 //!
-//! A write error does not stop a command, because it may be in the middle of a change. A reader that ends early (`|
-//! head`) is no failure. Any other error on standard output fails the command at its end: a secret that was truncated
-//! by a full disk must not look like a success.
+//! A write error never interrupts a command, which may be in the middle of a change. A closed pipe (`| head`) is not a
+//! failure. Any other error on standard output fails the command when it finishes, so that a secret truncated by a full
+//! disk does not look like a success.
 
 use std::{
     io::{self, IsTerminal, Write, stderr, stdout},
@@ -16,10 +16,9 @@ use unicode_width::UnicodeWidthStr;
 
 use crate::cli::CliError;
 
-/// Width of the narrowest usual terminal. Lines of text are no longer than this, as long lines are hard to read.
+/// Text is wrapped at this width even in wider terminals, because long lines are hard to read.
 const TERMINAL_LINE_WIDTH_MAX: usize = 80;
 
-/// First error of writing to standard output.
 static FIRST_STDOUT_ERROR: OnceLock<io::Error> = OnceLock::new();
 
 /// Writes to standard output, unchanged.
@@ -27,7 +26,7 @@ pub fn print_stdout(text: &str) {
     try_write_stdout(text.as_bytes());
 }
 
-/// Writes to standard output. Returns false if nobody reads it any more, or it cannot be written.
+/// Writes to standard output. Returns false if the reader is gone or the write failed.
 pub fn try_write_stdout(bytes: &[u8]) -> bool {
     let Err(error) = stdout().write_all(bytes).and_then(|()| stdout().flush()) else { return true };
     if error.kind() != io::ErrorKind::BrokenPipe {
@@ -36,8 +35,7 @@ pub fn try_write_stdout(bytes: &[u8]) -> bool {
     false
 }
 
-/// # Errors
-/// Fails if a write to standard output has failed.
+/// Returns an error if any write to standard output has failed.
 pub fn fail_on_stdout_error() -> Result<(), CliError> {
     match FIRST_STDOUT_ERROR.get() {
         Some(error) => Err(CliError::failed(format!("standard output cannot be written: {error}"))),
@@ -60,13 +58,12 @@ pub fn terminal_line_width() -> usize {
     terminal_size().map_or(TERMINAL_LINE_WIDTH_MAX, |(columns, _)| usize::from(columns.0).min(TERMINAL_LINE_WIDTH_MAX))
 }
 
-/// Writes sentences and tables for people to standard output. They are wrapped for a terminal. A program gets each
-/// sentence in one line, which it can search.
+/// Writes text for people to standard output. It is wrapped only in a terminal, so that scripts can grep it.
 pub fn print_wrapped(text: &str) {
     if stdout().is_terminal() { print_stdout(&wrap_lines(text, terminal_line_width())) } else { print_stdout(text) }
 }
 
-/// Writes an error or a remark to standard error.
+/// Writes an error or notice to standard error.
 pub fn print_error(text: &str) {
     let text = format!("moim: {text}\n");
     let text = if stderr().is_terminal() { wrap_lines(&text, terminal_line_width()) } else { text };
@@ -78,8 +75,8 @@ pub fn print_progress(line: &str) {
     _ = stderr().write_all(format!("{line}\n").as_bytes());
 }
 
-/// Breaks long lines between words. A line with columns, which are two spaces apart, stays as it is. So does text in
-/// quotes, because it may be a command that somebody copies.
+/// Wraps long lines between words. It leaves table rows, recognized by a double space, intact and never breaks quoted
+/// text, which may be a command to copy.
 pub fn wrap_lines(text: &str, columns: usize) -> String {
     let mut wrapped = String::new();
     for line in text.split_inclusive('\n') {
@@ -111,14 +108,13 @@ pub fn pluralize(number: u64, noun: &str) -> String {
     if number == 1 { format!("1 {noun}") } else { format!("{number} {noun}s") }
 }
 
-/// Sanitises users' text for a terminal. Control characters could change what is shown there, and bidirectional marks
-/// could reverse it.
+/// Replaces control characters, which could manipulate a terminal, and bidirectional marks, which could reverse text.
 pub fn sanitize_for_terminal(text: impl AsRef<str>) -> String {
     let is_mark = |c: char| matches!(c, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     text.as_ref().chars().map(|c| if c.is_control() || is_mark(c) { ' ' } else { c }).collect()
 }
 
-/// Pads a text to `width` characters. The padding of `format!` panics above 65,535.
+/// Pads text to `width` columns. `format!` cannot be used, because its padding panics above 65,535.
 pub fn pad_right(text: &str, fill: char, width: usize) -> String {
     text.to_owned() + &fill.to_string().repeat(width.saturating_sub(text.width()))
 }

@@ -11,17 +11,17 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Shows its first line at once.
+    /// Allows the first line immediately.
     pub fn immediate() -> Self {
         Self { due: Instant::now() }
     }
 
-    /// Shows nothing for work that is over quickly.
+    /// Delays the first line, so that quick work prints nothing.
     pub fn delayed() -> Self {
         Self { due: Instant::now() + PROGRESS_INTERVAL }
     }
 
-    /// True if the caller may show a line now.
+    /// True if a line may be shown now, which also starts the next interval.
     pub fn is_due(&mut self) -> bool {
         let is_due = Instant::now() >= self.due;
         if is_due {

@@ -1,4 +1,4 @@
-//! The signals that end a command which has to clean up first.
+//! Catches termination signals for commands that must clean up before they exit.
 
 use std::io::{IsTerminal, stderr};
 
@@ -7,7 +7,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::cli::{CliError, processes::is_signal_ignored};
 
-/// Catches SIGINT, SIGTERM and SIGHUP from now on. The future completes at the first of them.
+/// Starts catching SIGINT, SIGTERM and SIGHUP. The future completes when the first one arrives.
 pub fn catch_stop_signal() -> Result<impl Future<Output = ()>, CliError> {
     let hangup = (!is_hangup_ignored()).then(SignalKind::hangup);
     let kinds = [SignalKind::interrupt(), SignalKind::terminate()].into_iter().chain(hangup);
@@ -15,7 +15,7 @@ pub fn catch_stop_signal() -> Result<impl Future<Output = ()>, CliError> {
     Ok(async move { _ = select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))).await })
 }
 
-/// True if the command runs under `nohup`. Only Linux tells; elsewhere the sign is that `nohup` takes the terminal away.
+/// True if the command runs under `nohup`. Only Linux reports this; elsewhere a missing terminal implies it.
 fn is_hangup_ignored() -> bool {
     is_signal_ignored(SignalKind::hangup().as_raw_value()).unwrap_or_else(|| !stderr().is_terminal())
 }

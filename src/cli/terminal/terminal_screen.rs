@@ -1,4 +1,4 @@
-//! Full-screen text that is redrawn in the terminal, such as that of `moim status --watch`.
+//! Redraws full-screen text in the terminal, as for `moim status --watch`.
 
 use std::{
     env,
@@ -7,7 +7,7 @@ use std::{
 
 use super::output::{print_or_exit_if_closed, print_stdout, terminal_line_width, wrap_lines};
 
-/// Colours of a line.
+/// The discriminants are ANSI colour codes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum TerminalColour {
     Red = 31,
@@ -18,7 +18,7 @@ pub enum TerminalColour {
 pub struct AlternateScreen(());
 
 impl AlternateScreen {
-    /// Switches to the alternate screen. `None` if standard output is no terminal, or one that does not support it.
+    /// Switches to the alternate screen. `None` if standard output is not a terminal that supports it.
     pub fn open() -> Option<Self> {
         let is_supported = stdout().is_terminal() && env::var_os("TERM").is_some_and(|term| term != "dumb");
         is_supported.then(|| {
@@ -41,18 +41,17 @@ impl Drop for AlternateScreen {
     }
 }
 
-/// Cuts the text to the size of the terminal.
 fn crop_to_terminal(text: &str, columns: usize, rows: usize) -> String {
     let lines: Vec<String> = text.lines().take(rows).map(|line| line.chars().take(columns).collect()).collect();
     lines.join("\n")
 }
 
-/// Returns the output that overwrites the previous frame line by line, so that nothing flickers.
+/// Returns escape sequences that overwrite the previous frame line by line, to avoid flicker.
 fn terminal_redraw_sequence(text: &str) -> String {
     format!("\x1b[H{}\x1b[K\x1b[J", text.replace('\n', "\x1b[K\r\n"))
 }
 
-/// Colours whole lines by their number, unless the operator wants no colours (`NO_COLOR`).
+/// Colours each line according to its index, unless `NO_COLOR` is set.
 pub fn colour_lines(text: &str, colour: impl Fn(usize) -> Option<TerminalColour>) -> String {
     if env::var_os("NO_COLOR").is_some_and(|set| !set.is_empty()) {
         return text.to_owned();

@@ -1,4 +1,5 @@
-//! Tips for commands and flags that other servers have. clap suggests by spelling alone: `restore` for `stop`.
+//! Tips for users who try commands or flags they know from other servers. clap's suggestions go by spelling alone, and
+//! would offer `restore` for `stop`.
 
 use clap::{
     Error,
@@ -7,7 +8,7 @@ use clap::{
 
 use crate::{cli::settings::dev_settings::dev_tip_for_flag, config::keys};
 
-/// Replaces clap's suggestion if there is a better tip. `command` is the program's first argument.
+/// Replaces clap's suggestion if there is a better tip. `command` is the first command-line argument.
 pub fn with_tip(mut error: Error, command: &str) -> Error {
     let invalid = |kind| error.get(kind).map(ToString::to_string);
     let tip = match command {

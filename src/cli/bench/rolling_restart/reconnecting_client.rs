@@ -1,4 +1,4 @@
-//! One client of the bench, which reconnects whenever its connection ends.
+//! A client for `moim bench rolling-restart`, which chats and reconnects whenever it loses its connection.
 
 use std::{
     collections::HashMap,
@@ -22,16 +22,15 @@ use crate::cli::bench::{
     result_figures::LatencyHistogram,
 };
 
-/// Number of members of a room.
 pub const BENCH_MEMBERS_PER_ROOM: usize = 20;
-/// Character before and after the number and the time in a message's text.
+/// Surrounds the message number and timestamp in a message's text.
 const TIMESTAMP_DELIMITER: char = '~';
-/// First delay of the exponential backoff before a reconnect. Each failed attempt doubles it, up to `RECONNECT_BACKOFF_MAX`. The
-/// jitter is a random factor from 0.5 to 1.5.
+/// Initial reconnect delay. It doubles after each failed attempt, up to `RECONNECT_BACKOFF_MAX`, and is jittered by a
+/// factor of 0.5 to 1.5.
 const RECONNECT_BACKOFF_MIN: Duration = Duration::from_millis(50);
 const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(500);
 
-/// Data that all clients of a run share.
+/// The state shared by all clients of a run.
 pub struct RestartBenchState {
     /// Number of messages so far, which is also the number of the next one.
     pub emitted: AtomicU32,
@@ -42,7 +41,7 @@ pub struct RestartBenchState {
     /// The acknowledged messages of each room.
     pub acked: Mutex<HashMap<usize, Vec<u32>>>,
     pub gaps: LatencyHistogram,
-    /// Times from an emit to its ack. Only a client that has kept its connection meanwhile gets one.
+    /// Ack latencies. An emit whose connection was lost has none.
     pub acks: LatencyHistogram,
     pub sending_began: SetOnce<Instant>,
     /// Cancelled when clients must stop sending.
@@ -66,7 +65,7 @@ impl RestartBenchState {
         }
     }
 
-    /// Waits until this time after the first message. Never returns once the clients have stopped sending.
+    /// Sleeps until `time` after sending began. Never completes once the clients have stopped sending.
     async fn wait_for_send_time(&self, time: Duration) {
         sleep_until(*self.sending_began.wait().await + time).await;
         if self.stop_sending.is_cancelled() {
@@ -80,11 +79,11 @@ pub struct ReconnectingClient {
     pub run: Arc<RestartBenchState>,
     pub number: usize,
     pub targets: Vec<BenchConnectTarget>,
-    /// Time of the next message, from the first message of the run.
+    /// When the next message is due, relative to when sending began.
     pub next_send: Duration,
     pub send_interval: Duration,
     pub recovery: Option<ClientResumeState>,
-    /// Time at which the client lost its connection. `None` while it is connected.
+    /// When the connection was lost. `None` while connected.
     pub disconnected_at: Option<Instant>,
     /// Numbers of the received messages.
     pub received: Vec<u32>,
@@ -101,7 +100,7 @@ impl ReconnectingClient {
 
     pub async fn run(mut self, mut client: BenchClient) -> Self {
         let finished = self.run.finished.clone();
-        // A client whose session was not recovered is in no room, and must join again.
+        // If the session was not recovered, the client must join its room again.
         let mut joined = true;
         loop {
             let connected = async {
@@ -115,7 +114,7 @@ impl ReconnectingClient {
             }
             self.disconnected_at = Some(Instant::now());
             self.recovery = client.recovery_state(self.recovery.take().and_then(|last| last.offset));
-            // The client closes its end of the connection too, because the server waits for that.
+            // Close our side too, because the server waits for that.
             drop(client);
             let Some((new_client, is_recovered)) = finished.run_until_cancelled(self.reconnect()).await else {
                 return self;
@@ -141,7 +140,7 @@ impl ReconnectingClient {
                     }
                     Err(_) => return,
                 },
-                // A message that was due without a connection is sent now, as a stock client sends its buffer.
+                // A message that fell due while disconnected is sent now, just as a stock client flushes its buffer.
                 () = run.wait_for_send_time(self.next_send) => {
                     self.next_send += self.send_interval;
                     let message = run.emitted.fetch_add(1, Ordering::Relaxed);
@@ -168,7 +167,7 @@ impl ReconnectingClient {
         }
     }
 
-    /// Reconnects. Returns the connection, and true if the session was recovered.
+    /// Retries until connected. Also returns whether the session was recovered.
     async fn reconnect(&mut self) -> (BenchClient, bool) {
         let mut backoff = RECONNECT_BACKOFF_MIN;
         for attempt in 1.. {
@@ -195,13 +194,13 @@ impl ReconnectingClient {
     }
 }
 
-/// Time in this process, in milliseconds.
+/// Milliseconds since the first call.
 fn process_elapsed_ms() -> u64 {
     static PROCESS_START_TIME: LazyLock<Instant> = LazyLock::new(Instant::now);
     PROCESS_START_TIME.elapsed().as_millis() as u64
 }
 
-/// Returns the number of a message and the time at which it was sent. `None` if the event is not a message of this bench.
+/// Returns a bench message's number and send time, or `None` for any other event.
 fn parse_bench_message(body: &str) -> Option<(u32, u64)> {
     // Other events quote the last message of their room.
     if !is_event_named(body, "message") {

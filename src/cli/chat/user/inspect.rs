@@ -1,4 +1,4 @@
-//! `moim user list` and `moim user show`.
+//! `moim user list` and `moim user show`: print users with their sessions, rooms and bans.
 
 use serde::Deserialize;
 
@@ -108,7 +108,7 @@ pub async fn show_user(admin: &AdminClient, name: &str) -> Result<(), CliError> 
     Ok(())
 }
 
-/// All rooms of a user in one namespace.
+/// Fetches every page of a user's rooms in one namespace.
 async fn fetch_rooms(admin: &AdminClient, user_path: &str, ns: &str) -> Result<Vec<UserRoom>, CliError> {
     let mut rooms = Vec::new();
     let mut after = String::new();

@@ -1,13 +1,13 @@
-//! The line of `moim status` that names the nodes which keep the format level from rising.
+//! Tells `moim status` which nodes hold back the cluster's format level, which rises only once all members support it.
 
 use crate::cli::admin_client::{ClusterStatus, NodeStatus, is_stopped_learner};
 
-/// Says what holds the level and how to release it. `None` if no node supports a higher one.
+/// Names the nodes that hold back the level, and the remedy. `None` if no node supports a higher level.
 pub fn describe_level_holders(cluster: &ClusterStatus) -> Option<String> {
     let level = cluster.level?;
     let members = || cluster.nodes.iter().filter(|node| node.role != "joining");
     let next = members().filter_map(|node| node.max_level).filter(|max| *max > level).min()?;
-    // A member that has never started has announced no level, and holds it too.
+    // A member that has never started has announced no level (`None`), so it also holds the level back.
     let holders = members().filter(|node| node.max_level <= Some(level));
     let (stopped, others): (Vec<_>, Vec<_>) = holders.partition(|node| is_stopped_learner(node));
     let mut remedies = Vec::new();

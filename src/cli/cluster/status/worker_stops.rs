@@ -1,4 +1,5 @@
-//! Sums the nodes' reports of stopped workers, and describes them. Each node counts only its own clients.
+//! Summarizes what happened to the clients of stopped workers. Each node reports only its own clients, so the counts
+//! are summed across nodes.
 //!
 //! The dashboard's `workers.js` applies the same rules.
 
@@ -12,7 +13,7 @@ use crate::{
     workers::status::{WorkerPhase, WorkerStop, WorkersStatus},
 };
 
-/// The numbers of clients, by their outcome in one or more stops.
+/// Client counts by outcome, for one or more worker stops.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClientCounts {
     moving: u64,
@@ -21,7 +22,7 @@ pub struct ClientCounts {
     reconnected: BTreeMap<String, u64>,
 }
 
-/// The stop of one worker, on all nodes.
+/// One worker's stop, summed over all nodes.
 #[derive(Debug, PartialEq)]
 pub struct StoppedWorker {
     pub name: String,
@@ -29,8 +30,8 @@ pub struct StoppedWorker {
     pub clients: ClientCounts,
 }
 
-/// The stops of the last deploy, oldest first. A deploy replaces each worker once, so these are the newest stops, as
-/// many as there are ready workers, and at least one.
+/// Returns the stops of the last deploy, oldest first. Since a deploy replaces each worker once, this takes the newest
+/// stops: one per ready worker, and at least one.
 pub fn last_deploy(reports: &[&WorkersStatus]) -> Vec<StoppedWorker> {
     let mut by_worker: BTreeMap<_, Vec<_>> = BTreeMap::new();
     for stop in reports.iter().flat_map(|report| &report.stops) {
@@ -43,7 +44,7 @@ pub fn last_deploy(reports: &[&WorkersStatus]) -> Vec<StoppedWorker> {
     stops.split_off(stops.len().saturating_sub(ready.len().max(1)))
 }
 
-/// The newest report gives the age, because a node also lists a worker whose link it has lost long before the stop.
+/// Takes the age from the newest report, because a node may have lost its link to the worker long before the stop.
 fn sum_over_nodes(stops: &[&WorkerStop]) -> Option<StoppedWorker> {
     let newest = stops.iter().min_by_key(|stop| stop.age_ms)?;
     let mut clients = ClientCounts::default();
@@ -61,7 +62,7 @@ impl ClientCounts {
         }
     }
 
-    /// Such as `5 clients moved (2 with a gap), 1 still waits, 3 reconnected`.
+    /// Formats the counts, as in `5 clients moved (2 with a gap), 1 still waiting, 3 reconnected`.
     pub fn summary(&self) -> String {
         let gap = match self.moved_with_gap {
             0 => String::new(),
@@ -76,7 +77,7 @@ impl ClientCounts {
         format!("{} moved{gap}{waiting}, {reconnected} reconnected", pluralize(self.moved, "client"))
     }
 
-    /// One indented line for each reason of a reconnect, most frequent first.
+    /// Returns one indented line per reconnect reason, most frequent first.
     pub fn reason_lines(&self) -> String {
         let mut reasons: Vec<_> = self.reconnected.iter().collect();
         reasons.sort_by_key(|(_, count)| Reverse(**count));

@@ -1,4 +1,4 @@
-//! The table of workers below the table of nodes, and their last deploy.
+//! The workers section of `moim status`: a table of connected workers, and a summary of their last deploy.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use crate::{
 
 const WORKER_TABLE_HEADINGS: [&str; 6] = ["WORKER", "PHASE", "NODES", "CLIENTS", "HANDOVER", "RECOVERY"];
 
-/// Empty if no node has `workers.namespaces`.
+/// Returns an empty string if no node sets `workers.namespaces`.
 pub fn render_worker_table(cluster: &ClusterStatus) -> String {
     let reports: Vec<_> = cluster.nodes.iter().flat_map(|node| &node.workers).collect();
     if reports.is_empty() {
@@ -36,7 +36,7 @@ pub fn render_worker_table(cluster: &ClusterStatus) -> String {
     format!("\n{table}{waiting}{}", render_last_deploy(&reports))
 }
 
-/// Empty if no worker has stopped.
+/// Returns an empty string if no worker has stopped.
 fn render_last_deploy(reports: &[&WorkersStatus]) -> String {
     let describe = |StoppedWorker { name, age_ms, clients }| {
         format!(
@@ -50,7 +50,7 @@ fn render_last_deploy(reports: &[&WorkersStatus]) -> String {
     if stops.is_empty() { stops } else { format!("\nlast worker deploy:\n{stops}") }
 }
 
-/// The row of one worker, from its link to each node.
+/// Builds one worker's row from its links, one per node.
 fn worker_row(links: &[&WorkerStatus], node_count: usize) -> Option<[String; 6]> {
     let worker = links.first()?;
     Some([

@@ -1,10 +1,11 @@
-//! The directory of `moim backup --keep`: names each new backup, and deletes the oldest ones.
+//! Manages the directory for `moim backup --keep`: names each new backup and deletes the oldest ones.
 //!
 //! Invariants:
-//! - A sequence number in the name orders the backups. The time is only for people, because a clock may be wrong.
-//! - Only regular files with such a name are deleted, and only those of the new backup's cluster. So a cluster that has
-//!   lost its data and begun anew does not replace the good backups with empty ones.
-//! - One run uses the directory at a time. Its lock ends with its process, and the next run deletes its draft.
+//! - Backups are ordered by the sequence number in their name. The timestamp is only for humans, since clocks can be
+//!   wrong.
+//! - Only regular files with such a name are deleted, and only if they belong to the new backup's cluster. A cluster
+//!   that lost its data and started afresh therefore cannot replace good backups with empty ones.
+//! - One run uses the directory at a time. If it is killed, its lock is released and the next run deletes its draft.
 
 use std::{
     fs::{self, DirBuilder, File, TryLockError},
@@ -36,8 +37,8 @@ pub struct BackupDirectory {
 }
 
 impl BackupDirectory {
-    /// Locks the directory, and deletes the drafts of killed runs. Creates the directory, but not its parent, which may be a disk
-    /// that is not mounted.
+    /// Locks the directory and deletes drafts left by killed runs. Creates the directory but not its parent, which may
+    /// be on an unmounted disk.
     pub fn open(path: &Path, keep: NonZeroUsize) -> Result<Self, CliError> {
         let name = path.display();
         if path == STANDARD_STREAM_ARGUMENT || (path.exists() && !path.is_dir()) {
@@ -66,14 +67,13 @@ impl BackupDirectory {
         Ok(Self { path: path.to_owned(), keep, earlier, _lock: lock })
     }
 
-    /// Path of the new backup until its header is known. It is random, because on a network file system the lock may not
-    /// exclude other machines.
+    /// Returns a path to use until the backup's header is known. It is random because, on a network file system, the
+    /// lock may not exclude other machines.
     pub fn provisional_path(&self) -> Result<PathBuf, CliError> {
         let random = getrandom::u64().map_err(CliError::failed)?;
         Ok(self.path.join(format!("{ROTATION_DRAFT_PREFIX}{random:016x}")))
     }
 
-    /// Path of the new backup.
     pub fn final_path(&self, about: &BackupHeader) -> Result<PathBuf, CliError> {
         let number = self.earlier.last().map_or(1, |last| last.number.saturating_add(1));
         let name = BackupName::new(number, about.made_at, &about.cluster);
@@ -82,7 +82,7 @@ impl BackupDirectory {
         Ok(self.path.join(name.file))
     }
 
-    /// Deletes the backups that the new backup of `cluster` replaces. Call it only when that backup is verified and on disk.
+    /// Deletes `cluster`'s surplus backups. Call this only once the new backup is verified and on disk.
     pub fn delete_oldest(&self, cluster: &str) -> Result<(), CliError> {
         let (own, foreign): (Vec<_>, Vec<_>) = self.earlier.iter().partition(|name| name.cluster == cluster);
         for name in own.iter().rev().skip(self.keep.get() - 1) {
@@ -110,7 +110,7 @@ fn list_regular_files(directory: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Deletes a file, unless another program has moved it away meanwhile.
+/// Deletes a file. It is not an error if another process has moved it in the meantime.
 fn delete_file(path: &Path) -> Result<(), CliError> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -129,7 +129,7 @@ struct BackupName {
 }
 
 impl BackupName {
-    /// `None` if a later run would not recognise the name.
+    /// Returns `None` if a later run could not parse the name.
     fn new(number: u64, made_at_ms: u64, cluster: &str) -> Option<Self> {
         let time = DateTime::from_timestamp_millis(made_at_ms.try_into().ok()?)?.format(NAME_TIME_FORMAT);
         Self::parse(&format!("moim-{number:06}-{time}-{cluster}.backup"))

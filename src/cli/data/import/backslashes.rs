@@ -1,23 +1,26 @@
-//! Recognises the backslashes that PostgreSQL's `COPY` and `mysql` add to their output.
+//! Detects import files whose backslashes were doubled by PostgreSQL's `COPY` or by `mysql`.
 //!
-//! They are never removed, because a correct file can look the same: `"C:\\new"` may be a path or two lines.
+//! The importer reports this but never undoes it, because a correct file can look the same: `"C:\
+//! ew"` may be a path, or two lines with a doubled `
+//! `.
 
 pub const CAUSE: &str = "the backslashes look doubled, as by PostgreSQL's COPY or by mysql without --raw; export JSON \
                          with \"psql -At\" or \"mysql --raw\"";
 
-/// True if JSON has `\\"` and no single backslash. That ends a string too early.
+/// True if the JSON contains `\\"` and only paired backslashes. A doubled `\"` like this ends its string too early.
 pub fn has_doubled_quote_escape(json: &str) -> bool {
     runs(json).all(|(length, _)| length % 2 == 0) && runs(json).any(|(length, next)| length % 4 == 2 && next == '"')
 }
 
-/// The state of the backslashes in the objects that were read so far.
+/// What the backslashes in the objects read so far suggest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Backslashes {
     Absent,
-    /// Doubling explains all backslashes.
+    /// Every backslash so far could be the result of doubling.
     Doubled {
         first_line: u64,
     },
+    /// Some backslash cannot be the result of doubling, so the file is fine.
     Intact,
 }
 
@@ -28,7 +31,7 @@ impl Backslashes {
         }
         let escapes = if is_csv { "0Nbfnrtv" } else { "/bfnrtu" };
         for (length, next) in runs(json) {
-            // The escape of a quote comes from the CSV reader, and not from the file.
+            // A backslash that escapes a quote was added by the CSV reader, so it does not count.
             let length = if is_csv && next == '"' { length - length % 2 } else { length };
             // Halving the run must leave a whole number of backslashes, and valid escapes.
             let is_explained_by_doubling = length % 4 == 0 || (length % 4 == 2 && escapes.contains(next));
@@ -41,7 +44,7 @@ impl Backslashes {
     }
 }
 
-/// The length of each run of backslashes, and the character after it.
+/// Yields the length of each run of backslashes, and the character after it.
 fn runs(mut rest: &str) -> impl Iterator<Item = (usize, char)> {
     std::iter::from_fn(move || {
         let run = &rest[rest.find('\\')?..];

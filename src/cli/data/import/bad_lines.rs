@@ -4,7 +4,7 @@ use std::fmt::Display;
 
 use crate::cli::{CliError, pluralize, print_error, terminal::output::sanitize_for_terminal};
 
-/// Number of bad lines after which the rest of a file is not read.
+/// Reading stops after this many bad lines.
 pub const BAD_LINES_MAX: u64 = 20;
 
 #[derive(Default)]

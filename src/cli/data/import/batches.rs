@@ -1,4 +1,4 @@
-//! Groups sorted messages into requests.
+//! Groups the sorted messages of an import into `POST /v1/import` requests.
 
 use std::{collections::HashMap, io, iter::Peekable};
 
@@ -11,7 +11,7 @@ use serde_json::value::{RawValue, to_raw_value};
 use super::{record::Record, room_totals::RoomTotals};
 use crate::admin::import_types::{IMPORT_MESSAGES_MAX, ImportMessage, ImportRequest, ImportRoom};
 
-/// Largest size of a request with several messages. Messages of clients wait behind it on the links between nodes.
+/// Maximum size of a request with several messages, because live chat traffic queues behind it between nodes.
 pub const REQUEST_BYTES_MAX: usize = 256 << 10;
 
 pub struct Batcher<I: Iterator> {
@@ -19,8 +19,8 @@ pub struct Batcher<I: Iterator> {
     totals: RoomTotals,
     /// Room and time of the last message.
     last: Option<(RoomName, Stamp)>,
-    /// Number of repeats of each user and text in that room and at that time. Equal lines are separate messages.
-    /// The key is a digest, so that the texts do not stay in memory.
+    /// How often each user and text has repeated in that room at that time, so that identical lines stay separate
+    /// messages. Keyed by digest to avoid keeping the texts in memory.
     repeats: HashMap<u64, u64>,
 }
 
@@ -57,7 +57,7 @@ impl<I: Iterator<Item = io::Result<Record>>> Batcher<I> {
         Ok((!rooms.is_empty()).then_some(ImportRequest { rooms, ..ImportRequest::default() }))
     }
 
-    /// Converts a record, and numbers it among its equals.
+    /// Converts a record into a message, numbering it among identical ones.
     fn number_message(
         &mut self,
         Record { room, micros, line, id, user, text, fields, .. }: Record,

@@ -1,14 +1,14 @@
-//! Cells of CSV whose values a spreadsheet or a database tool has changed. Each function takes the JSON of a cell.
+//! Recognizes CSV cells that a spreadsheet or database tool has altered. Each function takes a cell encoded as JSON.
 
 use super::field_map::Field;
 
-/// True for a cell such as `"1.2E+18"`, as which a spreadsheet saves a long number.
+/// True for a cell such as `"1.2E+18"`, which is how a spreadsheet saves a long number.
 pub fn is_rounded(json: &str) -> bool {
     let has_exponent = json.contains("E+") || json.contains("e+");
     has_exponent && content(json).replace(',', ".").parse::<f64>().is_ok()
 }
 
-/// The id in a cell, as JSON of the same source has it. mongoexport writes `ObjectId(…)`, and pandas writes `7.0`.
+/// Strips an exporter's decoration from an id: mongoexport writes `ObjectId(…)`, and pandas writes `7.0` for `7`.
 pub fn plain_id(json: &str) -> Option<&str> {
     object_id(json).or_else(|| whole_number_with_point(json))
 }
@@ -18,7 +18,7 @@ pub fn object_id(json: &str) -> Option<&str> {
     id.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(id)
 }
 
-/// A warning for a cell that may not mean what it says.
+/// Returns a warning if the cell is probably not what the user intended.
 pub fn doubt(field: Field, json: &str) -> Option<&'static str> {
     match (field, json) {
         (Field::User, "null") => Some("the user is empty, so the message is imported as a server message"),

@@ -1,4 +1,4 @@
-//! Reads CSV with a header, and writes each row as a JSON object. A cell becomes a string, or `null` if it is empty.
+//! Reads CSV with a header row, and converts each row to a JSON object. Cells become strings, or `null` if empty.
 
 use std::{
     cmp::Reverse,
@@ -19,18 +19,18 @@ use super::{
 };
 
 const DELIMITERS: [u8; 4] = *b",;\t|";
-/// Delimiters of `sqlite3` and `mysql`, which quote no cells. A quote in their output is a part of the text.
+/// The delimiters used by `sqlite3` and `mysql`. These tools never quote cells, so any quote is part of the text.
 const UNQUOTED_DELIMITERS: [u8; 2] = *b"\t|";
 const UNQUOTED_ADVICE: &str = "export JSON, or CSV with commas, as with \"sqlite3 -csv\" or \"psql --csv\"";
-/// Most cells of a row, which is the number of columns in Excel.
+/// Maximum cells per row, matching Excel's column limit.
 const CELLS_MAX: usize = 16_384;
-/// The fields by which the header is recognised.
+/// The fields that identify the header row.
 const HEADER_FIELDS: [Field; 3] = [Field::User, Field::Text, Field::Time];
 
 pub struct Csv {
     rows: Rows<Input>,
     header: Header,
-    /// JSON of each column's name.
+    /// The column names, encoded as JSON strings.
     keys: Vec<String>,
     warnings: Warnings,
 }
@@ -76,7 +76,7 @@ impl Csv {
         Ok(None)
     }
 
-    /// Reports quotes that may be a part of a text. Refuses them if they join lines that are each a whole row.
+    /// Warns about quotes that may be part of the text, and rejects them if they merge several complete rows.
     fn check_quotes(&mut self, line: u64, cells: Vec<String>) -> Result<Vec<String>, String> {
         let delimiter = char::from(self.header.delimiter).to_string();
         let row = cells.join(&delimiter);
@@ -111,12 +111,12 @@ struct Header {
     names: Vec<String>,
     /// True if a space follows each delimiter.
     is_padded: bool,
-    /// True if the file may come from a tool that quotes no cells.
+    /// True if the file may come from a tool that never quotes cells.
     may_be_unquoted: bool,
 }
 
 impl Header {
-    /// Finds the first row that names the [`HEADER_FIELDS`], with any delimiter. Rows above it are titles.
+    /// Finds the first row that names the [`HEADER_FIELDS`], trying each delimiter. Rows above it count as titles.
     fn find(start: &[u8], map: &FieldMap) -> Result<Self, String> {
         let delimiters = match start.strip_prefix(BYTE_ORDER_MARK.as_bytes()).unwrap_or(start) {
             [b's', b'e', b'p', b'=', delimiter, ..] => &[*delimiter][..],
@@ -145,7 +145,7 @@ impl Header {
         ))
     }
 
-    /// The rows that have several cells.
+    /// Yields every row with at least two non-empty cells.
     fn candidates(start: &[u8], delimiter: u8) -> impl Iterator<Item = Self> {
         let mut rows = Rows::new(start, delimiter);
         iter::from_fn(move || rows.next_row().ok()?).filter_map(move |Row { line, cells, has_quotes }| {
@@ -181,10 +181,10 @@ fn column_names(cells: &[String]) -> impl Iterator<Item = &str> {
 }
 
 struct Row {
-    /// The line in which the row begins.
+    /// The line where the row starts.
     line: u64,
     cells: Result<Vec<String>, String>,
-    /// True if a cell was in quotes.
+    /// True if any cell was quoted.
     has_quotes: bool,
 }
 
@@ -246,7 +246,7 @@ impl<R: BufRead> Rows<R> {
     }
 }
 
-/// Refuses wrong quotes. The parser accepts them, but then drops quotes from a text, or takes later rows for a part of it.
+/// Rejects malformed quoting. The parser accepts it, but would drop quotes from the text or swallow later rows.
 fn checked_cell(raw: &[u8], cell: Vec<u8>) -> Result<String, String> {
     let quoted_length = || cell.len() + cell.iter().filter(|byte| **byte == b'"').count() + 2;
     if raw.starts_with(b"\"") && !(raw.ends_with(b"\"") && raw.len() == quoted_length()) {

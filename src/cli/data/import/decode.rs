@@ -1,4 +1,5 @@
-//! Turns the bytes of a file into UTF-8: unpacks gzip, and converts UTF-16. Both are recognised by content, so pipes work.
+//! Decodes an import file to UTF-8 by unpacking gzip and converting UTF-16. Both are detected from the content rather
+//! than the file name, so pipes work too.
 
 use std::io::{self, BufRead, BufReader, Cursor, ErrorKind, Read};
 
@@ -6,15 +7,15 @@ use flate2::bufread::MultiGzDecoder;
 
 use crate::cli::data::file_argument::refuse_compressed;
 
-/// Number of bytes that identify a type of file.
+/// How many leading bytes are examined to detect the file type.
 const MAGIC_BYTES: usize = 16;
 const UTF16_CHUNK_BYTES: u64 = 8 << 10;
-/// A byte that UTF-8 never has. It replaces damaged UTF-16, so that the line with the damage is reported.
+/// A byte that never occurs in UTF-8. It replaces invalid UTF-16, so that the affected line is reported.
 const INVALID_UTF8: u8 = 0xff;
 
 pub type Input = Box<dyn BufRead>;
 
-/// The result is not validated: each reader calls [`text`], and so can name the bad line.
+/// Returns the decoded stream, unvalidated. Readers call [`text`] on each line, so that errors have a line number.
 pub fn decode(input: Input) -> io::Result<Input> {
     let (mut magic, mut input) = peek(input, MAGIC_BYTES)?;
     if magic.starts_with(b"\x1f\x8b") {
@@ -28,7 +29,7 @@ pub fn decode(input: Input) -> io::Result<Input> {
         [b'P', b'K', 3, 4, ..] => {
             return refuse("it is a workbook or a ZIP archive, so save it as \"CSV UTF-8\", or unpack it with unzip");
         }
-        // A header of CSV may begin with the same letters as a ZIP archive.
+        // A CSV header may start with the same two letters as a ZIP archive.
         [b'P', b'K', ..] => return Ok(input),
         [0xd0, 0xcf, 0x11, 0xe0, ..] => return refuse("it is a workbook, so save it as \"CSV UTF-8\""),
         [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return refuse("it is UTF-32, so save it as UTF-8"),
@@ -39,14 +40,14 @@ pub fn decode(input: Input) -> io::Result<Input> {
     Ok(Box::new(BufReader::new(Utf16 { input, unit_from_bytes, decoded: Cursor::default() })))
 }
 
-/// Returns the first bytes of a stream, and the whole stream.
+/// Returns a copy of a stream's first bytes, along with the unconsumed stream.
 pub fn peek(mut input: Input, bytes: usize) -> io::Result<(Vec<u8>, Input)> {
     let mut start = Vec::new();
     input.by_ref().take(bytes as u64).read_to_end(&mut start)?;
     Ok((start.clone(), Box::new(Cursor::new(start).chain(input))))
 }
 
-/// Validates UTF-8. A legacy encoding is refused, because its bytes do not show which one it is.
+/// Validates UTF-8. Legacy encodings are rejected, because they cannot be told apart by their bytes.
 pub fn text(bytes: Vec<u8>) -> Result<String, String> {
     String::from_utf8(bytes).map_err(|_| {
         "a character cannot be read; save the file as UTF-8, or convert its encoding, as in \
@@ -55,7 +56,7 @@ pub fn text(bytes: Vec<u8>) -> Result<String, String> {
     })
 }
 
-/// A gzip decoder whose errors name gzip.
+/// A gzip decoder with user-friendly errors.
 struct Gzip(MultiGzDecoder<Input>);
 
 impl Read for Gzip {

@@ -1,5 +1,5 @@
-//! Detects a room that is deleted between two batches of another chat's messages. The next batch creates the room again, so
-//! only its size shows the loss. This is a warning, because a moderator who deletes one message has the same effect.
+//! Warns if a room is deleted between two batches of an import from another chat. The next batch recreates the room, so
+//! the loss shows only in its size. This is not an error, because a moderator deleting one message looks the same.
 
 use serde::Deserialize;
 
@@ -8,11 +8,11 @@ use crate::{
     cli::{CliError, admin_client::AdminClient, chat::listing::percent_encode, print_error},
 };
 
-/// Progress of the room that is being imported.
+/// Counts messages for the room currently being imported.
 #[derive(Default)]
 pub struct DeletionCheck {
     sent: u64,
-    /// A lower bound, because a response does not say in which room messages were skipped.
+    /// A lower bound, because a response does not say which room its skipped messages belong to.
     imported: u64,
 }
 
@@ -40,7 +40,7 @@ impl DeletionCheck {
     }
 }
 
-/// Number of entries in a room's history, which is 0 if the room does not exist.
+/// Returns the number of entries in a room's history, or 0 if the room does not exist.
 pub async fn room_entries(admin: &AdminClient, ns: &str, room: &str) -> Result<u64, CliError> {
     #[derive(Deserialize)]
     struct RoomDetails {

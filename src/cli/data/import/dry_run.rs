@@ -1,7 +1,7 @@
-//! `moim import --dry-run`: says what a file has, and what the cluster would refuse.
+//! `moim import --dry-run`: reports what a file contains, and what the cluster would refuse.
 //!
-//! The limits of the history are in the cluster's status. The namespaces and `limits.text` are settings of a node, so the
-//! node checks each message that is the largest of its namespace so far.
+//! History limits are checked locally, against the cluster status. Namespaces and `limits.text` are per-node settings,
+//! so a node is asked to check each message that is the largest in its namespace so far.
 
 use std::io;
 
@@ -27,7 +27,6 @@ use crate::cli::{
     terminal::output::sanitize_for_terminal,
 };
 
-/// Number of rooms that are listed.
 const LISTED_ROOMS_MAX: u64 = 20;
 const DAY_MS: Stamp = 86_400_000;
 
@@ -81,7 +80,7 @@ pub async fn check(admin: &mut AdminClient, sorted: impl Iterator<Item = io::Res
 struct DryRun<'a> {
     admin: &'a mut AdminClient,
     chat: Chat,
-    /// Namespace and size of the last message that the node has accepted. A smaller message there needs no check.
+    /// The namespace and size of the last message that the node accepted. Smaller ones there need no check.
     accepted: Option<(Namespace, u64)>,
     rooms: u64,
     messages: u64,
@@ -99,7 +98,7 @@ impl DryRun<'_> {
         if self.has_too_many_refusals() || is_covered {
             return Ok(());
         }
-        // Only the size matters, and the quotes count.
+        // Only the size matters, which includes the two quotes.
         let text = "x".repeat((bytes as usize).saturating_sub(2));
         let body = json!({ "dry_run": true, "rooms": [
             { "ns": ns.as_str(), "room": room.as_str(), "messages": [{ "text": text, "at": 0, "line": line }] },
@@ -165,7 +164,7 @@ impl DryRun<'_> {
     }
 }
 
-/// The messages that a file has for one room.
+/// A summary of the file's messages for one room.
 struct RoomSummary {
     name: RoomName,
     messages: u64,
@@ -198,7 +197,7 @@ impl RoomSummary {
         self.newest = MessageTime::of(record);
     }
 
-    /// The reasons why an empty room would refuse the messages.
+    /// Returns the reasons why these messages would be refused even by an empty room.
     fn refusals(&self, retention: Retention, now: Stamp) -> Vec<String> {
         let Self { name: (_, room), messages, bytes, oldest, newest } = self;
         let room = room.as_str();

@@ -1,13 +1,13 @@
-//! MongoDB's Extended JSON, in which an object such as `{"$oid":"…"}` gives a value its type.
+//! Unwraps MongoDB's Extended JSON, which represents typed values as objects such as `{"$oid":"…"}`.
 
 use crate::{admin::import_types::EXTENDED_JSON_SCALARS, json::RawJsonObject};
 
-/// JSON of the id or the number inside such an object. Other JSON is returned as it is.
+/// Returns the JSON of a wrapped id or number. Any other JSON is returned unchanged.
 pub fn unwrap_scalar(json: &str) -> &str {
     only_member(json, &EXTENDED_JSON_SCALARS).unwrap_or(json)
 }
 
-/// JSON of the value of a `$date`: RFC 3339, or milliseconds since 1970.
+/// Returns the JSON inside a `$date`: an RFC 3339 string, or milliseconds since 1970.
 pub fn unwrap_date(json: &str) -> Option<&str> {
     only_member(json, &["$date"]).map(unwrap_scalar)
 }

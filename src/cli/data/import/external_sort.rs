@@ -1,5 +1,5 @@
-//! External merge sort, so that memory does not grow with a file. Sorted runs go to a temporary file without a name, which
-//! disappears with the process. They share one file, so that the limit of open files does not limit their number.
+//! An external merge sort, which keeps memory use independent of the file's size. Sorted runs are spilled to an
+//! anonymous temporary file. They all share that file, so that the open file limit does not cap their number.
 
 use std::{
     cmp::Reverse,
@@ -28,7 +28,7 @@ impl<T: Ord + Serialize + DeserializeOwned + 'static> ExternalSort<T> {
         Self { buffer: Vec::new(), bytes: 0, bytes_max, runs: Vec::new(), file: None }
     }
 
-    /// Adds an item that takes this many bytes of memory.
+    /// Adds an item that occupies `bytes` of memory.
     pub fn push(&mut self, bytes: usize, item: T) -> io::Result<()> {
         self.buffer.push(item);
         self.bytes += bytes;
@@ -54,7 +54,7 @@ impl<T: Ord + Serialize + DeserializeOwned + 'static> ExternalSort<T> {
         Ok(())
     }
 
-    /// Merges the runs.
+    /// Merges the runs into one sorted stream.
     pub fn into_sorted(self) -> io::Result<impl Iterator<Item = io::Result<T>>> {
         let Self { mut buffer, mut runs, .. } = self;
         buffer.sort_unstable();
@@ -76,7 +76,7 @@ impl<T: Ord + Serialize + DeserializeOwned + 'static> ExternalSort<T> {
     }
 }
 
-/// Reads a shared file from an offset of its own.
+/// Reads a shared file at an independent offset.
 struct FileCursor {
     file: Rc<File>,
     offset: u64,

@@ -1,4 +1,5 @@
-//! Lists the extra fields of a file's messages. Clients receive them, and raw dumps often contain addresses or tokens.
+//! Lists the extra fields in an import's messages for the operator to review, because clients will receive them and raw
+//! dumps often contain addresses or tokens.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,9 +7,9 @@ use serde_json::value::RawValue;
 
 use crate::{cli::terminal::output::sanitize_for_terminal, json::RawJsonObject};
 
-/// Most top-level fields that are listed.
+/// Maximum number of top-level fields to list.
 const FIELDS_MAX: usize = 200;
-/// Most paths that are listed for one field, so that an object keyed by ids cannot crowd out the other fields.
+/// Maximum number of paths per field, so that an object keyed by ids cannot crowd out the other fields.
 const PATHS_MAX: usize = 50;
 
 #[derive(Default)]
@@ -19,7 +20,7 @@ pub struct ExtraFields {
 }
 
 impl ExtraFields {
-    /// `json` is the object with one message's extra fields. Its depth must have been checked.
+    /// Records one message's extra fields, given as a JSON object whose depth has already been checked.
     pub fn add(&mut self, json: &str) {
         for (name, json) in RawJsonObject::read(json).iter().flat_map(RawJsonObject::members) {
             let name = format!("{name:.100}");

@@ -1,4 +1,4 @@
-//! Finds the fields of a message among the members of an object: by their usual names, or by those of `--map`.
+//! Finds a message's fields, such as its room or text, in an imported JSON object, by their usual names or by `--map`.
 
 use std::fmt;
 
@@ -45,7 +45,7 @@ pub struct FieldMap {
     mappings: Vec<(Field, String)>,
 }
 
-/// The member of an object that holds a field.
+/// The object member that supplies a field.
 #[derive(Clone, Copy)]
 pub struct Member<'a> {
     /// `None` for a member of a nested object.
@@ -54,11 +54,12 @@ pub struct Member<'a> {
     pub case: Case,
 }
 
+/// How the letter case of a member's name compares with the name that was looked up.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Case {
     Exact,
     Other,
-    /// Several members have the name in other cases.
+    /// Several members match if case is ignored, but none exactly.
     Ambiguous,
 }
 
@@ -71,7 +72,7 @@ impl FieldMap {
         self.mapped_fields().any(|mapped| mapped == field)
     }
 
-    /// The names of a field, in the order in which they are tried.
+    /// Returns the names to try for a field, in order.
     pub fn names(&self, field: Field) -> impl Iterator<Item = &str> {
         let usual = if self.is_mapped(field) { &[] } else { field.usual_names() };
         let mapped = self.mappings.iter().filter(move |(mapped, _)| *mapped == field);
@@ -82,8 +83,8 @@ impl FieldMap {
         self.names(field).any(|name| name.eq_ignore_ascii_case(column))
     }
 
-    /// Prefers a value to `null`, then an exact name to another case, then the earlier name. An empty string is a value only
-    /// for the text.
+    /// Finds the best member for a field. Prefers a value to `null`, then an exact name to a case-insensitive match,
+    /// then the earlier name. An empty string counts as a value only for the text.
     pub fn find<'a>(&self, field: Field, object: &'a RawJsonObject) -> Option<Member<'a>> {
         let members = self.names(field).filter_map(|name| find_path(object, name));
         let is_empty = |json| field != Field::Text && json == "\"\"";
@@ -91,7 +92,7 @@ impl FieldMap {
     }
 }
 
-/// A name with dots is tried as a whole first, because CSV has columns such as `author.name`.
+/// Looks up a dotted path. It is first tried as a single name, because CSV has columns such as `author.name`.
 fn find_path<'a>(object: &'a RawJsonObject, path: &str) -> Option<Member<'a>> {
     if let Some((name, json, case)) = find_member(object, path) {
         return Some(Member { name: Some(name), json, case });
@@ -107,7 +108,7 @@ fn find_path<'a>(object: &'a RawJsonObject, path: &str) -> Option<Member<'a>> {
     Some(Member { name: None, json, case: Case::Exact })
 }
 
-/// The name and the JSON of a member. Of members with the same name the last one counts, as in `JSON.parse`.
+/// Returns a member's name, its JSON and how its case matched. Among duplicates the last one wins, as in `JSON.parse`.
 fn find_member<'a, 'json>(object: &'a RawJsonObject<'json>, wanted: &str) -> Option<(&'a str, &'json str, Case)> {
     let members = object.members().filter(|(name, _)| name.eq_ignore_ascii_case(wanted));
     members.fold(None, |best, (name, json)| match best {

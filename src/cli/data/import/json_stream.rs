@@ -1,7 +1,7 @@
-//! Splits a sequence of JSON arrays and objects, with any line breaks, into objects.
+//! Splits a sequence of JSON arrays and objects into single objects, regardless of line breaks.
 //!
-//! This reader only finds where each object ends, and serde_json parses the object later. serde_json's own streams cannot
-//! enter an array, limit the size of an element, or continue after a bad one.
+//! This reader only finds where each object ends; serde_json parses it later. serde_json's streaming API cannot descend
+//! into an array, limit an element's size, or continue after a bad element.
 
 use std::io::{self, BufRead};
 
@@ -61,7 +61,7 @@ impl JsonStream {
             }
         }
         self.line += scanner.line_feeds;
-        // After a wrong quote, the start of the next object is unknown.
+        // After an unbalanced quote, there is no way to find the next object.
         if scanner.is_in_string {
             let cause = if backslashes::has_doubled_quote_escape(&String::from_utf8_lossy(&bytes)) {
                 backslashes::CAUSE

@@ -1,4 +1,4 @@
-//! Splits JSON Lines into numbered lines.
+//! Reads a JSON Lines import file as a sequence of numbered lines.
 
 use std::io::{self, BufRead, Read};
 
@@ -19,7 +19,7 @@ impl Lines {
         Self { input, number: 0 }
     }
 
-    /// The next line that is not blank.
+    /// Returns the next non-blank line.
     pub fn next_object(&mut self) -> io::Result<Option<Object>> {
         loop {
             self.number += 1;
@@ -29,7 +29,7 @@ impl Lines {
                 OBJECT_BYTES_MAX => return Err(too_large("line", self.number, SPLIT_ADVICE)),
                 _ => {}
             }
-            // Files that were concatenated have a mark at the start of each.
+            // Concatenated files may each start with a byte order mark.
             let line = text(bytes).map(|line| line.trim_start_matches(BYTE_ORDER_MARK).trim().to_owned());
             if line.as_deref() != Ok("") {
                 return Ok(Some((self.number, line)));

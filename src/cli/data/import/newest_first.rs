@@ -1,7 +1,7 @@
-//! Keeps the order of messages with equal times in a file that lists the newest message first.
+//! Preserves the order of *ties*, messages with equal timestamps, when an import file lists the newest message first.
 //!
-//! The direction of a file is known only at its end, when most of its messages are in sorted runs already. So they are
-//! sorted a second time.
+//! The importer sorts ties by line number, which is backwards for such a file. A file's direction is known only at its
+//! end, when most messages are already in sorted runs, so they are sorted a second time.
 
 use std::{
     cmp::{Ordering, Reverse},
@@ -13,14 +13,13 @@ use moim_raft::state::RoomName;
 
 use super::{external_sort::ExternalSort, record::Record};
 
-/// Number of rooms whose own direction is kept in memory. Those of a larger file may get the direction of the whole
-/// file.
+/// How many rooms have their direction tracked. Beyond that, a room may fall back to the direction of the whole file.
 const RECENT_ROOMS_MAX: usize = 10_000;
-/// Messages are newest first if their times fall more than this many times as often as they rise. Exports that were
-/// joined have a few rises, and a file without any order has as many rises as falls.
+/// Messages count as newest first if their timestamps fall more than this many times as often as they rise.
+/// Concatenated exports have a few rises, while an unordered file has as many rises as falls.
 const FALLS_PER_RISE_MIN: u64 = 3;
 
-/// Counts how the time of each message compares with that of the previous one in its room.
+/// Counts how often a timestamp rose, fell or stayed equal, compared with the previous message in its room.
 #[derive(Clone, Copy, Default)]
 struct Steps {
     rises: u64,
@@ -45,7 +44,7 @@ impl Steps {
 /// The direction of a file, and of each of its rooms.
 #[derive(Default)]
 pub struct FileOrder {
-    /// The last time and the steps of each room.
+    /// Each room's last timestamp and steps.
     rooms: HashMap<RoomName, (u64, Steps)>,
     file: Steps,
     has_forgotten_rooms: bool,
@@ -67,13 +66,13 @@ impl FileOrder {
         self.rooms.insert(record.room.clone(), (record.micros, Steps::default()));
     }
 
-    /// The steps that decide a room's direction: its own, unless all its times are equal.
+    /// Returns the steps that decide a room's direction. If all its timestamps are equal, the whole file decides.
     fn steps_of(&self, room: &RoomName) -> Steps {
         let room_steps = self.rooms.get(room).map(|(_, steps)| *steps);
         room_steps.filter(|steps| steps.rises + steps.falls > 0).unwrap_or(self.file)
     }
 
-    /// The steps that decide for each room with ties.
+    /// Yields the deciding steps for each room that has ties.
     fn steps_of_ties(&self) -> impl Iterator<Item = Steps> {
         let tracked = self.rooms.iter().filter(|(_, (_, steps))| steps.ties > 0).map(|(room, _)| self.steps_of(room));
         tracked.chain((self.has_forgotten_rooms && self.file.ties > 0).then_some(self.file))
@@ -91,8 +90,7 @@ impl FileOrder {
         reversed.into_iter().chain(unclear)
     }
 
-    /// Takes the file's sorted records, whose ties are in the order of their lines, and reverses the ties of each room
-    /// that is newest first.
+    /// Reverses the ties in each newest-first room. `records` must be sorted, with ties in line order.
     pub fn order_ties(
         &self,
         records: impl Iterator<Item = io::Result<Record>> + 'static,
@@ -117,7 +115,7 @@ mod tests {
 
     use super::*;
 
-    /// The lines of a file in the order of their import. Each line is a room and a time.
+    /// Returns a file's line numbers in import order. Each line is a room and a timestamp.
     fn imported_lines(file: &[(&str, u64)], bytes_max: usize) -> Vec<u64> {
         let mut order = FileOrder::default();
         let mut records = Vec::new();

@@ -1,4 +1,4 @@
-//! Reads a file of any supported format as a sequence of JSON objects. The content shows the format, so pipes work.
+//! Reads an import file as a sequence of JSON objects. The format is detected from the content, so pipes work too.
 
 use std::io::{self, BufRead};
 
@@ -13,15 +13,15 @@ use super::{
 };
 use crate::json::RawJsonObject;
 
-/// Longest line, row or element. The largest message fits, even if all of its characters are escaped.
+/// Size limit for a line, row or element. The largest message fits, even with every character escaped.
 pub const OBJECT_BYTES_MAX: usize = 16 << 20;
 /// Advice for an oversized JSON value, which is usually a whole chat in one object.
 pub const SPLIT_ADVICE: &str =
     "write one object per message; to extract a nested array, use \"jq -c .messages[] FILE\"";
-/// Number of bytes from which the format is detected.
+/// How many leading bytes are examined to detect the format.
 const DETECTION_BYTES: usize = 64 << 10;
 
-/// Number of the line in which an object begins, and its JSON or the reason why it has none. The JSON is not validated.
+/// The line where an object starts, and either its unvalidated JSON or the reason why it could not be read.
 pub type Object = (u64, Result<String, String>);
 
 pub struct Objects {
@@ -36,27 +36,26 @@ enum Reader {
 }
 
 impl Objects {
-    /// `map` has the names by which a header of CSV is recognised.
+    /// Detects the format. `map` supplies the column names that identify a CSV header.
     pub fn open(input: impl BufRead + 'static, map: &FieldMap) -> io::Result<Self> {
         let (start, input) = peek(decode(Box::new(input))?, DETECTION_BYTES)?;
         let text = String::from_utf8_lossy(&start).replace(BYTE_ORDER_MARK, "");
         let reader = match text.trim_start() {
             text if is_json_stream(text) => Reader::JsonStream(JsonStream::new(input)),
             text if is_json_lines(text) => Reader::Lines(Lines::new(input)),
-            // A comment above an array is reported as a bad line.
+            // An array below a comment line. The comment will be reported as a bad line.
             text if text.lines().nth(1) == Some("[") => Reader::JsonStream(JsonStream::new(input)),
             _ => Reader::Csv(Csv::new(&start, input, map)?),
         };
         Ok(Self { reader, peeked: None })
     }
 
-    /// The next object. Reading can continue after a bad object, but not after an `io::Error`.
+    /// Returns the next object. Reading can continue after a bad object, but not after an `io::Error`.
     pub fn next_object(&mut self) -> io::Result<Option<Object>> {
         self.peek()?;
         Ok(self.peeked.take())
     }
 
-    /// The object that [`Self::next_object`] returns next.
     pub fn peek(&mut self) -> io::Result<Option<&Object>> {
         if self.peeked.is_none() {
             self.peeked = match &mut self.reader {
@@ -78,7 +77,7 @@ impl Objects {
     }
 }
 
-/// True for an array or a pretty-printed object. A title of CSV may begin with a bracket too, as in `[Draft] Chat`.
+/// True for an array or a pretty-printed object, but not for a CSV title such as `[Draft] Chat`.
 fn is_json_stream(start: &str) -> bool {
     match start.strip_prefix('[').map(str::trim_start) {
         Some(elements) => elements.starts_with("null") || !elements.starts_with(char::is_alphabetic),
@@ -86,13 +85,13 @@ fn is_json_stream(start: &str) -> bool {
     }
 }
 
-/// Also true if a database client has printed a heading above the objects, so that the heading is reported as a bad line.
+/// Also true if a database client printed a heading above the objects, which is then reported as a bad line.
 fn is_json_lines(start: &str) -> bool {
     let mut objects = start.lines().take(3).filter_map(RawJsonObject::read);
     start.is_empty() || start.starts_with('{') || objects.any(|object| object.members().next().is_some())
 }
 
-/// The error for an object of [`OBJECT_BYTES_MAX`]. It ends the reading, because the object may be endless.
+/// The error for an object that reaches [`OBJECT_BYTES_MAX`]. It is fatal, because the object may never end.
 pub fn too_large(what: &str, line: u64, advice: &str) -> io::Error {
     io::Error::other(format!("{what} {line} is over {} MiB, so {advice}", OBJECT_BYTES_MAX >> 20))
 }
@@ -109,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    /// Each object as `LINE JSON` or `LINE! CAUSE`.
+    /// Formats each object as `LINE JSON` or `LINE! CAUSE`.
     fn read_from(input: impl BufRead + 'static) -> io::Result<Vec<String>> {
         let mut objects = Objects::open(input, &FieldMap::default())?;
         let show =
@@ -128,7 +127,7 @@ mod tests {
         packed
     }
 
-    /// Checks a file in each encoding, both plain and as two members of gzip.
+    /// Checks a file in each encoding, both uncompressed and as a two-member gzip file.
     fn assert_reads(text: &str, expected: &[&str]) {
         for text in [text.to_owned(), format!("{BYTE_ORDER_MARK}{text}")] {
             let utf16 = |bytes: fn(u16) -> [u8; 2]| text.encode_utf16().flat_map(bytes).collect::<Vec<u8>>();
@@ -141,7 +140,7 @@ mod tests {
 
     #[test]
     fn json_lines_are_numbered() {
-        // In UTF-16, the first characters have the bytes of a line feed between them, and the others cross chunks.
+        // In UTF-16, the first three characters contain a misaligned line feed, and the emoji straddle chunks.
         let last = format!("\u{100}\u{a05}\u{100}{}", "🙂".repeat(3000));
         assert_reads(&format!("{{}}\r\n \r\n\n{BYTE_ORDER_MARK}{last}"), &["1 {}", &format!("4 {last}")]);
     }

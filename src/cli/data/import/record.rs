@@ -1,24 +1,25 @@
-//! A message of another chat, as the command sorts it.
+//! A message from another chat system, in the form that `moim import` sorts and sends.
 
 use std::fmt;
 
 use moim_raft::{command::User, state::RoomName};
 use serde::{Deserialize, Serialize};
 
-/// A message. The order of the fields is the order of the import.
+/// The derived ordering is the import order, so the order of the fields matters.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Record {
     pub room: RoomName,
-    /// Time in microseconds, because exports order the messages of one millisecond by them.
+    /// The timestamp in microseconds, which exports use to order messages within one millisecond.
     pub micros: u64,
     pub line: u64,
     /// See [`Location::index`].
     pub index: u64,
-    /// Id of the message in its source, as plain text: `7` and `"7"` are the same id.
+    /// The message's id in the source system, as plain text, so `7` and `"7"` are the same id.
     pub id: Option<String>,
     pub user: User,
-    /// JSON of the text, and of an object with the other fields.
+    /// The text, as JSON.
     pub text: String,
+    /// All other fields, as a JSON object.
     pub fields: Option<String>,
 }
 
@@ -27,12 +28,12 @@ impl Record {
         Location { line: self.line, index: self.index }
     }
 
-    /// The other fields without their braces, which is the form that the nodes measure.
+    /// Returns `fields` without its braces, which is the form that nodes measure.
     pub fn field_members(&self) -> &str {
         self.fields.as_deref().and_then(|fields| fields.strip_prefix('{')?.strip_suffix('}')).unwrap_or_default()
     }
 
-    /// Approximate size in memory, which is more than that in the log.
+    /// Approximate size in memory, which exceeds the size in the log.
     pub fn bytes(&self) -> usize {
         let (ns, room) = &self.room;
         let texts =
@@ -45,12 +46,12 @@ impl Record {
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Location {
     pub line: u64,
-    /// Number of earlier objects in the same line. A whole array may be in one line.
+    /// How many objects precede it on the same line, since a whole array may be on one line.
     pub index: u64,
 }
 
 impl Location {
-    /// The location of the next object, which begins in `line`.
+    /// Returns the location of the next object, which starts on `line`.
     pub fn next(self, line: u64) -> Self {
         Self { line, index: if line == self.line { self.index + 1 } else { 0 } }
     }

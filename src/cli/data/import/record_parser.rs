@@ -1,4 +1,4 @@
-//! Reads one object of a file as a message.
+//! Parses one JSON object from an import file into a [`Record`], with errors that say how to fix the file.
 
 use std::collections::HashSet;
 
@@ -23,7 +23,7 @@ use crate::{
     socketio::invalid_name_message,
 };
 
-/// Prefix for a field whose name is the server's, such as `id`, or is taken.
+/// Prepended to a field name that is already taken, or reserved by the server like `id`.
 const FIELD_ESCAPE: &str = "original_";
 
 #[derive(Args)]
@@ -49,7 +49,7 @@ impl ParseOptions {
 pub struct RecordParser<'a> {
     options: &'a ParseOptions,
     is_csv: bool,
-    /// The text and the fields of `--map`, until an object has had them.
+    /// Required fields that no object has contained yet: the text, and those given with `--map`.
     unmatched: Vec<Field>,
     backslashes: Backslashes,
     warnings: Warnings,
@@ -108,7 +108,7 @@ impl<'a> RecordParser<'a> {
         Ok(record)
     }
 
-    /// Refuses a file in which no object had the text or a field of `--map`, because the name is probably wrong.
+    /// Fails if no object contained the text or a `--map` field, because the name is then probably wrong.
     pub fn check_fields_matched(&self) -> Result<(), String> {
         let Some(&field) = self.unmatched.first() else { return Ok(()) };
         if !self.options.map.is_mapped(field) {
@@ -126,7 +126,7 @@ impl<'a> RecordParser<'a> {
         self.warnings
     }
 
-    /// The member that counts as a field.
+    /// Finds the member that supplies `field`, and warns if it looks suspicious.
     fn find<'o>(&mut self, field: Field, line: u64, object: &'o RawJsonObject) -> Result<Option<Member<'o>>, String> {
         let Some(member) = self.options.map.find(field, object) else { return Ok(None) };
         self.unmatched.retain(|unmatched| *unmatched != field);
@@ -163,13 +163,13 @@ impl<'a> RecordParser<'a> {
         }
     }
 
-    /// True if JSON is a message without other cases and without Extended JSON. Every release imports such a line, so
-    /// its room must not change: a second import would double it.
+    /// True if a JSON line is a complete message without case-insensitive matching or Extended JSON. Every release can
+    /// import such a line, so its room must not change, or a second import would duplicate it.
     fn is_complete_with_exact_names(&self, object: &RawJsonObject) -> bool {
         let exact = |field| self.options.map.find(field, object).filter(|member| member.case == Case::Exact);
         let is_plain = |field| exact(field).is_some_and(|member| !member.json.starts_with('{'));
         let has_room = self.options.room.is_some() || is_plain(Field::Room);
-        // A message without a text belongs in the same room as its neighbours.
+        // A message without text belongs in the same room as its neighbours.
         let is_text_exact = self.options.map.find(Field::Text, object).is_none_or(|text| text.case == Case::Exact);
         !self.is_csv && has_room && is_plain(Field::User) && is_plain(Field::Time) && is_text_exact
     }
@@ -189,7 +189,7 @@ fn non_null_json(member: Option<Member<'_>>) -> Option<&str> {
     member.map(|member| member.json).filter(|json| *json != "null")
 }
 
-/// Refuses what no cluster accepts.
+/// Rejects a message that no cluster would accept.
 fn check_record(record: &Record) -> Result<(), &'static str> {
     check_imported_room(&record.room.1)?;
     if record.bytes() > TEXT_BYTES_MAX {
@@ -203,7 +203,7 @@ fn check_record(record: &Record) -> Result<(), &'static str> {
 
 fn parse_name(field: Field, json: &str) -> Result<String, String> {
     match unwrap_scalar(json) {
-        // Ids of databases may have more digits than a number of JavaScript.
+        // Database ids may have more digits than a JavaScript number can hold.
         digits if digits.bytes().all(|byte| byte.is_ascii_digit()) => Ok(digits.to_owned()),
         json if json.starts_with('{') => {
             Err(format!("\"{field}\" is an object; select one of its fields, as in --map {field}={field}.name"))
@@ -217,8 +217,8 @@ fn checked_name<T>(field: Field, name: String, new: fn(String) -> Option<T>) -> 
     new(name.clone()).ok_or_else(|| invalid_name_message(&format!("\"{field}\""), &name))
 }
 
-/// An object with the members that are not omitted, each under a key of its own. The members of an object `fields` count
-/// as the line's own, because the admin port writes messages in that form. They keep their names in a conflict.
+/// Collects the members that are not omitted into a JSON object with unique keys. A nested `fields` object is
+/// flattened, because the admin API writes messages in that form, and its members keep their names in a conflict.
 fn other_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool) -> Option<String> {
     let nested = object.get("fields").and_then(RawJsonObject::read);
     let mut members = distinct_members(object);
@@ -239,7 +239,7 @@ fn other_fields(object: &RawJsonObject, is_omitted: impl Fn(&str, &str) -> bool)
     (!written.is_empty()).then(|| format!("{{{}}}", written.join(",")))
 }
 
-/// An object's members, each name once. The last value counts, as in `JSON.parse`.
+/// Returns an object's members without duplicate names. The last value wins, as in `JSON.parse`.
 fn distinct_members<'a>(object: &'a RawJsonObject) -> Vec<(&'a str, &'a str)> {
     let mut members: Vec<_> = object.members().collect();
     let mut seen = HashSet::with_capacity(members.len());

@@ -1,4 +1,4 @@
-//! Counts the messages of each room in bounded memory, because a file may have millions of small rooms.
+//! Counts each room's messages in an import file. Memory is bounded, because there may be millions of small rooms.
 
 use std::{collections::HashMap, io};
 
@@ -6,7 +6,7 @@ use moim_raft::state::RoomName;
 
 use super::external_sort::ExternalSort;
 
-/// Number of rooms that are counted in memory.
+/// How many rooms are counted in memory before their counts are flushed.
 const RECENT_ROOMS_MAX: usize = 10_000;
 const SORT_BUFFER_BYTES: usize = 2 << 20;
 
@@ -14,7 +14,7 @@ type Count = (RoomName, u64);
 
 pub struct RoomCounter {
     recent: HashMap<RoomName, u64>,
-    /// Counts that have left `recent`. A room may have several.
+    /// Counts flushed from `recent`. A room may have several.
     partial: ExternalSort<Count>,
 }
 
@@ -64,7 +64,7 @@ pub struct RoomTotals {
 }
 
 impl RoomTotals {
-    /// Number of a room's messages. The rooms must be requested in ascending order.
+    /// Returns a room's message count. Rooms must be looked up in ascending order.
     pub fn seek(&mut self, room: &RoomName) -> io::Result<Option<u64>> {
         while self.current.as_ref().is_some_and(|(current, _)| current < room) {
             self.current = self.remaining.next().transpose()?;

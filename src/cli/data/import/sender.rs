@@ -1,4 +1,4 @@
-//! Sends batches in the form that the cluster's version takes, and reports what became of their ids.
+//! Sends import batches in the format that the cluster's version accepts, and warns about conflicting message ids.
 
 use http::Method;
 use moim_raft::level;
@@ -12,11 +12,11 @@ use crate::{
     },
 };
 
-/// Number of changed messages whose ids are shown.
+/// How many ids of changed messages are listed in the warning.
 const EXAMPLES_MAX: usize = 5;
 
-/// True if the cluster has a feature, or is about to: its level rises a moment after the last node's upgrade, and requests are
-/// retried until then.
+/// True if the cluster supports a feature or is about to. Its level rises shortly after the last node is upgraded, and
+/// requests are retried until then.
 pub async fn all_nodes_support(admin: &AdminClient, feature: level::Level) -> Result<bool, CliError> {
     let status = admin.cluster_status().await?;
     let supported_by_all = status.nodes.iter().map(|node| node.max_level).min().flatten();
@@ -91,7 +91,7 @@ impl<'a> BatchSender<'a> {
         }
     }
 
-    /// Removes the ids, which older nodes refuse.
+    /// Removes the message ids, which older nodes reject.
     fn drop_ids(&mut self, batch: &mut ImportRequest) {
         for message in batch.rooms.iter_mut().flat_map(|room| &mut room.messages) {
             let had_id = message.id.take().is_some();

@@ -1,7 +1,7 @@
-//! Sorts the messages of a file, and finds the ids that different messages of a room share.
+//! Sorts an import file's messages, and removes any id that different messages in one room share.
 //!
-//! Such an id identifies nothing: the cluster would take all of its messages for one. So they are sent without it. The ids are
-//! compared in an external sort of their own, so that memory does not grow with the file.
+//! The cluster skips a message whose id it has already imported, so it would treat all such messages as one. They are
+//! therefore sent without the id. Ids are compared in a separate external sort, to keep memory bounded.
 
 use std::{
     hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash},
@@ -16,14 +16,15 @@ use super::{
     record::{Location, Record},
 };
 
-/// The sorts of ids have this fraction of the messages' memory.
+/// The memory for each id sort is that of the message sort, divided by this.
 const ID_BUFFER_DIVISOR: usize = 4;
 
-/// A message with an id. The order of the fields puts the uses of one id next to each other.
+/// One occurrence of an id. The derived ordering puts occurrences of the same id next to each other.
 #[derive(PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 struct IdUse {
-    /// Hash of the room and the id, and hash of the user, the text and the fields.
+    /// Hash of the room and the id.
     id: u64,
+    /// Hash of the user, text and fields.
     content: u64,
     micros: u64,
     location: Location,
@@ -56,7 +57,7 @@ impl RecordSort {
         }
     }
 
-    /// Adds a record that takes this many bytes of memory.
+    /// Adds a record that occupies `bytes` of memory.
     pub fn push(&mut self, bytes: usize, record: Record) -> io::Result<()> {
         if let Some(id) = id_hash(&record) {
             let content = hash((&record.user, &record.text, &record.fields));
@@ -67,7 +68,7 @@ impl RecordSort {
         self.records.push(bytes, record)
     }
 
-    /// The sorted records without their shared ids, and a warning if there are such ids.
+    /// Returns the sorted records with shared ids removed, and a warning if there were any.
     pub fn into_sorted(self) -> io::Result<(impl Iterator<Item = io::Result<Record>>, Option<String>)> {
         let Self { records, uses, mut shared } = self;
         let mut previous = None::<IdUse>;
@@ -96,13 +97,13 @@ impl RecordSort {
     }
 }
 
-/// Joins two streams that are sorted by room and time.
+/// Clears the ids listed in `shared` from `records`. Both streams are sorted by room and time.
 fn remove_ids(
     records: impl Iterator<Item = io::Result<Record>>,
     shared: impl Iterator<Item = io::Result<SharedId>>,
 ) -> impl Iterator<Item = io::Result<Record>> {
-    // `ids` has the sorted shared ids of the last time that had any.
     let mut shared = shared.peekable();
+    // The sorted shared ids of the latest room and timestamp that had any.
     let mut ids = Vec::new();
     records.map(move |record| {
         let mut record = record?;

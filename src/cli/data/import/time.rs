@@ -1,4 +1,4 @@
-//! Reads the times of exported messages. A time zone and the order of day and month are never guessed.
+//! Parses the timestamps in an import file. It never guesses a time zone, or the order of day and month.
 
 use chrono::{DateTime, Datelike, FixedOffset, NaiveDateTime};
 use clap::Args;
@@ -8,7 +8,7 @@ use super::{
     time_zone::TimeZone,
 };
 
-/// Formats without a time zone that have only one meaning.
+/// Unambiguous formats that lack a time zone.
 const LOCAL_FORMATS: [&str; 6] = ["%F %T%.f", "%FT%T%.f", "%F %R", "%FT%R", "%Y/%m/%d %T%.f", "%Y/%m/%d %R"];
 
 #[derive(Args, Default, PartialEq)]
@@ -25,7 +25,7 @@ pub struct TimeOptions {
 pub struct Time {
     /// Microseconds since 1970.
     pub micros: u64,
-    /// True if the clocks were set back and showed this time twice. `micros` is the earlier one.
+    /// True if this local time occurred twice because the clocks were set back. `micros` is then the first occurrence.
     pub is_ambiguous: bool,
 }
 
@@ -88,7 +88,7 @@ impl TimeOptions {
     }
 }
 
-/// Refuses a format whose only time zone is `%Z`, because the parser skips that name.
+/// Rejects a format whose only time zone specifier is `%Z`, because chrono ignores the zone's name.
 fn parse_format(format: &str) -> Result<String, &'static str> {
     let has = |specifier| format.split("%%").any(|part| part.contains(specifier));
     if has("%Z") && !["%z", "%:z", "%#z"].into_iter().any(has) {
@@ -104,8 +104,8 @@ fn from_micros(micros: i64) -> Result<Time, &'static str> {
     Ok(Time { micros: micros.try_into().map_err(|_| "is before 1970")?, is_ambiguous: false })
 }
 
-/// The size of a number shows its unit, because each range covers the years 1973 to 5138. An `f64` is exact to the
-/// microsecond for the times of this century.
+/// Parses seconds, milliseconds or microseconds since 1970. The magnitude determines the unit, with each range covering
+/// the years 1973 to 5138. An `f64` is exact to the microsecond for this century.
 fn epoch_micros(text: &str) -> Option<i64> {
     let number: f64 = text.parse().ok()?;
     let micros = match number {
@@ -118,7 +118,7 @@ fn epoch_micros(text: &str) -> Option<i64> {
 }
 
 fn date_micros(text: &str) -> Option<i64> {
-    // PostgreSQL writes an offset without its minutes.
+    // PostgreSQL omits the minutes of an offset.
     let date = text.parse::<DateTime<FixedOffset>>().or_else(|_| DateTime::parse_from_str(text, "%F %T%.f%#z"));
     Some(date.ok()?.timestamp_micros())
 }
@@ -191,7 +191,7 @@ mod tests {
         }
     }
 
-    /// The time identifies a message without an id, so another reading would make a repeated import store it twice.
+    /// A message without an id is identified by its time, so changing this would make a repeated import store it twice.
     #[test]
     fn percent_f_counts_nanoseconds() {
         let time = parse_in("UTC", Some("%D %T.%f"), "5/1/24 09:30:00.123000").unwrap();

@@ -1,10 +1,10 @@
-//! Doubts about lines that are imported nevertheless. Each kind is reported once, with its first line.
+//! Collects warnings about suspicious lines that are still imported. Each is reported once, with its first line.
 
 use std::collections::BTreeMap;
 
 use crate::cli::pluralize;
 
-/// Most kinds of warnings. A warning may contain a name from the file.
+/// Maximum number of distinct warnings. They need a limit because they may quote names from the file.
 const KINDS_MAX: usize = 20;
 
 #[derive(Default)]

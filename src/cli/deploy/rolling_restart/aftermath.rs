@@ -1,4 +1,5 @@
-//! The end of a deploy that has stopped: puts a drained node back into service, and says what state is left and how to continue.
+//! Cleans up after an aborted rolling restart: puts a drained node back into service, and tells the operator what state
+//! the cluster is in and how to continue.
 
 use super::{Deploy, restart_one_node::CurrentStep};
 use crate::cli::{
@@ -7,7 +8,7 @@ use crate::cli::{
 };
 
 impl Deploy {
-    /// Cleans up after `failure`, and returns it with the state and the way back.
+    /// Cleans up after `failure`, and returns it extended with the node's state and advice on what to do next.
     pub(super) async fn clean_up(&mut self, step: &CurrentStep, failure: CliError) -> CliError {
         let was_refused = matches!(failure, CliError::Unsafe(_) | CliError::NeedsRestart(_));
         if was_refused && self.done.is_empty() {
@@ -21,7 +22,7 @@ impl Deploy {
         ))
     }
 
-    /// Ends the node's drain if its old process still runs. Returns a sentence about its state.
+    /// Undrains the node if its old process is still running. Returns a sentence describing its state.
     async fn restore_node(&mut self, step: &CurrentStep) -> String {
         let before = &step.node;
         let Ok(cluster) = self.poller.poll().await else {

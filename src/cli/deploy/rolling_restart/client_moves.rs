@@ -1,8 +1,7 @@
-//! Measures what clients noticed of each restart.
+//! Measures how each restart affected clients: how many moved to another node, and their reconnect *gaps*.
 //!
-//! The numbers are the growth of the cluster's deploy record, which the dashboard shows, so the two agree.
-//! Each measurement continues where the last one ended: a client that returns
-//! late counts for the next node, and the sum is exact.
+//! The numbers are deltas of the cluster's deploy record, so they agree with the dashboard. Each measurement starts
+//! where the last one ended: a client that returns late is counted for the next node, and the total stays exact.
 
 use std::iter;
 
@@ -17,19 +16,19 @@ use crate::{
     },
 };
 
-/// Clients that lost their connection because of a restart, and their outcomes.
+/// The clients that a restart disconnected, by outcome.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ClientMoves {
     pub moved: u64,
     pub recovered: u64,
     pub lost: u64,
     pub gaps_ms: Vec<u64>,
-    /// Exact length of the longest gap. `gaps_ms` may be rounded down.
+    /// The exact longest gap, whereas `gaps_ms` may be rounded down.
     pub longest_gap_ms: Option<u64>,
 }
 
 impl ClientMoves {
-    /// Number of clients that are neither back nor lost yet.
+    /// Number of clients that have neither returned nor been lost yet.
     pub fn away(&self) -> u64 {
         self.moved.saturating_sub(self.recovered + self.lost)
     }
@@ -42,7 +41,7 @@ impl ClientMoves {
         self.longest_gap_ms = self.longest_gap_ms.max(other.longest_gap_ms);
     }
 
-    /// Growth of the deploy record. All of `now` is new if another deploy has begun.
+    /// Returns the difference between two deploy records. If they belong to different deploys, all of `now` counts.
     pub fn between(before: Option<&DeploySummary>, now: &DeploySummary) -> Self {
         let before = before.filter(|before| before.at == now.at);
         let growth = |count: fn(&DeploySummary) -> u64| count(now).saturating_sub(before.map_or(0, count));
@@ -66,10 +65,10 @@ impl ClientMoves {
     }
 }
 
-/// The point up to which moves are measured.
+/// Marks how far moves have been measured.
 #[derive(Clone)]
 pub enum MoveCursor {
-    /// The deploy record, and the position of the state that had it.
+    /// The deploy record, and the log position where it was read.
     Deploy { position: u64, record: Option<DeploySummary> },
     /// A position in `GET /v1/gaps`. Below [`level::DEPLOY_MARKS`], the deploy record misses some clients.
     Gaps { position: u64 },
@@ -78,7 +77,7 @@ pub enum MoveCursor {
 /// Response to `GET /v1/gaps?after=<position>`: the sessions that were resumed or opened after that position.
 #[derive(Deserialize)]
 struct SessionGapsResponse {
-    /// Position of the last command that this response covers.
+    /// The position of the last command that this response covers.
     position: u64,
     gaps: Vec<SessionGapRow>,
     resumed: u64,
@@ -92,7 +91,8 @@ struct SessionGapRow {
 }
 
 impl MoveCursor {
-    /// Returns a cursor at the present. Ends the last deploy, so that the next record has only this command's restarts.
+    /// Returns a cursor at the current position. It ends the previous deploy record, so that the next covers only this
+    /// command's restarts.
     pub async fn begin(poller: &ClusterPoller) -> Result<Self, CliError> {
         let admin = poller.client();
         let cluster = poller.latest();
@@ -104,8 +104,8 @@ impl MoveCursor {
         })
     }
 
-    /// Reads the moves since the cursor, and returns them with the cursor behind them. `expected` is the number of clients that
-    /// the node had. `None` if the responding node is behind the cursor.
+    /// Returns the moves since this cursor and a new cursor after them, or `None` if the responding node lags behind
+    /// this cursor. `expected` is how many clients the node had.
     pub async fn read(&self, poller: &ClusterPoller, expected: u64) -> Result<Option<(ClientMoves, Self)>, CliError> {
         match self {
             Self::Deploy { position, record } => match poller.latest() {

@@ -1,4 +1,4 @@
-//! The plan of a deploy: what changes on each node, and what the operator must know before any node is touched.
+//! Plans a rolling restart: what will change on each node, and what the operator should know beforehand.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -22,14 +22,14 @@ use crate::{
     node::upgrade::{FullNodePlan, NodePlan},
 };
 
-/// Reason why a node that responds without a plan has none.
+/// Shown for a node whose preflight response contains no plan.
 const NO_PLAN_TEXT: &str = "a node running an earlier version cannot report what will change";
 
 #[derive(Serialize)]
 pub struct DeployPlan {
     in_place: bool,
     nodes: Vec<PlannedNode>,
-    /// Sentences about steps that cannot be undone, doubtful settings, and nodes that stay behind.
+    /// Warnings about irreversible steps, questionable settings, and nodes that will not be upgraded.
     warnings: Vec<String>,
 }
 
@@ -38,7 +38,7 @@ struct PlannedNode {
     #[serde(skip)]
     id: String,
     node: String,
-    /// The version that runs now.
+    /// The version currently running.
     version: Option<String>,
     next: NodePlan,
     #[serde(skip)]
@@ -48,7 +48,7 @@ struct PlannedNode {
 }
 
 impl DeployPlan {
-    /// Runs the preflight of each node.
+    /// Builds the plan by running each node's preflight check.
     ///
     /// # Errors
     /// `Unsafe` if a node would not start, `NeedsRestart` if none of the methods works for it.
@@ -108,9 +108,9 @@ impl DeployPlan {
         self.warnings.iter().any(|planned| planned == warning)
     }
 
-    /// The highest format level of a node's next program, if that is known.
+    /// The highest format level that a node's next binary supports, if known.
     pub fn next_level(&self, id: &str, cluster: &ClusterStatus) -> Option<Level> {
-        // A restart may bring a program that no preflight has seen, such as a new image. Then the plan proves nothing.
+        // A restart can bring in a binary that no preflight has seen, such as a new image, which invalidates the plan.
         let is_newer_than_planned = |PlannedNode { id, next, .. }: &PlannedNode| {
             let now = cluster.node_by_id(id).and_then(|node| node.max_level);
             !next.is_other_build && next.max_level.is_some() && now > next.max_level
@@ -138,7 +138,7 @@ fn running_nodes(cluster: &ClusterStatus) -> impl Iterator<Item = &NodeStatus> {
     cluster.nodes.iter().filter(|node| !is_stopped_learner(node))
 }
 
-/// Warns if the cluster's level rises. A program that is not known is assumed to be the one that runs this command.
+/// Warns if the cluster's format level will rise. An unknown binary is assumed to be the one running this command.
 fn level_warning(cluster: &ClusterStatus, nodes: &[PlannedNode]) -> Option<String> {
     let level = cluster.level?;
     let stopped = cluster.nodes.iter().filter(|node| is_stopped_learner(node)).filter_map(|node| node.max_level);
@@ -154,7 +154,7 @@ fn level_warning(cluster: &ClusterStatus, nodes: &[PlannedNode]) -> Option<Strin
     })
 }
 
-/// The warnings of `moim config check`, each with the nodes that have it.
+/// Returns the `moim config check` warnings, each prefixed with the nodes it applies to.
 fn config_warnings(nodes: &[PlannedNode]) -> Vec<String> {
     let mut names_by_warning = BTreeMap::<_, Vec<_>>::new();
     for node in nodes {
@@ -221,7 +221,7 @@ impl fmt::Display for DeployPlan {
     }
 }
 
-/// Says what a change means for the clients of an upgrade in place.
+/// Describes how a changed setting affects clients during an upgrade in place.
 fn effect_note(change: &SettingChange) -> &'static str {
     match change.open_connections {
         Some(OpenConnections::Stay) => "",

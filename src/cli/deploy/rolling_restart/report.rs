@@ -1,4 +1,4 @@
-//! The report of a deploy: its effect on the clients and the versions that run afterwards, for people and as JSON.
+//! The report of a rolling restart, as text or JSON: the impact on clients, and the versions running afterwards.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -12,14 +12,14 @@ use crate::cli::{
     terminal::output::pluralize,
 };
 
-/// Restart of one node, as its clients noticed it.
+/// How one node's restart affected its clients.
 pub struct NodeRestartReport {
     node: String,
     moves: ClientMoves,
     unrecovered: Unrecovered,
     /// Duration of the whole step, including the drain.
     took_ms: u64,
-    /// Effect on the clients if the node was upgraded in place.
+    /// Set if the node was upgraded in place.
     in_place: Option<UpgradeClientImpact>,
 }
 
@@ -31,7 +31,6 @@ struct ReconnectGapPercentiles {
 }
 
 impl NodeRestartReport {
-    /// A node that was restarted.
     pub fn new(node: &str, moves: ClientMoves, unrecovered: Unrecovered, took_ms: u64) -> Self {
         Self { node: node.to_owned(), moves, unrecovered, took_ms, in_place: None }
     }
@@ -40,7 +39,7 @@ impl NodeRestartReport {
         self.moves.recovered
     }
 
-    /// Marks the node as upgraded in place, if it was. The clients that moved are then those that could not be kept.
+    /// Records an upgrade in place, if any. The moved clients are then those whose connections could not be kept.
     pub fn in_place(self, upgraded: Option<UpgradeClientImpact>) -> Self {
         Self { in_place: upgraded, ..self }
     }
@@ -49,7 +48,7 @@ impl NodeRestartReport {
         self.moves.moved + self.unrecovered.moved_without_recovery
     }
 
-    /// The numbers that the JSON report has for each node, and for all together.
+    /// The figures that the JSON report contains both per node and in total.
     fn totals_json(&self) -> Value {
         let Self { moves, unrecovered, took_ms, .. } = self;
         json!({
@@ -106,12 +105,12 @@ impl fmt::Display for NodeRestartReport {
 #[derive(Default)]
 pub struct NodeVersions {
     versions: BTreeMap<String, String>,
-    /// Names of the nodes that were restarted, and run another version than the deploy has brought.
+    /// Nodes that were restarted but do not run the deployed version.
     behind: Vec<String>,
 }
 
 impl NodeVersions {
-    /// `restarted` has the ids of the nodes that the deploy has restarted.
+    /// `restarted` contains the ids of the nodes that the deploy restarted.
     pub fn new(before: &ClusterStatus, now: &ClusterStatus, restarted: &[String]) -> Self {
         let has_changed =
             |node: &NodeStatus| before.node_by_id(&node.id).is_some_and(|old| old.version != node.version);
@@ -143,7 +142,7 @@ impl fmt::Display for NodeVersions {
     }
 }
 
-/// Everything that a deploy has found and done.
+/// A deploy's plan and results.
 #[derive(Default)]
 pub struct DeployReport {
     pub plan: Option<DeployPlan>,
@@ -165,7 +164,7 @@ impl DeployReport {
         format!("{report:#}\n")
     }
 
-    /// The last lines of the command. The plan and each step were printed as progress.
+    /// Formats the closing summary. The plan and each step have already been printed as progress.
     pub fn to_text(&self, is_complete: bool) -> String {
         let (in_place, restarted): (Vec<_>, Vec<_>) = self.steps.iter().partition(|step| step.in_place.is_some());
         let sums = if !is_complete || self.steps.is_empty() {
@@ -181,7 +180,7 @@ impl DeployReport {
     }
 }
 
-/// Sums the steps into one. Its silence is the longest of all.
+/// Sums the steps into one report. For `silence_ms`, it takes the maximum.
 fn sum_restart_reports<'a>(name: &str, steps: impl IntoIterator<Item = &'a NodeRestartReport>) -> NodeRestartReport {
     let mut total = NodeRestartReport::new(name, ClientMoves::default(), Unrecovered::default(), 0);
     for step in steps {

@@ -1,4 +1,5 @@
-//! One step of a deploy: restarts one node or upgrades it in place, and asks the gate before, during and after that.
+//! One step of a rolling restart: restarts a node or upgrades it in place. The [gate](crate::deploy::gate), which
+//! decides whether it is safe to continue, is asked before, during and after.
 
 use std::time::{Duration, Instant};
 
@@ -28,19 +29,18 @@ use crate::{
     deploy::gate::{Decision, GATE_TIMEOUT, Phase, Step, StepMoves},
 };
 
-/// Timeout for clients that have not returned when their node is already back. It is needed because a client may have
-/// left permanently.
+/// How long to wait for missing clients once their node is back. Some may have left for good.
 const LATE_RETURN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Timeout for the gate to name the cause of a failed request. The cluster declares a killed node down in this time.
+/// How long the gate gets to explain a failed request. This is enough for the cluster to declare a killed node down.
 const CAUSE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time after which the command says what it waits for.
+/// How long to wait before printing the reason for the wait.
 const WAIT_NOTICE_DELAY: Duration = Duration::from_millis(1500);
 
-/// The step that is under way.
+/// The state of the step in progress.
 pub struct CurrentStep {
-    /// The node before the step.
+    /// The node's status before the step.
     pub node: NodeStatus,
-    /// True from the request for a drain on.
+    /// True once a drain has been requested.
     pub is_drained: bool,
     /// True once the node may have been stopped.
     pub is_stopped: bool,
@@ -69,14 +69,14 @@ impl CurrentStep {
         }
     }
 
-    /// The cursor at which the next step begins.
+    /// Where the next step starts measuring.
     pub fn end_cursor(&self) -> MoveCursor {
         self.end.clone()
     }
 }
 
 impl Deploy {
-    /// Restarts one node, in place if that is wanted and possible.
+    /// Restarts one node, in place if requested and possible.
     pub(super) async fn run_step(&mut self, step: &mut CurrentStep, plan: &DeployPlan) -> Result<(), CliError> {
         let id = step.node.id.clone();
         let cluster = self.poller.latest();
@@ -149,8 +149,8 @@ impl Deploy {
         self.wait_for_return(&step.node).await
     }
 
-    /// Waits until the node is ready in a later incarnation. Its role may differ, because a spare can take its vote. The gate is
-    /// not asked, because nothing is left to prevent.
+    /// Waits until a new incarnation of the node is ready. Its role may have changed, because a spare can take its
+    /// vote. The gate is not asked, since there is nothing left to prevent.
     async fn wait_for_return(&mut self, before: &NodeStatus) -> Result<(), CliError> {
         let is_back = |now: &NodeStatus| {
             now.is_operational()
@@ -182,7 +182,7 @@ impl Deploy {
         }
     }
 
-    /// Watches a node that is back for `--watch`, and until its clients have returned.
+    /// Watches a restarted node for `--watch` seconds, and until its clients have returned.
     async fn watch(&mut self, step: &mut CurrentStep) -> Result<(), CliError> {
         self.poller.prefer_newer_version().await;
         let began = Instant::now();
@@ -197,8 +197,8 @@ impl Deploy {
         self.pass_gate(step, if is_last { Phase::End } else { Phase::Watch }, is_done).await
     }
 
-    /// Asks the gate about each new status, until `is_done` is true and the gate lets the deploy continue. The end of a drain
-    /// needs only `is_done`, because the gate is asked again before the stop.
+    /// Polls the cluster until `is_done` returns true and the gate lets the deploy continue. A finished drain does not
+    /// wait for the gate, which is asked again before the node is stopped.
     async fn pass_gate(
         &mut self,
         step: &mut CurrentStep,
@@ -210,7 +210,7 @@ impl Deploy {
         let mut has_said_why = false;
         loop {
             match self.poll_moves(step).await {
-                // A node may be silent for a moment, as during a leadership transfer.
+                // A node may briefly stop responding, for example during a leadership transfer.
                 Err(failure) if responded_at.elapsed() >= self.options.timeout => return Err(failure),
                 Err(_) => {}
                 Ok(()) => {
@@ -246,8 +246,8 @@ impl Deploy {
         }
     }
 
-    /// Replaces the failure of a request by the gate's reason, if it has one. A node that has just died makes a request fail
-    /// before the gate has seen that.
+    /// Returns the gate's explanation for a failed request if it has one, or else `failure`. This polls briefly,
+    /// because a dying node makes requests fail before the gate notices.
     async fn find_cause(&mut self, step: &mut CurrentStep, phase: Phase, failure: CliError) -> CliError {
         if self.done.is_empty() && !matches!(failure, CliError::Failed(_)) {
             return failure;

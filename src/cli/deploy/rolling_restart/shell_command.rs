@@ -1,4 +1,4 @@
-//! Runs the operator's command that restarts a node.
+//! Runs the operator's `--restart` command for a node.
 
 use std::{io, process::Stdio, time::Duration};
 
@@ -10,19 +10,19 @@ use tokio::{
 
 use crate::cli::{CliError, processes::parent_ids};
 
-/// Returns the command for one node.
+/// Substitutes a node's name into the command template.
 pub fn shell_command_for(template: &str, name: &str) -> Result<String, CliError> {
-    // The configuration only allows plain words as names, but this name came over the network, so it is checked again.
+    // The settings allow only plain words as names, but this one came over the network, so check it again.
     if !name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.')) {
         return Err(CliError::Unsafe(format!("the name {name:?} cannot be put into a shell command")));
     }
     Ok(template.replace("{name}", name))
 }
 
-/// Runs a command. Its output goes to standard error if `keeps_stdout_clean` is true.
+/// Runs a command, redirecting its output to standard error if `keeps_stdout_clean` is set.
 ///
 /// # Errors
-/// If it fails, or has not ended within `time`.
+/// If the command fails or does not exit within `time`.
 pub async fn run_shell_command(command: &str, time: Duration, keeps_stdout_clean: bool) -> Result<(), CliError> {
     let output = if keeps_stdout_clean { io::stderr().into() } else { Stdio::inherit() };
     let run = async {
@@ -39,15 +39,15 @@ pub async fn run_shell_command(command: &str, time: Duration, keeps_stdout_clean
     Err(CliError::failed(format!("`{command}` {why}")))
 }
 
-/// A shell whose descendants get SIGTERM if it is dropped while it runs. One of them could otherwise stop a node that is back in
-/// service. The shell has no process group of its own, in which `ssh` could not ask for a password.
+/// A shell that sends SIGTERM to its descendants if dropped while running, so that none of them can later stop a node
+/// that is back in service. A separate process group is not used, because `ssh` could not prompt for a password in it.
 struct RunningShell(Child);
 
 impl Drop for RunningShell {
     fn drop(&mut self) {
         let Some(shell) = self.0.id() else { return };
         let descendants = descendants_of(shell);
-        // The shell ends first, or it would run its next command. An error means that a process has ended already.
+        // Kill the shell first, or it would run its next command. Errors mean that a process has already exited.
         _ = self.0.start_kill();
         for pid in descendants.into_iter().filter_map(|id| Pid::from_raw(id.try_into().ok()?)) {
             _ = kill_process(pid, Signal::TERM);
@@ -55,7 +55,7 @@ impl Drop for RunningShell {
     }
 }
 
-/// The descendants of a process, each after its parent. Only Linux lists them.
+/// Returns a process's descendants, parents first. Works only on Linux.
 fn descendants_of(ancestor: u32) -> Vec<u32> {
     let parents = parent_ids();
     let mut tree = vec![ancestor];

@@ -1,4 +1,5 @@
-//! Counts the moved clients that have missed events. The deploy record does not know them, so the nodes' own counters are summed.
+//! Counts the clients that a rolling restart moved without recovering their missed events. The cluster's deploy record
+//! does not track them, so this sums each node's counters.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +8,13 @@ use serde_json::json;
 
 use crate::cli::admin_client::{ClusterStatus, NodeStatus};
 
-/// The fields have the names that they have in a node's `vitals`.
+/// The field names match those in a node's `vitals`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Deserialize)]
 #[serde(default)]
 pub struct Unrecovered {
-    /// Clients that have reconnected, but with a new session.
+    /// Clients that reconnected but got a new session.
     pub replays_refused: u64,
-    /// Sockets of workers without recovery. They have no session, so nobody knows whether they have reconnected.
+    /// Sockets of workers that have recovery disabled. They have no session, so it is unknown whether they reconnected.
     pub moved_without_recovery: u64,
 }
 
@@ -28,7 +29,7 @@ impl Unrecovered {
     }
 }
 
-/// The counters of each node when it was last seen, by its id and its incarnation. A restarted node counts from zero.
+/// Each node's last seen counters, keyed by id and incarnation because a restarted node counts from zero.
 pub struct UnrecoveredCursor(BTreeMap<(String, Option<u64>), Unrecovered>);
 
 impl UnrecoveredCursor {
@@ -38,7 +39,7 @@ impl UnrecoveredCursor {
         cursor
     }
 
-    /// Returns the growth since the last status.
+    /// Returns the increase since the previous status.
     pub fn advance(&mut self, cluster: &ClusterStatus) -> Unrecovered {
         let mut growth = Unrecovered::default();
         for node in &cluster.nodes {

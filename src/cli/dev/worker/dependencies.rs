@@ -1,4 +1,4 @@
-//! Installs the packages that the user's program lacks. Only `node_modules` is changed.
+//! Installs missing npm packages for the app that `moim dev --worker` runs. Only `node_modules` is changed.
 
 use std::{fs, path::Path};
 
@@ -7,9 +7,9 @@ use tokio::process::Command;
 use super::{process_group::ProcessGroup, program::WorkerProgram};
 use crate::cli::{CliError, dev::node::describe_exit_status, npm_package::unpack_npm_package, print_stdout};
 
-/// The newest socket.io that the package `moim` supports.
+/// The newest socket.io that the `moim` package supports.
 const SOCKET_IO_PACKAGE: &str = "socket.io@4.8";
-/// Marks a package `moim` that `moim dev` has written, and so may replace.
+/// Marks a `moim` package that `moim dev` wrote, and may therefore overwrite.
 const DEV_PACKAGE_MARKER: &str = ".moim-dev";
 
 pub async fn install_missing_packages(program: &WorkerProgram) -> Result<(), CliError> {
@@ -23,7 +23,7 @@ pub async fn install_missing_packages(program: &WorkerProgram) -> Result<(), Cli
     if !is_installed(directory, "socket.io") {
         npm_install(directory, &[SOCKET_IO_PACKAGE]).await?;
     }
-    // This comes last, because npm removes packages that `package.json` does not name.
+    // This comes last, because npm removes packages that are not in `package.json`.
     let package = directory.join("node_modules/moim");
     let marker = package.join(DEV_PACKAGE_MARKER);
     if marker.exists() || !is_installed(directory, "moim") {
@@ -35,7 +35,7 @@ pub async fn install_missing_packages(program: &WorkerProgram) -> Result<(), Cli
     Ok(())
 }
 
-/// Looks where Node.js does.
+/// Searches the directory and its ancestors, as Node.js does.
 fn is_installed(directory: &Path, name: &str) -> bool {
     directory.ancestors().any(|directory| directory.join("node_modules").join(name).join("package.json").exists())
 }
@@ -47,7 +47,7 @@ async fn npm_install(directory: &Path, packages: &[&str]) -> Result<(), CliError
     let mut command = Command::new("npm");
     command.args(arguments).args(["--no-audit", "--no-fund", "--no-progress"]).current_dir(directory);
     if !directory.join("package.json").exists() {
-        // npm would otherwise prune the `node_modules` of a directory above.
+        // npm would otherwise prune a parent directory's `node_modules`.
         command.arg("--prefix").arg(directory);
     }
     match async { ProcessGroup::spawn(command)?.wait().await }.await {

@@ -1,4 +1,4 @@
-//! The cause of the next deploy: a changed source file, or the end of an interval.
+//! Decides when `moim dev --worker` redeploys the app: when a source file changes, or after an interval.
 
 use std::{
     path::Path,
@@ -11,7 +11,7 @@ use super::source_watcher::SourceWatcher;
 
 pub enum DeployTrigger {
     SourceChange(SourceWatcher),
-    /// No file is watched, so a program that writes into its own directory cannot shorten the interval.
+    /// Files are not watched, so an app that writes to its directory cannot trigger an early deploy.
     Interval(Duration),
 }
 

@@ -1,7 +1,7 @@
-//! A child process and its descendants, none of which outlives this process.
+//! Runs a child process so that neither it nor its descendants can outlive this process.
 //!
-//! A watchdog leads their process group, and reads a pipe from this process. The system closes that pipe when this process
-//! dies in whatever way. The watchdog then kills the group.
+//! A watchdog shell leads their process group and reads from a pipe that this process holds. The system closes the pipe
+//! however this process dies, and the watchdog then kills the group.
 
 use std::{
     io,
@@ -13,11 +13,11 @@ use tokio::process::{Child, Command};
 
 const WATCHDOG_SCRIPT: &str = "trap '' TERM HUP; read -r line; kill -s KILL -- -$$";
 
-/// A process group, which is killed when this value is dropped.
+/// A process group that is killed on drop.
 pub struct ProcessGroup {
     id: Pid,
     child: Child,
-    /// The watchdog is never waited for, so no other group can get its id.
+    /// The watchdog is never reaped, so the group's id cannot be reused.
     _watchdog: Child,
 }
 
@@ -35,7 +35,7 @@ impl ProcessGroup {
         self.child.wait().await
     }
 
-    /// Sends SIGTERM to the group, and waits for the child. An error means that it has already ended.
+    /// Sends SIGTERM to the group and waits for the child. Errors only mean that it has already exited.
     pub async fn terminate(&mut self) {
         _ = kill_process_group(self.id, Signal::TERM);
         _ = self.wait().await;

@@ -1,4 +1,4 @@
-//! Finds the user's program, and the command that starts it.
+//! Finds the app for `moim dev --worker`, and builds the command that starts it.
 
 use std::{
     collections::BTreeMap,
@@ -9,13 +9,13 @@ use moim_raft::user_file;
 use serde::Deserialize;
 use tokio::process::Command;
 
-/// Runs before a start script. With the trap, the shell waits for the program after SIGTERM.
+/// Runs before a start script. The trap makes the shell keep waiting for the app after SIGTERM.
 const START_SCRIPT_PRELUDE: &str = r#"trap : TERM; PATH="$PWD/node_modules/.bin:$PATH""#;
 
 pub struct WorkerProgram {
-    /// The directory with its `package.json`, or that of a script without one.
+    /// The directory containing its `package.json` or, if there is none, its script.
     pub directory: PathBuf,
-    /// Names of the packages that `package.json` requires.
+    /// The package names under `dependencies` in `package.json`.
     pub dependencies: Vec<String>,
     entry: EntryPoint,
 }

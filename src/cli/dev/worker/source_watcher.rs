@@ -1,4 +1,4 @@
-//! Watches the source files of a directory. It polls, which also works in containers and on network file systems.
+//! Watches an app's source files by polling, which also works in containers and on network file systems.
 
 use std::{
     collections::BTreeMap,
@@ -11,7 +11,7 @@ use std::{
 use tokio::{task::block_in_place, time::sleep};
 
 const SOURCE_POLL_INTERVAL: Duration = Duration::from_millis(150);
-/// JSON is left out, because programs write their data to it.
+/// JSON is excluded, because apps write their data to such files.
 const SOURCE_EXTENSIONS: [&str; 10] = ["js", "mjs", "cjs", "jsx", "ts", "mts", "cts", "tsx", "html", "css"];
 
 type ModificationTimes = BTreeMap<PathBuf, SystemTime>;
@@ -19,7 +19,7 @@ type ModificationTimes = BTreeMap<PathBuf, SystemTime>;
 pub struct SourceWatcher {
     directory: PathBuf,
     times: ModificationTimes,
-    /// Contents are compared too, or a program that compiles itself at its start would be deployed without end.
+    /// A hash of the contents. Comparing only times would endlessly redeploy an app that compiles itself on startup.
     digest: u64,
     is_dirty: bool,
 }
@@ -30,13 +30,14 @@ impl SourceWatcher {
         Self { directory: directory.to_owned(), digest: digest_contents(&times), times, is_dirty: false }
     }
 
-    /// Waits for a change. It is debounced, because an editor may save in several steps. Cancel safe.
+    /// Waits for a change, debounced because an editor may save in several steps. Cancel safe.
     pub async fn changed(&mut self) {
         while !block_in_place(|| self.poll()) {
             sleep(SOURCE_POLL_INTERVAL).await;
         }
     }
 
+    /// True if the files have settled since the previous poll, and their contents differ from before.
     fn poll(&mut self) -> bool {
         let times = scan_sources(&self.directory);
         if times != self.times {
@@ -55,7 +56,7 @@ impl SourceWatcher {
     }
 }
 
-/// Skips `node_modules`, hidden names, links to directories, and whatever cannot be read.
+/// Skips `node_modules`, hidden files, links to directories, and anything unreadable.
 fn scan_sources(directory: &Path) -> ModificationTimes {
     let mut times = ModificationTimes::new();
     let mut directories = vec![directory.to_owned()];

@@ -1,4 +1,5 @@
-//! Facts about the rooms of an export that are known only after their last lines.
+//! Indexes a moim export before it is imported, collecting what is known only after reading whole rooms: each room's
+//! digest, duplicate rooms, and the most rooms that any user is in.
 
 use std::io;
 
@@ -11,18 +12,18 @@ use sha2::{Digest, Sha256};
 
 use crate::cli::data::import::{SORT_BUFFER_BYTES, bad_lines::BadLines, external_sort::ExternalSort};
 
-/// Upper bound of the memory for two names and a number.
+/// Upper bound on the memory for two names and a line number.
 const SORTED_ITEM_BYTES: usize = 400;
 
 pub struct RoomIndex {
-    /// The digest of each finished room, after the number of its first line.
+    /// Each room's first line number and digest, in file order.
     digests: Vec<(u64, u64)>,
-    /// Memberships of ordinary rooms that one user has at most.
+    /// The most rooms that any one user is a member of, excluding direct conversations.
     pub rooms_per_user: u64,
 }
 
 impl RoomIndex {
-    /// The digest of the room that begins in this line, by which a cluster recognises a repeated import.
+    /// Returns the digest of the room that starts at `line`. The cluster uses it to recognize a repeated import.
     pub fn digest_at(&self, line: u64) -> Option<u64> {
         let index = self.digests.binary_search_by_key(&line, |(first_line, _)| *first_line).ok()?;
         let (_, digest) = self.digests[index];
@@ -60,7 +61,7 @@ impl RoomIndexer {
             ExportRecord::InRoom { .. } => {}
             ExportRecord::OfUser { .. } | ExportRecord::Ban { .. } => self.end_room(),
         }
-        // The encoding of the log is the same in every version, and for any order of the fields in a line.
+        // Hash the log encoding, which depends on neither the version nor the order of a line's fields.
         if let Some((_, hash)) = &mut self.current {
             hash.update(codec::body(record)?);
         }
@@ -75,7 +76,7 @@ impl RoomIndexer {
         }
     }
 
-    /// Also reports each room that begins a second time, as after a rename.
+    /// Completes the index, and reports each room that appears twice, as can happen after a rename.
     pub fn finish(mut self, bad_lines: &mut BadLines) -> io::Result<RoomIndex> {
         self.end_room();
         let mut previous = None;

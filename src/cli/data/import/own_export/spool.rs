@@ -1,4 +1,6 @@
-//! Groups the lines of an export into batches, and keeps them in a temporary file, because a pipe can be read only once.
+//! Groups the lines of a moim export into batches and spools them to a temporary file, because a pipe can be read only
+//! once. A room is a `Room` line followed by its *items*, such as messages and members; a batch that continues a room
+//! repeats that line.
 
 use std::{
     fs::File,
@@ -14,21 +16,21 @@ use crate::{
     cli::data::{file_argument::temporary_file, import::batches::REQUEST_BYTES_MAX},
 };
 
-/// Number of members that stay in the batch of their room's last message. Without them, a sweep between two batches would
-/// delete an old last message, or an empty conversation.
+/// This many members stay in the same batch as their room's last message. Otherwise a retention sweep between two
+/// batches would delete an old last message, or an empty conversation.
 const INSEPARABLE_MEMBERS: usize = 2;
 
 /// The lines of one request.
 #[derive(Default, Serialize, Deserialize)]
 pub struct Batch {
     pub records: Vec<NumberedRecord>,
-    /// True if the first room has begun in the previous batch.
+    /// True if the first room started in the previous batch.
     pub resumes: bool,
     /// True if the last room continues in the next batch.
     pub continues: bool,
-    /// Time of the last room's newest entry so far. `None` if the room has members, which keep it from expiring.
+    /// The time of the last room's newest entry so far. `None` if the room has members, which keep it from expiring.
     pub newest_entry: Option<Stamp>,
-    /// Number of the file's records up to the end of this batch.
+    /// The number of records in the file up to the end of this batch.
     pub records_so_far: u64,
 }
 
@@ -36,11 +38,12 @@ pub struct Spool {
     file: File,
     /// Length of each batch in the file.
     lengths: Vec<usize>,
+    /// The batch being filled.
     open: Vec<NumberedRecord>,
     open_bytes: usize,
     open_resumes: bool,
     pushed: u64,
-    /// The line that has begun the current room.
+    /// The line that started the current room.
     room: Option<NumberedRecord>,
     items_in_room: usize,
     members_in_room: usize,
@@ -76,7 +79,7 @@ impl Spool {
         let is_inseparable = is_member && self.members_in_room < INSEPARABLE_MEMBERS;
         if is_full && !is_inseparable {
             if is_item && self.items_in_room == 0 {
-                // A room without any item would be deleted at once, so its line moves to the next batch.
+                // A room without items would be deleted immediately, so move its line to the next batch.
                 self.open.pop();
             }
             self.close_batch(is_item && self.items_in_room > 0)?;
@@ -123,7 +126,7 @@ impl Spool {
         self.file.write_all(&json)
     }
 
-    /// Reads all batches, after the last line was pushed.
+    /// Reads back all batches. Call this after pushing the last line.
     pub fn take_batches(&mut self) -> io::Result<impl Iterator<Item = io::Result<Batch>> + use<>> {
         self.close_batch(false)?;
         self.file.rewind()?;
@@ -143,7 +146,7 @@ mod tests {
 
     use super::*;
 
-    /// Spools one line for each letter: a room, an item or a member. A `+` marks a room that is in two batches.
+    /// Spools one line per letter (room, item or member) and returns the batches. `+` marks where a room is split.
     fn batches(letters: &str) -> Vec<String> {
         let mut spool = Spool::new().unwrap();
         for letter in letters.chars() {

@@ -1,4 +1,5 @@
-//! Checks the order of an export's lines, counts them, and finds the settings that a cluster needs for them.
+//! Surveys a moim export before it is imported: checks the order of its lines, counts them, and works out which limits
+//! the cluster needs to hold them.
 
 use moim_raft::{
     command::{ExportRecord, ExportedRoom, Position, RoomItem, Stamp, User},
@@ -13,7 +14,7 @@ use crate::{
     cli::pluralize,
 };
 
-/// Latest time of a message: the year 5138. A later one has a wrong unit, and would keep its room from expiring.
+/// The latest valid time, in the year 5138. A later one is in the wrong unit, and would keep its room from expiring.
 const TIME_MAX: Stamp = 100_000_000_000_000;
 
 #[derive(Default)]
@@ -25,19 +26,19 @@ pub struct Survey {
     has_bad_lines: bool,
     is_past_rooms: bool,
     lone_reactions: u64,
-    /// Number of records that the last line names.
+    /// The record count stated in the export's last line.
     exported_records: Option<u64>,
 }
 
 struct RoomSurvey {
     name: RoomName,
-    /// The users of a conversation.
+    /// The participants, if this is a direct conversation.
     users: Option<Vec<User>>,
-    /// Id of the last message so far, or the room's floor.
+    /// The latest message's id, initially the room's floor.
     last_id: Position,
     messages: u64,
     bytes: u64,
-    /// Bytes without the contents of edited messages.
+    /// Like `bytes`, but excluding the content of edited messages.
     unedited_bytes: u64,
     last_message_at: Option<Stamp>,
     /// How many more members the room needs for its last message to be kept regardless of age.
@@ -49,7 +50,7 @@ impl Survey {
         self.has_bad_lines = true;
     }
 
-    /// Takes the next line, or says why it cannot come here.
+    /// Accepts the next line, or explains why it is not allowed here.
     pub fn add(&mut self, line: &ExportLine) -> Result<(), &'static str> {
         let record = match line {
             _ if self.has_ended() => return Err("this line comes after the end of the export"),
@@ -73,7 +74,7 @@ impl Survey {
             ExportRecord::InRoom { ns, room, item } => {
                 match self.room.as_mut().filter(|current| current.name.0 == *ns && current.name.1 == *room) {
                     Some(current) => current.add(item, &mut self.needs)?,
-                    // The room's own line may be among the bad ones.
+                    // The room's line may have been one of the bad lines.
                     None if self.has_bad_lines => {}
                     None => return Err("this line does not follow its room's \"room\" line"),
                 }
@@ -93,7 +94,7 @@ impl Survey {
         let Some(room) = self.room.take() else { return };
         let needs = &mut self.needs;
         needs.room_messages = needs.room_messages.max(room.messages);
-        // A room keeps a single message of any size, and edits may grow it to twice the limit.
+        // A room always keeps one message of any size, and edits may grow the room to twice the limit.
         if room.messages > 1 {
             needs.room_bytes = needs.room_bytes.max(room.unedited_bytes).max(room.bytes.div_ceil(2));
         }
