@@ -162,11 +162,14 @@ impl Authenticator {
     /// # Errors
     /// Names a missing file that `now` does not name yet, or whose keys have not ended.
     pub(crate) fn check_next_key_files(&self, now: &Config, next: &Config) -> Result<(), String> {
+        if next.auth != Some(Auth::Jwt) {
+            return Ok(());
+        }
         let is_in_use = |file: &Path| self.keyring().is_some_and(|keys| keys.keeps_keys_of_lost_file(file));
         let is_needed =
             |name: &&String| !name.contains("://") && (!now.jwt.keys.contains(name) || is_in_use(name.as_ref()));
         let missing = next.jwt.keys.iter().filter(is_needed).map(Path::new).find(|file| !file.exists());
-        match missing.filter(|_| next.auth == Some(Auth::Jwt)) {
+        match missing {
             Some(file) => Err(format!(
                 "jwt.keys: there is no file {}; provide it, or remove it from the setting",
                 redacted_path(file)
@@ -254,13 +257,12 @@ impl TokenVerifier {
     pub fn bearer<'h>(&self, headers: &'h HeaderMap) -> Option<&'h str> {
         let (scheme, token) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
         // If origins are listed, requests from other origins were refused earlier.
-        let is_ours = || {
+        let is_trusted_origin = || {
             !self.allows_any_origin
                 || AllowedOrigins::Listed(Vec::new()).check(headers, SameOriginCheckContext::default())
                     != OriginVerdict::Refused
         };
-        let counts = scheme.eq_ignore_ascii_case("bearer") && is_ours();
-        counts.then(|| token.trim())
+        (scheme.eq_ignore_ascii_case("bearer") && is_trusted_origin()).then(|| token.trim())
     }
 
     /// Returns the identity that a client's token names, or `None` for a guest, who has no token. A client with a wrong

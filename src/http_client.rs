@@ -66,8 +66,7 @@ impl HttpClient {
     /// # Errors
     /// If `uri` is an `https://` address and the machine has no certificates.
     pub fn from_env(uri: &Uri) -> Result<Self, String> {
-        let proxy = Some(Matcher::from_env()).filter(|_| uri.scheme() == Some(&Scheme::HTTPS));
-        let proxy = proxy.and_then(|proxy| proxy.intercept(uri));
+        let proxy = if uri.scheme() == Some(&Scheme::HTTPS) { Matcher::from_env().intercept(uri) } else { None };
         let dialed = proxy.as_ref().map_or(uri, |proxy| proxy.uri()).host().map(resolver::host);
         let tunnel = proxy.map(|proxy| {
             let tunnel = Tunnel::new(proxy.uri().clone(), TcpConnector::default());

@@ -63,7 +63,9 @@ struct CertResolver {
 
 impl ResolvesServerCert for CertResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        if let Some((guard, name)) = self.guard.get().zip(hello.server_name()) {
+        if let Some(guard) = self.guard.get()
+            && let Some(name) = hello.server_name()
+        {
             guard.lock().count_request(name);
         }
         Some(self.key.read().clone())
@@ -162,8 +164,13 @@ impl PortTls {
         let Some(guard) = self.current.guard.get() else { return };
         loop {
             tokio::time::sleep(CERT_POLL_INTERVAL).await;
-            let held_back = guard.lock().held_back.take_if(|_| self.expiry.has_expired());
-            if let Some(Err(why)) = held_back.map(|(next, _)| self.install(&next)) {
+            let held_back = {
+                let mut guard = guard.lock();
+                if self.expiry.has_expired() { guard.held_back.take() } else { None }
+            };
+            if let Some((next, _)) = held_back
+                && let Err(why) = self.install(&next)
+            {
                 tracing::warn!("{why}");
             }
         }
@@ -228,20 +235,20 @@ fn parse_certified_key(cert: &Path, key: &Path, contents: &[String]) -> Result<A
             cert.display()
         )
     })?;
-    let of_key = |why: &str| format!("{} {why}", key.display());
+    let key_error = |why: &str| format!("{} {why}", key.display());
     let private = PrivateKeyDer::from_pem_slice(private.as_bytes()).map_err(|error| match error {
         _ if private.contains("ENCRYPTED") => {
-            of_key("is encrypted; \"openssl pkey -in FILE -out NEW\" writes the key without a password")
+            key_error("is encrypted; \"openssl pkey -in FILE -out NEW\" writes the key without a password")
         }
-        pem::Error::NoItemsFound => of_key("contains no PEM private key, such as -----BEGIN PRIVATE KEY-----"),
-        _ => of_key("contains a private key that is truncated or damaged"),
+        pem::Error::NoItemsFound => key_error("contains no PEM private key, such as -----BEGIN PRIVATE KEY-----"),
+        _ => key_error("contains a private key that is truncated or damaged"),
     })?;
-    let unusable = |error| of_key(&format!("and {} cannot be used: {error}", cert.display()));
+    let unusable = |error| key_error(&format!("and {} cannot be used: {error}", cert.display()));
     let private = crypto_provider().key_provider.load_private_key(private).map_err(unusable)?;
     let fits = |leaf: &CertificateDer<'static>| CertifiedKey::new(vec![leaf.clone()], private.clone()).keys_match();
     let leaf = chain.iter().position(|leaf| fits(leaf).is_ok()).ok_or_else(|| match fits(&chain[0]) {
         Err(error) if !matches!(error, rustls::Error::InconsistentKeys(_)) => unusable(error),
-        _ => of_key(&format!("is not the key of the certificate in {}: provide a matching pair", cert.display())),
+        _ => key_error(&format!("is not the key of the certificate in {}: provide a matching pair", cert.display())),
     })?;
     let chain = certificate::order_certificate_chain(chain, leaf);
     Ok(Arc::new(CertifiedKey::new(chain, private)))
@@ -256,13 +263,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let cert = directory.path().join("cert.pem");
         let key = directory.path().join("key.pem");
-        let made = || rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
-        let old = made();
-        let new = made();
+        let generate = || rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+        let old = generate();
+        let new = generate();
         std::fs::write(&cert, old.cert.pem()).unwrap();
         std::fs::write(&key, old.signing_key.serialize_pem()).unwrap();
         let tls = PortTls::open(&cert, &key).unwrap();
-        let [old_key, new_key] = [&old, &new].map(|made| made.signing_key.serialize_pem());
+        let [old_key, new_key] = [&old, &new].map(|pair| pair.signing_key.serialize_pem());
         for broken in ["-----BEGIN CERTIFICATE-----\nhalf".to_owned(), String::new(), new.cert.pem()] {
             assert!(tls.reload(&[broken, old_key.clone()]).is_err());
             assert_eq!(tls.certificates(), [old.cert.der().clone()]);

@@ -85,8 +85,8 @@ impl Claims<'_> {
     /// # Errors
     /// If the token has it twice: other programs might read the first one, and this server the last.
     fn get_nullable(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
-        let mut named = self.0.members().filter(|(other, _)| *other == name);
-        match (named.next(), named.next()) {
+        let mut occurrences = self.0.members().filter(|(other, _)| *other == name);
+        match (occurrences.next(), occurrences.next()) {
             (None, _) => Ok(None),
             (Some((_, json)), None) => serde_json::from_str(json).map(Some).map_err(|_| TokenRefusal::Malformed),
             _ => Err(TokenRefusal::Malformed),
@@ -96,13 +96,13 @@ impl Claims<'_> {
     /// The claim with the rights `name`. Some login services drop claims whose names are not URLs, so a URL that ends
     /// in this name counts as the name.
     fn rights_claim(&self, name: &str) -> Result<Option<Value>, TokenRefusal> {
-        let is_address = |other: &str| {
+        let is_url_form = |other: &str| {
             let rest = other.strip_suffix(name).and_then(|rest| rest.strip_suffix('/'));
             rest.is_some_and(|rest| rest.contains("://"))
         };
-        let mut addresses = self.0.members().map(|(other, _)| other).filter(|other| is_address(other));
-        match (self.get_nullable(name)?, addresses.next(), addresses.next()) {
-            (None, Some(address), None) => self.get_nullable(address),
+        let mut urls = self.0.members().map(|(other, _)| other).filter(|other| is_url_form(other));
+        match (self.get_nullable(name)?, urls.next(), urls.next()) {
+            (None, Some(url), None) => self.get_nullable(url),
             (None, Some(_), Some(_)) => Err(TokenRefusal::Malformed),
             (claim, ..) => Ok(claim),
         }
@@ -128,10 +128,10 @@ impl ClaimRules {
         signed: &SignatureCheckedClaims,
         [time, witness]: [Duration; 2],
     ) -> Result<Identity, TokenRefusal> {
-        let is_of_time = |why: &TokenRefusal| matches!(why, TokenRefusal::Expired | TokenRefusal::Early);
+        let is_time_refusal = |why: &TokenRefusal| matches!(why, TokenRefusal::Expired | TokenRefusal::Early);
         self.check_signed(signed, time).map_err(|why| match self.check_signed(signed, witness) {
             Err(other) if other == why => why,
-            _ if is_of_time(&why) => TokenRefusal::Clocks,
+            _ if is_time_refusal(&why) => TokenRefusal::Clocks,
             _ => why,
         })
     }
@@ -154,16 +154,18 @@ impl ClaimRules {
         }
         let issuer = claims.get("iss")?;
         let issuer = issuer.as_ref().and_then(Value::as_str);
-        if !self.issuers.is_empty() && !issuer.is_some_and(|issuer| self.issuers.iter().any(|known| known == issuer)) {
+        if !self.issuers.is_empty()
+            && !issuer.is_some_and(|issuer| self.issuers.iter().any(|allowed| allowed == issuer))
+        {
             return Err(TokenRefusal::Issuer);
         }
         let aud = claims.get("aud")?;
         // Some login services omit `aud`, and name the token's application in `client_id` or `azp`.
-        let program = match aud {
+        let application = match aud {
             None if *is_key_published || !self.audiences.is_empty() => claims.get("client_id")?.or(claims.get("azp")?),
             _ => None,
         };
-        match aud.or(program) {
+        match aud.or(application) {
             Some(_) if self.audiences.is_empty() => return Err(TokenRefusal::NoAudience),
             None if self.audiences.is_empty() => {}
             Some(audience) if self.accepts_audience(&audience) => {}
@@ -176,13 +178,13 @@ impl ClaimRules {
         let rights = self.rights.with_claimed_patterns(claimed).map_err(TokenRefusal::Claim)?;
         let rights =
             rights.with_read_only_claim(claims.rights_claim(READ_ONLY_CLAIM)?.as_ref()).map_err(TokenRefusal::Claim)?;
-        let wrong = |sub, other| TokenRefusal::Claim(if user == "sub" { sub } else { other });
-        let user = claims.get(user)?.ok_or(wrong("sub is missing", "the one of jwt.user-claim is missing"))?;
-        let user = parse_user_name(&user).ok_or(wrong(
+        let invalid_user = |if_sub, if_custom| TokenRefusal::Claim(if user == "sub" { if_sub } else { if_custom });
+        let user = claims.get(user)?.ok_or(invalid_user("sub is missing", "the one of jwt.user-claim is missing"))?;
+        let user = parse_user_name(&user).ok_or(invalid_user(
             "sub is neither text nor a whole number",
             "the one of jwt.user-claim is neither text nor a whole number",
         ))?;
-        let user = User::new(&user).ok_or(wrong(
+        let user = User::new(&user).ok_or(invalid_user(
             "sub is not 1 to 128 bytes without control characters",
             "the one of jwt.user-claim is not 1 to 128 bytes without control characters",
         ))?;
@@ -204,8 +206,12 @@ impl ClaimRules {
     }
 
     fn accepts_audience(&self, aud: &Value) -> bool {
-        let is_ours = |one: &Value| one.as_str().is_some_and(|one| self.audiences.iter().any(|known| known == one));
-        aud.as_array().map_or_else(|| is_ours(aud), |several| several.iter().any(is_ours))
+        let is_accepted =
+            |value: &Value| value.as_str().is_some_and(|name| self.audiences.iter().any(|allowed| allowed == name));
+        match aud.as_array() {
+            Some(values) => values.iter().any(is_accepted),
+            None => is_accepted(aud),
+        }
     }
 }
 
@@ -221,10 +227,10 @@ pub fn parse_claim_timestamp(value: &Value) -> Option<Duration> {
     Some(Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX))
 }
 
-/// Reads the member `name` as the data that others may see of a user: an object or a string. Any other value counts as
-/// `null`, because an invalid picture or status must not lock its user out. `None` if there is no such member.
-pub fn extract_user_info(of: &RawJsonObject, name: Option<&str>) -> Option<String> {
-    let info = json::minify_json(of.get(name?)?);
+/// Reads the member `name` as the user data that others may see: an object or a string. Any other value counts as
+/// `null`, because an invalid picture or status must not lock the user out. `None` if there is no such member.
+pub fn extract_user_info(object: &RawJsonObject, name: Option<&str>) -> Option<String> {
+    let info = json::minify_json(object.get(name?)?);
     let is_valid =
         info.starts_with(['{', '"']) && info.len() <= USER_INFO_BYTES_MAX && !json::is_nested_too_deep(&info);
     Some(if is_valid { info } else { "null".to_owned() })

@@ -44,7 +44,7 @@ pub fn parse_hmac_secrets(text: &str) -> Result<Vec<TokenKey>, String> {
             "it contains the publicly known sample secret from jwt.io; \"moim token secret\" generates one".to_owned()
         );
     }
-    if let Some(why) = why_text_is_no_secret(secret) {
+    if let Some(why) = why_text_is_not_a_secret(secret) {
         return Err(format!(
             "{why}. If it really is a secret, write it as {{ \"kty\": \"oct\", \"k\": \"the secret in base64\" }}"
         ));
@@ -60,34 +60,34 @@ pub fn parse_hmac_secrets(text: &str) -> Result<Vec<TokenKey>, String> {
     }
 }
 
-/// Reason why a text is no secret, as the end of a sentence that begins with the file's name.
-fn why_text_is_no_secret(text: &str) -> Option<&'static str> {
+/// Explains why `text` is not a secret, worded to follow the file's name in a sentence.
+fn why_text_is_not_a_secret(text: &str) -> Option<&'static str> {
     let is_file = || {
         KEY_FILE_EXTENSIONS.iter().any(|ending| text.ends_with(ending))
-            || text.starts_with('/') && Path::new(text).exists()
+            || (text.starts_with('/') && Path::new(text).exists())
     };
-    let packed: String = text.split_whitespace().collect();
-    match () {
-        () if text.contains("://") => Some("it contains a URL: put the URL itself in jwt.keys"),
-        () if text.starts_with("ssh-")
-            || text.split_whitespace().nth(1).is_some_and(|word| word.starts_with("AAAA")) =>
-        {
-            Some("it contains an SSH key; \"ssh-keygen -e -m PKCS8 -f FILE\" writes its public key as PEM")
-        }
-        () if text.starts_with('<') => Some("it contains an XML key; use PEM or a JWK"),
-        () if text.starts_with("eyJ") && text.matches('.').count() == 2 => {
-            Some("it contains a token instead of the key that signs tokens")
-        }
-        () if is_file() => Some("it contains the name of another file: put that name in jwt.keys"),
-        () if looks_like_key_fingerprint(text) => Some("it contains a key's fingerprint instead of the key"),
-        () => decode_hex_and_base64(&packed).find_map(|bytes| why_bytes_are_no_secret(&bytes)),
+    if text.contains("://") {
+        Some("it contains a URL: put the URL itself in jwt.keys")
+    } else if text.starts_with("ssh-") || text.split_whitespace().nth(1).is_some_and(|word| word.starts_with("AAAA")) {
+        Some("it contains an SSH key; \"ssh-keygen -e -m PKCS8 -f FILE\" writes its public key as PEM")
+    } else if text.starts_with('<') {
+        Some("it contains an XML key; use PEM or a JWK")
+    } else if text.starts_with("eyJ") && text.matches('.').count() == 2 {
+        Some("it contains a token instead of the key that signs tokens")
+    } else if is_file() {
+        Some("it contains the name of another file: put that name in jwt.keys")
+    } else if looks_like_key_fingerprint(text) {
+        Some("it contains a key's fingerprint instead of the key")
+    } else {
+        let packed: String = text.split_whitespace().collect();
+        decode_hex_and_base64(&packed).find_map(|bytes| why_bytes_are_not_a_secret(&bytes))
     }
 }
 
 /// True for a hash with its algorithm's name in front, or in pairs of hex digits.
 fn looks_like_key_fingerprint(text: &str) -> bool {
     let is_pair = |pair: &str| pair.len() == 2 && pair.chars().all(|c| c.is_ascii_hexdigit());
-    text.starts_with("SHA256:") || text.contains(':') && text.split(':').all(is_pair)
+    text.starts_with("SHA256:") || (text.contains(':') && text.split(':').all(is_pair))
 }
 
 /// Decodes a text as hex and as base 64, and returns each result. The text may be truncated.
@@ -101,16 +101,17 @@ fn decode_hex_and_base64(text: &str) -> impl Iterator<Item = Vec<u8>> {
     from_hex.into_iter().chain(from_base64)
 }
 
-/// Reason why a text with these bytes is no secret.
-fn why_bytes_are_no_secret(bytes: &[u8]) -> Option<&'static str> {
+/// Explains why text that decodes to these bytes is not a secret.
+fn why_bytes_are_not_a_secret(bytes: &[u8]) -> Option<&'static str> {
     let text = bytes.trim_ascii_start();
-    match () {
-        () if Der::detect(bytes).is_some() => Some(MISSING_PEM_HEADER_ERROR),
-        () if text.starts_with(b"{\"") || text.starts_with(b"-----BEGIN") => {
-            Some("it contains a key in base64: \"base64 -d FILE > NEW\" decodes it")
-        }
-        () if looks_like_rsa_modulus(bytes) => Some("it contains only part of an RSA key; use PEM or a JWK"),
-        () => None,
+    if Der::detect(bytes).is_some() {
+        Some(MISSING_PEM_HEADER_ERROR)
+    } else if text.starts_with(b"{\"") || text.starts_with(b"-----BEGIN") {
+        Some("it contains a key in base64: \"base64 -d FILE > NEW\" decodes it")
+    } else if looks_like_rsa_modulus(bytes) {
+        Some("it contains only part of an RSA key; use PEM or a JWK")
+    } else {
+        None
     }
 }
 

@@ -83,7 +83,13 @@ struct AuthHookOutage {
     last_response: Option<Instant>,
 }
 
-/// Reason why there is no valid response about a client.
+/// A valid response from the backend.
+enum BackendDecision {
+    Admitted(Identity, Box<AuthHookResponse>),
+    Refused(String),
+}
+
+/// Why there is no valid response about a client.
 #[derive(Debug)]
 enum AuthHookFailure {
     /// There is no response: the connection failed, the request timed out, or a balancer reports that.
@@ -211,42 +217,39 @@ impl AuthHookClient {
         let body = self.request_body(request);
         let request_hash = hash_hook_request(request.namespace, &body);
         let cached = note.and_then(|note| serde_json::from_slice::<CachedAuthHookResponse>(&note).ok());
-        let known = cached.as_ref().and_then(|cached| self.identity_from_response(&cached.answer, now).ok());
-        let known = known.map(|identity| AuthHookAdmission { identity, note: None });
-        let known = match (known, cached) {
-            (Some(known), Some(cached)) => {
-                let is_fresh = now < Duration::from_secs(cached.at).saturating_add(self.cache_ttl);
-                // The responses of a former `hook.url` would hide that the new one refuses everybody.
-                let is_own = cached.by.is_none_or(|by| by == self.url_fingerprint) || self.has_admitted.load(Relaxed);
-                if cached.of == request_hash && (is_fresh && is_own || self.is_backend_down()) {
-                    return Ok(known);
-                }
-                Some(known)
+        let mut fallback = None;
+        if let Some(cached) = cached
+            && let Ok(identity) = self.identity_from_response(&cached.answer, now)
+        {
+            let admission = AuthHookAdmission { identity, note: None };
+            let is_fresh = now < Duration::from_secs(cached.at).saturating_add(self.cache_ttl);
+            // Cached responses from a previous `hook.url` could hide that the new one refuses everyone.
+            let is_trusted = cached.by.is_none_or(|by| by == self.url_fingerprint) || self.has_admitted.load(Relaxed);
+            if cached.of == request_hash && ((is_fresh && is_trusted) || self.is_backend_down()) {
+                return Ok(admission);
             }
-            _ => None,
-        };
+            fallback = Some(admission);
+        }
         let begun = Instant::now();
         let result = self.authenticate(body, request.address, now).await;
-        observe(
-            match &result {
-                Ok(Ok(_)) => HookOutcome::LetIn,
-                Ok(Err(_)) => HookOutcome::Refused,
-                Err(_) => HookOutcome::Failed,
-            },
-            begun.elapsed(),
-        );
+        let outcome = match &result {
+            Ok(BackendDecision::Admitted(..)) => HookOutcome::LetIn,
+            Ok(BackendDecision::Refused(_)) => HookOutcome::Refused,
+            Err(_) => HookOutcome::Failed,
+        };
+        observe(outcome, begun.elapsed());
         match result {
-            Ok(Ok((identity, response))) => {
+            Ok(BackendDecision::Admitted(identity, response)) => {
                 self.has_admitted.store(true, Relaxed);
                 let by = Some(self.url_fingerprint.clone());
-                let cached = CachedAuthHookResponse { at: now.as_secs(), of: request_hash, by, answer: response };
+                let cached = CachedAuthHookResponse { at: now.as_secs(), of: request_hash, by, answer: *response };
                 Ok(AuthHookAdmission { identity, note: serde_json::to_vec(&cached).ok() })
             }
-            Ok(Err(reason)) => Err(AuthHookDenial::Final(reason)),
+            Ok(BackendDecision::Refused(reason)) => Err(AuthHookDenial::Final(reason)),
             Err(AuthHookFailure::Unreachable(_)) if !self.has_responded_since(begun) => {
-                known.ok_or(AuthHookDenial::Passing)
+                fallback.ok_or(AuthHookDenial::Passing)
             }
-            Err(AuthHookFailure::ServerError(_)) if self.is_backend_down() => known.ok_or(AuthHookDenial::Passing),
+            Err(AuthHookFailure::ServerError(_)) if self.is_backend_down() => fallback.ok_or(AuthHookDenial::Passing),
             Err(_) => Err(AuthHookDenial::Passing),
         }
     }
@@ -257,7 +260,7 @@ impl AuthHookClient {
         mut body: Value,
         address: IpAddr,
         now: Duration,
-    ) -> Result<Result<(Identity, AuthHookResponse), String>, AuthHookFailure> {
+    ) -> Result<BackendDecision, AuthHookFailure> {
         body["address"] = address.to_canonical().to_string().into();
         let request = JsonRequest {
             headers: HeaderMap::new(),
@@ -272,12 +275,12 @@ impl AuthHookClient {
             .await
             .map_err(|busy| AuthHookFailure::Inconclusive(busy.to_string()))?;
         let response = self.endpoint.post(request).await;
-        let is_connect = matches!(response, Err(RequestFailure::Connect(_)));
+        let is_connect_failure = matches!(response, Err(RequestFailure::Connect(_)));
         let result = match response {
             Ok(response) => self.parse_response(response.status(), response.body(), now),
             Err(why) => Err(AuthHookFailure::Unreachable(why.to_string())),
         };
-        self.record_result(&result, address, is_connect);
+        self.record_result(&result, address, is_connect_failure);
         *self.failed_request.lock() = (!self.failures.has_responded()).then_some((body, address));
         result
     }
@@ -290,12 +293,7 @@ impl AuthHookClient {
         }
     }
 
-    fn parse_response(
-        &self,
-        code: StatusCode,
-        body: &[u8],
-        now: Duration,
-    ) -> Result<Result<(Identity, AuthHookResponse), String>, AuthHookFailure> {
+    fn parse_response(&self, code: StatusCode, body: &[u8], now: Duration) -> Result<BackendDecision, AuthHookFailure> {
         let status = code.as_u16();
         match code {
             // Some frameworks respond to every POST with 201.
@@ -308,10 +306,10 @@ impl AuthHookClient {
                 let identity = self
                     .identity_from_response(&response, now)
                     .map_err(|why| inconclusive(format!("admits nobody: {why}")))?;
-                Ok(Ok((identity, response)))
+                Ok(BackendDecision::Admitted(identity, Box::new(response)))
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN if is_app_refusal(code, body) => {
-                Ok(Err(refusal_message(&parse_object(body))))
+                Ok(BackendDecision::Refused(refusal_message(&parse_object(body))))
             }
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(AuthHookFailure::Inconclusive(format!(
                 "status {status} with an HTML or text body, probably from a firewall or a CSRF check. To refuse a \
@@ -369,7 +367,7 @@ impl AuthHookClient {
         self.outage.lock().last_response.is_some_and(|at| at >= begun)
     }
 
-    fn record_result<T>(&self, result: &Result<T, AuthHookFailure>, address: IpAddr, is_connect: bool) {
+    fn record_result<T>(&self, result: &Result<T, AuthHookFailure>, address: IpAddr, is_connect_failure: bool) {
         let mut outage = self.outage.lock();
         let why = match result {
             Err(AuthHookFailure::Unreachable(why) | AuthHookFailure::ServerError(why)) => {
@@ -394,7 +392,7 @@ impl AuthHookClient {
         if self.log_throttle.is_due(&why) {
             tracing::error!("{why}");
         }
-        self.failures.record_failure(why, is_connect);
+        self.failures.record_failure(why, is_connect_failure);
     }
 }
 

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 
 use super::{
     key_file::{self, KeySet},
-    token_key::{CURVES, TokenKey},
+    token_key::{CURVES, TokenKey, UNCOMPRESSED_POINT},
 };
 
 /// Base 64 with or without padding. RFC 7515 forbids padding, but some programs write it.
@@ -137,7 +137,7 @@ fn key_from_jwk(jwk: &Jwk) -> Result<Option<TokenKey>, String> {
         ("oct", _) => TokenKey::secret(&field("k", &jwk.k)?),
         ("RSA", _) => TokenKey::rsa(&field("n", &jwk.n)?, &field("e", &jwk.e)?),
         ("EC", Some(name)) if let Some(curve) = CURVES.iter().find(|curve| curve.name == name) => {
-            TokenKey::ecdsa(curve, &[vec![4], field("x", &jwk.x)?, field("y", &jwk.y)?].concat())
+            TokenKey::ecdsa(curve, &[vec![UNCOMPRESSED_POINT], field("x", &jwk.x)?, field("y", &jwk.y)?].concat())
         }
         ("OKP", Some("Ed25519")) => TokenKey::ed25519(&field("x", &jwk.x)?),
         _ => Err(unsupported()),

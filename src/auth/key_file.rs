@@ -131,8 +131,9 @@ fn parse_public_key(der: &[u8]) -> Result<TokenKey, String> {
 fn parse_rsa_public(key: &[u8]) -> Result<TokenKey, String> {
     let numbers = || -> der::Result<_> {
         let mut reader = SliceReader::new(key)?;
-        let both = |reader: &mut _| -> der::Result<_> { Ok((UintRef::decode(reader)?, UintRef::decode(reader)?)) };
-        let numbers = reader.sequence(both)?;
+        let read_n_and_e =
+            |reader: &mut _| -> der::Result<_> { Ok((UintRef::decode(reader)?, UintRef::decode(reader)?)) };
+        let numbers = reader.sequence(read_n_and_e)?;
         reader.finish()?;
         Ok(numbers)
     };

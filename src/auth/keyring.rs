@@ -129,10 +129,8 @@ impl Keyring {
         for (index, content) in watcher.contents().iter().enumerate() {
             let name = redacted_path(&watcher.files()[index]);
             let is_deleted = watcher.is_deleted(index);
-            let (KeySet { keys, warnings: key_warnings }, failure) = match content
-                .clone()
-                .and_then(|content| parse_public_keys(&name, &content))
-            {
+            let parsed = content.clone().and_then(|content| parse_public_keys(&name, &content));
+            let (KeySet { keys, warnings: key_warnings }, failure) = match parsed {
                 Ok(keys) => (keys, None),
                 Err(why) if is_deleted && has_source => (KeySet::default(), Some(why)),
                 Err(why) if is_deleted && paths.len() > 1 => {
@@ -188,7 +186,7 @@ impl Keyring {
                 self.verify_with_known_keys(token)
                     .map_err(|why| if may_need_new_key(&why) && !has_fetched { TokenRefusal::NoKeys } else { why })
             }
-            known => known,
+            result => result,
         }
     }
 
@@ -262,21 +260,12 @@ impl Keyring {
 
     fn hash_keys(&self) -> String {
         let sources = self.sources();
-        let is_file = |index: usize| self.endpoints.iter().all(|(of, _)| *of != index);
-        let mut all: Vec<Vec<u8>> = sources
-            .iter()
-            .enumerate()
-            .flat_map(|(index, source)| {
-                if is_file(index) {
-                    source.keys.iter().map(TokenKey::fingerprint).collect()
-                } else {
-                    vec![source.name.clone().into_bytes()]
-                }
-            })
-            .collect();
-        all.sort_unstable();
-        all.dedup();
-        digest(&SHA256, &all.concat()).as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+        let (files, urls) = sources.split_at(self.file_count());
+        let file_keys = files.iter().flat_map(|file| &file.keys).map(TokenKey::fingerprint);
+        let mut parts: Vec<Vec<u8>> = file_keys.chain(urls.iter().map(|url| url.name.clone().into_bytes())).collect();
+        parts.sort_unstable();
+        parts.dedup();
+        digest(&SHA256, &parts.concat()).as_ref().iter().take(8).map(|byte| format!("{byte:02x}")).collect()
     }
 
     /// Reloads the files and refreshes the keys from URLs. Never returns.
@@ -309,17 +298,17 @@ impl Keyring {
         }
         self.fingerprint.write().take();
         self.has_polled.cancel();
-        let now = self.file_fingerprints();
-        if before.iter().any(|key| !now.contains(key)) {
+        let after = self.file_fingerprints();
+        if before.iter().any(|key| !after.contains(key)) {
             self.key_removed.notify_one();
         }
     }
 
-    /// Fetches the URLs, unless another task has begun to do so since `wanted`. Returns true if all of them have
-    /// responded with keys.
-    async fn fetch_endpoints(&self, wanted: Instant, for_token: bool) -> bool {
+    /// Fetches the URLs, unless another task has started a fetch since `requested_at`. Returns true if all of them
+    /// returned keys.
+    async fn fetch_endpoints(&self, requested_at: Instant, for_token: bool) -> bool {
         let mut last = self.last_fetch.lock().await;
-        if last.begun.is_none_or(|begun| begun < wanted) {
+        if last.begun.is_none_or(|begun| begun < requested_at) {
             if for_token {
                 if let Some(caused) = last.caused_by_token {
                     sleep_until(caused + KEY_FETCH_INTERVAL_MIN).await;
@@ -446,12 +435,9 @@ impl JwksEndpoint {
     async fn fetch(&self) -> Result<Vec<u8>, String> {
         let request = Request::get(&self.uri).body(Full::new(Bytes::new())).map_err(|error| error.to_string())?;
         let response = timeout(KEY_FETCH_TIMEOUT, self.client.fetch(request, KEY_RESPONSE_BYTES_MAX)).await;
-        match response
-            .map_err(|_| format!("no response within {} s", KEY_FETCH_TIMEOUT.as_secs()))?
-            .map(status_and_body)
-            .map_err(|error| error.why)?
-        {
-            // Everybody can read the page at this URL. If it were used as a secret, anybody could sign tokens with it.
+        let response = response.map_err(|_| format!("no response within {} s", KEY_FETCH_TIMEOUT.as_secs()))?;
+        match status_and_body(response.map_err(|error| error.why)?) {
+            // Anyone can read this URL, so if its content were used as a secret, anyone could sign tokens.
             (StatusCode::OK, body) if !key_file::is_pem_or_json(&body) => {
                 Err("its response is neither a JWKS nor PEM".to_owned())
             }
@@ -481,8 +467,11 @@ fn parse_public_keys(name: &str, content: &[u8]) -> Result<KeySet, String> {
             return Err("it publishes only a secret (kty oct), which anyone can read".to_owned());
         }
     }
-    // `count` goes through all keys, so that each private half is deleted, not only the first.
-    if keys.iter_mut().filter_map(|key| key.forget_private().then_some(())).count() > 0 {
+    let mut had_private_key = false;
+    for key in &mut keys {
+        had_private_key |= key.forget_private();
+    }
+    if had_private_key {
         tracing::warn!(
             "jwt.keys: {name} contains a private key, with which anybody who reads it can sign tokens. moim only needs \
              the public key: \"openssl pkey -in FILE -pubout\" writes it"

@@ -43,14 +43,14 @@ impl Role {
 
     /// True if this role has the rights of `other`.
     pub fn includes(self, other: Self) -> bool {
-        let is_below = match self {
+        let is_implied = match self {
             Self::Operate => true,
             Self::Backend => Self::Read.includes(other),
             Self::Read => Self::Monitor.includes(other),
             Self::Monitor => other == Self::Metrics,
             Self::Metrics | Self::Worker => false,
         };
-        self == other || is_below
+        self == other || is_implied
     }
 
     pub fn as_str(self) -> &'static str {
@@ -124,8 +124,11 @@ impl FromStr for Operator {
 
 fn parse_token_hash(text: &str) -> Option<[u8; 32]> {
     let digits: Vec<u8> = text.chars().map(|c| c.to_digit(16).map(|digit| digit as u8)).collect::<Option<_>>()?;
+    if digits.len() != 64 {
+        return None;
+    }
     let bytes: Vec<u8> = digits.chunks_exact(2).map(|pair| pair[0] << 4 | pair[1]).collect();
-    bytes.try_into().ok().filter(|_| digits.len() == 64)
+    bytes.try_into().ok()
 }
 
 /// The operators of `admin-tokens-file`.
@@ -133,7 +136,7 @@ fn parse_token_hash(text: &str) -> Option<[u8; 32]> {
 pub struct Operators {
     /// Watches no file if the port requires no tokens.
     watcher: FileWatcher,
-    known: RwLock<Vec<Operator>>,
+    operators: RwLock<Vec<Operator>>,
     changed: Notify,
 }
 
@@ -143,9 +146,9 @@ impl Operators {
     pub fn open(file: Option<&Path>) -> Result<Self, String> {
         let Some(file) = file else { return Ok(Self::default()) };
         let watcher = FileWatcher::open(vec![file.to_owned()], OPERATOR_FILE_POLL_INTERVAL);
-        let known = operators_file_text(&watcher.contents()[0]).and_then(|text| parse_operators(&text));
-        let known = known.map_err(|why| format!("--admin-tokens-file {}: {why}", redacted_path(file)))?;
-        Ok(Self { watcher, known: RwLock::new(known), ..Self::default() })
+        let operators = operators_file_text(&watcher.contents()[0]).and_then(|text| parse_operators(&text));
+        let operators = operators.map_err(|why| format!("--admin-tokens-file {}: {why}", redacted_path(file)))?;
+        Ok(Self { watcher, operators: RwLock::new(operators), ..Self::default() })
     }
 
     /// True if the port requires tokens.
@@ -156,9 +159,9 @@ impl Operators {
     /// Finds the operator with this token.
     pub fn find(&self, token: &str) -> Option<Operator> {
         let hash = Sha256::digest(token).into();
-        let known = self.known.read();
+        let operators = self.operators.read();
         // Compares with every line, so that the time taken does not depend on which one matches.
-        known
+        operators
             .iter()
             .filter(|operator| operator.matches_token_hash(&hash))
             .fold(None, |found, operator| found.or(Some(operator.clone())))
@@ -166,7 +169,7 @@ impl Operators {
 
     /// True if the file still names this operator, with the same role and token.
     pub fn contains(&self, operator: &Operator) -> bool {
-        self.known.read().contains(operator)
+        self.operators.read().contains(operator)
     }
 
     /// Waits until the list of operators changes.
@@ -187,11 +190,11 @@ impl Operators {
 
     /// Replaces the operators with those in the file's new text. An invalid text changes nothing.
     fn reload(&self, text: &str) -> Result<(), String> {
-        let read = parse_operators(text)?;
-        let mut known = self.known.write();
-        if *known != read {
-            tracing::info!("admin-tokens-file has changed; valid tokens from now on: {}", read.len());
-            *known = read;
+        let parsed = parse_operators(text)?;
+        let mut operators = self.operators.write();
+        if *operators != parsed {
+            tracing::info!("admin-tokens-file has changed; valid tokens from now on: {}", parsed.len());
+            *operators = parsed;
             self.changed.notify_waiters();
         }
         Ok(())
@@ -206,12 +209,12 @@ fn operators_file_text(content: &FileReadResult) -> Result<String, String> {
 /// cut off or is still being written.
 fn parse_operators(text: &str) -> Result<Vec<Operator>, String> {
     let lines = text.lines().map(str::trim).enumerate().filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    let read = |(at, line): (usize, &str)| line.parse().map_err(|why| format!("line {}: {why}", at + 1));
-    let known: Vec<Operator> = lines.map(read).collect::<Result<_, _>>()?;
-    if known.is_empty() {
+    let parse = |(index, line): (usize, &str)| line.parse().map_err(|why| format!("line {}: {why}", index + 1));
+    let operators: Vec<Operator> = lines.map(parse).collect::<Result<_, _>>()?;
+    if operators.is_empty() {
         Err("it lists no tokens; \"moim token admin --role operate\" writes a token and its line".to_owned())
     } else {
-        Ok(known)
+        Ok(operators)
     }
 }
 
@@ -225,7 +228,7 @@ mod tests {
         let probe = Operator::new("probe", Role::Metrics, "two");
         let text = format!("{ada}\n\n# Prometheus\n  {probe}\r\n");
         assert_eq!(parse_operators(&text), Ok(vec![ada.clone(), probe.clone()]));
-        let operators = Operators { known: RwLock::new(vec![ada.clone(), probe.clone()]), ..Operators::default() };
+        let operators = Operators { operators: RwLock::new(vec![ada.clone(), probe.clone()]), ..Operators::default() };
         assert_eq!((operators.find("one"), operators.find("two")), (Some(ada.clone()), Some(probe)));
         let hash = ada.to_string().rsplit(' ').next().map(str::to_owned).unwrap_or_default();
         for wrong in ["", "One", "one ", "on", &hash, hash.trim_start_matches(TOKEN_HASH_PREFIX)] {
@@ -237,7 +240,7 @@ mod tests {
     fn invalid_file_revokes_no_token() {
         let old = Operator::new("old", Role::Read, "one");
         let new = Operator::new("new", Role::Read, "two");
-        let operators = Operators { known: RwLock::new(vec![old.clone()]), ..Operators::default() };
+        let operators = Operators { operators: RwLock::new(vec![old.clone()]), ..Operators::default() };
         for broken in [String::new(), "nonsense".to_owned(), format!("{new}\nnonsense\n")] {
             assert!(operators.reload(&broken).is_err());
             assert_eq!((operators.find("one"), operators.find("two")), (Some(old.clone()), None));

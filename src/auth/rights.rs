@@ -53,9 +53,9 @@ impl Rights {
         if namespaces.is_none() && rooms.is_none() && read.is_none() {
             return Ok(self.clone());
         }
-        let claimed = |claim: Option<&Value>, otherwise: &GlobPatterns, wrong| match claim {
-            Some(patterns) => GlobPatterns::read(patterns).ok_or(wrong),
-            None => Ok(otherwise.clone()),
+        let claimed = |claim: Option<&Value>, default: &GlobPatterns, error| match claim {
+            Some(patterns) => GlobPatterns::read(patterns).ok_or(error),
+            None => Ok(default.clone()),
         };
         Ok(Arc::new(Self {
             namespaces: claimed(namespaces, &self.namespaces, "namespaces is no array of patterns")?,
@@ -96,8 +96,13 @@ impl Rights {
     }
 
     fn token_rights(&self, covers: impl Fn(&GlobPatterns) -> bool) -> TokenRights {
-        let lists = [(&self.rooms, Right::Write), (&self.read, Right::Read)];
-        let listed = lists.into_iter().find(|(patterns, _)| covers(patterns)).map_or(Right::None, |(_, right)| right);
+        let listed = if covers(&self.rooms) {
+            Right::Write
+        } else if covers(&self.read) {
+            Right::Read
+        } else {
+            Right::None
+        };
         TokenRights { listed, is_read_only: self.is_read_only() }
     }
 
@@ -152,8 +157,8 @@ fn glob_matches(pattern: &str, name: &str) -> bool {
     let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
     // Each part is matched at its first occurrence, which leaves most of the name for the parts after it.
     for part in middle.split('*') {
-        let Some((_, behind)) = name.split_once(part) else { return false };
-        name = behind;
+        let Some((_, remainder)) = name.split_once(part) else { return false };
+        name = remainder;
     }
     name.ends_with(end)
 }

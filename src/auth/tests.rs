@@ -1,3 +1,5 @@
+//! Tests key file parsing, token signatures, claim checks and key rotation.
+
 use base64::{
     Engine,
     engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD},
@@ -13,7 +15,9 @@ use serde_json::{Value, json};
 use super::{claims::SignatureCheckedClaims, keyring::DELETION_DEBOUNCE_POLLS, *};
 
 const TEST_SECRET: &str = "a secret of more than thirty-two bytes";
-const TEST_NOW_UNIX_SECONDS: u64 = 1_767_225_600;
+/// The current time in these tests, in seconds since the Unix epoch.
+const NOW: u64 = 1_767_225_600;
+const SPKI_HEADER_BYTES: usize = 12;
 
 /// Generates a P-256 and an Ed25519 private key, as PEM.
 fn generate_key_pairs() -> [String; 2] {
@@ -35,8 +39,12 @@ fn key_file_error(file: impl AsRef<[u8]>) -> String {
 fn public_key_der(pair: &str) -> Vec<u8> {
     let der = pem::parse(pair).unwrap().into_contents();
     let pair = Ed25519KeyPair::from_pkcs8(&der).unwrap();
-    let head = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
+    let head: [u8; SPKI_HEADER_BYTES] = [0x30, 0x2a, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x03, 0x21, 0x00];
     [&head, ring::signature::KeyPair::public_key(&pair).as_ref()].concat()
+}
+
+fn public_jwk(pair: &str) -> Value {
+    json!({ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(&public_key_der(pair)[SPKI_HEADER_BYTES..]) })
 }
 
 fn assemble_jwt(header: &Value, claims: &Value, signature: &[u8]) -> String {
@@ -49,12 +57,12 @@ fn invalid_key_file_is_never_used_as_a_secret() {
     let [p256, ed25519] = generate_key_pairs();
     let spki = public_key_der(&ed25519);
     let pem = pem::encode(&Pem::new("PUBLIC KEY", spki.clone()));
-    let ssh = [&b"\0\0\0\x0bssh-ed25519\0\0\0 "[..], &spki[12..]].concat();
+    let ssh = [&b"\0\0\0\x0bssh-ed25519\0\0\0 "[..], &spki[SPKI_HEADER_BYTES..]].concat();
     let cut = |text: &str, characters: usize| text[..text.len() - characters].to_owned();
     let cases: [(&str, Vec<u8>, &str); 19] = [
         ("nothing", b" \n".into(), "empty"),
         ("a short secret", b"x".repeat(31), "has 31 bytes"),
-        ("white space is no part of a secret", format!("  {}\n\n", "x".repeat(31)).into(), "has 31 bytes"),
+        ("whitespace is not part of a secret", format!("  {}\n\n", "x".repeat(31)).into(), "has 31 bytes"),
         ("two lines", format!("{TEST_SECRET}\n{TEST_SECRET}").into(), "one line"),
         ("DER", spki.clone(), "openssl pkey"),
         ("PEM without its end", cut(&pem, 30).into(), "damaged"),
@@ -93,8 +101,7 @@ fn public_text_is_never_used_as_a_secret() {
     let spki = public_key_der(&ed25519);
     let base64 = STANDARD.encode(&spki);
     let pem = pem::encode(&Pem::new("PUBLIC KEY", spki.clone()));
-    let set =
-        json!({ "keys": [{ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(&spki[12..]) }] }).to_string();
+    let set = json!({ "keys": [public_jwk(&ed25519)] }).to_string();
     let hex: String = spki.iter().map(|byte| format!("{byte:02x}")).collect();
     let modulus: Vec<u8> = [&[0xff; 255][..], &[1]].concat();
     for text in [
@@ -145,9 +152,9 @@ fn secret_is_read_from_common_file_formats() {
         assert!(token::verify_token_signature(&token, keys_from_file_text(&file).iter()).is_ok(), "{file}");
         if let [whole, _] = &keys_from_file_text(&file)[..] {
             let token = token::create(whole, &claims).unwrap();
-            let of_line = TokenKey::secret(file.trim().as_bytes()).unwrap();
+            let line_key = TokenKey::secret(file.trim().as_bytes()).unwrap();
             assert!(
-                token::verify_token_signature(&token, [&of_line].into_iter()).is_ok(),
+                token::verify_token_signature(&token, [&line_key].into_iter()).is_ok(),
                 "some backends sign with the whole line"
             );
         }
@@ -156,10 +163,9 @@ fn secret_is_read_from_common_file_formats() {
 
 /// Login services publish unsupported keys beside those that sign tokens, and each service uses its own format.
 #[test]
-fn keys_are_read_as_login_services_publish_them() {
+fn unusable_keys_in_a_set_are_skipped() {
     let [_, pair] = generate_key_pairs();
-    let public = public_key_der(&pair);
-    let good = json!({ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(&public[12..]) });
+    let good = public_jwk(&pair);
     let with = |name: &str, value: Value| {
         let mut key = good.clone();
         key[name] = value;
@@ -177,14 +183,27 @@ fn keys_are_read_as_login_services_publish_them() {
         assert_eq!(keys_from_file_text(&json!({ "keys": [other, good, other] }).to_string()).len(), 1, "{other}");
         assert!(key_file::parse_key_file(json!({ "keys": [other] }).to_string().as_bytes()).is_err(), "{other}");
     }
-    // The newer name of the algorithm (RFC 9864).
-    let named = keys_from_file_text(&with("alg", json!("Ed25519")).to_string());
+}
+
+/// See RFC 9864.
+#[test]
+fn ed25519_is_accepted_as_the_newer_name_of_eddsa() {
+    let [_, pair] = generate_key_pairs();
+    let mut jwk = public_jwk(&pair);
+    jwk["alg"] = json!("Ed25519");
+    let keys = keys_from_file_text(&jwk.to_string());
     let claims = json!({ "sub": "ada" });
     let signed =
         format!("{}.{}", URL_SAFE_NO_PAD.encode(r#"{"alg":"Ed25519"}"#), URL_SAFE_NO_PAD.encode(claims.to_string()));
     let signature = keys_from_file_text(&pair)[0].sign(signed.as_bytes()).unwrap();
     let token = format!("{signed}.{}", URL_SAFE_NO_PAD.encode(signature));
-    assert_eq!(token::verify_token_signature(&token, named.iter()), Ok(claims.to_string().into_bytes()));
+    assert_eq!(token::verify_token_signature(&token, keys.iter()), Ok(claims.to_string().into_bytes()));
+}
+
+#[test]
+fn keys_are_read_as_login_services_publish_them() {
+    let [_, pair] = generate_key_pairs();
+    let claims = json!({ "sub": "ada" });
 
     let signer = rcgen::KeyPair::from_pem(&pair).unwrap();
     let certificate = rcgen::CertificateParams::default().self_signed(&signer).unwrap().pem();
@@ -258,7 +277,7 @@ fn key_accepts_each_algorithm_of_its_type() {
             URL_SAFE_NO_PAD.encode(sign(&Key::new(algorithm, TEST_SECRET.as_bytes()), text.as_bytes()))
         )
     };
-    let only = |algorithm: &str| {
+    let limited_to = |algorithm: &str| {
         keys_from_file_text(
             &json!({ "kty": "oct", "alg": algorithm, "k": URL_SAFE_NO_PAD.encode(TEST_SECRET) }).to_string(),
         )
@@ -266,13 +285,11 @@ fn key_accepts_each_algorithm_of_its_type() {
     for (name, algorithm) in [("HS256", HMAC_SHA256), ("HS384", HMAC_SHA384), ("HS512", HMAC_SHA512)] {
         let token = signed(name, algorithm);
         assert!(token::verify_token_signature(&token, keys_from_file_text(TEST_SECRET).iter()).is_ok(), "{name}");
-        assert!(token::verify_token_signature(&token, only(name).iter()).is_ok(), "{name}");
-        assert_eq!(
-            token::verify_token_signature(&token, only(if name == "HS256" { "HS512" } else { "HS256" }).iter()),
-            Err(TokenRefusal::Algorithm)
-        );
-        let made = token::create(&only(name)[0], &claims).unwrap();
-        assert!(token::verify_token_signature(&made, only(name).iter()).is_ok(), "{name}");
+        assert!(token::verify_token_signature(&token, limited_to(name).iter()).is_ok(), "{name}");
+        let other_keys = limited_to(if name == "HS256" { "HS512" } else { "HS256" });
+        assert_eq!(token::verify_token_signature(&token, other_keys.iter()), Err(TokenRefusal::Algorithm));
+        let created = token::create(&limited_to(name)[0], &claims).unwrap();
+        assert!(token::verify_token_signature(&created, limited_to(name).iter()).is_ok(), "{name}");
         let other = signed(if name == "HS256" { "HS384" } else { "HS256" }, algorithm);
         assert_eq!(
             token::verify_token_signature(&other, keys_from_file_text(TEST_SECRET).iter()),
@@ -287,7 +304,7 @@ fn key_and_not_token_header_decides_the_algorithm() {
     let [_, ed25519] = generate_key_pairs();
     let pem = pem::encode(&Pem::new("PUBLIC KEY", public_key_der(&ed25519)));
     let public_keys = keys_from_file_text(&pem);
-    let claims = json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 60 });
+    let claims = json!({ "sub": "ada", "exp": NOW + 60 });
     for public in [pem.as_bytes(), pem.trim().as_bytes(), &public_key_der(&ed25519)] {
         let token = token::create(&TokenKey::secret(public).unwrap(), &claims).unwrap();
         assert_eq!(token::verify_token_signature(&token, public_keys.iter()), Err(TokenRefusal::Algorithm));
@@ -302,8 +319,8 @@ fn key_and_not_token_header_decides_the_algorithm() {
         (json!({ "typ": "JWT" }), TokenRefusal::Malformed),
     ] {
         for signature in [&b""[..], &[0; 64]] {
-            let found = token::verify_token_signature(&assemble_jwt(&header, &claims, signature), public_keys.iter());
-            assert_eq!(found, Err(expected.clone()), "{header}");
+            let result = token::verify_token_signature(&assemble_jwt(&header, &claims, signature), public_keys.iter());
+            assert_eq!(result, Err(expected.clone()), "{header}");
         }
     }
     for other in ["<html><h1>502 Bad Gateway</h1></html>", "{\"error\":\"login\"}", "TypeError: Failed to fetch"] {
@@ -344,70 +361,45 @@ fn kid_selects_the_key_and_keys_without_id_match_any_kid() {
     }
 }
 
-#[test]
-fn claims_are_checked_for_time_issuer_audience_and_user() {
-    let rules = |issuers: &[&str], audiences: &[&str]| ClaimRules {
+fn claim_rules(issuers: &[&str], audiences: &[&str]) -> ClaimRules {
+    ClaimRules {
         issuers: issuers.iter().map(|name| (*name).to_owned()).collect(),
         audiences: audiences.iter().map(|name| (*name).to_owned()).collect(),
         leeway: Duration::from_secs(30),
         ..ClaimRules::default()
-    };
-    let any = rules(&[], &[]);
-    let strict = rules(&["login", "old"], &["chat"]);
-    let full = |issuer: Value, audience: Value| json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9, "iss": issuer, "aud": audience });
+    }
+}
+
+#[test]
+fn claims_are_checked_for_time_issuer_audience_and_user() {
+    let any = claim_rules(&[], &[]);
+    let strict = claim_rules(&["login", "old"], &["chat"]);
+    let full = |issuer: Value, audience: Value| json!({ "sub": "ada", "exp": NOW + 9, "iss": issuer, "aud": audience });
     let cases = [
-        (&any, json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9 }), Ok("ada")),
-        (
-            &any,
-            json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS as f64 + 0.5, "iss": "anybody", "scope": 7 }),
-            Ok("ada"),
-        ),
-        (&any, json!({ "sub": 42, "exp": TEST_NOW_UNIX_SECONDS + 9 }), Ok("42")),
+        (&any, json!({ "sub": "ada", "exp": NOW + 9 }), Ok("ada")),
+        (&any, json!({ "sub": "ada", "exp": NOW as f64 + 0.5, "iss": "anybody", "scope": 7 }), Ok("ada")),
+        (&any, json!({ "sub": 42, "exp": NOW + 9 }), Ok("42")),
         (&any, json!({ "sub": -9_007_199_254_740_991_i64, "exp": 1e300 }), Ok("-9007199254740991")),
-        (&any, json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS - 29 }), Ok("ada")),
-        (&any, json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS - 30 }), Err("token expired")),
+        (&any, json!({ "sub": "ada", "exp": NOW - 29 }), Ok("ada")),
+        (&any, json!({ "sub": "ada", "exp": NOW - 30 }), Err("token expired")),
         (&any, json!({ "sub": "ada", "exp": -1 }), Err("token expired")),
-        // JavaScript's `Date.now()` has milliseconds.
-        (&any, json!({ "sub": "ada", "exp": (TEST_NOW_UNIX_SECONDS - 99) * 1000 }), Err("token expired")),
-        (
-            &any,
-            json!({ "sub": "ada", "exp": (TEST_NOW_UNIX_SECONDS + 9) * 1000, "nbf": TEST_NOW_UNIX_SECONDS * 1000 }),
-            Ok("ada"),
-        ),
-        (&any, json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9, "nbf": TEST_NOW_UNIX_SECONDS + 30 }), Ok("ada")),
-        (
-            &any,
-            json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 99, "nbf": TEST_NOW_UNIX_SECONDS + 31 }),
-            Err("token not valid yet"),
-        ),
+        // JavaScript's `Date.now()` returns milliseconds.
+        (&any, json!({ "sub": "ada", "exp": (NOW - 99) * 1000 }), Err("token expired")),
+        (&any, json!({ "sub": "ada", "exp": (NOW + 9) * 1000, "nbf": NOW * 1000 }), Ok("ada")),
+        (&any, json!({ "sub": "ada", "exp": NOW + 9, "nbf": NOW + 30 }), Ok("ada")),
+        (&any, json!({ "sub": "ada", "exp": NOW + 99, "nbf": NOW + 31 }), Err("token not valid yet")),
         (&any, json!({ "sub": "ada" }), Err("bad claim: exp is missing")),
         (&any, json!({ "sub": "ada", "exp": null }), Err("bad claim: exp is missing")),
+        (&any, json!({ "sub": "ada", "exp": (NOW + 9).to_string() }), Err("bad claim: exp is no number of seconds")),
+        (&any, json!({ "sub": "ada", "exp": NOW + 9, "nbf": "0" }), Err("bad claim: nbf is no number of seconds")),
+        (&any, json!({ "exp": NOW + 9 }), Err("bad claim: sub is missing")),
+        (&any, json!({ "sub": ["ada"], "exp": NOW + 9 }), Err("bad claim: sub is neither text nor a whole number")),
+        (&any, json!({ "sub": 1.5, "exp": NOW + 9 }), Err("bad claim: sub is neither text nor a whole number")),
+        // Some services use ids that are too large for a JavaScript number.
+        (&any, json!({ "sub": u64::MAX, "exp": NOW + 9 }), Ok("18446744073709551615")),
         (
             &any,
-            json!({ "sub": "ada", "exp": (TEST_NOW_UNIX_SECONDS + 9).to_string() }),
-            Err("bad claim: exp is no number of seconds"),
-        ),
-        (
-            &any,
-            json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9, "nbf": "0" }),
-            Err("bad claim: nbf is no number of seconds"),
-        ),
-        (&any, json!({ "exp": TEST_NOW_UNIX_SECONDS + 9 }), Err("bad claim: sub is missing")),
-        (
-            &any,
-            json!({ "sub": ["ada"], "exp": TEST_NOW_UNIX_SECONDS + 9 }),
-            Err("bad claim: sub is neither text nor a whole number"),
-        ),
-        (
-            &any,
-            json!({ "sub": 1.5, "exp": TEST_NOW_UNIX_SECONDS + 9 }),
-            Err("bad claim: sub is neither text nor a whole number"),
-        ),
-        // Ids of some services have more digits than JavaScript can count.
-        (&any, json!({ "sub": u64::MAX, "exp": TEST_NOW_UNIX_SECONDS + 9 }), Ok("18446744073709551615")),
-        (
-            &any,
-            json!({ "sub": "", "exp": TEST_NOW_UNIX_SECONDS + 9 }),
+            json!({ "sub": "", "exp": NOW + 9 }),
             Err("bad claim: sub is not 1 to 128 bytes without control characters"),
         ),
         (&any, full(json!("login"), json!("chat")), Err("wrong audience: the server has no jwt.audience")),
@@ -421,34 +413,38 @@ fn claims_are_checked_for_time_issuer_audience_and_user() {
         (&strict, full(json!("login"), Value::Null), Err("wrong audience")),
     ];
     for (rules, claims, expected) in cases {
-        let found = rules.check(claims.to_string().as_bytes(), Duration::from_secs(TEST_NOW_UNIX_SECONDS));
-        let found = found.map(|identity| identity.user.as_str().to_owned()).map_err(|why| why.to_string());
-        assert_eq!(found.as_deref().map_err(String::as_str), expected, "{claims}");
+        let result = rules.check(claims.to_string().as_bytes(), Duration::from_secs(NOW));
+        let result = result.map(|identity| identity.user.as_str().to_owned()).map_err(|why| why.to_string());
+        assert_eq!(result.as_deref().map_err(String::as_str), expected, "{claims}");
     }
-    let renamed =
-        ClaimRules { names: ClaimNames { user: "user_id".to_owned(), ..ClaimNames::default() }, ..any.clone() };
-    let claims = json!({ "user_id": 7, "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9 }).to_string();
-    assert_eq!(
-        renamed.check(claims.as_bytes(), Duration::from_secs(TEST_NOW_UNIX_SECONDS)).unwrap().user.as_str(),
-        "7"
-    );
-    // A login service signs tokens for many applications with one key, and may name the application without `aud`.
-    let of = |program: &str| SignatureCheckedClaims {
-        json: json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9, "iss": "login", program: "shop" })
-            .to_string()
-            .into_bytes(),
-        is_key_published: true,
-        key: None,
-    };
-    for program in ["client_id", "azp"] {
-        let check = |rules: &ClaimRules| {
-            rules.check_signed(&of(program), Duration::from_secs(TEST_NOW_UNIX_SECONDS)).map(|_| ())
-        };
+}
+
+#[test]
+fn user_is_read_from_the_configured_claim() {
+    let names = ClaimNames { user: "user_id".to_owned(), ..ClaimNames::default() };
+    let rules = ClaimRules { names, ..claim_rules(&[], &[]) };
+    let claims = json!({ "user_id": 7, "sub": "ada", "exp": NOW + 9 }).to_string();
+    assert_eq!(rules.check(claims.as_bytes(), Duration::from_secs(NOW)).unwrap().user.as_str(), "7");
+}
+
+/// A login service signs tokens for many applications with one key, and may name the application without `aud`.
+#[test]
+fn client_id_or_azp_is_the_audience_if_the_key_is_published() {
+    let any = claim_rules(&[], &[]);
+    let strict = claim_rules(&["login", "old"], &["chat"]);
+    for claim in ["client_id", "azp"] {
+        let json = json!({ "sub": "ada", "exp": NOW + 9, "iss": "login", claim: "shop" }).to_string().into_bytes();
+        let signed = SignatureCheckedClaims { json, is_key_published: true, key: None };
+        let check = |rules: &ClaimRules| rules.check_signed(&signed, Duration::from_secs(NOW)).map(|_| ());
         assert_eq!([check(&any), check(&strict)], [Err(TokenRefusal::NoAudience), Err(TokenRefusal::Audience)]);
-        assert_eq!(check(&rules(&[], &["shop"])), Ok(()));
+        assert_eq!(check(&claim_rules(&[], &["shop"])), Ok(()));
     }
-    let twice = format!(r#"{{ "sub": "ada", "sub": "bob", "exp": {} }}"#, TEST_NOW_UNIX_SECONDS + 9);
-    assert_eq!(any.check(twice.as_bytes(), Duration::from_secs(TEST_NOW_UNIX_SECONDS)), Err(TokenRefusal::Malformed));
+}
+
+#[test]
+fn duplicate_claim_is_malformed() {
+    let twice = format!(r#"{{ "sub": "ada", "sub": "bob", "exp": {} }}"#, NOW + 9);
+    assert_eq!(claim_rules(&[], &[]).check(twice.as_bytes(), Duration::from_secs(NOW)), Err(TokenRefusal::Malformed));
 }
 
 #[test]
@@ -457,10 +453,8 @@ fn claimed_rights_override_configured_defaults() {
     let configured = Rights { namespaces: patterns(&["*"]), rooms: patterns(&["a"]), read: patterns(&["b"]) };
     let rules = ClaimRules { rights: Arc::new(configured.clone()), ..ClaimRules::default() };
     let check = |name: &str, value: Value| {
-        let claims = json!({ "sub": "ada", "exp": TEST_NOW_UNIX_SECONDS + 9, name: value });
-        rules
-            .check(claims.to_string().as_bytes(), Duration::from_secs(TEST_NOW_UNIX_SECONDS))
-            .map(|identity| (*identity.rights).clone())
+        let claims = json!({ "sub": "ada", "exp": NOW + 9, name: value });
+        rules.check(claims.to_string().as_bytes(), Duration::from_secs(NOW)).map(|identity| (*identity.rights).clone())
     };
     assert_eq!(check("other", json!(["c"])), Ok(configured.clone()));
     let renamed = check("https://chat.example/rooms", json!(["c"]));
@@ -507,22 +501,22 @@ async fn reload_applies_a_valid_key_file_and_ignores_an_invalid_one() {
     let new = TEST_SECRET.to_uppercase();
     std::fs::write(&path, &old).unwrap();
     let ring = Keyring::open(&[path.display().to_string()], false).unwrap();
-    let taken = async |secret: &str| {
+    let is_accepted = async |secret: &str| {
         let token = token::create(&TokenKey::secret(secret.as_bytes()).unwrap(), &json!({})).unwrap();
         ring.verify_token(&token).await.is_ok()
     };
-    assert!(taken(&old).await && !taken(&new).await);
+    assert!(is_accepted(&old).await && !is_accepted(&new).await);
     for broken in ["", "short", "-----BEGIN PUBLIC KEY-----"] {
         std::fs::write(&path, broken).unwrap();
         ring.reload_key_files(&FileWatcher::open(vec![path.clone()], Duration::ZERO));
-        assert!(taken(&old).await, "{broken:?}");
+        assert!(is_accepted(&old).await, "{broken:?}");
     }
     std::fs::remove_file(&path).unwrap();
     ring.reload_key_files(&FileWatcher::open(vec![path.clone()], Duration::ZERO));
-    assert!(taken(&old).await);
+    assert!(is_accepted(&old).await);
     std::fs::write(&path, &new).unwrap();
     ring.reload_key_files(&FileWatcher::open(vec![path.clone()], Duration::ZERO));
-    assert!(taken(&new).await && !taken(&old).await);
+    assert!(is_accepted(&new).await && !is_accepted(&old).await);
 }
 
 /// Two key files in one directory. The secret in each is its name, repeated.
@@ -564,7 +558,7 @@ impl RotatedKeys {
 }
 
 #[tokio::test]
-async fn key_ends_when_its_file_stays_deleted_and_returns_with_it() {
+async fn key_is_revoked_when_its_file_stays_deleted_and_returns_with_it() {
     let keys = RotatedKeys::new();
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
     for _ in 0..2 {
@@ -588,7 +582,7 @@ async fn key_ends_when_its_file_stays_deleted_and_returns_with_it() {
 }
 
 #[tokio::test]
-async fn token_waits_for_a_file_that_was_away_at_the_start() {
+async fn token_waits_for_a_file_that_was_missing_at_startup() {
     let keys = RotatedKeys::new();
     keys.delete("new");
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
@@ -599,7 +593,7 @@ async fn token_waits_for_a_file_that_was_away_at_the_start() {
 }
 
 #[tokio::test]
-async fn no_key_ends_while_no_other_file_is_usable() {
+async fn no_key_is_revoked_while_no_other_file_is_usable() {
     let keys = RotatedKeys::new();
     let ring = keys.open(RotatedKeys::NAMES).unwrap();
     RotatedKeys::NAMES.into_iter().for_each(|name| keys.delete(name));
@@ -608,7 +602,7 @@ async fn no_key_ends_while_no_other_file_is_usable() {
     assert!(ring.keeps_keys_of_lost_file(&old));
     keys.write("new");
     assert_eq!(keys.poll(&ring, DELETION_DEBOUNCE_POLLS - 1).await, [true, true], "the other file may follow");
-    assert!(!ring.keeps_keys_of_lost_file(&old), "it is deleted, and its keys are about to end");
+    assert!(!ring.keeps_keys_of_lost_file(&old), "it is deleted, and its keys are about to be revoked");
     assert_eq!(keys.poll(&ring, 1).await, [false, true]);
 }
 

@@ -126,17 +126,17 @@ pub fn verify_token_with_signer<'k>(
         return Err(TokenRefusal::Malformed);
     }
     let algorithm = jwk::canonical_jwt_algorithm(&header.alg);
-    let fitting: Vec<&TokenKey> = keys.filter(|key| key.accepts_algorithm(algorithm)).collect();
-    if fitting.is_empty() {
+    let compatible: Vec<&TokenKey> = keys.filter(|key| key.accepts_algorithm(algorithm)).collect();
+    if compatible.is_empty() {
         return Err(TokenRefusal::Algorithm);
     }
     // A key from a PEM file has no id, and may be the one that the token names.
-    let is_meant = |key: &TokenKey| key.id.is_none() || header.kid.is_none() || key.id == header.kid;
-    let mut meant = fitting.into_iter().filter(|key| is_meant(key)).peekable();
-    if meant.peek().is_none() {
+    let matches_kid = |key: &TokenKey| key.id.is_none() || header.kid.is_none() || key.id == header.kid;
+    let mut candidates = compatible.into_iter().filter(|key| matches_kid(key)).peekable();
+    if candidates.peek().is_none() {
         return Err(TokenRefusal::UnknownKey);
     }
-    let signer = meant.find(|key| key.has_signed(algorithm, signed.as_bytes(), &signature));
+    let signer = candidates.find(|key| key.has_signed(algorithm, signed.as_bytes(), &signature));
     signer.map(|key| (claims, key)).ok_or(TokenRefusal::Signature)
 }
 

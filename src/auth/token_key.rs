@@ -12,6 +12,8 @@ use ring::{
 /// Smallest size of a secret in bytes, which is the size of its HMAC (RFC 7518, 3.2).
 pub const HMAC_SECRET_BYTES_MIN: usize = 32;
 const RSA_BITS_MIN: usize = 2048;
+/// First byte of an uncompressed elliptic curve point.
+pub(super) const UNCOMPRESSED_POINT: u8 = 4;
 
 /// Algorithms of secrets. Java's jjwt chooses one by the length of the secret.
 const HMAC_ALGORITHMS: [(&str, hmac::Algorithm); 3] =
@@ -125,7 +127,7 @@ impl TokenKey {
 
     pub(super) fn ecdsa(curve: &'static Curve, point: &[u8]) -> Result<Self, String> {
         match point {
-            [4, coordinates @ ..] if coordinates.len() == 2 * curve.coordinate_bytes => {
+            [UNCOMPRESSED_POINT, coordinates @ ..] if coordinates.len() == 2 * curve.coordinate_bytes => {
                 Ok(Self::new(VerifyingKey::Ecdsa(curve, point.to_vec())))
             }
             _ => Err(format!("the point of the {} key is damaged or compressed", curve.name)),
@@ -204,10 +206,15 @@ impl TokenKey {
 
     /// True if the signature of `text` is this key's, made with this algorithm.
     pub fn has_signed(&self, algorithm: &str, text: &[u8], signature: &[u8]) -> bool {
+        if !self.accepts_algorithm(algorithm) {
+            return false;
+        }
         let checked = match &self.public {
-            _ if !self.accepts_algorithm(algorithm) => return false,
             VerifyingKey::Secret(secret) => hmac::verify(&hmac_key(algorithm, secret), text, signature),
-            VerifyingKey::Rsa(key) => key.verify(rsa_algorithm(algorithm).1, text, signature),
+            VerifyingKey::Rsa(key) => {
+                let (_, parameters, _) = rsa_algorithm(algorithm);
+                key.verify(parameters, text, signature)
+            }
             VerifyingKey::Ecdsa(curve, point) => {
                 UnparsedPublicKey::new(curve.verification, point).verify(text, signature)
             }
@@ -224,7 +231,8 @@ impl TokenKey {
         match self.private.as_ref()? {
             PrivateKey::Rsa(pair) => {
                 let mut signature = vec![0; pair.public().modulus_len()];
-                let signed = pair.sign(rsa_algorithm(self.algorithm()).2, &SystemRandom::new(), text, &mut signature);
+                let (_, _, encoding) = rsa_algorithm(self.algorithm());
+                let signed = pair.sign(encoding, &SystemRandom::new(), text, &mut signature);
                 signed.ok().map(|()| signature)
             }
             PrivateKey::Ecdsa(_, pair) => {
@@ -252,7 +260,7 @@ fn key_fingerprint(public: &VerifyingKey) -> Vec<u8> {
 }
 
 fn hmac_key(algorithm: &str, secret: &[u8]) -> hmac::Key {
-    let hash = HMAC_ALGORITHMS.iter().find(|(name, _)| *name == algorithm).unwrap_or(&HMAC_ALGORITHMS[0]).1;
+    let (_, hash) = HMAC_ALGORITHMS.into_iter().find(|(name, _)| *name == algorithm).unwrap_or(HMAC_ALGORITHMS[0]);
     hmac::Key::new(hash, secret)
 }
 

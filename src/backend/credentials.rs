@@ -20,12 +20,12 @@ impl BackendCredentials {
     /// # Errors
     /// If a file cannot be used.
     pub fn open(FullConfig { backend, webhook, .. }: &FullConfig) -> Result<Self, String> {
-        let of_webhook =
+        let webhook_headers =
             webhook.headers_file.as_deref().map(|file| HeaderFile::read("webhook.headers-file", Some(file)));
         Ok(Self {
             signer: Arc::new(RequestSigner::open(&backend.secret_file)?),
             headers: Arc::new(HeaderFile::read("backend.headers-file", backend.headers_file.as_deref())?),
-            webhook_headers: of_webhook.transpose()?.map(Arc::new),
+            webhook_headers: webhook_headers.transpose()?.map(Arc::new),
         })
     }
 
@@ -35,8 +35,8 @@ impl BackendCredentials {
 
     /// One warning for each setting whose files cannot be used now.
     pub fn warnings(&self) -> impl Iterator<Item = String> {
-        let of_webhook = self.webhook_headers.as_ref().map(|file| &file.watcher);
-        let watchers = [&self.signer.watcher, &self.headers.watcher].into_iter().chain(of_webhook);
+        let webhook_watcher = self.webhook_headers.as_ref().map(|file| &file.watcher);
+        let watchers = [&self.signer.watcher, &self.headers.watcher].into_iter().chain(webhook_watcher);
         watchers
             .filter_map(FileWatcher::reload_error)
             .map(|why| format!("{why}. The previous content stays in use, but this node would fail to restart"))
@@ -44,11 +44,11 @@ impl BackendCredentials {
 
     /// Reloads the files when they change. Never returns.
     pub async fn watch(&self) {
-        let of_webhook = async {
+        let watch_webhook_headers = async {
             if let Some(file) = &self.webhook_headers {
                 file.watch().await;
             }
         };
-        tokio::join!(self.signer.watch(), self.headers.watch(), of_webhook);
+        tokio::join!(self.signer.watch(), self.headers.watch(), watch_webhook_headers);
     }
 }

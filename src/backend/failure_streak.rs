@@ -48,7 +48,8 @@ impl FailureStreak {
 
     pub fn record_failure(&self, why: String, is_connect: bool) {
         let mut last = self.last.lock();
-        let earlier = last.take().filter(|(at, _)| at.elapsed() < RECENT_WINDOW).map_or(0, |(_, it)| it.count);
+        let earlier =
+            last.take().filter(|(at, _)| at.elapsed() < RECENT_WINDOW).map_or(0, |(_, failure)| failure.count);
         let failure = RecentFailure { why, age: Duration::ZERO, is_connect, count: earlier.saturating_add(1) };
         *last = Some((Instant::now(), failure));
     }

@@ -91,7 +91,10 @@ fn parse_headers(text: &str) -> Result<HeaderMap, String> {
 /// Errors contain no value, because it is a secret.
 fn parse_header(line: &str) -> Result<(HeaderName, HeaderValue), String> {
     const FORM: &str = "write a name, a colon and a value, without quotes, such as Authorization: Bearer TOKEN";
-    let (name, value) = line.split_once(':').filter(|_| !line.starts_with('\'')).ok_or(FORM)?;
+    if line.starts_with('\'') {
+        return Err(FORM.to_owned());
+    }
+    let (name, value) = line.split_once(':').ok_or(FORM)?;
     let name: HeaderName = name.trim().parse().map_err(|_| FORM)?;
     if RESERVED_HEADERS.contains(&name.as_str()) {
         return Err(format!("the header {name} cannot be set; remove this line"));
@@ -100,8 +103,10 @@ fn parse_header(line: &str) -> Result<(HeaderName, HeaderValue), String> {
     if value.is_empty() || value.starts_with(['"', '\'']) {
         return Err(FORM.to_owned());
     }
-    let parsed = HeaderValue::from_str(value).ok().filter(|_| value.is_ascii());
-    let mut parsed = parsed.ok_or("a value may have only printable ASCII characters; look for an invisible one")?;
+    let mut parsed = match HeaderValue::from_str(value) {
+        Ok(parsed) if value.is_ascii() => parsed,
+        _ => return Err("a value may have only printable ASCII characters; look for an invisible one".to_owned()),
+    };
     parsed.set_sensitive(true);
     Ok((name, parsed))
 }

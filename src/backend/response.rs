@@ -35,7 +35,7 @@ pub fn parse_verdict(status: StatusCode, body: &[u8]) -> ParsedResponse<Changes>
     if let Some(refusal) = parse_refusal(status, body) {
         return Ok(Err(refusal));
     }
-    let object = RawJsonObject::read(success_text(status, body)?).filter(|it| it.get("ok") == Some("true"));
+    let object = RawJsonObject::read(success_text(status, body)?).filter(|object| object.get("ok") == Some("true"));
     let object =
         object.ok_or_else(|| format!("status {} without {{ \"ok\": true }} allows nothing", status.as_u16()))?;
     let mut changes = Changes::default();
@@ -53,10 +53,15 @@ pub fn parse_verdict(status: StatusCode, body: &[u8]) -> ParsedResponse<Changes>
 
 /// Reads the response to a forwarded event as its ack.
 pub fn parse_ack(status: StatusCode, body: &[u8]) -> ParsedResponse<Box<RawValue>> {
-    if let Some(refusal) = parse_refusal(status, body).filter(|_| !status.is_success()) {
+    if !status.is_success()
+        && let Some(refusal) = parse_refusal(status, body)
+    {
         return Ok(Err(refusal));
     }
-    let text = Some(success_text(status, body)?).filter(|text| !text.is_empty()).unwrap_or(r#"{"ok":true}"#);
+    let text = match success_text(status, body)? {
+        "" => r#"{"ok":true}"#,
+        text => text,
+    };
     json::readable_json(text).map(Ok).ok_or_else(|| "a response is not JSON".to_owned())
 }
 
@@ -111,8 +116,10 @@ pub(crate) fn parse_object(body: &[u8]) -> Value {
 /// respond instead of the application's backend, such as a firewall.
 pub fn is_app_refusal(code: StatusCode, body: &[u8]) -> bool {
     let body = body.trim_ascii();
-    let words = code.canonical_reason().unwrap_or_default();
-    body.is_empty() || body.eq_ignore_ascii_case(words.as_bytes()) || serde_json::from_slice::<&RawValue>(body).is_ok()
+    let status_text = code.canonical_reason().unwrap_or_default();
+    body.is_empty()
+        || body.eq_ignore_ascii_case(status_text.as_bytes())
+        || serde_json::from_slice::<&RawValue>(body).is_ok()
 }
 
 /// Reason for a refusal: the backend's own `message`, or else a general one.

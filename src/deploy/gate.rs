@@ -170,14 +170,16 @@ impl Gate {
                 stopping.push(objection);
             }
         }
-        let describe = |all: &[&Objection]| all.iter().map(|it| it.why.as_str()).collect::<Vec<_>>().join("; ");
-        match (&stopping[..], &waiting[..]) {
-            ([], []) => Decision::Continue,
-            ([], waiting) => Decision::Wait(describe(waiting)),
-            (stopping, _) => Decision::Stop {
-                why: describe(stopping),
-                may_be_intended: stopping.iter().all(|objection| objection.kind == ObjectionKind::Refusal),
-            },
+        let describe = |objections: &[&Objection]| {
+            objections.iter().map(|objection| objection.why.as_str()).collect::<Vec<_>>().join("; ")
+        };
+        if !stopping.is_empty() {
+            let may_be_intended = stopping.iter().all(|objection| objection.kind == ObjectionKind::Refusal);
+            Decision::Stop { why: describe(&stopping), may_be_intended }
+        } else if !waiting.is_empty() {
+            Decision::Wait(describe(&waiting))
+        } else {
+            Decision::Continue
         }
     }
 

@@ -132,7 +132,8 @@ impl Pace {
             let needed_rate = (remaining as f64 - self.credit) / time_left.as_secs_f64();
             let forced_rate = *self.forced_rate.get_or_insert(self.rate_max.min(needed_rate * FORCED_RATE_FACTOR));
             if needed_rate > forced_rate.max(rate) {
-                (rate, limit) = (needed_rate, Limit::Deadline);
+                rate = needed_rate;
+                limit = Limit::Deadline;
             }
         }
         self.credit += rate * seconds;
@@ -148,8 +149,11 @@ impl Pace {
         let baseline: usize = reporting().map(|load| load.baseline).sum();
         // Clients connect independently, so the standard deviation of their count is its square root.
         let is_behind = connects > baseline + BASELINE_DEVIATIONS * baseline.isqrt() + BACKLOG_MAX;
+        if !is_behind {
+            self.pause = None;
+            return;
+        }
         match self.pause {
-            _ if !is_behind => self.pause = None,
             None => {
                 self.slow_start_threshold = self.rate / 2.0;
                 self.pause = Some(Sample { at: now, connects });
@@ -166,7 +170,7 @@ impl Pace {
 
     fn update_rate(&mut self, seconds: f64) {
         let is_late = seconds > LATE_STEP_TIME.as_secs_f64();
-        let factor = if self.pause.is_some() || is_late && self.rate > INITIAL_RATE {
+        let factor = if self.pause.is_some() || (is_late && self.rate > INITIAL_RATE) {
             DECAY
         } else if self.rate < self.slow_start_threshold {
             SLOW_START_GROWTH

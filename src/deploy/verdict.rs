@@ -89,9 +89,10 @@ pub struct OwnNode<'a> {
 /// The state of the verdict.
 #[derive(Default)]
 pub struct Judge {
-    /// The rules and programs of the nodes that began before this one. A node that restarts unchanged is still an old node.
-    old_deploys: BTreeSet<Option<(String, String)>>,
-    /// The node's own rules when the evidence began. Reloaded keys change them.
+    /// The rules and binaries of nodes that started before this one. A node that restarts unchanged is still an old
+    /// node.
+    old_deploys: BTreeSet<Option<DeployId>>,
+    /// This node's rules when the evidence began. Reloading keys changes them.
     rules: Option<String>,
     /// Number of sessions that old nodes have refused, if their version does not name the users.
     unnamed_acquittals: usize,
@@ -105,11 +106,11 @@ impl Judge {
         &mut self,
         own: &ServiceStatus,
         others: &[OtherNode],
-        are_all: bool,
+        all_responded: bool,
         evidence: &mut Evidence,
         handshakes: &HandshakeWatch,
     ) {
-        if are_all && !others.iter().any(|other| other.may_decide_otherwise(own)) {
+        if all_responded && !others.iter().any(|other| other.may_decide_otherwise(own)) {
             self.old_deploys.clear();
             self.unnamed_acquittals = 0;
             self.inherited.take_if(|inherited| inherited.until == Proof::Admission);
@@ -142,7 +143,8 @@ impl Judge {
 
     pub fn verdict(&mut self, own: &mut OwnNode, others: &[OtherNode]) -> Option<DeployVerdict> {
         let rules = &own.service.rules;
-        if self.rules.replace(rules.clone()).is_some_and(|former| former != *rules) {
+        let former_rules = self.rules.replace(rules.clone());
+        if former_rules.is_some_and(|former| former != *rules) {
             own.evidence.connects.restart();
             own.evidence.messages.restart();
         }
@@ -159,14 +161,14 @@ impl Judge {
             return self.inherited_verdict(own, until);
         }
         let old = self.old_nodes(own.service, others);
-        // Each rule runs, because each keeps its state up to date.
-        let found = [
+        // Run every rule, because each one updates its state.
+        let verdicts = [
             judge_certificate(own, others),
             self.judge_workers(own, &old, others),
             self.judge_connects(own, &old),
             self.judge_messages(own, others),
         ];
-        found.into_iter().flatten().next()
+        verdicts.into_iter().flatten().next()
     }
 
     fn judge_connects(&mut self, own: &mut OwnNode, old: &[&OtherNode]) -> Option<DeployVerdict> {
@@ -208,17 +210,17 @@ impl Judge {
         if !own.is_only_member && !older.iter().any(serves) {
             return None;
         }
-        let found = own.evidence.messages.refused_majority(REFUSALS_MIN, 0).map(DeployVerdict::RefusesMessages);
-        found.or_else(|| self.inherited_verdict(own, Proof::Message))
+        let verdict = own.evidence.messages.refused_majority(REFUSALS_MIN, 0).map(DeployVerdict::RefusesMessages);
+        verdict.or_else(|| self.inherited_verdict(own, Proof::Message))
     }
 
     /// The settings by which workers reach a node differ on each one, so an unchanged node is judged too.
     fn judge_workers(&mut self, own: &OwnNode, old: &[&OtherNode], others: &[OtherNode]) -> Option<DeployVerdict> {
         let recent = &own.service.recent.clients;
         let waiting = recent.refused_for(cause::NO_WORKER);
-        self.waits_for_worker |= waiting >= REFUSALS_MIN as u64 && waiting > recent.accepted;
-        self.waits_for_worker |= self.inherited_verdict(own, Proof::Worker).is_some();
-        self.waits_for_worker &= own.lacks_worker;
+        let most_clients_wait = waiting >= REFUSALS_MIN as u64 && waiting > recent.accepted;
+        let is_inherited = self.inherited_verdict(own, Proof::Worker).is_some();
+        self.waits_for_worker = own.lacks_worker && (self.waits_for_worker || most_clients_wait || is_inherited);
         let is_served_elsewhere = !old.is_empty() || others.iter().any(|other| other.has_worker);
         (self.waits_for_worker && is_served_elsewhere).then_some(DeployVerdict::LacksWorker)
     }
@@ -256,8 +258,14 @@ fn judge_certificate(own: &OwnNode, others: &[OtherNode]) -> Option<DeployVerdic
     flaws.collect::<Option<Vec<_>>>()?.pop().map(DeployVerdict::HasWorseCertificate)
 }
 
-fn deploy_of(node: &OtherNode) -> Option<(String, String)> {
-    node.service.as_ref().map(|service| (service.rules.clone(), service.program.clone()))
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct DeployId {
+    rules: String,
+    program: String,
+}
+
+fn deploy_of(node: &OtherNode) -> Option<DeployId> {
+    node.service.as_ref().map(|service| DeployId { rules: service.rules.clone(), program: service.program.clone() })
 }
 
 impl DeployVerdict {

@@ -23,7 +23,10 @@ pub fn withdrawal_cause<'a>(id: NodeId, own: &'a ServiceStatus, others: &[OtherN
     let is_cause = |problem: &&ServiceProblem| match problem.certainty {
         Certainty::Certain => !healthy.is_empty(),
         Certainty::IfRulesDiffer => healthy.iter().any(|other| {
-            other.service.as_ref().is_none_or(|it| it.rules != own.rules && !it.fails_often(&problem.kind))
+            other
+                .service
+                .as_ref()
+                .is_none_or(|service| service.rules != own.rules && !service.fails_often(&problem.kind))
         }),
         Certainty::Uncertain => false,
     };
@@ -101,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_that_a_client_may_provoke_count_only_beside_other_rules() {
+    fn failure_that_a_client_may_provoke_counts_only_if_the_rules_differ() {
         let withdraws = |certainty, other: Value| {
             let hook = ServiceProblem::new(problem_kind::HOOK, String::new());
             let problem = ServiceProblem { admits_nobody: true, certainty, ..hook };

@@ -207,7 +207,7 @@ mod tests {
         let take = |address: &str| std::iter::from_fn(|| pool.try_acquire(parse_ip(address))).collect::<Vec<_>>();
         let greedy = take("203.0.113.9");
         let second = take("2001:db8::1");
-        assert!(pool.try_acquire(parse_ip("2001:db8::2")).is_none(), "it is of the same network");
+        assert!(pool.try_acquire(parse_ip("2001:db8::2")).is_none(), "it is in the same /64");
         let third = take("203.0.113.8");
         assert_eq!([greedy.len(), second.len(), third.len()], [50, 25, 13]);
         drop((greedy, second, third));
@@ -246,10 +246,10 @@ mod tests {
     fn resized_pool_serves_waiters_up_to_its_new_size() {
         let pool = AddressQuota::new(0);
         let mut waiting = [(); 3].map(|()| Box::pin(pool.acquire(parse_ip("203.0.113.9"))));
-        assert!(waiting.iter_mut().all(|each| each.now_or_never().is_none()));
+        assert!(waiting.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
         pool.resize(2);
         let [first, second, mut third] = waiting;
-        let [first, second] = [first, second].map(|each| each.now_or_never().expect("the pool has grown"));
+        let [first, second] = [first, second].map(|waiter| waiter.now_or_never().expect("the pool has grown"));
         pool.resize(1);
         drop(first);
         assert!((&mut third).now_or_never().is_none());
@@ -265,10 +265,10 @@ mod tests {
             let at = |n: u32| IpAddr::from((n % addresses).to_be_bytes());
             let held = [0, 1].map(|n| pool.acquire(at(n)).now_or_never().expect("a permit is free"));
             let mut waiting: Vec<_> = (0..5000).map(|n| Box::pin(pool.acquire(at(n)))).collect();
-            assert!(waiting.iter_mut().all(|each| each.now_or_never().is_none()));
+            assert!(waiting.iter_mut().all(|waiter| waiter.now_or_never().is_none()));
             drop(held);
-            for each in waiting {
-                each.now_or_never().expect("the earlier waiters have released their permits");
+            for waiter in waiting {
+                waiter.now_or_never().expect("the earlier waiters have released their permits");
             }
             assert!(pool.0.state.lock().by_address.is_empty());
         }

@@ -54,8 +54,8 @@ impl RateMeter {
         let cost = rate.cost_nanos(amount);
         let burst = rate.cost_nanos(rate.burst);
         let mut wait = Duration::ZERO;
-        let spent = self.0.fetch_update(Relaxed, Relaxed, |level| {
-            let next = level.max(now).saturating_add(cost);
+        let spent = self.0.fetch_update(Relaxed, Relaxed, |spent_until| {
+            let next = spent_until.max(now).saturating_add(cost);
             wait = Duration::from_nanos(next.saturating_sub(now.saturating_add(burst)));
             (wait <= wait_max).then_some(next)
         });
@@ -69,7 +69,9 @@ impl RateMeter {
 
     /// Takes back `amount`. No more than the whole burst becomes available.
     pub(crate) fn refund(&self, amount: u64, rate: RateLimit) {
-        _ = self.0.fetch_update(Relaxed, Relaxed, |level| Some(level.saturating_sub(rate.cost_nanos(amount))));
+        _ = self
+            .0
+            .fetch_update(Relaxed, Relaxed, |spent_until| Some(spent_until.saturating_sub(rate.cost_nanos(amount))));
     }
 
     /// Amount that was spent and is not replenished yet.

@@ -42,18 +42,17 @@ struct ClusterTimelineSample {
 }
 
 impl ClusterTimeline {
-    /// Adds the states of all nodes as they are now.
-    pub fn add_sample(&self, seen: Vec<NodeTimelineSample>) {
-        self.add_sample_with_voters(seen, Vec::new());
+    pub fn add_sample(&self, nodes: Vec<NodeTimelineSample>) {
+        self.add_sample_with_voters(nodes, Vec::new());
     }
 
-    pub(crate) fn add_sample_with_voters(&self, mut seen: Vec<NodeTimelineSample>, voters: Vec<String>) {
-        seen.sort_by(|a, b| a.name.cmp(&b.name));
-        let mut kept = self.0.lock();
-        if kept.len() == TIMELINE_SAMPLES_MAX {
-            kept.pop_front();
+    pub(crate) fn add_sample_with_voters(&self, mut nodes: Vec<NodeTimelineSample>, voters: Vec<String>) {
+        nodes.sort_by(|a, b| a.name.cmp(&b.name));
+        let mut samples = self.0.lock();
+        if samples.len() == TIMELINE_SAMPLES_MAX {
+            samples.pop_front();
         }
-        kept.push_back((Instant::now(), ClusterTimelineSample { ago: 0, nodes: seen, voters }));
+        samples.push_back((Instant::now(), ClusterTimelineSample { ago: 0, nodes, voters }));
     }
 
     pub fn history(&self) -> ClusterTimelineResponse {

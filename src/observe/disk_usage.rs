@@ -22,7 +22,13 @@ pub struct DiskUsage {
 
 /// Queries the file system on at most one thread at a time.
 #[derive(Default)]
-pub struct DiskUsageReader(Mutex<(DiskUsage, Option<JoinHandle<DiskUsage>>)>);
+pub struct DiskUsageReader(Mutex<ReaderState>);
+
+#[derive(Default)]
+struct ReaderState {
+    last: DiskUsage,
+    running: Option<JoinHandle<DiskUsage>>,
+}
 
 impl DiskUsageReader {
     pub async fn read(&self, store: &Store, directory: &Path) -> DiskUsage {
@@ -33,9 +39,10 @@ impl DiskUsageReader {
 
     async fn query(&self, query: impl FnOnce() -> DiskUsage + Send + 'static) -> DiskUsage {
         let deadline = Instant::now() + DISK_QUERY_TIMEOUT;
-        let (last, running) = &mut *self.0.lock().await;
+        let ReaderState { last, running } = &mut *self.0.lock().await;
         if let Ok(result) = timeout_at(deadline, running.get_or_insert_with(|| spawn_blocking(query))).await {
-            (*last, *running) = (result.unwrap_or(*last), None);
+            *last = result.unwrap_or(*last);
+            *running = None;
         }
         *last
     }
@@ -48,7 +55,7 @@ mod tests {
     #[tokio::test]
     async fn a_query_that_hangs_gives_the_last_result_and_starts_no_other() {
         let usage = |percent| DiskUsage { used_percent: Some(percent), ..DiskUsage::default() };
-        let reader = DiskUsageReader(Mutex::new((usage(1), None)));
+        let reader = DiskUsageReader(Mutex::new(ReaderState { last: usage(1), running: None }));
         let (_resume, hang) = std::sync::mpsc::channel();
         assert_eq!(reader.query(move || usage(hang.recv().unwrap_or(2))).await.used_percent, Some(1));
         assert_eq!(reader.query(move || usage(3)).await.used_percent, Some(1));

@@ -55,24 +55,17 @@ struct NodeHealthInner {
 
 impl NodeHealth {
     pub fn new(store: Store, capacity: ConnectionCapacity, isolation: Duration) -> Self {
-        let no = || AtomicBool::new(false);
-        let draining = Mutex::default();
-        let closed = no();
-        let stopping = no();
-        let serving = no();
-        let catching_up = no();
-        let was_ready = no();
         Self(Arc::new(NodeHealthInner {
             store,
             capacity,
             isolation,
             started_at: Instant::now(),
-            draining,
-            rejects_clients: closed,
-            stopping,
-            serving,
-            catching_up,
-            was_ready,
+            draining: Mutex::default(),
+            rejects_clients: AtomicBool::new(false),
+            stopping: AtomicBool::new(false),
+            serving: AtomicBool::new(false),
+            catching_up: AtomicBool::new(false),
+            was_ready: AtomicBool::new(false),
             withdrawal: Mutex::default(),
         }))
     }
@@ -179,8 +172,12 @@ impl NodeHealth {
         let catching_up = &self.0.catching_up;
         loop {
             // Nothing can change before the last contact is as old as the timeout.
-            let silent = self.time_since_leader_contact().filter(|_| !catching_up.load(Ordering::Relaxed));
-            let left = silent.and_then(|silent| READY_WITHOUT_LEADER_TIMEOUT.checked_sub(silent));
+            let left = match self.time_since_leader_contact() {
+                Some(silent) if !catching_up.load(Ordering::Relaxed) => {
+                    READY_WITHOUT_LEADER_TIMEOUT.checked_sub(silent)
+                }
+                _ => None,
+            };
             tokio::time::sleep(left.unwrap_or(LEADER_POLL_INTERVAL)).await;
             if self.time_since_leader_contact().is_none_or(|silent| silent >= READY_WITHOUT_LEADER_TIMEOUT) {
                 catching_up.store(self.was_ever_ready(), Ordering::Relaxed);
@@ -196,8 +193,8 @@ impl NodeHealth {
     /// True if the cluster counts this incarnation of the node as live.
     fn is_live_in_cluster(&self) -> bool {
         let store = &self.0.store;
-        let known = store.read(|state| state.node(store.node()));
-        known.is_some_and(|node| node.live && node.incarnation == store.incarnation())
+        let stored = store.read(|state| state.node(store.node()));
+        stored.is_some_and(|node| node.live && node.incarnation == store.incarnation())
     }
 
     /// Readiness as reported to balancers: `Ok`, or the word for the first reason against it.
@@ -225,5 +222,5 @@ fn with_words(reasons: Vec<Reason>) -> Vec<NotReadyReason> {
 
 /// The leader, if this node had contact with it recently. A node that was cut off still remembers the previous one.
 pub fn recently_seen_leader(status: &StoreStatus) -> Option<NodeId> {
-    status.leader.filter(|_| status.silent_for.is_some_and(|silent| silent < READY_WITHOUT_LEADER_TIMEOUT))
+    if status.silent_for? < READY_WITHOUT_LEADER_TIMEOUT { status.leader } else { None }
 }

@@ -22,13 +22,13 @@ pub fn build_log_subscriber(
     // overrides them.
     let filter = EnvFilter::try_new(format!("{},{}", moim_raft::TRACE_FILTER, config.filter))
         .map_err(|error| format!("log.filter \"{}\": {error}", config.filter))?;
-    let silent = filter_fn(|line| !log_line_may_hold_secrets(line));
-    // A line that cannot be written is not reported, because that would panic if standard error is closed.
+    let hide_secrets = filter_fn(|line| !log_line_may_hold_secrets(line));
+    // Ignore failed writes, because reporting them would panic if stderr is closed.
     let log = tracing_subscriber::fmt().log_internal_errors(false);
     let log = log.with_env_filter(filter).with_writer(writer).with_ansi(io::stderr().is_terminal());
     Ok(match config.format {
-        LogFormat::Text => log.finish().with(silent).into(),
-        LogFormat::Json => log.json().finish().with(silent).into(),
+        LogFormat::Text => log.finish().with(hide_secrets).into(),
+        LogFormat::Json => log.json().finish().with(hide_secrets).into(),
     })
 }
 

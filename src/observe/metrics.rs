@@ -142,6 +142,15 @@ impl MetricFactory {
         self.register(IntGauge::new(name, help))
     }
 
+    /// Touches each label value, because unused ones are missing from the output.
+    fn counter_by_cause(&self, name: &str, help: &str, causes: &[&str]) -> IntCounterVec {
+        let counter = self.register(IntCounterVec::new(Opts::new(name, help), &["cause"]));
+        for cause in causes {
+            counter.with_label_values(&[cause]);
+        }
+        counter
+    }
+
     fn histogram(&self, name: &str, help: &str, buckets: &[f64]) -> Histogram {
         self.register(Histogram::with_opts(HistogramOpts::new(name, help).buckets(buckets.to_vec())))
     }
@@ -171,26 +180,24 @@ impl Default for Metrics {
             "Time from losing a connection to resuming its session, by cause.",
         );
         let gap: HistogramVec = factory.register(HistogramVec::new(gap.buckets(DURATION_BUCKETS.to_vec()), &["cause"]));
-        let refused =
-            Opts::new("moim_replays_refused_total", "Clients that could not recover and got a new session, by cause.");
-        let refused: IntCounterVec = factory.register(IntCounterVec::new(refused, &["cause"]));
-        // Each label value is used once here, because a value that was never used is missing from the output.
         for cause in ReconnectGapCause::ALL {
             gap.with_label_values(&[cause.as_str()]);
         }
-        for cause in REPLAY_REFUSAL_LABELS {
-            refused.with_label_values(&[cause]);
-        }
-        let connections_refused = Opts::new("moim_connections_refused_total", "Clients denied a namespace, by cause.");
-        let connections_refused: IntCounterVec = factory.register(IntCounterVec::new(connections_refused, &["cause"]));
-        for cause in CONNECT_REFUSAL_LABELS {
-            connections_refused.with_label_values(&[cause]);
-        }
-        let admin_refused = Opts::new("moim_admin_refused_total", "Admin requests refused, by cause.");
-        let admin_refused: IntCounterVec = factory.register(IntCounterVec::new(admin_refused, &["cause"]));
-        for cause in ADMIN_REFUSAL_LABELS {
-            admin_refused.with_label_values(&[cause]);
-        }
+        let replays_refused = factory.counter_by_cause(
+            "moim_replays_refused_total",
+            "Clients that could not recover and got a new session, by cause.",
+            &REPLAY_REFUSAL_LABELS,
+        );
+        let connections_refused = factory.counter_by_cause(
+            "moim_connections_refused_total",
+            "Clients denied a namespace, by cause.",
+            &CONNECT_REFUSAL_LABELS,
+        );
+        let admin_refused = factory.counter_by_cause(
+            "moim_admin_refused_total",
+            "Admin requests refused, by cause.",
+            &ADMIN_REFUSAL_LABELS,
+        );
         let hook = HistogramOpts::new("moim_hook_seconds", "Latency of requests to hook.url, by outcome.");
         let hook: HistogramVec =
             factory.register(HistogramVec::new(hook.buckets(DURATION_BUCKETS.to_vec()), &["outcome"]));
@@ -214,7 +221,7 @@ impl Default for Metrics {
             connections_refused,
             admin_refused,
             hook_duration: hook,
-            replays_refused: refused,
+            replays_refused,
             messages_accepted: factory.counter(
                 "moim_messages_accepted_total",
                 "Messages received and stored. A retried message counts once.",

@@ -108,8 +108,10 @@ impl ServiceStatus {
 
     /// True if the dependency with this name has caused a notable share of the node's refusals, though not in a row.
     pub(crate) fn fails_often(&self, cause: &str) -> bool {
-        let mut all = [&self.recent.clients, &self.recent.events].into_iter();
-        all.any(|it| it.refused_for(cause) > 0 && it.refused_for(cause) * FAILING_SHARE_DIVISOR >= it.accepted)
+        [&self.recent.clients, &self.recent.events].into_iter().any(|outcomes| {
+            let refused = outcomes.refused_for(cause);
+            refused > 0 && refused * FAILING_SHARE_DIVISOR >= outcomes.accepted
+        })
     }
 }
 

@@ -39,11 +39,11 @@ impl SessionAttachHistory {
         if attached.is_kept {
             return;
         }
-        let mut seen = self.0.lock();
-        if seen.len() == SESSION_ATTACH_RECORDS_MAX {
-            seen.pop_front();
+        let mut records = self.0.lock();
+        if records.len() == SESSION_ATTACH_RECORDS_MAX {
+            records.pop_front();
         }
-        seen.push_back(SessionAttachRecord {
+        records.push_back(SessionAttachRecord {
             position: applied.position,
             sid: attached.holder.sid.clone(),
             user_key: (attached.ns.clone(), attached.user.clone()),
@@ -55,20 +55,21 @@ impl SessionAttachHistory {
     /// Attachments after a position, oldest first. A client that cannot continue its session gets an additional new
     /// one, and is listed once, as resumed.
     pub fn attachments_after(&self, position: Position) -> Vec<SessionAttachRecord> {
-        let seen = self.0.lock();
-        let mut seen: Vec<_> = seen.iter().filter(|attachment| attachment.position > position).cloned().collect();
+        let all_records = self.0.lock();
+        let mut records: Vec<_> =
+            all_records.iter().filter(|attachment| attachment.position > position).cloned().collect();
         let mut resumed = HashMap::<_, usize>::new();
-        for attachment in seen.iter().filter(|attachment| attachment.resumed) {
+        for attachment in records.iter().filter(|attachment| attachment.resumed) {
             *resumed.entry(attachment.user_key.clone()).or_default() += 1;
         }
-        seen.retain(|attachment| match resumed.get_mut(&attachment.user_key) {
-            Some(left) if !attachment.resumed && *left > 0 => {
-                *left -= 1;
+        records.retain(|attachment| match resumed.get_mut(&attachment.user_key) {
+            Some(unmatched_resumes) if !attachment.resumed && *unmatched_resumes > 0 => {
+                *unmatched_resumes -= 1;
                 false
             }
             _ => true,
         });
-        seen
+        records
     }
 }
 
@@ -93,12 +94,13 @@ mod tests {
             });
         };
         record(1, "ada", false);
-        record(2, "ada", true); // A client that cannot recover: its old session is resumed only to be ended.
-        record(3, "ada", false); // Another one, which is new.
+        record(2, "ada", true); // Cannot recover: the old session is resumed only to be ended.
+        record(3, "ada", false); // Its new session.
         record(4, "bob", true);
         record(5, "cem", false);
-        let seen =
-            |after| report.attachments_after(Position(after)).iter().map(|each| each.position.0).collect::<Vec<_>>();
-        assert_eq!((seen(0), seen(2)), (vec![2, 3, 4, 5], vec![3, 4, 5]));
+        let positions_after = |after| {
+            report.attachments_after(Position(after)).iter().map(|record| record.position.0).collect::<Vec<_>>()
+        };
+        assert_eq!((positions_after(0), positions_after(2)), (vec![2, 3, 4, 5], vec![3, 4, 5]));
     }
 }

@@ -16,11 +16,17 @@ struct ClusterStatusSnapshot {
     not_ready: Option<(&'static str, String)>,
     /// Name and term of the leader, if this node has contact with one.
     leader: Option<(String, u64)>,
-    /// The other nodes by name: whether each counts as live, and its number of starts.
-    others: BTreeMap<String, (bool, u64)>,
+    /// The other nodes, by name.
+    others: BTreeMap<String, PeerState>,
 }
 
-/// Logs changes of the cluster's status. Holds the last snapshot that was logged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct PeerState {
+    is_live: bool,
+    starts: u64,
+}
+
+/// Holds the last snapshot that was logged.
 #[derive(Default)]
 pub struct ClusterStatusLogger(Option<ClusterStatusSnapshot>);
 
@@ -32,15 +38,13 @@ impl ClusterStatusLogger {
         let leader = health::recently_seen_leader(&status).and_then(name).map(|name| (name, status.term));
         let nodes = store.read(|state| state.nodes());
         let others = nodes.iter().filter(|node| node.id != status.node && !node.removed);
+        let reason = health.not_ready_reasons().into_iter().next().or_else(|| health.withdrawal());
         let now = ClusterStatusSnapshot {
-            not_ready: health
-                .not_ready_reasons()
-                .into_iter()
-                .next()
-                .or_else(|| health.withdrawal())
-                .map(|reason| (reason.word, reason.why)),
+            not_ready: reason.map(|reason| (reason.word, reason.why)),
             leader,
-            others: others.filter_map(|node| Some((name(node.id)?, (node.live, node.incarnation)))).collect(),
+            others: others
+                .filter_map(|node| Some((name(node.id)?, PeerState { is_live: node.live, starts: node.incarnation })))
+                .collect(),
         };
         let before = self.0.take().unwrap_or_else(|| ClusterStatusSnapshot {
             not_ready: Some(("", String::new())),
@@ -57,21 +61,26 @@ impl ClusterStatusLogger {
 fn describe_status_changes(before: &ClusterStatusSnapshot, now: &ClusterStatusSnapshot) -> Vec<String> {
     let mut lines = Vec::new();
     let word = |snapshot: &ClusterStatusSnapshot| snapshot.not_ready.as_ref().map(|(word, _)| *word);
-    match &now.not_ready {
-        _ if word(before) == word(now) => {}
-        Some((word, why)) => lines.push(format!("not ready ({word}): {why}")),
-        None => lines.push("ready for clients".to_owned()),
+    if word(before) != word(now) {
+        lines.push(match &now.not_ready {
+            Some((word, why)) => format!("not ready ({word}): {why}"),
+            None => "ready for clients".to_owned(),
+        });
     }
-    if let Some((name, term)) = now.leader.as_ref().filter(|_| now.leader != before.leader) {
+    if now.leader != before.leader
+        && let Some((name, term)) = &now.leader
+    {
         lines.push(format!("{name} leads, in term {term}"));
     }
-    for (name, live) in &now.others {
-        match (before.others.get(name), live) {
-            (Some((true, _)), (false, _)) => lines.push(format!("{name} is gone")),
-            (Some((false, _)), (true, _)) => lines.push(format!("{name} is back")),
+    for (name, peer) in &now.others {
+        let Some(earlier) = before.others.get(name) else { continue };
+        if earlier.is_live && !peer.is_live {
+            lines.push(format!("{name} is gone"));
+        } else if !earlier.is_live && peer.is_live {
+            lines.push(format!("{name} is back"));
+        } else if peer.is_live && peer.starts > earlier.starts {
             // The node restarted before the others noticed its absence.
-            (Some((true, before)), (true, now)) if now > before => lines.push(format!("{name} has restarted")),
-            _ => {}
+            lines.push(format!("{name} has restarted"));
         }
     }
     lines
@@ -83,12 +92,12 @@ mod tests {
 
     #[test]
     fn each_cluster_status_change_is_logged_once() {
-        let others = |live| BTreeMap::from([("b".to_owned(), (live, 3))]);
+        let others = |is_live, starts| BTreeMap::from([("b".to_owned(), PeerState { is_live, starts })]);
         let isolated = Some(("isolated", "no leader was heard for 3000 ms".to_owned()));
         let snapshot = |not_ready: &Option<_>, leader: Option<(&str, u64)>, live| ClusterStatusSnapshot {
             not_ready: not_ready.clone(),
             leader: leader.map(|(name, term)| (name.to_owned(), term)),
-            others: others(live),
+            others: others(live, 3),
         };
         let calm = snapshot(&None, Some(("b", 4)), true);
         let gone = snapshot(&isolated, None, true);
@@ -100,7 +109,7 @@ mod tests {
         assert_eq!(describe_status_changes(&later, &alone), ["ready for clients", "a leads, in term 5", "b is gone"]);
         assert_eq!(describe_status_changes(&alone, &back), ["b is back"]);
         assert!(describe_status_changes(&back, &back).is_empty());
-        let again = ClusterStatusSnapshot { others: BTreeMap::from([("b".to_owned(), (true, 4))]), ..back.clone() };
+        let again = ClusterStatusSnapshot { others: others(true, 4), ..back.clone() };
         assert_eq!(describe_status_changes(&back, &again), ["b has restarted"]);
     }
 }

@@ -90,11 +90,11 @@ impl CertificateSummary {
     }
 
     pub fn is_valid_for(&self, name: &str) -> bool {
-        self.names.iter().any(|own| covers(own, name))
+        self.names.iter().any(|pattern| covers(pattern, name))
     }
 
     pub fn shares_name_with(&self, other: &Self) -> bool {
-        self.names.iter().any(|own| other.names.iter().any(|name| covers(own, name) || covers(name, own)))
+        self.names.iter().any(|ours| other.names.iter().any(|theirs| covers(ours, theirs) || covers(theirs, ours)))
     }
 }
 
@@ -169,7 +169,8 @@ mod tests {
         let params = CertificateParams::new([name.to_owned()]).unwrap();
         let key = KeyPair::generate().unwrap();
         let leaf = issuer.map_or_else(|| params.self_signed(&key), |issuer| params.signed_by(&key, issuer)).unwrap();
-        let chain: Vec<_> = [leaf.der()].into_iter().chain(chain.iter().map(|it| it.der())).cloned().collect();
+        let chain: Vec<_> =
+            [leaf.der()].into_iter().chain(chain.iter().map(|authority| authority.der())).cloned().collect();
         CertificateSummary::of(&chain)
     }
 

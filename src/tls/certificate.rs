@@ -34,10 +34,12 @@ impl<'a> Certificate<'a> {
         let mut whole = SliceReader::new(AnyRef::from_der(der).ok()?.value()).ok()?;
         let mut fields = SliceReader::new(AnyRef::decode(&mut whole).ok()?.value()).ok()?;
         let mut next = || AnyRef::decode(&mut fields).ok();
-        // Skip the optional version, the serial number and the algorithm.
-        for _ in 0..if next()?.tag() == Tag::Integer { 1 } else { 2 } {
+        // Skip the optional version, the serial number (an integer) and the algorithm.
+        let has_version = next()?.tag() != Tag::Integer;
+        if has_version {
             next()?;
         }
+        next()?;
         Some(Self {
             issuer: next()?,
             validity: next()?,
@@ -57,9 +59,9 @@ impl<'a> Certificate<'a> {
 
     /// The host names, in lower case, and the IP addresses for which the certificate is valid.
     pub(super) fn names(&self) -> Option<Vec<String>> {
-        let is_names =
+        let lists_names =
             |extension: &AnyRef| children(*extension).next().is_some_and(|id| id.value() == SUBJECT_ALT_NAME);
-        let extension = children(children(self.extensions?).next()?).find(is_names)?;
+        let extension = children(children(self.extensions?).next()?).find(lists_names)?;
         let names = children(children(extension).last()?).next()?;
         let text = |name: AnyRef| match (tag_byte(&name)?, name.value()) {
             (DNS_NAME_TAG, host) => Some(String::from_utf8_lossy(host).to_ascii_lowercase()),
@@ -72,8 +74,8 @@ impl<'a> Certificate<'a> {
 
     /// Start and end of the validity period.
     pub fn validity(&self) -> Option<(SystemTime, SystemTime)> {
-        let mut both = SliceReader::new(self.validity.value()).ok()?;
-        Some((decode_certificate_time(&mut both)?, decode_certificate_time(&mut both)?))
+        let mut times = SliceReader::new(self.validity.value()).ok()?;
+        Some((decode_certificate_time(&mut times)?, decode_certificate_time(&mut times)?))
     }
 
     /// The public key, in the form of a PEM file's `PUBLIC KEY`.
@@ -104,12 +106,14 @@ fn decode_certificate_time(fields: &mut SliceReader<'_>) -> Option<SystemTime> {
 /// Orders a chain as TLS requires: first the certificate at index `leaf`, then its issuer, and so on. People put them
 /// into a file in any order. Certificates that signed none of the others keep their order, and come last.
 pub fn order_certificate_chain(mut chain: Vec<CertificateDer<'static>>, leaf: usize) -> Vec<CertificateDer<'static>> {
-    let signs = |by: &[u8], of: &[u8]| match (Certificate::from_der(by), Certificate::from_der(of)) {
-        (Some(by), Some(of)) => by.subject == of.issuer,
+    let is_issuer = |issuer: &[u8], issued: &[u8]| match (Certificate::from_der(issuer), Certificate::from_der(issued))
+    {
+        (Some(issuer), Some(issued)) => issuer.subject == issued.issuer,
         _ => false,
     };
     let mut ordered = vec![chain.remove(leaf)];
-    while let Some(next) = ordered.last().and_then(|last| chain.iter().position(|by| signs(by, last))) {
+    while let Some(next) = ordered.last().and_then(|last| chain.iter().position(|candidate| is_issuer(candidate, last)))
+    {
         ordered.push(chain.remove(next));
     }
     ordered.append(&mut chain);

@@ -56,7 +56,7 @@ impl CertificateExpiry {
     ) -> Result<(), String> {
         let next = Certificate::from_der(certificate).and_then(|certificate| certificate.validity());
         let next = next.map(|(begin, end)| ValidityPeriod { begin, end });
-        let is_valid = |each: &Option<ValidityPeriod>| each.is_some_and(|each| now < each.end);
+        let is_valid = |period: &Option<ValidityPeriod>| period.is_some_and(|period| now < period.end);
         let mut current = self.current.lock();
         if is_valid(&current) && next.is_some() && !is_valid(&next) {
             return Err(format!("the new certificate in {} has already expired", file.display()));
@@ -109,7 +109,9 @@ impl CertificateExpiry {
 
 #[expect(clippy::disallowed_methods, reason = "a certificate expires by the wall clock")]
 pub(super) fn has_expired(certificate: &[u8]) -> bool {
-    Certificate::from_der(certificate).and_then(|it| it.validity()).is_some_and(|(_, end)| end <= SystemTime::now())
+    Certificate::from_der(certificate)
+        .and_then(|certificate| certificate.validity())
+        .is_some_and(|(_, end)| end <= SystemTime::now())
 }
 
 fn format_duration(time: Duration) -> String {
@@ -133,7 +135,8 @@ mod tests {
     /// A certificate that is valid from the first day of one year to that of another.
     fn test_certificate(begin: i32, end: i32) -> Vec<u8> {
         let mut params = CertificateParams::new(["localhost".to_owned()]).unwrap();
-        (params.not_before, params.not_after) = (date_time_ymd(begin, 1, 1), date_time_ymd(end, 1, 1));
+        params.not_before = date_time_ymd(begin, 1, 1);
+        params.not_after = date_time_ymd(end, 1, 1);
         params.self_signed(&KeyPair::generate().unwrap()).unwrap().der().to_vec()
     }
 

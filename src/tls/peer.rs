@@ -90,9 +90,9 @@ fn parse_server_name(text: &String) -> Result<ServerName<'static>, String> {
 }
 
 fn parse_ca_certificates(ca: &Path, text: &str) -> Result<RootCertStore, String> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
+    let parsed: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
     let mut store = RootCertStore::empty();
-    let (added, ignored) = store.add_parsable_certificates(all.unwrap_or_default());
+    let (added, ignored) = store.add_parsable_certificates(parsed.unwrap_or_default());
     match (added, ignored) {
         (1.., 0) => Ok(store),
         _ => Err(format!(

@@ -69,7 +69,7 @@ pub async fn assert_page_self_contained(page: &InlinedHtmlPage, parts: &[(&str, 
     let text = std::str::from_utf8(&body).expect("text");
     for (name, part) in parts {
         assert!(text.contains(part), "{name} is in the page");
-        assert!(!part.contains("</script"), "{name} would end where it says so");
+        assert!(!part.contains("</script"), "{name} would close its script tag early");
     }
     // A JSDoc import names types, and loads nothing.
     let text = text.replace("/** @import {", "");

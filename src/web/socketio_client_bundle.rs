@@ -17,8 +17,9 @@ use flate2::read::GzDecoder;
 
 use crate::client::gzip::accepts_gzip;
 
-/// The `ETag`s of a file's plain form and of its compressed form. Both name the client's version.
-const CLIENT_LIBRARY_ETAGS: [&str; 2] = ["\"4.8.4\"", "\"4.8.4-gzip\""];
+/// The `ETag`s of a file's plain and compressed forms. Both name the client's version.
+const PLAIN_ETAG: &str = "\"4.8.4\"";
+const GZIP_ETAG: &str = "\"4.8.4-gzip\"";
 
 /// The bytes of a file, and whether they are compressed.
 type ClientLibraryFile = (&'static [u8], bool);
@@ -49,11 +50,12 @@ async fn serve_client_library_file(Path(name): Path<String>, request: Request) -
         return StatusCode::NOT_FOUND.into_response();
     };
     let sends_gzip = is_compressed && accepts_gzip(request.headers());
+    let etag = if sends_gzip { GZIP_ETAG } else { PLAIN_ETAG };
     let kind = if name.ends_with(".map") { "application/json" } else { "application/javascript" };
     let headers = [
         (header::CONTENT_TYPE, format!("{kind}; charset=utf-8")),
         (header::CACHE_CONTROL, "public, max-age=0".to_owned()),
-        (header::ETAG, CLIENT_LIBRARY_ETAGS[usize::from(sends_gzip)].to_owned()),
+        (header::ETAG, etag.to_owned()),
         (header::VARY, "Accept-Encoding".to_owned()),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff".to_owned()),
     ];
@@ -78,9 +80,9 @@ fn gunzip(bytes: &[u8]) -> Vec<u8> {
 /// True if `If-None-Match` names this version. A weak validator counts too, because a proxy that compresses a response
 /// makes its validator weak.
 fn etag_matches(headers: &HeaderMap) -> bool {
-    let known = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|tags| tags.to_str().ok());
-    let mut tags = known.flat_map(|tags| tags.split(',')).map(str::trim);
-    tags.any(|tag| tag == "*" || CLIENT_LIBRARY_ETAGS.contains(&tag.strip_prefix("W/").unwrap_or(tag)))
+    let values = headers.get_all(header::IF_NONE_MATCH).iter().filter_map(|tags| tags.to_str().ok());
+    let mut tags = values.flat_map(|tags| tags.split(',')).map(str::trim);
+    tags.any(|tag| tag == "*" || [PLAIN_ETAG, GZIP_ETAG].contains(&tag.strip_prefix("W/").unwrap_or(tag)))
 }
 
 #[cfg(test)]
@@ -135,7 +137,7 @@ mod tests {
             match headers.get(header::CONTENT_ENCODING) {
                 Some(encoding) => {
                     assert!(encoding == "gzip" && gunzip(&body) == plain && body.len() < plain.len() / 2);
-                    assert_eq!(headers[header::ETAG], CLIENT_LIBRARY_ETAGS[1]);
+                    assert_eq!(headers[header::ETAG], GZIP_ETAG);
                 }
                 None => assert!(name == "socket.io.min.js" && body == plain),
             }
@@ -143,19 +145,16 @@ mod tests {
             assert_eq!((status, body.len()), (StatusCode::OK, 0));
             assert_eq!(headers[header::CONTENT_LENGTH], plain.len().to_string());
         }
-        assert_eq!(request_client_library_file(Method::GET, "socket.io.css", &[]).await.0, StatusCode::NOT_FOUND);
-        let refused = [(header::ACCEPT_ENCODING, "gzip;q=0, deflate")];
-        assert!(
-            !request_client_library_file(Method::GET, "socket.io.js", &refused)
-                .await
-                .1
-                .contains_key(header::CONTENT_ENCODING)
-        );
+        let (status, ..) = request_client_library_file(Method::GET, "socket.io.css", &[]).await;
+        assert_eq!(status, StatusCode::NOT_FOUND);
+        let refuses_gzip = [(header::ACCEPT_ENCODING, "gzip;q=0, deflate")];
+        let (_, headers, _) = request_client_library_file(Method::GET, "socket.io.js", &refuses_gzip).await;
+        assert!(!headers.contains_key(header::CONTENT_ENCODING));
     }
 
     #[tokio::test]
     async fn matching_etag_gets_not_modified() {
-        for (known, status) in [
+        for (if_none_match, status) in [
             ("\"4.8.4\"", 304),
             ("W/\"4.8.4\"", 304),
             ("\"4.7.0\", W/\"4.8.4\"", 304),
@@ -165,10 +164,11 @@ mod tests {
             ("4.8.4", 200),
         ] {
             let (actual, headers, body) =
-                request_client_library_file(Method::GET, "socket.io.js", &[(header::IF_NONE_MATCH, known)]).await;
-            assert_eq!(actual, status, "{known}");
+                request_client_library_file(Method::GET, "socket.io.js", &[(header::IF_NONE_MATCH, if_none_match)])
+                    .await;
+            assert_eq!(actual, status, "{if_none_match}");
             assert_eq!(body.is_empty(), status == 304);
-            assert_eq!(headers[header::ETAG], CLIENT_LIBRARY_ETAGS[0]);
+            assert_eq!(headers[header::ETAG], PLAIN_ETAG);
         }
     }
 }

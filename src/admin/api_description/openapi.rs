@@ -59,9 +59,10 @@ const OPENAPI_COMMON_ERRORS: [OpenApiCommonError; 7] = [
         codes: &["not_found"],
         description: "The resource does not exist.",
         applies: |route| {
-            let names = route.path.contains('{') || route.query_keys().iter().any(|key| ["ns", "index"].contains(key));
-            // A change may name a node or a namespace in its body.
-            names || route.is_privileged()
+            let names_resource =
+                route.path.contains('{') || route.query_keys().iter().any(|key| ["ns", "index"].contains(key));
+            // A mutation may name a node or a namespace in its body.
+            names_resource || route.is_privileged()
         },
     },
     OpenApiCommonError {
@@ -103,7 +104,7 @@ impl HandlerResponse for OpenApiResponse {
 }
 
 pub fn build_openapi_document(routes: &[Route]) -> Value {
-    let settings = |contract, inline| {
+    let new_generator = |contract, inline| {
         let settings = SchemaSettings::draft2020_12().with(|settings| {
             settings.definitions_path = "/components/schemas".into();
             settings.meta_schema = None;
@@ -113,8 +114,8 @@ pub fn build_openapi_document(routes: &[Route]) -> Value {
         settings.into_generator()
     };
     // A field may be optional in a request and always present in a response, so the two share no schemas.
-    let mut request_schemas = settings(Contract::Deserialize, true);
-    let mut response_schemas = settings(Contract::Serialize, false);
+    let mut request_schemas = new_generator(Contract::Deserialize, true);
+    let mut response_schemas = new_generator(Contract::Serialize, false);
     let mut paths: Map<String, Value> = Map::new();
     for route in routes {
         let operation = openapi_operation(route, routes, &mut request_schemas, &mut response_schemas);
@@ -150,8 +151,8 @@ fn openapi_operation(
     request_schemas: &mut SchemaGenerator,
     response_schemas: &mut SchemaGenerator,
 ) -> Value {
-    let typed = route.handler();
-    let response = (typed.response)(response_schemas);
+    let handler = route.handler();
+    let response = (handler.response)(response_schemas);
     let mut content = openapi_content(&response);
     if response.schema.is_some()
         && let Some(example) = parse_manual_examples().find(|example| example.matches_route(route, routes))
@@ -187,7 +188,7 @@ fn openapi_operation(
         let token = format!("Requires the `{role}` role if tokens are configured.");
         operation["description"] = json!(format!("{token} {}", route.requirement.description()));
     }
-    if let Some(body) = (typed.body)(request_schemas) {
+    if let Some(body) = (handler.body)(request_schemas) {
         let example: Option<Value> = body.example.and_then(|example| serde_json::from_str(example).ok());
         let mut content = self::openapi_content(&body);
         content[body.media_type]["example"] = json!(example);

@@ -65,10 +65,11 @@ pub fn restore_released_names(paths: &mut Map<String, Value>, schemas: &mut Map<
         })
         .collect();
     for (name, operation) in RELEASED_NAMES {
-        let Some(generated) = references.iter().find(|(id, _)| id == operation).map(|(_, it)| (*it).clone()) else {
-            continue;
-        };
-        if let Some(schema) = generated.as_str().and_then(|it| schemas.remove(it.strip_prefix(REFERENCE_PREFIX)?)) {
+        let Some((_, reference)) = references.iter().find(|(id, _)| id == operation) else { continue };
+        let generated = Value::clone(reference);
+        if let Some(generated_name) = generated.as_str().and_then(|path| path.strip_prefix(REFERENCE_PREFIX))
+            && let Some(schema) = schemas.remove(generated_name)
+        {
             schemas.insert(name.to_owned(), schema);
         }
         for (_, reference) in references.iter_mut().filter(|(_, reference)| **reference == generated) {
@@ -122,8 +123,8 @@ mod tests {
             }
             get_route_with_schemas(weather)
         });
-        let present = ROUTES.iter().map(|route| Route { method: route.method.clone(), ..*route });
-        let mut document = build_openapi_document(&[route].into_iter().chain(present).collect::<Vec<_>>());
+        let existing = ROUTES.iter().map(|route| Route { method: route.method.clone(), ..*route });
+        let mut document = build_openapi_document(&[route].into_iter().chain(existing).collect::<Vec<_>>());
         assert!(document["paths"].as_object_mut().unwrap().remove("/v1/weather").is_some());
         assert!(document["components"]["schemas"].as_object_mut().unwrap().remove("WeatherResponse").is_some());
         assert!(document == build_openapi_document(ROUTES));

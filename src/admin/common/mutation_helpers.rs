@@ -35,14 +35,15 @@ impl<T: BodyWithExample> FromRequest<Arc<Node>> for JsonBody<T> {
     async fn from_request(request: Request, node: &Arc<Node>) -> Result<Self, AdminFailure> {
         let body = Bytes::from_request(request, node).await;
         let body = body.map_err(|e| AdminFailure::new(StatusCode::PAYLOAD_TOO_LARGE, "too_large", e.body_text()))?;
-        let wrong = |why: String| AdminFailure::bad_request(format!("expected a body such as {}: {why}", T::EXAMPLE));
+        let invalid_body =
+            |why: String| AdminFailure::bad_request(format!("expected a body such as {}: {why}", T::EXAMPLE));
         let json = if body.is_empty() { b"{}" } else { body.trim_ascii() };
-        let json = normalize_empty_values::<T>(str::from_utf8(json).map_err(|why| wrong(why.to_string()))?);
+        let json = normalize_empty_values::<T>(str::from_utf8(json).map_err(|why| invalid_body(why.to_string()))?);
         // serde would accept an array as a struct with positional fields.
         if !json.starts_with('{') {
-            return Err(wrong("this is not a JSON object".to_owned()));
+            return Err(invalid_body("this is not a JSON object".to_owned()));
         }
-        serde_json::from_str(&json).map(Self).map_err(|why| wrong(why.to_string()))
+        serde_json::from_str(&json).map(Self).map_err(|why| invalid_body(why.to_string()))
     }
 }
 

@@ -125,9 +125,9 @@ impl QueryParams {
         &self,
         key: &str,
         parse: impl Fn(&str) -> Option<T>,
-        wrong: impl Fn(&str) -> String,
+        error_message: impl Fn(&str) -> String,
     ) -> Result<Option<T>, AdminFailure> {
-        self.get(key).map(|text| parse(text).ok_or_else(|| AdminFailure::bad_request(wrong(text)))).transpose()
+        self.get(key).map(|text| parse(text).ok_or_else(|| AdminFailure::bad_request(error_message(text)))).transpose()
     }
 
     /// Namespace of the request, or `/` if it names none.
@@ -274,20 +274,20 @@ impl AdminReadRequest {
         &self,
         after: Option<Name>,
         limit: usize,
-        mut part: impl FnMut(&State, Option<&Name>, usize) -> ListPage<T, Name>,
+        mut read_batch: impl FnMut(&State, Option<&Name>, usize) -> ListPage<T, Name>,
     ) -> AdminReadResponse<ListPage<T, Name>> {
-        let mut found = self.read_state(|state| part(state, after.as_ref(), limit));
-        let (rows, next) = &mut found.data;
+        let mut page = self.read_state(|state| read_batch(state, after.as_ref(), limit));
+        let (rows, next) = &mut page.data;
         for _ in 1..PAGE_BATCHES_MAX {
             if rows.len() == limit || next.is_none() {
                 break;
             }
             yield_now().await;
-            let (more, then) = self.node.store.read(|state| part(state, next.as_ref(), limit - rows.len()));
-            rows.extend(more);
-            *next = then;
+            let (batch, cursor) = self.node.store.read(|state| read_batch(state, next.as_ref(), limit - rows.len()));
+            rows.extend(batch);
+            *next = cursor;
         }
-        found
+        page
     }
 
     /// Builds the response for data that was read at this index.
@@ -324,15 +324,15 @@ impl<T> AdminReadResponse<T> {
 pub fn scan_page<C, R>(
     candidates: impl Iterator<Item = C>,
     limit: usize,
-    mut wanted: impl FnMut(&C) -> Option<R>,
+    mut to_row: impl FnMut(&C) -> Option<R>,
 ) -> ListPage<R, C> {
     let mut rows = Vec::new();
     let mut last = None;
-    for (seen, candidate) in candidates.enumerate() {
-        if seen == STATE_SCAN_BATCH_ROWS {
+    for (scanned, candidate) in candidates.enumerate() {
+        if scanned == STATE_SCAN_BATCH_ROWS {
             return (rows, last);
         }
-        if let Some(row) = wanted(&candidate) {
+        if let Some(row) = to_row(&candidate) {
             if rows.len() == limit {
                 return (rows, last);
             }

@@ -22,7 +22,7 @@ pub fn body_from_writer(
     what: &'static str,
     write: impl FnOnce(&mut BufWriter<BodyChunkWriter>) -> io::Result<()> + Send + 'static,
 ) -> Body {
-    let (chunks, sent) = mpsc::channel(QUEUED_BODY_CHUNKS_MAX);
+    let (chunks, receiver) = mpsc::channel(QUEUED_BODY_CHUNKS_MAX);
     let out = BodyChunkWriter { chunks: chunks.clone(), runtime: Handle::current() };
     tokio::task::spawn_blocking(move || {
         let mut out = BufWriter::with_capacity(BODY_CHUNK_BYTES, out);
@@ -32,7 +32,7 @@ pub fn body_from_writer(
             _ = chunks.blocking_send(Err(e));
         }
     });
-    Body::from_stream(stream::unfold(sent, async |mut sent| Some((sent.recv().await?, sent))))
+    Body::from_stream(stream::unfold(receiver, async |mut receiver| Some((receiver.recv().await?, receiver))))
 }
 
 /// Sends written bytes to the caller, and blocks while the caller reads slowly.

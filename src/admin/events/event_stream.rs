@@ -86,7 +86,10 @@ pub async fn stream_cluster_events(
     let events = node.store.events();
     let (cursor, missed) = match last_id {
         None | Some("") if follow => (events.cursor_at_end(scope), false),
-        None | Some("") => (wait_for_backfill(&node).await.map(|()| events.cursor_at_start(scope))?, false),
+        None | Some("") => {
+            wait_for_backfill(&node).await?;
+            (events.cursor_at_start(scope), false)
+        }
         Some(id) => {
             let position = id.parse::<Position>().map_err(|()| {
                 AdminFailure::bad_request(format!(
@@ -125,7 +128,7 @@ fn gap_frame_if(missed: bool) -> String {
 fn parse_event_types(wanted: Option<&str>) -> Result<Vec<String>, AdminFailure> {
     let wanted: Vec<String> =
         wanted.unwrap_or_default().split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect();
-    match wanted.iter().find(|name| !cluster_event_types().contains(&&***name)) {
+    match wanted.iter().find(|name| !cluster_event_types().contains(&name.as_str())) {
         Some(other) => Err(AdminFailure::bad_request(format!(
             "there is no type {other:?}; expected one of {}",
             cluster_event_types().join(", ")
@@ -143,17 +146,18 @@ async fn event_cursor_after(
     position: Position,
 ) -> Result<(EventCursor, bool), AdminFailure> {
     let events = node.store.events();
-    let known = || node.store.read(|state| state.position());
-    if position > known() && node.store.linearizable().await.is_ok() && position > known() {
+    let is_ahead = || position > node.store.read(|state| state.position());
+    if is_ahead() && node.store.linearizable().await.is_ok() && is_ahead() {
         return Ok((events.cursor_at_end(scope), true));
     }
     if position < events.cursor_at_start(scope).after {
         wait_for_backfill(node).await?;
     }
-    Ok(match events.cursor_at_start(scope) {
-        start if position < start.after => (start, true),
-        _ => (EventCursor::after(position), node.store.read(|state| state.is_skipped_position(position))),
-    })
+    let start = events.cursor_at_start(scope);
+    if position < start.after {
+        return Ok((start, true));
+    }
+    Ok((EventCursor::after(position), node.store.read(|state| state.is_skipped_position(position))))
 }
 
 /// Waits until this node has all events that any node has, so that a gap is a real one.
@@ -161,7 +165,7 @@ async fn wait_for_backfill(node: &Node) -> Result<(), AdminFailure> {
     let is_complete =
         timeout(BACKFILL_TIMEOUT, node.store.events().due_backfill().wait_for(Option::is_none)).await.is_ok();
     let why = "this node is still fetching older events from the others; use another one";
-    is_complete.then_some(()).ok_or_else(|| AdminFailure::service_unavailable(why))
+    if is_complete { Ok(()) } else { Err(AdminFailure::service_unavailable(why)) }
 }
 
 impl ClusterEventStream {
@@ -175,7 +179,7 @@ impl ClusterEventStream {
         let mut skipped = 0;
         loop {
             self.new_events.mark_unchanged();
-            if !self.caller.has_valid_token(&self.node) || self.follow && !self.is_node_ready() {
+            if !self.caller.has_valid_token(&self.node) || (self.follow && !self.is_node_ready()) {
                 return None;
             }
             let read = self.node.store.events().read(self.scope, &mut self.cursor, EVENT_ENCODE_BATCH)?;
@@ -223,11 +227,11 @@ impl ClusterEventStream {
         let encoder = ClusterEventEncoder::new(&self.node.store);
         for (i, event) in wanted.iter().enumerate() {
             if wanted.get(i + 1).is_none_or(|next| next.position != event.position) {
-                writeln!(text, "id: {}", event.position).expect("a text can grow");
+                writeln!(text, "id: {}", event.position).expect("writing to a String cannot fail");
             }
             // Users' JSON may have line breaks between its values, and a line break would end the data.
             let data = encoder.json(event).replace(['\n', '\r'], " ");
-            write!(text, "event: {}\ndata: {data}\n\n", event.kind.name()).expect("a text can grow");
+            write!(text, "event: {}\ndata: {data}\n\n", event.kind.name()).expect("writing to a String cannot fail");
         }
         text
     }

@@ -79,11 +79,16 @@ pub async fn skip_webhook_event(
     let is_gap = request.gap.unwrap_or_default();
     let detail = format!("{}: {id}", if is_gap { "gap" } else { "event" });
     let respond = |skipped| MutationResponse::new(SkipOutcome { skipped }).with_audit_detail(&detail);
-    let command = match (is_gap, oldest) {
-        (true, _) if gap == Some(id) => Command::AckWebhook(id),
-        (false, Some(oldest)) if oldest == id => Command::SkipWebhookEvent(id),
-        (_, Some(oldest)) if id > gap.unwrap_or(deleted) => return Err(not_oldest_error(id, oldest)),
-        _ => return Ok(respond(false)),
+    let command = if is_gap && gap == Some(id) {
+        Command::AckWebhook(id)
+    } else if !is_gap && oldest == Some(id) {
+        Command::SkipWebhookEvent(id)
+    } else if let Some(oldest) = oldest
+        && id > gap.unwrap_or(deleted)
+    {
+        return Err(not_oldest_error(id, oldest));
+    } else {
+        return Ok(respond(false));
     };
     match node.chat.commit_external_change(command).await {
         Ok(applied) => Ok(respond(applied.reply == Reply::Done)),

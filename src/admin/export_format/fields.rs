@@ -26,7 +26,9 @@ impl<'a> Fields<'a> {
     }
 
     fn take(&mut self, field: &str) -> Option<&'a str> {
-        Some(self.unread.remove(self.unread.iter().position(|(name, _)| *name == field)?).1)
+        let index = self.unread.iter().position(|(name, _)| *name == field)?;
+        let (_, json) = self.unread.remove(index);
+        Some(json)
     }
 
     /// Reads a value. A missing field counts as `null`, so it is allowed if `T` is an `Option`.
@@ -104,10 +106,11 @@ pub fn sorted_users(field: &str, mut users: Vec<User>) -> Result<Vec<User>, Stri
 }
 
 pub fn check_size(field: &str, text: &str, bytes_max: usize) -> Result<(), String> {
-    match text.len() {
-        bytes if bytes > bytes_max => Err(format!("\"{field}\" is {bytes} bytes long, but the limit is {bytes_max}")),
-        _ => Ok(()),
+    let bytes = text.len();
+    if bytes > bytes_max {
+        return Err(format!("\"{field}\" is {bytes} bytes long, but the limit is {bytes_max}"));
     }
+    Ok(())
 }
 
 fn checked_json(field: &str, json: &str, bytes_max: usize) -> Result<String, String> {

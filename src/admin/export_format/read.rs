@@ -73,8 +73,8 @@ fn read_object<T>(
     let object: RawJsonObject =
         serde_json::from_str(json).map_err(|error| format!("this is not a JSON object: {:.200}", error.to_string()))?;
     let mut line = Fields::new(&object, id_max);
-    let found = read(line.value("type")?, &mut line)?;
-    line.finish().map(|()| found)
+    let parsed = read(line.value("type")?, &mut line)?;
+    line.finish().map(|()| parsed)
 }
 
 fn read_record(kind: &str, line: &mut Fields) -> Result<ExportRecord, String> {
@@ -177,7 +177,8 @@ fn read_message(line: &mut Fields) -> Result<ExportedMessage, String> {
 }
 
 fn checked_reaction(ExportedReaction { emoji, count, users }: ExportedReaction) -> Result<ExportedReaction, String> {
-    if !(users.len().max(1) as u64..=COUNT_MAX).contains(&count) {
+    let count_min = users.len().max(1) as u64;
+    if !(count_min..=COUNT_MAX).contains(&count) {
         return Err(format!("a reaction with {} users cannot have the count {count}", users.len()));
     }
     Ok(ExportedReaction { emoji: parse_emoji(&emoji)?, count, users: sorted_users("reactions", users)? })

@@ -1,3 +1,5 @@
+//! Tests reading and writing export lines.
+
 use super::*;
 
 /// The example in the manual is a file of version 1 with every type and field.
@@ -6,7 +8,7 @@ fn example_lines() -> Vec<&'static str> {
     manual.lines().filter(|line| line.starts_with("{\"type\":")).collect()
 }
 
-fn rewritten(json: &str) -> Result<String, String> {
+fn round_trip(json: &str) -> Result<String, String> {
     let mut out = Vec::new();
     match read_line(json, &read_header(example_lines()[0])?)? {
         ExportLine::Record(record) => write_record(&mut out, &record).unwrap(),
@@ -23,18 +25,18 @@ fn each_line_of_the_manual_is_read_and_written_again_unchanged() {
     assert_eq!(header, format!("{}\n", lines[0]).as_bytes());
     assert!(lines.len() > 12);
     for line in &lines[1..] {
-        assert_eq!(rewritten(line), Ok(format!("{line}\n")));
+        assert_eq!(round_trip(line), Ok(format!("{line}\n")));
     }
 }
 
 #[test]
 fn stored_json_with_line_breaks_stays_on_one_line() {
     let line = |info| format!(r#"{{"type":"profile","ns":"/","user":"ada","info":{info}}}"#);
-    assert_eq!(rewritten(&line("[1.0,\r\n\"a\\n b\"]")), Ok(line(r#"[1.0,"a\n b"]"#) + "\n"));
+    assert_eq!(round_trip(&line("[1.0,\r\n\"a\\n b\"]")), Ok(line(r#"[1.0,"a\n b"]"#) + "\n"));
 }
 
 #[test]
-fn message_of_another_chat_is_no_header() {
+fn message_from_another_chat_is_not_a_header() {
     assert!(is_header(r#"{ "version": 7, "type": "moim-export" }"#));
     assert!(!is_header(r#"{"type":"moim-export","version":1,"room":"a","user":"b","text":"c","at":1512085950}"#));
     assert!(read_header(r#"{"type":"moim-export","version":2}"#).unwrap_err().contains("format version 2"));
@@ -60,7 +62,7 @@ fn bad_line_names_its_cause() {
         ("\"hi\"", &reactions(2, r#"["a","a"]"#), "names a user twice"),
         ("\"hi\"", &reactions(1, r#"[""]"#), "is empty"),
     ] {
-        let why = rewritten(&good.replace(part, replacement)).unwrap_err();
+        let why = round_trip(&good.replace(part, replacement)).unwrap_err();
         assert!(why.contains(cause), "{replacement}: {why}");
     }
 }

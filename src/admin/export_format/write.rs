@@ -43,17 +43,17 @@ pub fn write_record(out: &mut impl Write, record: &ExportRecord) -> io::Result<(
 }
 
 fn room_fields<W: Write>(line: Line<W>, about: &ExportedRoom) -> io::Result<Line<W>> {
-    let if_any = |position: Position| (position > Position(0)).then(|| position.to_string());
+    let if_nonzero = |position: Position| (position > Position(0)).then(|| position.to_string());
     let conversation = about.conversation.as_ref();
     let ranges: Vec<_> =
         about.imported_ranges.iter().map(|(after, upto)| [after, upto].map(Position::to_string)).collect();
     line.json("data", about.data.as_deref())?
-        .optional("users", conversation.map(|it| &it.users))?
-        .list("guests", conversation.map_or(&[][..], |it| &it.guests))?
-        .optional("writers", conversation.and_then(|it| it.writers.as_ref()))?
-        .optional("expired", if_any(about.floor))?
+        .optional("users", conversation.map(|direct| &direct.users))?
+        .list("guests", conversation.map_or(&[][..], |direct| &direct.guests))?
+        .optional("writers", conversation.and_then(|direct| direct.writers.as_ref()))?
+        .optional("expired", if_nonzero(about.floor))?
         .optional("changes_expired", about.changes_floor.as_ref().map(Position::to_string))?
-        .optional("reactions_closed", if_any(about.reactions_closed))?
+        .optional("reactions_closed", if_nonzero(about.reactions_closed))?
         .optional("imported", Some(about.imported).filter(|imported| *imported > 0))?
         .list("imported_ranges", &ranges)
 }

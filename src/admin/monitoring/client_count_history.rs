@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use moim_raft::NodeId;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::{
@@ -33,24 +34,25 @@ pub async fn record_cluster_timeline(node: &Arc<Node>) {
         let status = node.store.status();
         let reports = node_reports::fetch_node_reports(node, status.peers.iter().map(|(id, _)| *id)).await;
         let others = status.peers.iter().filter(|(id, _)| *id != status.node);
-        node.update_other_nodes(others.map(|(id, _)| (*id, reports.get(id).map(|it| it.as_other_node(*id, node)))));
+        let other_node = |id: NodeId| reports.get(&id).map(|report| report.as_other_node(id, node));
+        node.update_other_nodes(others.map(|(id, _)| (*id, other_node(*id))));
         let leader = health::recently_seen_leader(&status);
         let voters = status.peers.iter().filter(|(id, _)| status.voters.contains(id));
         let voters = voters.map(|(_, peer)| peer.name.clone()).collect();
-        let seen = status
+        let samples = status
             .peers
             .into_iter()
             .map(|(id, peer)| {
-                let about = reports.get(&id);
+                let report = reports.get(&id);
                 NodeTimelineSample {
                     name: peer.name,
                     leader: leader == Some(id),
-                    sockets: about.map(|about| about.sockets),
-                    draining: about.map(|about| about.draining),
-                    ready: about.map(|about| about.is_ready_for_clients()),
+                    sockets: report.map(|report| report.sockets),
+                    draining: report.map(|report| report.draining),
+                    ready: report.map(|report| report.is_ready_for_clients()),
                 }
             })
             .collect();
-        node.timeline.add_sample_with_voters(seen, voters);
+        node.timeline.add_sample_with_voters(samples, voters);
     }
 }

@@ -30,9 +30,9 @@ fn cluster_admin_addresses(node: &Node) -> Vec<String> {
 /// The origin of the page that sends this request, if the page comes from an admin address of this cluster.
 pub fn cluster_page_origin(node: &Node, headers: &HeaderMap) -> Option<HeaderValue> {
     let mut origins = headers.get_all(header::ORIGIN).iter();
-    let origin = origins.next().filter(|_| origins.next().is_none())?;
+    let (Some(origin), None) = (origins.next(), origins.next()) else { return None };
     let address = origin_host_port(origin.to_str().ok()?, node.config.admin_tls.cert.is_some())?;
-    cluster_admin_addresses(node).iter().any(|known| known.eq_ignore_ascii_case(&address)).then(|| origin.clone())
+    cluster_admin_addresses(node).iter().any(|admin| admin.eq_ignore_ascii_case(&address)).then(|| origin.clone())
 }
 
 /// `host:port` of an origin. `None` if the text is no HTTP origin, or if it is not encrypted and has to be.
@@ -87,7 +87,7 @@ mod tests {
         assert_eq!(
             origin_host_port("http://a.example:3100", true),
             None,
-            "anybody on the way could have written that page"
+            "an unencrypted page could have been altered in transit"
         );
     }
 }

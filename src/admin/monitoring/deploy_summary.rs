@@ -55,9 +55,9 @@ struct DeployGapPercentiles {
 impl DeploySummary {
     pub fn of(state: &State) -> Option<Self> {
         let deploy = state.last_deploy_stats()?;
-        // Nodes that were removed since have no name any more, as after a recovery from a lost majority.
-        let named = |drained: &state::DrainedNode| Some((state.node(drained.node)?.info.name, drained.since));
-        let nodes: Vec<_> = deploy.nodes.iter().filter_map(named).collect();
+        // Skips nodes that have since been removed (e.g. after recovering from a lost majority) and so have no name.
+        let name_and_time = |drained: &state::DrainedNode| Some((state.node(drained.node)?.info.name, drained.since));
+        let nodes: Vec<_> = deploy.nodes.iter().filter_map(name_and_time).collect();
         let at = nodes.first().map_or(deploy.changed, |(_, since)| *since);
         Some(Self {
             nodes: nodes.into_iter().map(|(name, _)| name).collect(),

@@ -67,8 +67,8 @@ pub async fn cluster_status(
     let this_node = internal::own_peer(&read.node.store).clone();
     let members = cluster_peers_by_id(&status, this_node);
     let reports = node_reports::fetch_node_reports(&read.node, members.keys().copied()).await;
-    // The state is read last, so that no node's own report is newer than the rows around it.
-    let seen =
+    // Read the state last, so that it is at least as new as the nodes' reports.
+    let response =
         read.read_state(|state| (state.nodes(), state.drain_token(), state.position(), DeploySummary::of(state)));
     // Only starts that this process has outlived count, because repeated rolling restarts are no crash loop.
     let window = CRASH_LOOP_WINDOW_MS.min(read.node.started_at.elapsed().as_millis() as u64);
@@ -77,7 +77,7 @@ pub async fn cluster_status(
     let chat = Some(read.node.store.read(|state| ChatSummary::of(state, now)));
     let last_backup = read.node.last_backup.get().map(|at| LastBackupStatus { at, ago: now.saturating_sub(at) });
     let forgotten = ForgottenNode::list(&read.node.store);
-    seen.map(|(nodes, drain, position, deploy)| {
+    response.map(|(nodes, drain, position, deploy)| {
         let mut cluster = build_cluster_status(&status, caller.role(), members, &reports, &nodes, drain, position.0);
         for node in &mut cluster.nodes {
             add_stall(node, &read.node.store);
@@ -101,7 +101,10 @@ fn add_stall(node: &mut NodeStatus, store: &Store) {
 
 /// Gives a voter a problem for each running voter that it cannot reach. Two followers need their link only when the leader stops.
 fn add_broken_links(node: &mut NodeStatus, status: &StoreStatus, reports: &BTreeMap<NodeId, NodeStatusReport>) {
-    let Some(report) = node.id.parse().ok().and_then(|id| reports.get(&id)).filter(|_| node.is_voter()) else { return };
+    if !node.is_voter() {
+        return;
+    }
+    let Some(report) = node.id.parse().ok().and_then(|id| reports.get(&id)) else { return };
     for (id, Peer { name, addr }) in status.peers.iter().filter(|(id, _)| report.unreachable.contains(id)) {
         let Some(other) = reports.get(id).filter(|other| other.ready) else { continue };
         let why = format!("it cannot reach {name} at {addr}: check DNS and the firewall between them");
@@ -144,11 +147,11 @@ fn build_cluster_status(
     position: u64,
 ) -> ClusterStatus {
     let leader = health::recently_seen_leader(status);
-    let committed = reports.values().map(|about| about.committed).fold(status.committed, u64::max);
+    let committed = reports.values().map(|report| report.committed).fold(status.committed, u64::max);
     let row = |(id, peer): (NodeId, Peer)| {
-        let about = reports.get(&id);
-        let known = nodes.iter().find(|node| node.id == id);
-        let info = known.map(|node| &node.info);
+        let report = reports.get(&id);
+        let stored = nodes.iter().find(|node| node.id == id);
+        let info = stored.map(|node| &node.info);
         NodeStatus {
             id: id.to_string(),
             name: info.map_or(peer.name, |info| info.name.clone()),
@@ -157,26 +160,26 @@ fn build_cluster_status(
             peer: peer.addr,
             role: node_role(status, id).into(),
             leader: leader == Some(id),
-            version: about.map(|about| about.version.clone()).or_else(|| info.map(|info| info.version.clone())),
+            version: report.map(|report| report.version.clone()).or_else(|| info.map(|info| info.version.clone())),
             max_level: info.map(|info| info.levels.max),
-            incarnation: about.map(|about| about.incarnation).or_else(|| known.map(|node| node.incarnation)),
-            applied: about.map(|about| about.applied),
-            lag: about.map(|about| committed.saturating_sub(about.applied)),
-            sockets: about.map(|about| about.sockets),
-            relayed: about.map(|about| about.relayed),
-            uptime: about.map(|about| about.uptime),
-            draining: about.map(|about| about.draining),
-            ready: about.map(NodeStatusReport::is_ready_for_clients),
-            live: known.map(|node| node.live),
-            why: about.map(|about| about.why.clone()),
-            note: about.map(|about| about.note.clone()).filter(|note| !note.is_empty()),
-            vitals: about.and_then(|about| about.vitals.clone()),
-            warnings: about.map(|about| about.warnings.clone()),
-            upgraded: about.and_then(|about| about.upgraded.clone()),
+            incarnation: report.map(|report| report.incarnation).or_else(|| stored.map(|node| node.incarnation)),
+            applied: report.map(|report| report.applied),
+            lag: report.map(|report| committed.saturating_sub(report.applied)),
+            sockets: report.map(|report| report.sockets),
+            relayed: report.map(|report| report.relayed),
+            uptime: report.map(|report| report.uptime),
+            draining: report.map(|report| report.draining),
+            ready: report.map(NodeStatusReport::is_ready_for_clients),
+            live: stored.map(|node| node.live),
+            why: report.map(|report| report.why.clone()),
+            note: report.map(|report| report.note.clone()).filter(|note| !note.is_empty()),
+            vitals: report.and_then(|report| report.vitals.clone()),
+            warnings: report.map(|report| report.warnings.clone()),
+            upgraded: report.and_then(|report| report.upgraded.clone()),
             starts: Vec::new(),
             stall: None,
-            service: about.and_then(|about| about.service.clone()),
-            workers: about.and_then(|about| about.workers.clone()),
+            service: report.and_then(|report| report.service.clone()),
+            workers: report.and_then(|report| report.workers.clone()),
         }
     };
     let mut rows: Vec<NodeStatus> = members.into_iter().map(row).collect();
@@ -186,10 +189,10 @@ fn build_cluster_status(
         incarnation: held.incarnation,
     });
     let name = |id: &NodeId| node_name(nodes, *id).unwrap_or_else(|| id.to_string());
-    let diverged = status.diverged.as_ref().map(|found| DivergedStatus {
-        index: found.index,
-        wrong: found.wrong.iter().map(name).collect(),
-        hashes: found.hashes.iter().map(|(id, hash)| (name(id), format!("{hash:032x}"))).collect(),
+    let diverged = status.diverged.as_ref().map(|divergence| DivergedStatus {
+        index: divergence.index,
+        wrong: divergence.wrong.iter().map(name).collect(),
+        hashes: divergence.hashes.iter().map(|(id, hash)| (name(id), format!("{hash:032x}"))).collect(),
     });
     ClusterStatus {
         node: rows.iter().find(|row| row.id == status.node.to_string()).map(|row| row.name.clone()).unwrap_or_default(),
@@ -208,10 +211,13 @@ fn build_cluster_status(
 }
 
 fn node_role(status: &StoreStatus, id: NodeId) -> &'static str {
-    match status.peers.iter().any(|(member, _)| *member == id) {
-        true if status.voters.contains(&id) => "voter",
-        true => "learner",
-        false => "joining",
+    let is_member = status.peers.iter().any(|(member, _)| *member == id);
+    if !is_member {
+        "joining"
+    } else if status.voters.contains(&id) {
+        "voter"
+    } else {
+        "learner"
     }
 }
 
@@ -244,18 +250,18 @@ pub async fn list_reconnect_gaps(
 ) -> Result<AdminReadResponse<ReconnectGapReport>, AdminFailure> {
     let after = read.params.parse_value("after", "a number", |text| text.parse().ok())?.unwrap_or(0);
     let response = read.read_state(|state| state.position().0);
-    let seen = read.node.observers.report.attachments_after(moim_raft::command::Position(after));
+    let attachments = read.node.observers.report.attachments_after(moim_raft::command::Position(after));
     Ok(response.map(|position| {
-        let resumed = seen.iter().filter(|attachment| attachment.resumed).count();
-        let fresh = seen.len() - resumed;
+        let resumed = attachments.iter().filter(|attachment| attachment.resumed).count();
+        let fresh = attachments.len() - resumed;
         let gap = |attachment: SessionAttachRecord| Some(ReconnectGap { sid: attachment.sid, ms: attachment.gap_ms? });
-        ReconnectGapReport { position, resumed, fresh, gaps: seen.into_iter().filter_map(gap).collect() }
+        ReconnectGapReport { position, resumed, fresh, gaps: attachments.into_iter().filter_map(gap).collect() }
     }))
 }
 
 /// `GET /metrics`
 pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
-    let measures = node.disk_usage.read(&node.store, &node.config.data).await.gauges;
+    let store_gauges = node.disk_usage.read(&node.store, &node.config.data).await.gauges;
     node.store.read(|state| {
         node.sessions.metrics.record_totals(state);
         node.sessions.metrics.record_pending_fall(state);
@@ -272,7 +278,7 @@ pub async fn serve_metrics(State(node): State<Arc<Node>>) -> Response {
         ready: node.health.check_ready().is_ok(),
         bus_dropped: node.store.bus_dropped(),
         clients: node.sessions.transports.counts(),
-        store_gauges: measures,
+        store_gauges,
         starts: node.store.incarnation(),
         last_backup_at: node.last_backup.get(),
         certificates: node.certificates.clone(),
@@ -309,8 +315,8 @@ pub async fn readyz(
     if verbose {
         caller.require_role(Role::Monitor)?;
     }
-    let learner = Some(node.store.status().learner).filter(|why| verbose && !why.is_empty());
-    let learner = learner.map(|why| format!("learner: {why}\n")).unwrap_or_default();
+    let note = node.store.status().learner;
+    let learner = if verbose && !note.is_empty() { format!("learner: {note}\n") } else { String::new() };
     let Some(first) = reasons.first() else {
         return Ok(if learner.is_empty() {
             "ready".into_response()

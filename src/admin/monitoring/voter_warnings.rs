@@ -21,12 +21,12 @@ fn plan_replacements(nodes: &[NodeStatus]) -> Vec<(usize, String)> {
     let is_learner = |node: &&NodeStatus| node.role == "learner";
     let candidates = || nodes.iter().filter(is_learner).filter(|node| node.draining == Some(false));
     let has_unused_name = |new: &&NodeStatus| !nodes.iter().any(|node| node.is_voter() && node.name == new.name);
-    let mut others = candidates().filter(has_unused_name);
+    let mut spares = candidates().filter(has_unused_name);
     let mut replacements = Vec::new();
     for (index, old) in nodes.iter().enumerate().filter(|(_, node)| node.is_voter() && node.is_down()) {
         if candidates().any(|new| new.name == old.name) {
             replacements.push((index, format!("moim node replace {}", old.name)));
-        } else if let Some(new) = others.next() {
+        } else if let Some(new) = spares.next() {
             let is_ambiguous = nodes.iter().filter(|node| node.name == new.name).count() > 1;
             let by = if is_ambiguous { &new.id } else { &new.name };
             replacements.push((index, format!("moim node replace {} --by {by}", old.name)));
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn learner_that_shares_its_name_is_given_by_its_id() {
+    fn learner_with_an_ambiguous_name_is_identified_by_id() {
         let nodes = [down(1, "a", "voter"), down(2, "d", "learner"), up(3, "d", "learner")];
         assert_eq!(commands(&nodes), ["moim node replace a --by 3"]);
     }

@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_node_must_have_the_active_workers_of_the_others() {
+    fn ready_node_is_warned_about_workers_that_only_other_nodes_have() {
         let [complete, unready, lacks_one, lacks_two, disabled] = warnings([
             node(&[WorkerPhase::Ready, WorkerPhase::EmitOnly, WorkerPhase::Starting], 0),
             NodeStatus { ready: Some(false), ..node(&[], 0) },

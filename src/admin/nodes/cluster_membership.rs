@@ -52,13 +52,13 @@ pub async fn get_node(
 ) -> Result<AdminReadResponse<NodeDetails>, AdminFailure> {
     let (mut rows, _) = list_node_rows(&read.node).await;
     rows.retain(|row| row.name == name || row.id == name);
-    match (rows.pop(), rows.is_empty()) {
-        (Some(row), true) => Ok(read.read_state(|_| NodeDetails { row })),
-        (Some(_), false) => Err(ambiguous_node_name_error(format!(
+    if rows.len() > 1 {
+        return Err(ambiguous_node_name_error(format!(
             "more than one node has the name {name:?}; use its id: GET /v1/nodes"
-        ))),
-        (None, _) => Err(unknown_node_error(&name)),
+        )));
     }
+    let row = rows.pop().ok_or_else(|| unknown_node_error(&name))?;
+    Ok(read.read_state(|_| NodeDetails { row }))
 }
 
 /// All members by name, and the number of voters among them.
@@ -100,11 +100,11 @@ async fn members_and_leader(node: &Node) -> (Vec<Member>, Option<NodeId>) {
     if let (Ok(members), Some(leader)) = (from_leader, health::recently_seen_leader(&status)) {
         return (members, Some(leader));
     }
-    let known = status.peers.into_iter().map(|(id, peer)| {
+    let local_view = status.peers.into_iter().map(|(id, peer)| {
         let voter = status.voters.contains(&id);
         Member { node: id, peer, voter, lag: None, silent_ms: 0, note: None }
     });
-    (known.collect(), None)
+    (local_view.collect(), None)
 }
 
 /// Returns the members as the leader sees them, for a request that changes them. Waits for an election if there is no
@@ -164,24 +164,24 @@ impl NodeChangeResponse {
 /// by themselves, as learners.
 pub async fn promote_node(
     State(node): State<Arc<Node>>,
-    JsonBody(wanted): JsonBody<PromoteRequest>,
+    JsonBody(request): JsonBody<PromoteRequest>,
 ) -> Result<MutationResponse<NodeChangeResponse>, AdminFailure> {
-    let new = match (&wanted.name, &wanted.id) {
-        (Some(one), None) | (None, Some(one)) => one,
+    let new = match (&request.name, &request.id) {
+        (Some(name_or_id), None) | (None, Some(name_or_id)) => name_or_id,
         _ => return Err(AdminFailure::bad_request("give either the name or the id")),
     };
-    if wanted.role != "voter" {
+    if request.role != "voter" {
         return Err(AdminFailure::bad_request(
             "role must be \"voter\": nodes join as learners; to demote a voter, remove it and let it join again",
         ));
     }
     let members = fetch_members_from_leader(&node).await?;
-    let learner = match &wanted.replace {
+    let learner = match &request.replace {
         Some(old) if old == new => find_replacing_learner(&members, new)?,
         _ => find_cluster_member(&members, new, |member| !member.voter)?,
     };
-    let change = match &wanted.replace {
-        // The new node may have the same name, so it is left out of the search for the old one.
+    let change = match &request.replace {
+        // The new node may share the old one's name, so exclude it from the search.
         Some(old) => {
             let others: Vec<Member> = members.iter().filter(|member| member.node != learner.node).cloned().collect();
             MembershipChange::Replace {
@@ -192,7 +192,7 @@ pub async fn promote_node(
         None => MembershipChange::Promote { node: learner.node },
     };
     change_cluster_membership(&node, &change).await?;
-    let detail = match &wanted.replace {
+    let detail = match &request.replace {
         Some(old) => format!("new voter: {}; replaces: {}", quote_name(new), quote_name(old)),
         None => format!("new voter: {}", quote_name(new)),
     };
@@ -206,12 +206,12 @@ pub async fn remove_node(
 ) -> Result<MutationResponse<NodeChangeResponse>, AdminFailure> {
     let members = fetch_members_from_leader(&node).await?;
     let forgotten = forgotten_members(&node);
-    let gone = match find_cluster_member(&members, &name, |_| true) {
+    let member = match find_cluster_member(&members, &name, |_| true) {
         Err(e) if e.status == StatusCode::NOT_FOUND => find_cluster_member(&forgotten, &name, |_| true)?,
-        found => found?,
+        result => result?,
     };
-    change_cluster_membership(&node, &MembershipChange::Remove { node: gone.node }).await?;
-    Ok(MutationResponse::new(NodeChangeResponse::of(gone, None)))
+    change_cluster_membership(&node, &MembershipChange::Remove { node: member.node }).await?;
+    Ok(MutationResponse::new(NodeChangeResponse::of(member, None)))
 }
 
 /// The forgotten nodes, as the learners that they were.
@@ -237,7 +237,7 @@ fn find_replacing_learner<'a>(members: &'a [Member], name: &str) -> Result<&'a M
         return Ok(only);
     }
     match find_cluster_member(members, name, |member| !member.voter) {
-        Ok(found) if !found.voter => Ok(found),
+        Ok(member) if !member.voter => Ok(member),
         Err(e) if e.status == StatusCode::CONFLICT => Err(e),
         _ => Err(change_refused_error(format!(
             "there is no new node {name:?} that could replace it: stop the old one, start a node with --name {name}, \
@@ -250,28 +250,24 @@ fn find_replacing_learner<'a>(members: &'a [Member], name: &str) -> Result<&'a M
 fn find_cluster_member<'a>(
     members: &'a [Member],
     text: &str,
-    likely: impl Fn(&Member) -> bool,
+    is_preferred: impl Fn(&Member) -> bool,
 ) -> Result<&'a Member, AdminFailure> {
     let id: Option<NodeId> = text.parse().ok();
     if let Some(member) = members.iter().find(|member| Some(member.node) == id) {
         return Ok(member);
     }
-    let named: Vec<&Member> = members.iter().filter(|member| member.peer.name == text).collect();
-    let probable: Vec<&Member> = named.iter().copied().filter(|member| likely(member)).collect();
-    match (named.as_slice(), probable.as_slice()) {
+    let same_name: Vec<&Member> = members.iter().filter(|member| member.peer.name == text).collect();
+    let preferred: Vec<&Member> = same_name.iter().copied().filter(|member| is_preferred(member)).collect();
+    match (same_name.as_slice(), preferred.as_slice()) {
         ([], _) => Err(unknown_node_error(text)),
         ([one], _) | (_, [one]) => Ok(one),
         _ => {
-            let of = |member: &&Member| {
-                format!(
-                    "{} ({}, {})",
-                    member.node,
-                    member_role_name(member),
-                    if is_member_up(member) { "up" } else { "down" }
-                )
+            let describe = |member: &&Member| {
+                let liveness = if is_member_up(member) { "up" } else { "down" };
+                format!("{} ({}, {liveness})", member.node, member_role_name(member))
             };
-            let all: Vec<String> = named.iter().map(of).collect();
-            let why = format!("more than one node has the name {text:?}; give the id: {}", all.join(", "));
+            let choices: Vec<String> = same_name.iter().map(describe).collect();
+            let why = format!("more than one node has the name {text:?}; give the id: {}", choices.join(", "));
             Err(ambiguous_node_name_error(why))
         }
     }
@@ -299,23 +295,26 @@ mod tests {
     fn shared_name_resolves_to_the_only_likely_member_or_fails() {
         let members =
             [test_cluster_member(1, "a", true), test_cluster_member(2, "b", true), test_cluster_member(3, "b", false)];
-        let found = |text: &str, voter: bool| {
-            find_cluster_member(&members, text, |member| member.voter == voter).map(|found| found.node)
+        let find = |text: &str, voter: bool| {
+            find_cluster_member(&members, text, |member| member.voter == voter).map(|member| member.node)
         };
-        assert_eq!(found("a", false).unwrap(), 1, "it is the only one of its name");
-        assert_eq!((found("b", true).unwrap(), found("b", false).unwrap()), (2, 3));
-        assert_eq!(found("3", true).unwrap(), 3);
-        assert_eq!(found("c", true).unwrap_err().status, StatusCode::NOT_FOUND);
+        assert_eq!(find("a", false).unwrap(), 1, "it is the only one of its name");
+        assert_eq!((find("b", true).unwrap(), find("b", false).unwrap()), (2, 3));
+        assert_eq!(find("3", true).unwrap(), 3);
+        assert_eq!(find("c", true).unwrap_err().status, StatusCode::NOT_FOUND);
         assert_eq!(find_replacing_learner(&members, "b").unwrap().node, 3);
-        let none = find_replacing_learner(&members, "a").unwrap_err();
-        assert!(none.status == StatusCode::CONFLICT && none.message.contains("empty data directory"), "{none:?}");
-        let dead = Member { silent_ms: 60_000, ..test_cluster_member(4, "b", false) };
-        let again = [&members[..], &[dead]].concat();
-        assert_eq!(find_replacing_learner(&again, "b").unwrap().node, 3, "the other new one is down");
-        let both = find_cluster_member(&members, "b", |_| true).unwrap_err();
+        let refusal = find_replacing_learner(&members, "a").unwrap_err();
         assert!(
-            both.status == StatusCode::CONFLICT && both.message.contains("2 (voter, up), 3 (learner, up)"),
-            "{both:?}"
+            refusal.status == StatusCode::CONFLICT && refusal.message.contains("empty data directory"),
+            "{refusal:?}"
+        );
+        let dead = Member { silent_ms: 60_000, ..test_cluster_member(4, "b", false) };
+        let with_dead = [&members[..], &[dead]].concat();
+        assert_eq!(find_replacing_learner(&with_dead, "b").unwrap().node, 3, "the other new one is down");
+        let ambiguous = find_cluster_member(&members, "b", |_| true).unwrap_err();
+        assert!(
+            ambiguous.status == StatusCode::CONFLICT && ambiguous.message.contains("2 (voter, up), 3 (learner, up)"),
+            "{ambiguous:?}"
         );
     }
 }

@@ -134,8 +134,8 @@ pub async fn transfer_leadership(
 
 fn node_id_by_name(node: &Node, name: &str) -> Result<NodeId, AdminFailure> {
     let members = node.store.status().peers;
-    let known = members.iter().find(|(_, peer)| peer.name == name).map(|(id, _)| *id);
-    known.ok_or_else(|| AdminFailure::not_found(format!("there is no node {name:?} in this cluster")))
+    let id = members.iter().find(|(_, peer)| peer.name == name).map(|(id, _)| *id);
+    id.ok_or_else(|| AdminFailure::not_found(format!("there is no node {name:?} in this cluster")))
 }
 
 async fn request_node_action(
@@ -143,7 +143,7 @@ async fn request_node_action(
     id: NodeId,
     request: PeerRequest,
 ) -> Result<MutationResponse, AdminFailure> {
-    let unknown = match request {
+    let unsupported = match request {
         PeerRequest::Upgrade => needs_restart_error("its version cannot be upgraded in place"),
         _ => AdminFailure::service_unavailable(
             "that node does not support this request; it may be running another version",
@@ -151,7 +151,7 @@ async fn request_node_action(
     };
     match send_node_action(node, id, request).await? {
         PeerResponse::Done => Ok(MutationResponse::new(EmptyResponseData {})),
-        _ => Err(unknown),
+        _ => Err(unsupported),
     }
 }
 

@@ -31,7 +31,7 @@ pub async fn drain_self(node: &Arc<Node>, force: bool) -> PeerResponse {
     let others = node.store.status().voters.into_iter().filter(|id| *id != me);
     let others = fetch_node_reports(node, others).await;
     await_drain_token_release(node, &others).await;
-    let ready = others.values().filter(|about| about.ready).count();
+    let ready = others.values().filter(|report| report.ready).count();
     let drain = node.drain.clone();
     run_drain_task(node, async move { drain.start(ready, force).await }).await
 }
@@ -42,7 +42,7 @@ async fn await_drain_token_release(node: &Node, others: &BTreeMap<NodeId, NodeSt
     let is_token_stale = || {
         let held = node.store.read(|state| state.drain_token());
         held.is_some_and(|held| {
-            others.get(&held.node).is_some_and(|about| about.ready && about.incarnation > held.incarnation)
+            others.get(&held.node).is_some_and(|report| report.ready && report.incarnation > held.incarnation)
         })
     };
     let deadline = Instant::now() + DRAIN_TOKEN_RELEASE_TIMEOUT;
@@ -58,10 +58,11 @@ pub async fn upgrade_self(node: &Arc<Node>) -> PeerResponse {
     let voters = || status.voters.iter().copied().filter(|id| *id != me);
     let others = fetch_node_reports(node, voters()).await;
     await_drain_token_release(node, &others).await;
-    let is_ready = |id: &NodeId| others.get(id).is_some_and(|about| about.ready);
-    if voters().filter(is_ready).count() < majority(status.voters.len()).min(voters().count()) {
-        let away = status.peers.iter().filter(|(id, _)| voters().any(|voter| voter == *id) && !is_ready(id));
-        let names: Vec<&str> = away.map(|(_, peer)| peer.name.as_str()).collect();
+    let is_ready = |id: &NodeId| others.get(id).is_some_and(|report| report.ready);
+    let needed = majority(status.voters.len()).min(voters().count());
+    if voters().filter(is_ready).count() < needed {
+        let unready = status.peers.iter().filter(|(id, _)| voters().any(|voter| voter == *id) && !is_ready(id));
+        let names: Vec<&str> = unready.map(|(_, peer)| peer.name.as_str()).collect();
         return PeerResponse::Refused(format!("{} must be ready first", names.join(" and ")));
     }
     match node.upgrade.request().await {
@@ -95,14 +96,16 @@ async fn run_drain_task(
     node: &Node,
     work: impl Future<Output = Result<(), crate::node::drain::DrainRefused>> + Send + 'static,
 ) -> PeerResponse {
-    match timeout(DRAIN_TOKEN_COMMIT_TIMEOUT, node.drain.spawn_tracked_task(work)).await {
-        Ok(Ok(Some(Ok(())))) => PeerResponse::Done,
-        Ok(Ok(Some(Err(refused)))) => PeerResponse::Refused(refused.0),
-        Ok(Ok(None)) => PeerResponse::Unavailable("this node is stopping".to_owned()),
-        Ok(Err(_)) => PeerResponse::Unavailable("the upgrade has failed; see the node's log".to_owned()),
-        Err(_) => PeerResponse::Unavailable(
+    let Ok(joined) = timeout(DRAIN_TOKEN_COMMIT_TIMEOUT, node.drain.spawn_tracked_task(work)).await else {
+        return PeerResponse::Unavailable(
             "the log is not accepting writes; this takes effect as soon as there is a quorum".to_owned(),
-        ),
+        );
+    };
+    match joined {
+        Ok(Some(Ok(()))) => PeerResponse::Done,
+        Ok(Some(Err(refused))) => PeerResponse::Refused(refused.0),
+        Ok(None) => PeerResponse::Unavailable("this node is stopping".to_owned()),
+        Err(_) => PeerResponse::Unavailable("the upgrade has failed; see the node's log".to_owned()),
     }
 }
 

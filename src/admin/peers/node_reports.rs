@@ -122,9 +122,9 @@ impl NodeStatusReport {
         self.ready && !self.service.as_ref().is_some_and(|service| service.withdrawn)
     }
 
-    /// This report, as the node `own` compares itself with it.
-    pub fn as_other_node(&self, id: NodeId, own: &Node) -> OtherNode {
-        let own_service = own.service_status();
+    /// Converts this report into the view that `this_node` compares itself with.
+    pub fn as_other_node(&self, id: NodeId, this_node: &Node) -> OtherNode {
+        let own_service = this_node.service_status();
         let has_other_settings = match &self.service {
             Some(service) if self.restrictions.is_some() => service.rules != own_service.rules,
             _ => own_service.differs_from_peers == Some(true),
@@ -133,7 +133,7 @@ impl NodeStatusReport {
             id,
             missed_reports: 0,
             is_ready: self.ready,
-            is_older: self.uptime > own.started_at.elapsed().as_secs(),
+            is_older: self.uptime > this_node.started_at.elapsed().as_secs(),
             sockets: self.sockets,
             has_worker: self.workers.as_ref().is_some_and(WorkersStatus::has_ready_worker),
             service: self.service.clone(),
@@ -146,8 +146,9 @@ impl NodeStatusReport {
         let vitals = NodeVitals::of(node).await;
         let status = node.store.status();
         let reasons = node.health.not_ready_causes();
-        let stall = node.store.progress().stall.filter(|_| reasons.iter().all(|reason| reason.cause != Cause::Stalled));
-        let stall = stall.filter(|stall| !node.is_caused_by_name_resolution(stall));
+        let is_stall_reported = reasons.iter().any(|reason| reason.cause == Cause::Stalled);
+        let stall =
+            node.store.progress().stall.filter(|stall| !is_stall_reported && !node.is_caused_by_name_resolution(stall));
         let ready = reasons.is_empty();
         let withdrawal = node.health.withdrawal();
         let service = ServiceStatus { withdrawn: ready && withdrawal.is_some(), ..node.service_status() };
@@ -187,9 +188,13 @@ impl NodeStatusReport {
 fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
     let certificates = node.certificates.iter().filter_map(PortCertificateExpiry::warning);
     let compaction = compaction_failure(node).map(|why| format!("a compaction failed and will be retried: {why}"));
-    let of_store = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
-    let limits = limits_warning(node).filter(|_| status.started);
-    of_store
+    let store_warnings = [&status.disk_low, &status.clock_leap, &status.newcomer].into_iter().flatten().cloned();
+    let limits = if status.started { limits_warning(node) } else { None };
+    let verdict = match node.service.verdict() {
+        Some(problem) if node.health.withdrawal().is_none() => Some(problem.why),
+        _ => None,
+    };
+    store_warnings
         .chain(resolver::problems().iter().map(ToString::to_string))
         .chain(node.capacity.full_reason())
         .chain(node.admission.warning())
@@ -202,7 +207,7 @@ fn node_warnings(node: &Node, status: &StoreStatus) -> Vec<String> {
         .chain(node.webhook.warning())
         .chain(node.chat.hooks.iter().filter_map(|hooks| Some(hooks.failures.last_failure()?.why)))
         .chain(node.authentication_problem().map(|problem| problem.why))
-        .chain(node.service.verdict().filter(|_| node.health.withdrawal().is_none()).map(|problem| problem.why))
+        .chain(verdict)
         .chain(node.chat.auth.key_file_warnings())
         .chain(node.credentials.warnings())
         .chain(node.chat.user_pattern_room_warnings())
@@ -245,7 +250,7 @@ pub async fn fetch_node_reports(
             peer::send_peer_request(&node.store, id, &PeerRequest::About, PEER_QUERY_TIMEOUT).await
         };
         match response {
-            Some(PeerResponse::About(about)) => Some((id, about.parse()?)),
+            Some(PeerResponse::About(report)) => Some((id, report.parse()?)),
             _ => None,
         }
     });

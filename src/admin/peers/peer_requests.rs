@@ -51,8 +51,8 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
         PeerRequest::About => node_reports::report_self(node).await,
         PeerRequest::Transport(epoch) => {
             let transport = node.sessions.clients.transport_of_session(&epoch);
-            let word = transport.map(|it| if it.is_websocket() { "websocket" } else { "polling" });
-            PeerResponse::Transport(word.map(str::to_owned))
+            let kind = transport.map(|transport| if transport.is_websocket() { "websocket" } else { "polling" });
+            PeerResponse::Transport(kind.map(str::to_owned))
         }
         PeerRequest::Drain { force } => local_actions::drain_self(node, force).await,
         PeerRequest::Undrain => local_actions::undrain_self(node).await,
@@ -67,7 +67,7 @@ async fn handle_peer_request(node: &Arc<Node>, request: PeerRequest) -> PeerResp
         PeerRequest::Events { scope, upto } => PeerResponse::Events(node.store.events().backfill_page(scope, upto)),
         PeerRequest::WebhookInFlight => PeerResponse::WebhookInFlight(!node.webhook.in_flight.is_idle()),
         PeerRequest::AwaitPlay(position) => removal_barrier::await_play(node, position).await,
-        of_adapter => node.sessions.hub.handle_adapter_request(of_adapter).await,
+        adapter_request => node.sessions.hub.handle_adapter_request(adapter_request).await,
     }
 }
 

@@ -33,22 +33,23 @@ impl Routers {
 
     /// All nodes. Those that the log counts as down are unreachable from the start, unless they have shut down.
     pub fn all(node: &Arc<Node>) -> Self {
-        let own = node.store.node();
+        let this_id = node.store.node();
         let members = internal::member_nodes(&node.store).into_iter();
-        let (live, mut down): (Vec<_>, Vec<_>) = members.filter(|it| it.id != own).partition(|it| it.live);
+        let (live, mut down): (Vec<_>, Vec<_>) =
+            members.filter(|member| member.id != this_id).partition(|member| member.live);
         down.retain(|member| !internal::is_leaving(&node.store, member.id));
         let others = live.into_iter().map(|member| (member.id, member.info.name));
         Self {
             node: node.clone(),
-            responsive: others.chain([(own, node.config.name.clone())]).collect(),
+            responsive: others.chain([(this_id, node.config.name.clone())]).collect(),
             unreachable: down.into_iter().map(|member| member.info.name).collect(),
         }
     }
 
     /// Leaves out all nodes but the one with this name.
     pub fn retain_node(&mut self, name: &str) {
-        self.responsive.retain(|(_, each)| each == name);
-        self.unreachable.retain(|each| each == name);
+        self.responsive.retain(|(_, node_name)| node_name == name);
+        self.unreachable.retain(|node_name| node_name == name);
     }
 
     /// Names of the nodes whose sockets are missing from the responses so far.

@@ -33,13 +33,16 @@ pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request:
         Ok(caller) => caller,
         Err(why) => return AdminFailure::new(StatusCode::FORBIDDEN, "forbidden", why).into_response(),
     };
-    if let Some(origin) =
-        origin.clone().filter(|_| dashboard_page_and_cors::is_preflight(request.method(), request.headers()))
+    if let Some(origin) = &origin
+        && dashboard_page_and_cors::is_preflight(request.method(), request.headers())
     {
-        return dashboard_page_and_cors::preflight_response(origin);
+        return dashboard_page_and_cors::preflight_response(origin.clone());
     }
     let allowed = needed.map_or(Ok(()), |role| caller.require_role(role));
-    let change = AuditedRequest::of(&request).filter(|_| !matches!(caller, AdminCaller::Unauthenticated));
+    let change = match caller {
+        AdminCaller::Unauthenticated => None,
+        AdminCaller::Local | AdminCaller::Operator(_) => AuditedRequest::of(&request),
+    };
     let mut response = match allowed {
         Ok(()) => {
             request.extensions_mut().insert(caller.clone());
@@ -63,10 +66,10 @@ pub async fn authorize_admin_request(State(node): State<Arc<Node>>, mut request:
     response
 }
 
-/// Identifies the sender of a request. `is_page` is true if the sender is a page of this cluster's dashboard.
-fn identify_admin_caller(node: &Node, request: &Request, is_page: bool) -> Result<AdminCaller, &'static str> {
+/// `is_dashboard` is true if the request comes from this cluster's dashboard page.
+fn identify_admin_caller(node: &Node, request: &Request, is_dashboard: bool) -> Result<AdminCaller, &'static str> {
     if !node.operators.is_token_required() {
-        return loopback_guard::refuse_cross_site_request(request.uri(), request.headers(), is_page)
+        return loopback_guard::refuse_cross_site_request(request.uri(), request.headers(), is_dashboard)
             .map(|()| AdminCaller::Local);
     }
     let operator = bearer_token(request.headers()).and_then(|token| node.operators.find(token));

@@ -39,11 +39,10 @@ pub struct AdminConnectionGuard {
 
 impl AdminConnections {
     pub fn register(&self) -> AdminConnectionGuard {
-        let mut all = self.0.lock();
-        if all.open.len() >= ADMIN_CONNECTIONS_MAX {
-            // An evicted connection stays open while it still sends a response, so it is skipped and the next one is
-            // evicted.
-            let idlest = all
+        let mut table = self.0.lock();
+        if table.open.len() >= ADMIN_CONNECTIONS_MAX {
+            // Skip connections that are already evicted: they stay open until their response is sent.
+            let idlest = table
                 .open
                 .iter()
                 .filter(|connection| !connection.evicted.is_cancelled())
@@ -52,9 +51,9 @@ impl AdminConnections {
                 connection.evicted.cancel();
             }
         }
-        let id = all.next_activity_sequence();
+        let id = table.next_activity_sequence();
         let evicted = CancellationToken::new();
-        all.open.push(AdminConnectionEntry { id, last_active: id, evicted: evicted.clone() });
+        table.open.push(AdminConnectionEntry { id, last_active: id, evicted: evicted.clone() });
         AdminConnectionGuard { connections: self.clone(), id, evicted }
     }
 }
@@ -69,12 +68,11 @@ impl AdminConnectionTable {
 impl AdminConnectionGuard {
     /// Records a request on this connection.
     pub fn record_request(&self) {
-        let mut all = self.connections.0.lock();
-        let now = all.next_activity_sequence();
-        all.open
-            .iter_mut()
-            .filter(|connection| connection.id == self.id)
-            .for_each(|connection| connection.last_active = now);
+        let mut table = self.connections.0.lock();
+        let now = table.next_activity_sequence();
+        if let Some(connection) = table.open.iter_mut().find(|connection| connection.id == self.id) {
+            connection.last_active = now;
+        }
     }
 }
 
@@ -91,15 +89,15 @@ mod tests {
     #[test]
     fn longest_idle_connection_is_evicted() {
         let connections = AdminConnections::default();
-        let mut all: Vec<AdminConnectionGuard> = (0..ADMIN_CONNECTIONS_MAX).map(|_| connections.register()).collect();
-        all[0].record_request();
+        let mut guards: Vec<AdminConnectionGuard> =
+            (0..ADMIN_CONNECTIONS_MAX).map(|_| connections.register()).collect();
+        guards[0].record_request();
         let late = connections.register();
-        let closed =
-            |all: &[AdminConnectionGuard]| all.iter().filter(|connection| connection.evicted.is_cancelled()).count();
-        assert!(all[1].evicted.is_cancelled() && closed(&all) == 1);
-        all.remove(1);
+        let evicted_count = guards.iter().filter(|guard| guard.evicted.is_cancelled()).count();
+        assert!(guards[1].evicted.is_cancelled() && evicted_count == 1);
+        guards.remove(1);
         assert!(!late.evicted.is_cancelled());
         let _later = connections.register();
-        assert!(all[1].evicted.is_cancelled() && !all[0].evicted.is_cancelled());
+        assert!(guards[1].evicted.is_cancelled() && !guards[0].evicted.is_cancelled());
     }
 }

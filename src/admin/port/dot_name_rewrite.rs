@@ -39,10 +39,10 @@ mod tests {
             fill("/v1/rooms/-/messages?limit=2&name=a%2Fb&ns=/"),
             expected("/v1/rooms/%61%2F%62/messages?limit=2&ns=/")
         );
-        for as_it_is in
+        for unchanged in
             ["/v1/rooms/-", "/v1/rooms/a?name=b", "/v1/rooms/-a?name=b", "/v1/rooms?name=b", "/v1/rooms/-?ns=/"]
         {
-            assert_eq!(fill(as_it_is), None, "{as_it_is}");
+            assert_eq!(fill(unchanged), None, "{unchanged}");
         }
     }
 }

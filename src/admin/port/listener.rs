@@ -33,6 +33,7 @@ use crate::{node::Node, tls::PortTls};
 const ADMIN_HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Time that responses in flight get to finish when the node shuts down.
 const ADMIN_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Serves until `token` is cancelled.
 pub async fn serve(listener: TcpListener, tls: Option<PortTls>, node: Arc<Node>, token: CancellationToken) {
@@ -56,7 +57,7 @@ async fn accept_admin_connection(listener: &TcpListener) -> (TcpStream, SocketAd
             Ok(accepted) => return accepted,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept an admin connection");
-                sleep(Duration::from_millis(100)).await;
+                sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
@@ -72,10 +73,10 @@ async fn tls_handshake_and_serve(
     let Some(tls) = tls else { return serve_admin_connection(tcp, routes, guard, token).await };
     let handshake = timeout(ADMIN_HEADER_TIMEOUT, TlsAcceptor::from(tls.config).accept(tcp));
     let handshake = guard.evicted.run_until_cancelled(handshake);
-    match token.run_until_cancelled(handshake).await.flatten() {
-        Some(Ok(Ok(stream))) => serve_admin_connection(stream, routes, guard, token).await,
-        Some(Ok(Err(error))) => tracing::debug!(%error, "an admin connection did not complete the TLS handshake"),
-        Some(Err(_)) | None => {}
+    let Some(Ok(accepted)) = token.run_until_cancelled(handshake).await.flatten() else { return };
+    match accepted {
+        Ok(stream) => serve_admin_connection(stream, routes, guard, token).await,
+        Err(error) => tracing::debug!(%error, "an admin connection did not complete the TLS handshake"),
     }
 }
 
@@ -97,22 +98,22 @@ async fn serve_admin_connection(
     let mut http = std::pin::pin!(http);
     tokio::select! {
         biased;
-        ended = &mut http => return log_connection_error(ended),
+        result = &mut http => return log_connection_error(result),
         () = token.cancelled() => {}
         () = guard.evicted.cancelled() => http.as_mut().graceful_shutdown(),
     }
-    let ended = tokio::select! {
-        ended = &mut http => ended,
+    let result = tokio::select! {
+        result = &mut http => result,
         () = token.cancelled() => {
             http.as_mut().graceful_shutdown();
             timeout(ADMIN_SHUTDOWN_TIMEOUT, http).await.unwrap_or(Ok(()))
         }
     };
-    log_connection_error(ended);
+    log_connection_error(result);
 }
 
-fn log_connection_error(ended: hyper::Result<()>) {
-    if let Err(error) = ended {
+fn log_connection_error(result: hyper::Result<()>) {
+    if let Err(error) = result {
         tracing::debug!(%error, "admin connection ended");
     }
 }

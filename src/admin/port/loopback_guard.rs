@@ -8,22 +8,21 @@
 
 use http::{HeaderMap, Uri, header};
 
-/// Refuses a request that may come from another site, and returns the reason. `is_page` is true if its origin is a node
-/// of this cluster.
-pub fn refuse_cross_site_request(uri: &Uri, headers: &HeaderMap, is_page: bool) -> Result<(), &'static str> {
-    let text = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or_default());
-    let named = uri.authority().map(http::uri::Authority::as_str);
-    let hosts: Vec<&str> = text(header::HOST).chain(named).collect();
+/// Refuses a request that may come from another site. `is_dashboard` is true if its origin is a node of this cluster.
+pub fn refuse_cross_site_request(uri: &Uri, headers: &HeaderMap, is_dashboard: bool) -> Result<(), &'static str> {
+    let values = |name| headers.get_all(name).iter().map(|value| value.to_str().unwrap_or_default());
+    let uri_host = uri.authority().map(http::uri::Authority::as_str);
+    let hosts: Vec<&str> = values(header::HOST).chain(uri_host).collect();
     if hosts.is_empty() || !hosts.iter().all(|host| is_loopback_host(host)) {
         return Err("without a token the admin port needs a loopback name as Host: 127.0.0.1, [::1] or localhost");
     }
-    if is_page && text(header::ORIGIN).all(|origin| origin_authority(origin).is_some_and(is_loopback_host)) {
+    if is_dashboard && values(header::ORIGIN).all(|origin| origin_authority(origin).is_some_and(is_loopback_host)) {
         return Ok(());
     }
-    if !text(header::ORIGIN).all(|origin| is_same_origin(origin, &hosts)) {
+    if !values(header::ORIGIN).all(|origin| is_same_origin(origin, &hosts)) {
         return Err("a page from another origin may not send requests to the admin port");
     }
-    if text(header::HeaderName::from_static("sec-fetch-site")).any(|site| site.eq_ignore_ascii_case("cross-site")) {
+    if values(header::HeaderName::from_static("sec-fetch-site")).any(|site| site.eq_ignore_ascii_case("cross-site")) {
         return Err("a page from another site may not send requests to the admin port");
     }
     Ok(())
@@ -64,19 +63,12 @@ mod tests {
         passes_guard_as_dashboard(uri, headers, false)
     }
 
-    fn passes_guard_as_dashboard(uri: &str, headers: &[(&'static str, &str)], is_page: bool) -> bool {
-        let headers = headers.iter().map(|(name, value)| {
-            (header::HeaderName::from_static(name), header::HeaderValue::from_str(value).expect("a header"))
-        });
-        refuse_cross_site_request(
-            &uri.parse().expect("a URI"),
-            &headers.fold(HeaderMap::new(), |mut map, (name, value)| {
-                map.append(name, value);
-                map
-            }),
-            is_page,
-        )
-        .is_ok()
+    fn passes_guard_as_dashboard(uri: &str, headers: &[(&'static str, &str)], is_dashboard: bool) -> bool {
+        let mut map = HeaderMap::new();
+        for (name, value) in headers {
+            map.append(header::HeaderName::from_static(name), header::HeaderValue::from_str(value).expect("a header"));
+        }
+        refuse_cross_site_request(&uri.parse().expect("a URI"), &map, is_dashboard).is_ok()
     }
 
     #[test]
@@ -107,10 +99,13 @@ mod tests {
             assert!(!passes_loopback_guard("/", &[("host", bad)]), "{bad}");
         }
         assert!(!passes_loopback_guard("/", &[]), "a request must name its host");
-        assert!(!passes_loopback_guard("/", &[("host", "localhost"), ("host", "moim.example")]), "all of them count");
+        assert!(
+            !passes_loopback_guard("/", &[("host", "localhost"), ("host", "moim.example")]),
+            "every Host header counts"
+        );
         assert!(
             !passes_loopback_guard("http://moim.example/", &[("host", "localhost")]),
-            "also the one in the request line"
+            "the host in the request line counts too"
         );
     }
 
@@ -144,6 +139,7 @@ mod tests {
             assert_eq!(passes_loopback_guard("/", &[host, ("sec-fetch-site", site)]), good, "{site}");
         }
     }
+
     #[test]
     fn dashboard_of_this_cluster_is_admitted_only_from_loopback() {
         let page = |host, origin| {
@@ -154,7 +150,7 @@ mod tests {
             )
         };
         assert!(page("127.0.0.1:3100", "http://127.0.0.2:3100"));
-        assert!(!page("127.0.0.1:3100", "http://node1.example:3100"), "that name may lead anywhere");
-        assert!(!page("node1.example:3100", "http://127.0.0.1:3100"), "the host counts all the same");
+        assert!(!page("127.0.0.1:3100", "http://node1.example:3100"), "that name could resolve to anything");
+        assert!(!page("node1.example:3100", "http://127.0.0.1:3100"), "the Host is still checked");
     }
 }

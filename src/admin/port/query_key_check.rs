@@ -39,15 +39,16 @@ mod tests {
 
     #[test]
     fn unknown_query_key_is_refused_and_known_keys_are_listed() {
-        let of = |method: Method, path: &str, key: &str| {
-            let keys =
-                routes::find_admin_route(&method, path).and_then(|route| route.query).expect("it has a list of keys");
+        let check = |method: Method, path: &str, key: &str| {
+            let keys = routes::find_admin_route(&method, path)
+                .and_then(|route| route.query)
+                .expect("the route lists its keys");
             check_query_keys(keys, [key].into_iter()).map_err(|e| e.message)
         };
-        assert_eq!(of(Method::GET, "/v1/rooms", "prefix"), Ok(()));
-        let why = of(Method::GET, "/v1/rooms", "prefx").unwrap_err();
+        assert_eq!(check(Method::GET, "/v1/rooms", "prefix"), Ok(()));
+        let why = check(Method::GET, "/v1/rooms", "prefx").unwrap_err();
         assert_eq!(why, "unknown query parameter \"prefx\"; this route accepts ns, prefix, limit, after, consistency");
-        let why = of(Method::POST, "/v1/emit", "ns").unwrap_err();
+        let why = check(Method::POST, "/v1/emit", "ns").unwrap_err();
         assert_eq!(why, "this route takes no query parameters, but \"ns\" was given");
     }
 }

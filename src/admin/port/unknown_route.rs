@@ -37,13 +37,13 @@ fn nearest_route(path: &str) -> Option<&'static str> {
         let mut typed = segments(&path);
         segments(route).map(|segment| similarity(typed.next()?, segment)).sum::<Option<f64>>()
     };
-    let scored = ROUTES.iter().filter_map(|route| Some((score(route.path).filter(|score| *score > 0.0)?, route.path)));
-    scored.max_by(|a, b| a.0.total_cmp(&b.0)).map(|(_, route)| route)
+    let scored = ROUTES.iter().filter_map(|route| Some((score(route.path)?, route.path)));
+    scored.filter(|(score, _)| *score > 0.0).max_by(|(a, _), (b, _)| a.total_cmp(b)).map(|(_, route)| route)
 }
 
 fn segments(path: &str) -> impl Iterator<Item = &str> {
-    let all = path.split('/').filter(|segment| !segment.is_empty());
-    all.skip_while(|segment| ["admin", "api", "v1", "v2"].contains(segment))
+    let segments = path.split('/').filter(|segment| !segment.is_empty());
+    segments.skip_while(|segment| ["admin", "api", "v1", "v2"].contains(segment))
 }
 
 fn similarity(typed: &str, segment: &str) -> Option<f64> {

@@ -76,7 +76,9 @@ pub async fn import_messages(
         reply => return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}"))),
     };
     let ImportOutcome { imported, skipped, out_of_order, refusal } = outcome;
-    if let Some((refusal, (room, index))) = refusal.zip(messages().nth((imported + skipped) as usize)) {
+    if let Some(refusal) = refusal
+        && let Some((room, index)) = messages().nth((imported + skipped) as usize)
+    {
         let why = node.store.read(|state| describe_refusal(refusal, room, state.limits()));
         return Err(with_location(change_refused_error(why), room, index));
     }
@@ -95,9 +97,9 @@ pub(super) async fn propose_bulk_write(node: &Node, command: Command) -> Result<
 
 /// Waits until the cluster's limits are at least this voter's, because operators raise them just before an import.
 pub(super) async fn wait_for_raised_limits(Node { config, explicit_defaults, store, .. }: &Node) {
-    let own = config.explicit_limits(explicit_defaults);
+    let configured = config.explicit_limits(explicit_defaults);
     let raised = async {
-        while store.read(|state| own.iter().any(|(limit, value)| state.limits().get(*limit) < *value))
+        while store.read(|state| configured.iter().any(|(limit, value)| state.limits().get(*limit) < *value))
             && store.status().voters.contains(&store.node())
         {
             sleep(LIMITS_POLL_INTERVAL).await;

@@ -40,8 +40,8 @@ fn find_id(fields: &str, names: &[&str], except: Option<SourceId>) -> Option<Sou
     let json = format!("{{{fields}}}");
     let object = RawJsonObject::read(&json)?;
     let find = |wanted: &str| {
-        let named = |is_equal: fn(&str, &str) -> bool| object.members().find(|(name, _)| is_equal(name, wanted));
-        let (_, json) = named(str::eq).or_else(|| named(str::eq_ignore_ascii_case))?;
+        let find_member = |is_equal: fn(&str, &str) -> bool| object.members().find(|(name, _)| is_equal(name, wanted));
+        let (_, json) = find_member(str::eq).or_else(|| find_member(str::eq_ignore_ascii_case))?;
         Some(SourceId::new(&parse_source_id(json)?))
     };
     names.iter().copied().filter_map(find).find(|id| Some(*id) != except)

@@ -104,7 +104,7 @@ pub fn parse_source_id(json: &str) -> Option<String> {
         wrapper.and_then(|object| EXTENDED_JSON_SCALARS.iter().find_map(|name| object.get(name))).unwrap_or(json);
     let id = match name_from_json(json) {
         Ok(id) => id,
-        Err(_) if json == "null" || json.contains(['e', 'E']) && json.parse::<f64>().is_ok() => return None,
+        Err(_) if json == "null" || (json.contains(['e', 'E']) && json.parse::<f64>().is_ok()) => return None,
         Err(_) => minify_json(json),
     };
     (!id.trim().is_empty()).then_some(id)

@@ -92,14 +92,13 @@ impl From<EntryWithReactions> for HistoryEntry {
             RoomEntryBody::Left => ("left", None),
             RoomEntryBody::Deleted { message } => ("deleted", Some(message.to_string())),
         };
-        let message_body = entry.what.message();
-        let fields = message_body
-            .filter(|message_body| !message_body.fields.is_empty())
-            .and_then(|message_body| readable_json(&format!("{{{}}}", message_body.fields)));
+        let body = entry.what.message();
+        let fields =
+            body.filter(|body| !body.fields.is_empty()).and_then(|body| readable_json(&format!("{{{}}}", body.fields)));
         Self {
-            text: message_body.and_then(|message_body| readable_json(message_body.text)),
+            text: body.and_then(|body| readable_json(body.text)),
             fields,
-            mid: message_body.and_then(|message_body| message_body.mid).map(str::to_owned),
+            mid: body.and_then(|body| body.mid).map(str::to_owned),
             id: entry.position.to_string(),
             at: entry.at,
             user: Some(entry.user).filter(|user| *user != User::SERVER),
@@ -129,14 +128,12 @@ pub async fn list_messages(
         let room = state.canonical_room(&ns, Room::new(name)?);
         state.room(&ns, &room)?;
         let (entries, more) = state.history(&ns, &room, after, before, limit, kind);
-        Some((
-            entries.into_iter().map(|entry| entry_with_reactions(state, &ns, &room, entry)).collect::<Vec<_>>(),
-            more,
-        ))
+        let entries = entries.into_iter().map(|entry| entry_with_reactions(state, &ns, &room, entry));
+        Some((entries.collect::<Vec<_>>(), more))
     })?;
     Ok(entries.map(|(entries, more)| {
         let end = if after.is_some() { entries.last() } else { entries.first() };
-        let next = end.filter(|_| more).map(|end| end.entry.position.to_string());
+        let next = if more { end.map(|end| end.entry.position.to_string()) } else { None };
         HistoryResponse { messages: entries.into_iter().map(HistoryEntry::from).collect(), more, next }
     }))
 }
@@ -226,13 +223,9 @@ pub async fn delete_message(
     // The same id may be that of a join, which this command would delete too.
     await_fresh_state(&node).await?;
     if node.store.read(|state| state.message(&ns, &room, id)).is_some() {
-        match propose_and_await_play(
-            &node,
-            Command::DeleteEntries { ns: ns.clone(), room: room.clone(), entries: vec![id] },
-        )
-        .await
-        {
-            // The message may have been trimmed meanwhile.
+        let command = Command::DeleteEntries { ns: ns.clone(), room: room.clone(), entries: vec![id] };
+        match propose_and_await_play(&node, command).await {
+            // The message may have been trimmed from the history in the meantime.
             Err(failure) if failure.status == http::StatusCode::NOT_FOUND => {}
             outcome => return outcome.map(|_| MutationResponse::new(EmptyResponseData {})),
         }
@@ -271,6 +264,5 @@ pub async fn remove_reactions(
 }
 
 pub(super) fn parse_message_id(id: &str) -> Result<Position, AdminFailure> {
-    let wrong = || AdminFailure::bad_request(format!("{id:?} is not a message id, such as 000000000mk"));
-    id.parse().map_err(|()| wrong())
+    id.parse().map_err(|()| AdminFailure::bad_request(format!("{id:?} is not a message id, such as 000000000mk")))
 }

@@ -53,17 +53,17 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
     let limit = if read.params.get("limit").is_some() { read.params.page_limit()? } else { usize::MAX };
     let mut after = read.params.parse_name("after", |text| Namespace::new(text))?;
     let store = &read.node.store;
-    let found = read.read_state(State::lost_sessions);
+    let lost_sessions = read.read_state(State::lost_sessions);
     let mut detached: HashMap<Namespace, usize> = HashMap::new();
-    for part in found.data.chunks(STATE_SCAN_BATCH_ROWS) {
+    for batch in lost_sessions.data.chunks(STATE_SCAN_BATCH_ROWS) {
         store.read(|state| {
-            let sessions = part.iter().filter_map(|epoch| state.session(&epoch.sid));
+            let sessions = batch.iter().filter_map(|epoch| state.session(&epoch.sid));
             sessions.for_each(|session| *detached.entry(session.ns).or_default() += 1);
         });
         yield_now().await;
     }
     let mut routers = read.node.workers.is_enabled().then(|| Routers::all(&read.node));
-    let mut of_workers = match &mut routers {
+    let mut worker_counts = match &mut routers {
         Some(routers) => count_worker_namespaces(routers, after.as_ref(), limit).await,
         None => BTreeMap::new(),
     };
@@ -72,7 +72,7 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
     let mut next = None;
     loop {
         let stored = store.read(|state| state.namespaces_after(after.as_ref()).next());
-        let Some(ns) = stored.into_iter().chain(of_workers.keys().next().cloned()).min() else { break };
+        let Some(ns) = stored.into_iter().chain(worker_counts.keys().next().cloned()).min() else { break };
         if namespaces.len() == limit {
             next = after;
             break;
@@ -80,21 +80,23 @@ pub async fn list_namespaces(read: AdminReadRequest) -> AdminReadResult<Namespac
         let rooms = count_in_batches(store, |state, after| state.count_rooms(&ns, after, STATE_SCAN_BATCH_ROWS)).await;
         let mut sids = 0;
         let users = count_in_batches(store, |state, after| {
-            state.count_users(&ns, after, STATE_SCAN_BATCH_ROWS, |of_user| sids += of_user)
+            state.count_users(&ns, after, STATE_SCAN_BATCH_ROWS, |user_sids| sids += user_sids)
         });
         let users = users.await;
         let away = detached.get(&ns).copied().unwrap_or(0);
         let mut row = NamespaceRow { ns: ns.clone(), rooms, users, sids, sockets: sids.saturating_sub(away) };
-        let WorkerCounts { rooms, sockets } = of_workers.remove(&ns).unwrap_or_default();
+        let workers = worker_counts.remove(&ns).unwrap_or_default();
         if read.node.workers.serves(ns.as_str()) {
-            row = NamespaceRow { rooms: row.rooms + rooms, sids: sockets + away, sockets, ..row };
+            row.rooms += workers.rooms;
+            row.sids = workers.sockets + away;
+            row.sockets = workers.sockets;
         }
         namespaces.push(row);
         after = Some(ns);
         yield_now().await;
     }
     let unreachable = routers.as_ref().map(Routers::unreachable);
-    Ok(found.map(|_| NamespaceList { namespaces, next, unreachable }))
+    Ok(lost_sessions.map(|_| NamespaceList { namespaces, next, unreachable }))
 }
 
 /// Counts the first `limit` namespaces behind `first_after`, and finds out whether there is another.

@@ -50,12 +50,12 @@ pub async fn list_offline_recipients(
     let mut next = read.params.parse_name("after", |text| User::new(text))?;
     let sender = read.read_or_not_found("message", |state| Some(state.message(&ns, &room, id)?.user))?;
     for _ in 0..SCANNED_MEMBERS_MAX / STATE_SCAN_BATCH_ROWS {
-        let found;
-        (found, next) = read
+        let (offline, cursor) = read
             .node
             .store
             .read(|state| state.offline_recipients((&ns, &room), id, next.as_ref(), STATE_SCAN_BATCH_ROWS));
-        users.extend(found.into_iter().filter(|user| *user != sender.data));
+        next = cursor;
+        users.extend(offline.into_iter().filter(|user| *user != sender.data));
         if next.is_none() {
             break;
         }
@@ -86,36 +86,36 @@ pub async fn list_unread_messages(
     let limit = read.params.page_limit()?;
     let store = &read.node.store;
     let user = parse_canonical_user_in(&read.node, &ns, &name)?;
-    let found = read.read_state(|state| (state.rooms_of_user(&ns, &user), state.position()));
-    let (rooms, now) = &found.data;
+    let snapshot = read.read_state(|state| (state.rooms_of_user(&ns, &user), state.position()));
+    let (rooms, now) = &snapshot.data;
     let upto = before.map_or(*now, |before| Position(before.0.saturating_sub(1)).min(*now));
     let next_in = |room, after| {
         let next = store.read(|state| state.messages_above_read_mark((&ns, room), &user, (after, upto)).next());
         next.map(|message| (message.position, room))
     };
-    let mut heads = BTreeMap::new();
+    let mut next_per_room = BTreeMap::new();
     for room in rooms {
-        heads.extend(next_in(room, after));
+        next_per_room.extend(next_in(room, after));
         yield_now().await;
     }
     let mut messages = Vec::new();
     let mut bytes = 0;
-    let mut own = 0;
-    while messages.len() < limit && bytes < UNREAD_PAGE_BYTES_MAX && own < OWN_MESSAGES_MAX {
-        let Some((id, room)) = heads.pop_first() else { break };
+    let mut own_messages = 0;
+    while messages.len() < limit && bytes < UNREAD_PAGE_BYTES_MAX && own_messages < OWN_MESSAGES_MAX {
+        let Some((id, room)) = next_per_room.pop_first() else { break };
         match store.read(|state| message_of_other_user(state, &ns, room, id, &user)) {
             Some(message) => {
                 bytes += message.get().len();
                 messages.push(message);
             }
-            None => own += 1,
+            None => own_messages += 1,
         }
         after = id;
-        heads.extend(next_in(room, after));
+        next_per_room.extend(next_in(room, after));
         yield_now().await;
     }
-    let next = (!heads.is_empty()).then(|| after.to_string());
-    Ok(read.response_at_index(found.applied, UnreadMessages { messages, next }))
+    let next = (!next_per_room.is_empty()).then(|| after.to_string());
+    Ok(read.response_at_index(snapshot.applied, UnreadMessages { messages, next }))
 }
 
 fn message_of_other_user(

@@ -61,7 +61,7 @@ pub async fn import_records(
         let response = node.store.read(|state| RecordImportResponse {
             incomplete: existing
                 .iter()
-                .filter(|it| internal::is_import_incomplete(state, &it.ns, &it.room))
+                .filter(|ExistingRoom { ns, room, .. }| internal::is_import_incomplete(state, ns, room))
                 .cloned()
                 .collect(),
             predates_restore: state
@@ -95,7 +95,9 @@ async fn commit(
     let Reply::RecordsImported(outcome) = reply else {
         return Err(AdminFailure::service_unavailable(format!("the log gave an unexpected reply: {reply:?}")));
     };
-    if let Some((refusal, line)) = outcome.refusal.zip(lines.get(outcome.added.len())) {
+    if let Some(refusal) = outcome.refusal
+        && let Some(line) = lines.get(outcome.added.len())
+    {
         let record = checked_record(node, header, line)?;
         let why = node.store.read(|state| describe_refusal(refusal, &record, state.limits()));
         return Err(at_line(change_refused_error(why), line));
@@ -108,18 +110,18 @@ async fn commit(
 
 /// The rooms that conflict with those of the records, each once. `all` adds the other rooms with their names.
 fn existing_rooms(node: &Node, records: &[ExportRecord], all: bool) -> Vec<ExistingRoom> {
-    let mut found = BTreeSet::new();
+    let mut existing = BTreeSet::new();
     for record in records {
         let ExportRecord::Room { ns, room, about } = record else { continue };
         node.store.read(|state| {
             let same_name = (all && state.room(ns, room).is_some()).then(|| room.clone());
             for room in state.conflicting_room(ns, room, about).into_iter().chain(same_name) {
                 let users = state.conversation(ns, &room).map_or(Vec::new(), |conversation| conversation.users);
-                found.insert(ExistingRoom { ns: ns.clone(), room, users });
+                existing.insert(ExistingRoom { ns: ns.clone(), room, users });
             }
         });
     }
-    found.into_iter().collect()
+    existing.into_iter().collect()
 }
 
 fn checked_record(node: &Node, header: &ExportHeader, line: &NumberedRecord) -> Result<ExportRecord, AdminFailure> {
@@ -159,20 +161,19 @@ fn check_needs(node: &Node, needs: &ImportNeeds) -> Result<(), AdminFailure> {
 /// Names each setting that is too low, with its present and its needed value.
 fn lacking_settings(needs: &ImportNeeds, limits: &Limits, text_bytes_max: usize, now: Stamp) -> Vec<String> {
     let age = needs.oldest.map_or(0, |oldest| now.saturating_sub(oldest));
-    // The last number is the step to which the advice is rounded up.
-    let settings = [
-        ("history.size", Limit::HistorySize, limits.history_size, needs.room_messages, 1),
-        ("history.bytes", Limit::HistoryBytes, limits.history_bytes, needs.room_bytes, 1 << 20),
-        ("limits.text", Limit::HistoryBytes, text_bytes_max as u64, needs.message_bytes as u64, 1),
-        ("limits.rooms-per-user", Limit::RoomsPerUser, limits.rooms_per_user, needs.rooms_per_user, 1),
-        ("history.ttl", Limit::HistoryTtl, limits.history_ttl_ms, age, DAY_MS),
-    ];
-    let describe = |(name, unit, present, needed, step): (&str, Limit, u64, u64, u64)| {
-        let advised = show_limit(unit, needed.checked_next_multiple_of(step).unwrap_or(needed));
+    let describe = |name: &str, unit: Limit, current: u64, needed: u64, round_up_to: u64| {
+        let advised = show_limit(unit, needed.checked_next_multiple_of(round_up_to).unwrap_or(needed));
         let or_else = if unit == Limit::HistoryTtl { " (or import with --allow-expired)" } else { "" };
-        (present < needed).then(|| format!("{name} from {} to at least {advised}{or_else}", show_limit(unit, present)))
+        (current < needed).then(|| format!("{name} from {} to at least {advised}{or_else}", show_limit(unit, current)))
     };
-    settings.into_iter().filter_map(describe).collect()
+    let advice = [
+        describe("history.size", Limit::HistorySize, limits.history_size, needs.room_messages, 1),
+        describe("history.bytes", Limit::HistoryBytes, limits.history_bytes, needs.room_bytes, 1 << 20),
+        describe("limits.text", Limit::HistoryBytes, text_bytes_max as u64, needs.message_bytes as u64, 1),
+        describe("limits.rooms-per-user", Limit::RoomsPerUser, limits.rooms_per_user, needs.rooms_per_user, 1),
+        describe("history.ttl", Limit::HistoryTtl, limits.history_ttl_ms, age, DAY_MS),
+    ];
+    advice.into_iter().flatten().collect()
 }
 
 fn describe_refusal(refusal: RecordRefusal, record: &ExportRecord, limits: &Limits) -> String {

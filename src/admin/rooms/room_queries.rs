@@ -26,13 +26,14 @@ use crate::{
 /// begins.
 pub(super) async fn count_in_batches(
     store: &Store,
-    mut part: impl FnMut(&State, Option<&str>) -> (usize, Option<String>),
+    mut count_batch: impl FnMut(&State, Option<&str>) -> (usize, Option<String>),
 ) -> usize {
-    let (mut count, mut next) = store.read(|state| part(state, None));
+    let (mut count, mut next) = store.read(|state| count_batch(state, None));
     while let Some(after) = next {
         yield_now().await;
-        let (more, then) = store.read(|state| part(state, Some(&after)));
-        (count, next) = (count + more, then);
+        let (batch_count, cursor) = store.read(|state| count_batch(state, Some(&after)));
+        count += batch_count;
+        next = cursor;
     }
     count
 }
@@ -149,19 +150,20 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
         Some(_) => read.params.get("after").and_then(longest_room_prefix),
         None => read.params.parse_name("after", |text| Room::new(text))?,
     };
-    let named = read.read_page(after, limit, |state, after, limit| {
+    let page = read.read_page(after, limit, |state, after, limit| {
         let (rooms, next) = scan_page(state.rooms_after(&ns, prefix, after), limit, |row| Some(row.clone()));
         (rooms, next.map(|(room, _)| room))
     });
-    let named = named.await;
+    let page = page.await;
+    let (records, last_room) = &page.data;
     let mut rooms = Vec::new();
     let mut counter = MemberSessionCounter::default();
-    for (room, record) in &named.data.0 {
+    for (room, record) in records {
         rooms.push(RoomRow::of(&read.node.store, &ns, room.clone(), record, &mut counter).await);
         yield_now().await;
     }
-    let next = named.data.1.as_ref().map(Room::to_string);
-    let Some(mut routers) = routers else { return Ok(named.map(|_| RoomList { rooms, next, unreachable: None })) };
+    let next = last_room.as_ref().map(Room::to_string);
+    let Some(mut routers) = routers else { return Ok(page.map(|_| RoomList { rooms, next, unreachable: None })) };
 
     let after = read.params.get("after");
     rooms.retain(|row| Some(row.summary.room.as_str()) > after);
@@ -171,7 +173,7 @@ pub async fn list_rooms(read: AdminReadRequest) -> AdminReadResult<RoomList> {
     let live = live.map(|room, sids| RoomRow { summary: RoomSummary::of_workers(room), sids });
     let Page { rows, next, .. } = Page::merge(vec![stored, live], limit, |row, live| row.sids = live.sids);
     let rooms = rows.into_iter().map(|(_, row)| row).collect();
-    Ok(named.map(|_| RoomList { rooms, next, unreachable: Some(routers.unreachable()) }))
+    Ok(page.map(|_| RoomList { rooms, next, unreachable: Some(routers.unreachable()) }))
 }
 
 /// The start of a worker's room that the chat would accept as a name.
@@ -256,7 +258,7 @@ pub async fn get_room(
     let filter = SocketFilter { ns: Some(ns.clone()), room: Some(name.clone()), sid: None };
     let live = routers.sockets(filter, false, after.as_ref().map(User::to_string), limit).await;
     let unreachable = routers.unreachable();
-    let mut found = match stored {
+    let mut response = match stored {
         Err(missing) if live.total == 0 && unreachable.is_empty() => return Err(missing),
         Err(_) => read.read_state(|_| RoomDetailsResponse {
             summary: RoomSummary::of_workers(&name),
@@ -267,10 +269,10 @@ pub async fn get_room(
             sockets: None,
             unreachable: None,
         }),
-        Ok(found) => found,
+        Ok(response) => response,
     };
-    // The user of a worker's socket is its sid, so one cursor serves both lists.
-    let room = &mut found.data;
+    // A worker socket's user is its sid, so one cursor serves both lists.
+    let room = &mut response.data;
     room.sids.extend(live.rows.into_iter().filter_map(|(sid, socket)| SessionLocation::of_worker_socket(&sid, socket)));
     room.next = room.next.take().into_iter().chain(live.next.and_then(User::new)).min();
     if let Some(last) = &room.next {
@@ -279,7 +281,7 @@ pub async fn get_room(
     }
     room.sockets = Some(live.total);
     room.unreachable = Some(unreachable);
-    Ok(found)
+    Ok(response)
 }
 
 async fn read_stored_room(
@@ -289,19 +291,19 @@ async fn read_stored_room(
     after: Option<User>,
     limit: usize,
 ) -> AdminReadResult<RoomDetailsResponse> {
-    let found = read.read_or_not_found("room", |state| {
+    let response = read.read_or_not_found("room", |state| {
         let room = state.canonical_room(ns, Room::new(name)?);
         let record = state.room(ns, &room)?;
         // Only the first page lists the sessions that entered individually.
         let entered = if after.is_none() { state.sids_entered(ns, &room, None, limit) } else { Vec::new() };
         Some((room, record, entered))
     })?;
-    let (room, record, entered) = &found.data;
+    let (room, record, entered) = &response.data;
     let store = &read.node.store;
     let mut sids = Vec::new();
-    for part in entered.chunks(STATE_SCAN_BATCH_ROWS) {
+    for batch in entered.chunks(STATE_SCAN_BATCH_ROWS) {
         let session_row = |state: &State, sid| Some(SessionLocation::of(state, &state.session(sid)?));
-        store.read(|state| sids.extend(part.iter().filter_map(|sid| session_row(state, sid))));
+        store.read(|state| sids.extend(batch.iter().filter_map(|sid| session_row(state, sid))));
         yield_now().await;
     }
     let members = read.read_page(after, limit, |state, after, limit| {
@@ -319,7 +321,7 @@ async fn read_stored_room(
     sids.sort_by(|a, b| a.sid.cmp(&b.sid));
     sids.dedup_by(|a, b| a.sid == b.sid);
     let summary = RoomSummary::of(store, ns, room.clone(), record).await;
-    Ok(found.map(|_| RoomDetailsResponse {
+    Ok(response.map(|_| RoomDetailsResponse {
         summary,
         ns: ns.clone(),
         users,

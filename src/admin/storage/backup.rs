@@ -43,18 +43,18 @@ pub async fn download_backup(
     State(node): State<Arc<Node>>,
     params: QueryParams,
 ) -> Result<BackupResponse, AdminFailure> {
-    let taken = if params.is_flag_set("stale")? {
+    let backup = if params.is_flag_set("stale")? {
         node.store.stale_backup(crate::VERSION).await
     } else {
         // A node that has yielded its address is its own quorum, but its data is not the cluster's.
         Requirement::Membership.check(&node)?;
         node.store.backup(crate::VERSION).await
     };
-    let taken = taken.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
-    let about = &taken.about;
+    let backup = backup.map_err(|e| AdminFailure::service_unavailable(e.why()))?;
+    let about = &backup.about;
     tracing::info!(position = %about.position, messages = about.counts.messages, "sending a backup");
     let name = format!("attachment; filename=\"moim-{}-{}.backup\"", about.cluster, about.position);
-    let body = streaming_body::body_from_writer("a backup", move |out| taken.write(out).map_err(io::Error::from));
+    let body = streaming_body::body_from_writer("a backup", move |out| backup.write(out).map_err(io::Error::from));
     let headers = [(CONTENT_TYPE, BACKUP_MEDIA_TYPE.to_owned()), (CONTENT_DISPOSITION, name)];
     Ok(BackupResponse((headers, body).into_response()))
 }

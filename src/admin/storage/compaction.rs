@@ -66,9 +66,9 @@ pub async fn compact(State(node): State<Arc<Node>>) -> Result<MutationResponse<C
     let position = propose_and_await_play(&node, Command::Compact).await?.position;
     loop {
         let report = fetch_compaction_report(&node, position).await;
-        // A failure may be that of an earlier attempt, so the wait covers a retry.
-        let has_ended = |it: &NodeCompaction| matches!(it.state, CompactionState::Done | CompactionState::Away);
-        if report.nodes.iter().all(has_ended) || Instant::now() >= deadline {
+        // Keep waiting after a failure, because it may be from an earlier attempt.
+        let is_settled = |row: &NodeCompaction| matches!(row.state, CompactionState::Done | CompactionState::Away);
+        if report.nodes.iter().all(is_settled) || Instant::now() >= deadline {
             return Ok(MutationResponse::new(report));
         }
         sleep(COMPACTION_POLL_INTERVAL).await;
@@ -77,10 +77,9 @@ pub async fn compact(State(node): State<Arc<Node>>) -> Result<MutationResponse<C
 
 /// `GET /v1/compact`
 pub async fn get_compaction(read: AdminReadRequest) -> AdminReadResponse<CompactionReport> {
-    let mut position = Position::default();
-    let response = read.read_state(|state| position = state.requested_compaction());
-    let report = fetch_compaction_report(&read.node, position).await;
-    response.map(|()| report)
+    let position = read.read_state(|state| state.requested_compaction());
+    let report = fetch_compaction_report(&read.node, position.data).await;
+    position.map(|_| report)
 }
 
 async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position) -> CompactionReport {
@@ -104,6 +103,6 @@ async fn fetch_compaction_report(node: &Arc<Node>, Position(position): Position)
     let warning = node.store.read(|state| state.outbox().has_deferred_compaction).then_some(
         "deleted texts may remain, in events that the webhook had not received; compact again after their delivery",
     );
-    let done = nodes.iter().all(|it| it.state == CompactionState::Done);
+    let done = nodes.iter().all(|row| row.state == CompactionState::Done);
     CompactionReport { position, warning, done, nodes, forgotten: ForgottenNode::list(&node.store) }
 }

@@ -70,12 +70,12 @@ impl HandlerResponse for StateDumpResponse {
 pub async fn dump_state(read: AdminReadRequest) -> Result<StateDumpResponse, AdminFailure> {
     let ns = read.ns()?;
     let workers = Routers::of_namespace(&read.node, &ns).map(|routers| WorkerMaps::new(ns.clone(), routers));
-    let at_once = read.node.store.read_at(|state, applied| {
+    let small_dump = read.node.store.read_at(|state, applied| {
         let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Locked(state, usize::MAX), applied);
         (workers.is_none() && state.is_namespace_small(&ns, DUMP_SINGLE_READ_ROWS_MAX))
             .then(|| Json(read.response_at_index(applied, reader.serializable_dump())).into_response())
     });
-    if let Some(response) = at_once {
+    if let Some(response) = small_dump {
         return Ok(StateDumpResponse(response));
     }
     let permit = match workers {
@@ -145,11 +145,15 @@ impl Serialize for RoomsBySidSerializer<'_> {
 
 impl Serialize for SidsByRoomSerializer<'_> {
     fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
-        if let Some(workers) = &self.0.workers {
+        let Self(reader) = self;
+        if let Some(workers) = &reader.workers {
             return out.collect_map(workers.sids_by_room());
         }
-        let rooms = self.0.rooms().map(|(room, _)| (self.0.sids_in_room(&room), room));
-        out.collect_map(rooms.filter(|(sids, _)| !sids.is_empty()).map(|(sids, room)| (room, sids)))
+        let rooms = reader.rooms().map(|(room, _)| {
+            let sids = reader.sids_in_room(&room);
+            (room, sids)
+        });
+        out.collect_map(rooms.filter(|(_, sids)| !sids.is_empty()))
     }
 }
 
@@ -240,7 +244,7 @@ impl<'a> NamespaceDumpReader<'a> {
                 DumpRowSource::Locked(state, limit) => read(state, after, limit),
                 DumpRowSource::Shared(store) => {
                     let begun = Instant::now();
-                    let found = store.read_at(|state, applied| {
+                    let batch = store.read_at(|state, applied| {
                         self.last_index.set(applied);
                         state.kv().without_caching(|| read(state, after, STATE_SCAN_BATCH_ROWS))
                     });
@@ -252,12 +256,12 @@ impl<'a> NamespaceDumpReader<'a> {
                     if is_due {
                         sleep(read_time);
                     }
-                    found
+                    batch
                 }
             }
         };
-        let parts = successors(Some(next(None)), move |(_, after)| after.as_ref().map(|after| next(Some(after))));
-        parts.flat_map(|(found, _)| found)
+        let batches = successors(Some(next(None)), move |(_, after)| after.as_ref().map(|after| next(Some(after))));
+        batches.flat_map(|(rows, _)| rows)
     }
 
     fn rooms(&self) -> impl Iterator<Item = (Room, RoomRecord)> {

@@ -84,9 +84,9 @@ pub async fn delete_user(
     let entries = scan_rooms_and_delete(
         &node,
         |state, after| {
-            let (found, next) = state.scan_user_entries(&user, after, DELETION_SCAN_ENTRIES);
-            messages += found.iter().filter(|(_, entry)| entry.what.message().is_some()).count();
-            (found.into_iter().map(|(room, entry)| (room, entry.position)).collect(), next)
+            let (batch, next) = state.scan_user_entries(&user, after, DELETION_SCAN_ENTRIES);
+            messages += batch.iter().filter(|(_, entry)| entry.what.message().is_some()).count();
+            (batch.into_iter().map(|(room, entry)| (room, entry.position)).collect(), next)
         },
         |(ns, room), entries| Command::DeleteEntries { ns, room, entries },
     );
@@ -96,7 +96,8 @@ pub async fn delete_user(
         |state, after| state.scan_user_reactions(&user, after, DELETION_SCAN_ENTRIES),
         |(ns, room), messages| Command::DeleteReactions { ns, room, messages, user: user.clone() },
     );
-    if sessions + rooms + entries + reactions.await? == 0 {
+    let reactions = reactions.await?;
+    if sessions + rooms + entries + reactions == 0 {
         return Err(AdminFailure::not_found("nothing is stored for this user"));
     }
     Ok(MutationResponse::new(DeleteUserResponse { sessions, rooms, messages, note: DELETED_TEXT_COPIES_NOTE }))
@@ -127,11 +128,13 @@ async fn scan_rooms_and_delete(
     let mut deleted = 0;
     let mut after = None;
     loop {
-        let (found, next) = node.store.read(|state| find(state, after.as_ref()));
-        deleted += found.len();
+        let (batch, next) = node.store.read(|state| find(state, after.as_ref()));
+        deleted += batch.len();
         let mut by_room: BTreeMap<RoomName, Vec<Position>> = BTreeMap::new();
-        found.into_iter().for_each(|(room, position)| by_room.entry(room).or_default().push(position));
-        // The commands are proposed together, so that they share a commit.
+        for (room, position) in batch {
+            by_room.entry(room).or_default().push(position);
+        }
+        // Propose the commands together, so that they share a commit.
         let commands =
             by_room.into_iter().map(|(room, positions)| propose_and_await_play(node, delete(room, positions)));
         for outcome in join_all(commands).await {

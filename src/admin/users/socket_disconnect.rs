@@ -34,12 +34,13 @@ pub async fn disconnect_socket(
         ));
     }
     let disconnected = disconnect_worker_socket(&node, sid, reconnect).await;
-    match session {
-        _ if disconnected.as_ref().is_ok_and(|count| *count > 0) => {}
-        // The log reaches a client that is away, on an unreachable node or in the chat. A worker's user is its sid.
-        Some(session) if reconnect => propose_removal(&node, Command::Lost(vec![session.epoch()])).await?,
-        Some(session) => propose_removal(&node, Command::Disconnect { user: session.user }).await?,
-        None => return Err(disconnected.err().unwrap_or_else(not_found)),
+    if !disconnected.as_ref().is_ok_and(|count| *count > 0) {
+        let Some(session) = session else { return Err(disconnected.err().unwrap_or_else(not_found)) };
+        // No worker router had the socket: the client is away, on an unreachable node, or a chat client. The log
+        // reaches all of these. A worker socket's user is its sid, so disconnecting that user affects only this socket.
+        let command =
+            if reconnect { Command::Lost(vec![session.epoch()]) } else { Command::Disconnect { user: session.user } };
+        propose_removal(&node, command).await?;
     }
     Ok(MutationResponse::new(EmptyResponseData {}).with_audit_detail(format!("reconnect: {reconnect}")))
 }

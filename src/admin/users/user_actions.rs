@@ -70,12 +70,8 @@ pub async fn disconnect_user(
             disconnected => disconnected?,
         };
     }
-    if body.reconnect {
-        // The clients reconnect by themselves and resume their sessions.
-        propose_removal(&node, Command::Lost(epochs)).await?
-    } else {
-        propose_removal(&node, Command::Disconnect { user }).await?
-    };
+    let command = if body.reconnect { Command::Lost(epochs) } else { Command::Disconnect { user } };
+    propose_removal(&node, command).await?;
     Ok(MutationResponse::new(DisconnectUserResponse { sessions })
         .with_audit_detail(format!("reconnect: {}", body.reconnect)))
 }
@@ -135,8 +131,8 @@ pub async fn ban_user(
         Some(Auth::Open) => Some("auth is open, so this user can come back under another name"),
         _ => None,
     };
-    let made = BanResponse { sessions, until, warning };
-    Ok(MutationResponse::new(made).with_audit_detail(format!("for: {}", body.time.as_deref().unwrap_or("ever"))))
+    let response = BanResponse { sessions, until, warning };
+    Ok(MutationResponse::new(response).with_audit_detail(format!("for: {}", body.time.as_deref().unwrap_or("ever"))))
 }
 
 /// `POST /v1/users/{user}/unban`
@@ -238,13 +234,13 @@ pub async fn list_bans(read: AdminReadRequest) -> AdminReadResult<BanList> {
     let limit = read.params.page_limit()?;
     let after = read.params.parse_name("after", |text| User::new(text))?;
     let now = read.node.store.time();
-    let found = read.read_page(after, limit, |state, after, limit| {
+    let page = read.read_page(after, limit, |state, after, limit| {
         let (bans, next) = scan_page(state.bans_after(after), limit, |(user, ban)| {
             Some(BanRow { user: user.clone(), ban: BanDetails::active_at(now, ban.clone(), state)? })
         });
         (bans, next.map(|(user, _)| user))
     });
-    Ok(found.await.map(|(bans, next)| BanList { bans, next }))
+    Ok(page.await.map(|(bans, next)| BanList { bans, next }))
 }
 
 fn parse_membership_request(

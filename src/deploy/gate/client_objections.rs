@@ -32,17 +32,17 @@ const RETURN_SAMPLE_AFTER_CHANGE_MIN: u64 = 5;
 pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
     let judged: Vec<_> =
         now.nodes.iter().filter(|node| history.before.is_none() || history.is_restarted(node)).collect();
-    let mut found: Vec<_> = judged.iter().filter_map(|node| verdict(now, node)).collect();
-    if found.is_empty() {
-        found.extend(refused_sessions(history, &judged, step));
+    let mut objections: Vec<_> = judged.iter().filter_map(|node| verdict(now, node)).collect();
+    if objections.is_empty() {
+        objections.extend(refused_sessions(history, &judged, step));
     }
-    found.extend(judged.iter().filter_map(|node| unreached(history, now, node)));
-    found.extend(judged.iter().filter_map(|node| lost_workers(history, node)));
-    found.extend(untried_rules(history, &judged, step));
-    found.extend(last_admitting_node(now, step));
-    found.extend(missing_returns(history, now, step));
-    found.retain(|objection| objection.kind != ObjectionKind::Doubt || step.phase != Phase::End);
-    found
+    objections.extend(judged.iter().filter_map(|node| unreached(history, now, node)));
+    objections.extend(judged.iter().filter_map(|node| lost_workers(history, node)));
+    objections.extend(untried_rules(history, &judged, step));
+    objections.extend(last_admitting_node(now, step));
+    objections.extend(missing_returns(history, now, step));
+    objections.retain(|objection| objection.kind != ObjectionKind::Doubt || step.phase != Phase::End);
+    objections
 }
 
 /// The objections to the upgrade of one node: before it, the verdicts of the others, and after it, its own.
@@ -83,28 +83,30 @@ fn refused_sessions(history: &History, restarted: &[&Member], step: Step) -> Opt
     if restarted.len() < old.len() || step.moves.returned * 2 >= step.moves.moved {
         return None;
     }
-    let found = find_new_refusals(&new, &old).into_iter().find(|found| found.evidence == Evidence::Proven)?;
-    Some(refusal("sessions".to_owned(), format!("on the restarted nodes, {found}"), Duration::ZERO))
+    let proven = find_new_refusals(&new, &old).into_iter().find(|refusals| refusals.evidence == Evidence::Proven)?;
+    Some(refusal("sessions".to_owned(), format!("on the restarted nodes, {proven}"), Duration::ZERO))
 }
 
 /// Objects to a restarted node that nobody has reached on its client port, while the others are reached.
 fn unreached(history: &History, now: &Cluster, node: &Member) -> Option<Objection> {
-    let own = node.service.as_ref()?;
+    let service = node.service.as_ref()?;
     let before = history.at_beginning(node)?;
-    if own.was_probed || own.last_admission_ms.is_some() {
+    if service.was_probed || service.last_admission_ms.is_some() {
         return None;
     }
     let others = || now.nodes.iter().filter(|other| other.id != node.id).filter_map(|other| other.service.as_ref());
     let had_balancer = before.service.as_ref().is_some_and(|service| service.has_balancer);
     let uptime = Duration::from_secs(node.uptime_seconds?);
-    let is_left_out = had_balancer && others().any(|other| other.has_balancer)
-        || node.client_address != before.client_address && others().any(|other| has_admitted_within(other, uptime));
+    let is_missed_by_balancer = had_balancer && others().any(|other| other.has_balancer);
+    let is_missed_at_new_address =
+        node.client_address != before.client_address && others().any(|other| has_admitted_within(other, uptime));
     let why = format!(
         "the balancer cannot reach {} at {}: check the address, TLS and proxy-protocol there",
         node.name,
         node.client_address.as_deref()?
     );
-    is_left_out.then(|| refusal(format!("{}/unreached", node.id), why, RECONNECT_GRACE))
+    (is_missed_by_balancer || is_missed_at_new_address)
+        .then(|| refusal(format!("{}/unreached", node.id), why, RECONNECT_GRACE))
 }
 
 fn has_admitted_within(service: &ServiceStatus, time: Duration) -> bool {
@@ -133,7 +135,8 @@ fn untried_rules(history: &History, restarted: &[&Member], step: Step) -> Option
         let sum = |nodes: &[&ServiceStatus]| nodes.iter().map(|node| accepted(node)).sum::<u64>();
         sum(&new) < sum(&old).min(TRIAL_SAMPLE_MIN)
     };
-    let is_doubtful = is_untried(|it| it.recent.clients.accepted) || is_untried(|it| it.recent.events.accepted);
+    let is_doubtful =
+        is_untried(|service| service.recent.clients.accepted) || is_untried(|service| service.recent.events.accepted);
     let why = "few clients have tried the new settings yet".to_owned();
     // The clients that this step has just moved may be the first to try them.
     let awaits_first_client = step.moves.moved > 0 && new.iter().all(|new| new.last_admission_ms.is_none());
@@ -143,13 +146,15 @@ fn untried_rules(history: &History, restarted: &[&Member], step: Step) -> Option
 
 /// Objects to touching the only node that can admit clients.
 fn last_admitting_node(now: &Cluster, step: Step) -> Option<Objection> {
-    let node =
-        now.node_by_id(step.node?).filter(|_| matches!(step.phase, Phase::BeforeDrain | Phase::BeforeUpgrade))?;
-    let own = node.service.as_ref().filter(|own| own.can_admit() && now.nodes.len() > 1)?;
+    if !matches!(step.phase, Phase::BeforeDrain | Phase::BeforeUpgrade) || now.nodes.len() <= 1 {
+        return None;
+    }
+    let node = now.node_by_id(step.node?)?;
+    let service = node.service.as_ref().filter(|service| service.can_admit())?;
     // A hook that fails for nodes with the same rules would fail for this one too.
     let is_worse = |other: &ServiceStatus| {
         !other.can_admit()
-            && (other.rules != own.rules || other.problems.iter().any(|it| it.kind != problem_kind::HOOK))
+            && (other.rules != service.rules || other.problems.iter().any(|problem| problem.kind != problem_kind::HOOK))
     };
     let mut others = now.nodes.iter().filter(|other| other.id != node.id);
     let why = format!("{} is the only node that can admit clients: see moim status", node.name);
@@ -170,20 +175,22 @@ fn missing_returns(history: &History, now: &Cluster, step: Step) -> Option<Objec
         RETURN_SAMPLE_MIN
     };
     // Before the stop, a client may have returned to the draining node itself.
-    if step.phase == Phase::Draining || returned > 0 && step.phase != Phase::BeforeStop || moved < sample_min {
+    let has_returned_elsewhere = returned > 0 && step.phase != Phase::BeforeStop;
+    if step.phase == Phase::Draining || has_returned_elsewhere || moved < sample_min {
         return None;
     }
-    // Clients without a balancer retry at their own node, and expired ones come back to be refused.
-    let accounts_for_them = |node: &Member| {
+    // The clients may have come back and been refused: without a balancer they retry their own node, and their sessions
+    // may have expired.
+    let accounts_for_clients = |node: &Member| {
         let Some(service) = &node.service else { return returned > 0 };
         let came_back = if step.node == Some(&node.id) {
             service.recent.clients.refused_for(ClientCause::NotReady.as_str())
         } else {
             service.recent.sessions.refused_for(ClientCause::Expired.as_str())
         };
-        came_back * 4 >= moved || has_admitted_within(service, elapsed) && step.node != Some(&node.id)
+        came_back * 4 >= moved || (has_admitted_within(service, elapsed) && step.node != Some(&node.id))
     };
     let why =
         format!("none of the {moved} moved clients has returned: check that the balancer reaches the other nodes");
-    (!now.nodes.iter().any(accounts_for_them)).then(|| refusal("returns".to_owned(), why, RECONNECT_GRACE))
+    (!now.nodes.iter().any(accounts_for_clients)).then(|| refusal("returns".to_owned(), why, RECONNECT_GRACE))
 }

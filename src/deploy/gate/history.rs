@@ -28,9 +28,11 @@ impl History {
 
     pub fn observe(&mut self, now: &Cluster) {
         for node in &now.nodes {
-            // A node of an earlier version passes on less of another node's report.
-            let is_newer = |old: &&mut Member| old.incarnation == node.incarnation && node.service.is_some();
-            if let Some(old) = self.old_processes.get_mut(&node.id).filter(is_newer) {
+            // Keep the fuller report: a node of an earlier version omits `service` when it passes one on.
+            if let Some(old) = self.old_processes.get_mut(&node.id)
+                && old.incarnation == node.incarnation
+                && node.service.is_some()
+            {
                 old.clone_from(node);
             }
         }

@@ -23,15 +23,16 @@ const PROBLEM_GRACE: Duration = Duration::from_secs(2);
 const RETRIED_PROBLEM_GRACE: Duration = Duration::from_secs(6);
 
 pub fn find(history: &History, now: &Cluster, step: Step) -> Vec<Objection> {
-    let mut found: Vec<_> = now.nodes.iter().flat_map(|node| find_for_node(history, now, &node.id, step)).collect();
+    let mut objections: Vec<_> =
+        now.nodes.iter().flat_map(|node| find_for_node(history, now, &node.id, step)).collect();
     for gone in history.nodes_at_beginning().iter().filter(|node| node.is_voter && now.node_by_id(&node.id).is_none()) {
-        found.push(fault(gone, "gone", format!("{} has left the cluster", gone.name), TRANSIENT_GRACE));
+        objections.push(fault(gone, "gone", format!("{} has left the cluster", gone.name), TRANSIENT_GRACE));
     }
     if !now.nodes.iter().any(|node| node.is_leader) {
         let why = "the cluster has no leader".to_owned();
-        found.push(Objection { key: why.clone(), why, grace: TRANSIENT_GRACE, kind: ObjectionKind::Fault });
+        objections.push(Objection { key: why.clone(), why, grace: TRANSIENT_GRACE, kind: ObjectionKind::Fault });
     }
-    found
+    objections
 }
 
 pub fn find_for_node(history: &History, now: &Cluster, id: &str, step: Step) -> Vec<Objection> {
@@ -73,10 +74,15 @@ fn unavailability(history: &History, now: &Cluster, node: &Member, step: Step) -
         Condition::Behind if step.phase != Phase::Draining => format!("{name} is behind"),
         Condition::Behind | Condition::Operational => return None,
     };
-    let next = step.node.and_then(|id| now.node_by_id(id)).filter(|_| !matches!(step.phase, Phase::Watch | Phase::End));
-    let why = match next.filter(|next| next.id != node.id && node.is_voter && ends_quorum(now, next)) {
-        Some(next) => format!("{why}, so stopping {} would lose the quorum", next.name),
-        None => why,
+    let why = if !matches!(step.phase, Phase::Watch | Phase::End)
+        && let Some(next) = step.node.and_then(|id| now.node_by_id(id))
+        && next.id != node.id
+        && node.is_voter
+        && would_lose_quorum(now, next)
+    {
+        format!("{why}, so stopping {} would lose the quorum", next.name)
+    } else {
+        why
     };
     Some(match node.condition {
         Condition::Down => fault(node, "down", why, DOWN_GRACE),
@@ -87,7 +93,7 @@ fn unavailability(history: &History, now: &Cluster, node: &Member, step: Step) -
     })
 }
 
-fn ends_quorum(now: &Cluster, stopped: &Member) -> bool {
+fn would_lose_quorum(now: &Cluster, stopped: &Member) -> bool {
     let voters = || now.nodes.iter().filter(|node| node.is_voter);
     let left = voters().filter(|node| node.id != stopped.id && node.is_operational());
     stopped.is_voter && left.count() < majority(voters().count())
@@ -119,18 +125,21 @@ fn is_new(history: &History, now: &Cluster, node: &Member, problem: &ServiceProb
         }
     });
     let fails_often = |other: &Member| other.service.as_ref().is_some_and(|service| service.fails_often(kind));
-    let was_there = witnesses.any(|other| other.problem(kind).is_some() || is_shared && fails_often(other));
-    // An earlier run of this deploy has given the node the problem, and would give it to the others: they are well only because they
-    // have the old rules, or the keys that they fetched before.
-    let is_still_well = |other: &Member| {
+    let was_there = witnesses.any(|other| other.problem(kind).is_some() || (is_shared && fails_often(other)));
+    !was_there || is_from_earlier_run(history, now, node, before, kind)
+}
+
+/// True if an earlier run of this deploy gave the node this problem, and would give it to other nodes too. Those are
+/// healthy only because they still have the old rules, or keys that they fetched earlier.
+fn is_from_earlier_run(history: &History, now: &Cluster, node: &Member, before: &Member, kind: &str) -> bool {
+    let is_still_healthy = |other: &Member| {
         !history.is_restarted(other)
             && (kind == problem_kind::KEYS || other.rules() != node.rules())
             && other.problem(kind).is_none()
     };
-    let is_repeated = history.is_restarted(node)
+    history.is_restarted(node)
         && node.rules().is_some()
         && (kind == problem_kind::KEYS || node.rules() == before.rules())
         && before.problem(kind).is_some()
-        && now.nodes.iter().filter(|other| other.rules().is_some()).any(is_still_well);
-    !was_there || is_repeated
+        && now.nodes.iter().filter(|other| other.rules().is_some()).any(is_still_healthy)
 }

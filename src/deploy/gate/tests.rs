@@ -47,7 +47,7 @@ impl GateRunner {
         for Argument { key, value, .. } in fields {
             let value = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
             let path = || key.iter().flat_map(|key| key.split('.'));
-            self.change(name, |node| *path().fold(node, |at, field| &mut at[field]) = value.clone());
+            self.change(name, |node| *path().fold(node, |parent, field| &mut parent[field]) = value.clone());
         }
     }
 
@@ -55,7 +55,9 @@ impl GateRunner {
         self.change(name, |node| {
             node["incarnation"] = json!(node["incarnation"].as_u64().map(|last| last + 1));
             node["service"] = json!({ "rules": node["service"]["rules"].as_str().unwrap_or("old") });
-            (node["ready"], node["uptime"], node["warnings"]) = (json!(true), json!(1), json!([]));
+            node["ready"] = json!(true);
+            node["uptime"] = json!(1);
+            node["warnings"] = json!([]);
         });
     }
 
@@ -104,7 +106,8 @@ impl goldenscript::Runner for GateRunner {
                 *self = Self { nodes: names.iter().map(node).collect(), ..Self::default() };
             }
             ("begin", options) => {
-                let before = Some(self.status()?).filter(|_| !options.contains(&"no_history"));
+                let status = self.status()?;
+                let before = if options.contains(&"no_history") { None } else { Some(status) };
                 self.gate = Some(Gate::new(before, options.contains(&"allow_refusals")));
             }
             ("begin_upgrade", [name, options @ ..]) => {

@@ -89,8 +89,13 @@ impl PaceRunner {
 
     fn run_for(&mut self, seconds: u32) -> Result<String, Box<dyn Error>> {
         let mut pace = self.pace.take().ok_or("no drain is under way")?;
-        let closes: Vec<_> =
-            (0..seconds).map_while(|_| (self.remaining > 0).then(|| self.run_second(&mut pace))).collect();
+        let mut closes = Vec::new();
+        for _ in 0..seconds {
+            if self.remaining == 0 {
+                break;
+            }
+            closes.push(self.run_second(&mut pace));
+        }
         let closes = closes.join(" ");
         if self.remaining > 0 {
             self.pace = Some(pace);

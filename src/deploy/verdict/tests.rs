@@ -73,11 +73,10 @@ impl VerdictRunner {
     }
 
     fn set(&mut self, node: &str, fields: &[Argument]) {
-        for (_, report) in
-            self.reports.iter_mut().filter(|(name, _)| **name == node || node == "old" && **name != "new")
-        {
+        let is_selected = |name: &str| name == node || (node == "old" && name != "new");
+        for (_, report) in self.reports.iter_mut().filter(|(name, _)| is_selected(name)) {
             for Argument { key, value, .. } in fields {
-                let field = key.as_ref().unwrap().split('.').fold(&mut *report, |at, name| &mut at[name]);
+                let field = key.as_ref().unwrap().split('.').fold(&mut *report, |parent, name| &mut parent[name]);
                 *field = serde_json::from_str(value).unwrap_or_else(|_| json!(value));
             }
         }
@@ -104,7 +103,7 @@ impl VerdictRunner {
         }
     }
 
-    fn turn_away(&mut self, property: &HandshakeProperty) {
+    fn refuse_handshake(&mut self, property: &HandshakeProperty) {
         self.process.handshakes.count_refusal(property);
         self.count_refusals(property.cause(), 1);
     }
@@ -172,7 +171,8 @@ impl goldenscript::Runner for VerdictRunner {
             }
             ("strangers", [cause, count]) => self.count_refusals(cause, count.parse()?),
             ("handshakes", [count]) => {
-                (0..count.parse()?).for_each(|_: u64| self.turn_away(&HandshakeProperty::Path(USUAL_PATH.to_owned())));
+                (0..count.parse()?)
+                    .for_each(|_: u64| self.refuse_handshake(&HandshakeProperty::Path(USUAL_PATH.to_owned())));
             }
             ("set", [node]) => self.set(node, &command.args[1..]),
             ("after", [seconds]) => {
@@ -225,7 +225,7 @@ fn strangers_never_cause_a_verdict() {
             for _ in 0..random(20) {
                 match random(7) {
                     0 | 1 => runner.count_refusals(STRANGER_CAUSES[random(9)], 1 << random(20)),
-                    2 => runner.turn_away(&foreign[random(3)]),
+                    2 => runner.refuse_handshake(&foreign[random(3)]),
                     3 => runner.refuse(ClientCause::Issuer, &bot, None),
                     4 => runner.refuse(ClientCause::Expired, &everybody[random(20)], None),
                     5 => runner.refuse(ClientCause::Audience, &visitors[random(1000)], Some(other_application)),

@@ -129,8 +129,8 @@ pub fn decide(sample: &Sample) -> HealthDecision {
 impl Sample {
     fn reasons(&self) -> Vec<Reason> {
         let Self { status, progress, .. } = self;
-        let mut found = Vec::new();
-        let mut add = |cause, why: String| found.push(Reason { cause, why });
+        let mut reasons = Vec::new();
+        let mut add = |cause, why: String| reasons.push(Reason { cause, why });
         if self.is_stopping {
             add(Cause::Stopping, "this node is stopping".to_owned());
         }
@@ -185,7 +185,7 @@ impl Sample {
         if let Some(why) = &self.full {
             add(Cause::Full, why.clone());
         }
-        found
+        reasons
     }
 
     fn refuses_clients_for(&self, cause: Cause) -> bool {
@@ -221,8 +221,8 @@ impl Sample {
 
     /// Index at which this node's state was found to differ from that of the majority.
     fn diverged_at(&self) -> Option<u64> {
-        let found = self.status.diverged.as_ref()?;
-        found.wrong.contains(&self.status.node).then_some(found.index)
+        let divergence = self.status.diverged.as_ref()?;
+        divergence.wrong.contains(&self.status.node).then_some(divergence.index)
     }
 }
 

@@ -153,7 +153,7 @@ impl Gauges {
             ready,
             bus_dropped,
             clients,
-            store_gauges: measures,
+            store_gauges,
             starts,
             last_backup_at,
             certificates,
@@ -184,7 +184,7 @@ impl Gauges {
         }
         set(&self.diverged, u64::from(status.diverged.is_some()));
         set(&self.client_queue, clients.queued_bytes);
-        set(&self.log_queue, measures.queued_commands as u64);
+        set(&self.log_queue, store_gauges.queued_commands as u64);
         set(&self.sockets, *sockets as u64);
         set(&self.ready, u64::from(*ready));
         set(&self.term, status.term);
@@ -195,11 +195,11 @@ impl Gauges {
         set(&self.lag, status.committed.saturating_sub(status.applied));
         set(&self.log_bytes, status.log_bytes);
         set(&self.snapshot_index, status.snapshot);
-        set(&self.snapshot_bytes, measures.snapshot_bytes);
-        set(&self.disk_bytes, measures.disk_bytes);
-        set(&self.disk_free_bytes, measures.disk_free_bytes);
-        set(&self.disk_files, measures.disk_files);
-        set(&self.disk_free_files, measures.disk_free_files);
+        set(&self.snapshot_bytes, store_gauges.snapshot_bytes);
+        set(&self.disk_bytes, store_gauges.disk_bytes);
+        set(&self.disk_free_bytes, store_gauges.disk_free_bytes);
+        set(&self.disk_files, store_gauges.disk_files);
+        set(&self.disk_free_files, store_gauges.disk_free_files);
         set(&self.last_backup, last_backup_at.unwrap_or_default() / 1000);
         raise(&self.bus_dropped, *bus_dropped);
         raise(&self.starts, *starts);

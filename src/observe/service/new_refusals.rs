@@ -70,15 +70,15 @@ pub fn find_new_refusals(new: &[&ServiceStatus], old: &[Option<&ServiceStatus>])
         let cause = cause.to_owned();
         (refused > accepted).then_some(NewRefusal { subject: Subject::Sessions, cause, refused, accepted, evidence })
     };
-    let mut found: Vec<_> = new.iter().filter_map(compare).collect();
-    found.sort_by_key(|refusal| refusal.evidence);
-    found
+    let mut findings: Vec<_> = new.iter().filter_map(compare).collect();
+    findings.sort_by_key(|refusal| refusal.evidence);
+    findings
 }
 
 /// The refused sessions by cause, without expired tokens, bans and failing dependencies.
 fn lasting_refusals(node: &ServiceStatus) -> impl Iterator<Item = (&str, u64)> {
-    let all = node.recent.sessions.refused.iter().map(|(cause, count)| (cause.as_str(), *count));
-    all.filter(|(cause, _)| {
+    let refusals = node.recent.sessions.refused.iter().map(|(cause, count)| (cause.as_str(), *count));
+    refusals.filter(|(cause, _)| {
         let class = ClientCause::from_label(cause).map(ClientCause::class);
         !matches!(class, Some(CauseClass::Unrelated | CauseClass::NoResponse))
     })

@@ -1,3 +1,5 @@
+//! Tests that a state dump read in batches equals one read in one go, and measures a very large dump.
+
 use std::{
     io,
     sync::{
@@ -63,8 +65,8 @@ fn batched_reads_are_bounded_and_equal_a_single_read() {
     assert!(whole.get("until").is_none(), "nothing changed meanwhile");
     assert!(reads < 20, "{reads}");
     for batch_size in [1, 7, 100] {
-        let (reads, parts) = read(batch_size);
-        assert_eq!(parts, whole, "{batch_size} at a time");
+        let (reads, batched) = read(batch_size);
+        assert_eq!(batched, whole, "{batch_size} at a time");
         // Each user is scanned for `sids`, `rooms` and `members`.
         assert!(reads >= 3 * USER_COUNT as usize / batch_size, "{reads} reads of {batch_size} names");
     }
@@ -80,29 +82,18 @@ async fn measure_large_state_dump() {
     let (store, feeds) = open_store(directory.path()).await;
     let playing = tokio::spawn(ack_proposals(feeds));
     store.started().wait_for(|started| *started).await.expect("it starts");
-    let mut callers = JoinSet::new();
-    for first in 0..512 {
-        let store = store.clone();
-        callers.spawn(async move {
-            for nth in (first..sids).step_by(512) {
-                for command in open_session_and_join(nth, &format!("room{}", nth % 1000)) {
-                    store.propose_and_wait(command).await.expect("a quorum");
-                }
-            }
-        });
-    }
-    callers.join_all().await;
+    open_sessions(&store, sids).await;
 
     let quiet = sample_ack_latency(&store, Arc::new(AtomicBool::new(false)), Duration::from_secs(5)).await;
     let before = resident_bytes();
     let done = Arc::new(AtomicBool::new(false));
-    let reading = store.clone();
+    let reader_store = store.clone();
     let is_done = done.clone();
     let begun = Instant::now();
     let reader = tokio::task::spawn_blocking(move || {
         let ns = test_namespace();
-        let first = reading.read_at(|_, applied| applied);
-        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Shared(&reading), first);
+        let first = reader_store.read_at(|_, applied| applied);
+        let reader = NamespaceDumpReader::new(&ns, DumpRowSource::Shared(&reader_store), first);
         serde_json::to_writer(io::BufWriter::new(io::sink()), &reader.serializable_dump()).expect("JSON");
         is_done.store(true, Ordering::Relaxed);
         begun.elapsed()
@@ -117,6 +108,22 @@ async fn measure_large_state_dump() {
         busy.percentiles()
     );
     playing.abort();
+}
+
+async fn open_sessions(store: &Store, count: u64) {
+    const CALLERS: u64 = 512;
+    let mut callers = JoinSet::new();
+    for first in 0..CALLERS {
+        let store = store.clone();
+        callers.spawn(async move {
+            for nth in (first..count).step_by(CALLERS as usize) {
+                for command in open_session_and_join(nth, &format!("room{}", nth % 1000)) {
+                    store.propose_and_wait(command).await.expect("a quorum");
+                }
+            }
+        });
+    }
+    callers.join_all().await;
 }
 
 struct AckLatencySamples {

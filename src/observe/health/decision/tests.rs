@@ -1,3 +1,5 @@
+//! Tests how each condition of a node affects its readiness and its clients.
+
 use moim_raft::cluster::divergence::Divergence;
 use serde_json::json;
 
@@ -64,12 +66,18 @@ fn sample_with(conditions: &str) -> Sample {
             "never a leader" => status.silent_for = None,
             "old process" => sample.uptime = ISOLATION,
             "drain" => sample.is_draining = true,
-            "late drain" => (sample.is_draining, sample.drain_refuses_clients) = (true, true),
+            "late drain" => {
+                sample.is_draining = true;
+                sample.drain_refuses_clients = true;
+            }
             "stop" => sample.is_stopping = true,
             "no cluster" => status.waiting = "waits".to_owned(),
             "start" => sample.is_serving = false,
             "newcomer" => status.elsewhere = "another cluster".to_owned(),
-            "yielded" => (status.elsewhere, sample.has_yielded_address) = ("another cluster".to_owned(), true),
+            "yielded" => {
+                status.elsewhere = "another cluster".to_owned();
+                sample.has_yielded_address = true;
+            }
             "catching up" => sample.is_catching_up = true,
             "lag" => status.committed = CAUGHT_UP_LAG_MAX + 1,
             "stuck" => status.stuck_for = Some(ISOLATION / 2),
